@@ -8,7 +8,6 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use http::uri::Authority;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, body::Bytes};
 use hyper_util::rt::TokioIo;
@@ -27,7 +26,7 @@ use skiff_node_agent::{
     tls::{PresentedChain, RuleVerifier},
 };
 
-use crate::{cli::API_PORT, cluster::FixedSettings, commands::server, paths::Paths};
+use crate::{executor, paths::Paths, server_url::authority, settings::FixedSettings};
 
 /// Timeout for a server's response; a hung server counts as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -113,7 +112,7 @@ pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<I
         let address = node_ip.unwrap_or(local);
         json!({"token": token, "node": node, "csr": csr, "address": address, "source": local})
     };
-    let (ca_pem, answer) = server::runtime()?
+    let (ca_pem, answer) = executor::runtime()?
         .block_on(post(&authority, pin, "/skiff/v1/join", body))
         .with_context(|| format!("join {url}"))?;
     // A server that knows nothing of a next CA sends no list; the pinned CA is used then.
@@ -253,22 +252,6 @@ pub fn pin(token: &str, letter: char) -> Result<&str> {
         "the token is incomplete or damaged; copy it again"
     );
     Ok(pin)
-}
-
-/// Returns the host and port of a server's URL, with the default port if it has none.
-pub fn authority(url: &str) -> Result<String> {
-    let parse = |rest: &str| {
-        let authority: Authority = rest.trim_end_matches('/').parse().ok()?;
-        let port = match authority.as_str().strip_prefix(authority.host())? {
-            "" => API_PORT,
-            _ => authority.port_u16()?,
-        };
-        Some(format!("{}:{port}", authority.host()))
-    };
-    url.trim()
-        .strip_prefix("https://")
-        .and_then(parse)
-        .ok_or_else(|| anyhow!("{url:?} is not the URL of a server: https://host:port"))
 }
 
 /// Posts JSON to a server whose CA is the pinned one, and returns that CA's certificate and the response. `body` receives this machine's source

@@ -6,9 +6,12 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
-use crate::{cli::ServerArgs, cluster, kubeconfig, paths::Paths};
+use crate::{
+    host,
+    paths::{Paths, names},
+    settings::ServerArgs,
+};
 
-pub const FILE: &str = "server.address.json";
 const FORMAT: Format = Format {
     version: 1,
     remedy: "restart the server",
@@ -29,9 +32,9 @@ pub struct LocalServer {
 
 impl LocalServer {
     pub fn new(args: &ServerArgs, listening: SocketAddr, advertise: SocketAddr) -> Self {
-        let is_chosen = args.advertise.is_some() || advertise.ip() != cluster::default_address();
+        let is_chosen = args.advertise.is_some() || advertise.ip() != host::default_address();
         Self {
-            url: kubeconfig::local_url(listening),
+            url: local_url(listening),
             advertise,
             node_ip: Some(advertise.ip()).filter(|ip| is_chosen && !ip.is_loopback()),
             virtual_address: args
@@ -42,18 +45,27 @@ impl LocalServer {
 
     pub fn save(&self, paths: &Paths) -> Result<()> {
         Ok(skiff_control::pki::write_private(
-            &paths.run.join(FILE),
+            &paths.run.join(names::SERVER_ADDRESS),
             &FORMAT.encode(self),
         )?)
     }
 
     /// Returns `None` unless a server with this data directory has started since the machine did.
     pub fn load(paths: &Paths) -> Option<Self> {
-        let found = FORMAT.read(&paths.run.join(FILE)).ok()?;
+        let found = FORMAT.read(&paths.run.join(names::SERVER_ADDRESS)).ok()?;
         let mut server: Self = found.filter(|_| paths.ca_key().exists())?;
-        if let Some(port) = crate::local_nodes::machine_port(paths) {
-            server.url = kubeconfig::local_url((Ipv4Addr::LOCALHOST, port).into());
+        if let Some(port) = crate::topology::machine_port(paths) {
+            server.url = local_url((Ipv4Addr::LOCALHOST, port).into());
         }
         Some(server)
     }
+}
+
+/// Returns the URL at which local clients reach a server on this machine.
+pub fn local_url(address: SocketAddr) -> String {
+    let local = match address.ip() {
+        ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
+        ip => ip,
+    };
+    format!("https://{}", SocketAddr::new(local, address.port()))
 }

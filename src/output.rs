@@ -53,6 +53,16 @@ pub fn error_chain(error: &anyhow::Error) -> String {
     }
 }
 
+/// Says how to address this process's cluster, if a text from a server advises a command. A server does not know how the user has
+/// selected it, so its commands lack those flags.
+pub fn note_program(text: &str) {
+    let program = skiff_support::remedy::program();
+    let has_own_remedy = text.contains(program);
+    if text.contains("`skiff ") && !has_own_remedy {
+        eprintln!("skiff: for this cluster, begin each advised command with `{program}`");
+    }
+}
+
 /// Formats a number of bytes.
 pub fn amount(bytes: u64) -> String {
     let units = ["B", "kB", "MB", "GB", "TB"];

@@ -8,7 +8,7 @@ use std::{
 
 use skiff_control::member::FindNewAddress;
 
-use crate::{cli::ServerArgs, cluster, local_server::LocalServer, paths::Paths};
+use crate::{host, local_server::LocalServer, paths::Paths, settings::ServerArgs};
 
 /// How many former addresses the server may return to.
 const MAX_FORMER: usize = 8;
@@ -32,10 +32,10 @@ pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewA
     let former = Mutex::default();
     Box::new(move |old, member| {
         let routed = || match member {
-            Some(member) => cluster::address_towards(member),
-            None => Some(cluster::default_address()),
+            Some(member) => host::address_towards(member),
+            None => Some(host::default_address()),
         };
-        let new = successor(&mut *former.lock().ok()?, old, cluster::is_assigned, routed)?;
+        let new = successor(&mut *former.lock().ok()?, old, host::is_assigned, routed)?;
         record(&paths, &args, listening, new);
         Some(new)
     })

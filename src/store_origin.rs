@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
 use crate::paths::Paths;
+use crate::paths::names;
 
-pub const FILE: &str = "store-origin.json";
 const FORMAT: Format = Format {
     version: 1,
     remedy: "delete it",
@@ -36,7 +36,10 @@ pub fn created(paths: &Paths) -> Option<jiff::Timestamp> {
 
 /// Whether the store has been replaced since the last [`record`].
 pub fn has_changed(paths: &Paths) -> bool {
-    match (FORMAT.read::<Origin>(&paths.data.join(FILE)), current(paths)) {
+    match (
+        FORMAT.read::<Origin>(&paths.data.join(names::STORE_ORIGIN)),
+        current(paths),
+    ) {
         (Ok(Some(recorded)), Some(current)) => recorded != current,
         _ => false,
     }
@@ -45,7 +48,7 @@ pub fn has_changed(paths: &Paths) -> bool {
 /// Remembers the store that the server has opened.
 pub fn record(paths: &Paths) -> Result<()> {
     if let Some(origin) = current(paths) {
-        skiff_control::pki::write_private(&paths.data.join(FILE), &FORMAT.encode(&origin))?;
+        skiff_control::pki::write_private(&paths.data.join(names::STORE_ORIGIN), &FORMAT.encode(&origin))?;
     }
     Ok(())
 }

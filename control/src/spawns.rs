@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 const SOURCES: [&str; 7] = [
     "control",
     "lib",
-    "src/commands/backup/schedule.rs",
+    "src/backup/schedule.rs",
     "src/commands/heap.rs",
     "src/commands/server.rs",
     "src/kubeconfig",

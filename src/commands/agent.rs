@@ -4,42 +4,45 @@ use anyhow::{Context, Result};
 use skiff_node_agent::{Handover, Stage};
 
 use crate::{
-    cli::AgentArgs,
-    cluster::{self, FixedSettings},
+    args::AgentArgs,
     join,
     local_server::LocalServer,
-    monitor::{notify, process, retired, service},
+    logging,
+    monitor::{notify, retired, service},
+    node,
     paths::Paths,
+    process,
+    settings::{FixedSettings, Given, Start},
 };
 
 /// How long to wait for the previous agent to exit, as when a script restarts it.
 const PREDECESSOR_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Joins if necessary, then runs the agent and returns its exit code.
-pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<i32> {
-    args.node.check_loopback()?;
-    anyhow::ensure!(
-        !args.node.local_only || args.join.is_none() || args.local_server,
-        "a node that joins another machine needs the network: leave out --local-only"
-    );
-    let registries = crate::private_registry::read(args.node.private_registry.as_deref())?;
+pub fn run(paths: &Paths, args: &AgentArgs, given: &Given, server_port: Option<u16>) -> Result<i32> {
     if service::is_main_process() {
-        return service::run(paths, || args.token.mask());
+        return service::run(paths, || given.mask_token());
     }
     if !process::has_monitor(&paths.run) {
         crate::monitor::scope::enter();
     }
-    args.token.mask();
+    given.mask_token();
     let handover = Handover {
         found: skiff_sys::process::take_listen_fds(),
         // If the notify socket has no listener any more, no file descriptors are stored.
         keeper: notify::socket().ok().flatten(),
     };
+    let start = Start::of_process(paths, given, args.start.forget_flags)?;
+    let (settings, joining) = (&start.settings, &start.settings.joining);
+    if !args.local_server {
+        start.check_join(false)?;
+    }
+    let registries = crate::private_registry::read(settings.node.private_registry.as_deref())?;
     refuse_second_agent(paths)?;
     paths.create()?;
-    let name = cluster::node_name(args.node.node_name.as_deref(), paths)?;
+    let name = node::name(settings.node.node_name.as_deref(), paths)?;
     let local = LocalServer::load(paths);
-    let node_ip = args
+    let node_ip = settings
         .node
         .node_ip
         .or(local.as_ref().and_then(|server| server.node_ip));
@@ -58,13 +61,13 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
     } else if args.local_server {
         let server = local.context("no server has started with this data directory and run directory")?;
         join::join_local(paths, &server.url, &name)?;
-    } else if let Some(server) = args.join.as_ref().filter(|_| !args.token.is_given()) {
+    } else if let Some(server) = joining.join.as_ref().filter(|_| !joining.has_token()) {
         join::without_token(paths, server)?;
-    } else if let Some(server) = &args.join {
+    } else if let Some(server) = &joining.join {
         // Joining writes the file, so an unreadable one must be refused first.
         FixedSettings::read(&paths.data)?;
         // Joining needs threads, and the agent must start single-threaded.
-        let asked = on_scoped_thread(|| join::join(paths, server, &args.token.read()?, &name, node_ip));
+        let asked = on_scoped_thread(|| join::join(paths, server, &joining.read_token()?, &name, node_ip));
         // A node that has already joined continues if that server is unreachable or the token is no longer valid.
         match asked {
             Err(error) if join::NodeCredentials::load(paths).is_ok_and(|joined| joined.is_some()) => {
@@ -80,20 +83,21 @@ pub fn run(paths: &Paths, args: &AgentArgs, server_port: Option<u16>) -> Result<
          server prints the token)",
     )?;
     let fixed = FixedSettings::read(&paths.data)?.unwrap_or_default();
-    fixed.check_agent_args(args)?;
-    let mut config = cluster::agent_config(paths, &args.node, &fixed);
+    fixed.check_agent_args(&settings.server)?;
+    start.record(paths);
+    let mut config = node::agent_config(paths, &settings.node, &fixed);
     // Only under `skiff up` may a tenant's Service have a port of 127.0.0.1. With several nodes, the switch opens those.
     let balances_localhost = process::has_monitor(&paths.run) && config.lan.is_none();
-    config.loopback = args.node.loopback(is_api_on_loopback, balances_localhost);
+    config.loopback = settings.node.loopback(is_api_on_loopback, balances_localhost);
     config.registries = registries;
     config.key = joined.key;
     config.node_name = name;
-    config.restart = retired::config(&paths.run, "agent", args.node.drain_timeout);
+    config.restart = retired::config(&paths.run, "agent", settings.node.drain_timeout);
     config.node_ip = node_ip;
     config
         .server_ports
         .extend(server_port.into_iter().chain(last_port));
-    crate::commands::server::start_logging_to(|| skiff_node_agent::LogWriter);
+    logging::start_to(|| skiff_node_agent::LogWriter);
     Ok(skiff_node_agent::main(config, handover, &|stage| match stage {
         Stage::Locked => process::register(&paths.run, "agent"),
         Stage::Retired => retired::record_current(&paths.run, "agent"),

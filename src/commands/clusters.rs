@@ -6,11 +6,11 @@ use anyhow::Result;
 use serde::Serialize;
 
 use crate::{
-    cli::FormatArgs,
+    args::FormatArgs,
     local_server::LocalServer,
-    monitor::process,
     output::{aligned, say},
     paths::{Paths, is_marked, named},
+    topology,
 };
 
 #[derive(Serialize)]
@@ -24,10 +24,7 @@ struct Cluster {
 
 impl Cluster {
     fn of(name: Option<String>, paths: &Paths) -> Self {
-        let running = process::ROLES
-            .iter()
-            .any(|role| process::is_running(&paths.run, role))
-            || crate::local_nodes::is_running(paths);
+        let running = topology::has_processes(paths);
         Self {
             name,
             running,

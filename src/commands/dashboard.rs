@@ -8,14 +8,14 @@ use std::{
 use anyhow::{Context as _, Result};
 use skiff_dashboard::Dashboard;
 
-use super::{cluster_access::Access, server};
-use crate::{cli::DashboardArgs, local_nodes, output::say, paths::Paths};
+use super::inspect::Access;
+use crate::{args::DashboardArgs, choice::Choice, executor, output::say};
 
 /// Serves until the process is interrupted.
-pub fn run(paths: &Paths, args: &DashboardArgs) -> Result<()> {
-    server::runtime()?.block_on(async {
-        let mut access = Access::open(paths, &args.client).await?;
-        let forwarded = access.local.as_ref().and_then(local_nodes::command::forwarded);
+pub fn run(choice: &Choice, args: &DashboardArgs) -> Result<()> {
+    executor::runtime()?.block_on(async {
+        let mut access = Access::open(choice, args.context.as_deref()).await?;
+        let forwarded = access.local.as_ref().and_then(super::node::forwarded);
         // A followed log may be silent for hours.
         access.config.read_timeout = None;
         let port = args.port.unwrap_or(0);

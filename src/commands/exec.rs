@@ -3,12 +3,13 @@
 use std::{ffi::OsStr, io, os::unix::process::CommandExt as _, process::Command};
 
 use anyhow::{Result, ensure};
+use skiff_support::remedy;
 
 use crate::{
-    cli::ExecArgs,
-    local_nodes::command::{paths_of, serving_node},
-    monitor::process,
+    args::ExecArgs,
     paths::Paths,
+    process,
+    topology::{paths_of, serving_node},
 };
 
 /// The environment variable that marks the command. skiff commands that need the host's namespaces refuse to run while it is set.
@@ -19,8 +20,8 @@ pub fn run(paths: &Paths, args: &ExecArgs) -> Result<i32> {
     let node = &paths_of(paths, args.node.or(serving_node(paths)?))?;
     ensure!(
         process::is_running(&node.run, "agent"),
-        "no node runs here (start one with `{} up`)",
-        paths.command()
+        "no node runs here (start one with {})",
+        remedy!("up")
     );
     skiff_node_agent::host_command::enter(&node.run.join("agent"), &args.namespace)?;
     let mut command = Command::new(&args.command[0]);

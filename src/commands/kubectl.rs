@@ -14,11 +14,7 @@ use anyhow::{Context as _, Result, ensure};
 use sha2::{Digest as _, Sha256};
 use skiff_control::{KUBERNETES_MAJOR, KUBERNETES_MINOR};
 
-use super::server;
-use crate::{
-    kubeconfig, output,
-    paths::{self, Paths},
-};
+use crate::{choice::Choice, executor, output, paths};
 
 const RELEASES: &str = "https://dl.k8s.io/release";
 /// Names a mirror of [`RELEASES`].
@@ -33,12 +29,12 @@ const MAX_CHECKSUM_BYTES: usize = 4096;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Replaces this process with kubectl, which gets the kubeconfig of `cluster` if one is given.
-pub fn run(cluster: Option<&Paths>, args: &[OsString]) -> Result<()> {
+pub fn run(cluster: Option<&Choice>, args: &[OsString]) -> Result<()> {
     ensure!(
         std::env::var_os(PROBING).is_none(),
         "kubectl is a wrapper of `skiff kubectl`"
     );
-    let kubeconfig = cluster.map(kubeconfig::current_path).transpose()?;
+    let kubeconfig = cluster.map(Choice::kubeconfig_for_kubectl).transpose()?.flatten();
     let program = match installed() {
         Some(program) => program,
         None => cached()?,
@@ -90,7 +86,7 @@ fn cached() -> Result<PathBuf> {
     let base = base.as_deref().unwrap_or(RELEASES).trim_end_matches('/');
     let url = format!("{base}/{release}/bin/linux/{architecture}/kubectl");
     eprintln!("skiff: kubectl is not installed; downloading {url}");
-    let binary = server::runtime()?.block_on(download(&url));
+    let binary = executor::runtime()?.block_on(download(&url));
     let binary = binary.with_context(|| format!("cannot download kubectl (install it, or set {MIRROR})"))?;
     std::fs::create_dir_all(&dir).with_context(|| format!("create {dir:?}"))?;
     output::save(&program, |file| {

@@ -12,14 +12,14 @@ use kube::{
 use serde_json::{Value, json};
 use skiff_control::pod_ranges::{self, ANNOTATION, DEFAULT_MASK, NAMESPACE, PodRange};
 use skiff_node_agent::HostRoutes;
+use skiff_support::remedy;
 
-use super::server;
 use crate::{
-    cli::{FormatArgs, PodRangeAction},
-    cluster::FixedSettings,
-    kubeconfig,
+    args::{FormatArgs, PodRangeAction},
+    executor, kubeconfig,
     output::{self, say},
     paths::Paths,
+    settings::FixedSettings,
 };
 
 /// The container runtime version of the agents of 0.1.0, the only release that cannot route added ranges.
@@ -28,7 +28,7 @@ const OLD_AGENT: &str = "skiff://0.1.0";
 pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
     let fixed = FixedSettings::read(&paths.data)?.filter(|_| paths.ca_key().exists());
     let fixed = fixed.context("no server has been started here; run this command on a server")?;
-    server::runtime()?.block_on(async {
+    executor::runtime()?.block_on(async {
         let client = kubeconfig::client(paths).await?;
         let namespaces = Api::<Namespace>::all(client.clone());
         let namespace = namespaces.get(NAMESPACE).await.context("read the pod ranges")?;
@@ -109,7 +109,10 @@ fn check_surroundings(range: &PodRange, fixed: &FixedSettings, nodes: &[Node]) -
 
 fn remove(all: &mut Vec<PodRange>, cidr: Ipv4Net, nodes: &[Node]) -> Result<PodRange> {
     match all.iter().position(|range| range.v4 == cidr) {
-        None => bail!("{cidr} is not a pod range of this cluster; see `skiff pod-range list`"),
+        None => bail!(
+            "{cidr} is not a pod range of this cluster; see {}",
+            remedy!("pod-range list")
+        ),
         Some(0) => bail!("{cidr} is the cluster's --cluster-cidr, which cannot be removed"),
         Some(index) => {
             if let Some((node, _)) = users(cidr, nodes).next() {

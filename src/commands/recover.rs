@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, bail};
 use skiff_control::snapshot::Offline;
+use skiff_support::remedy;
 
 use crate::{commands::snapshot, output::say, paths::Paths};
 
@@ -10,7 +11,8 @@ pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
     let dir = paths.data.join("store");
     if !dir.exists() {
         bail!(
-            "{dir:?} does not exist: there is nothing to recover (`skiff snapshot restore` creates a store)"
+            "{dir:?} does not exist: there is nothing to recover ({} creates a store)",
+            remedy!("snapshot restore")
         );
     }
     let offline = Offline::open(&dir, member).context("inspect the store")?;

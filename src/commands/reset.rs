@@ -14,24 +14,21 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use skiff_control::members::identity::Identity;
 use skiff_support::atomic_file::rename_synced;
+use skiff_support::remedy;
 
-use super::install::{systemd, units};
 use crate::{
-    local_server,
-    monitor::process,
     output::{self, say},
-    paths::{Paths, is_mount_point},
-    store_origin,
+    paths::{Paths, is_mount_point, names},
+    process,
+    systemd::{self, units},
 };
 
-pub const UNFINISHED: &str = "server.resetting";
-pub const FINISHED: &str = "server.old";
 /// The entries that are set aside. The keys go first, because no release starts the server without them.
 const STATE: [&str; 8] = [
     "pki",
     "pki.joining",
     "store",
-    store_origin::FILE,
+    names::STORE_ORIGIN,
     "scheduled-backups",
     "snapshots",
     "kubeconfig",
@@ -40,22 +37,23 @@ const STATE: [&str; 8] = [
 
 /// Resets the stopped server, or finishes an interrupted reset.
 pub fn run(paths: &Paths, yes: bool) -> Result<()> {
-    let (data, skiff) = (&paths.data, paths.command());
-    let unfinished = data.join(UNFINISHED);
+    let data = &paths.data;
+    let unfinished = data.join(names::RESETTING);
     if is_waiting(paths) {
         say!("this server is reset already");
         return Ok(());
     }
     ensure!(
         crate::paths::is_marked(data)
-            && ["member.json", "pki/ca.key", "store/FORMAT", UNFINISHED]
+            && ["member.json", "pki/ca.key", "store/FORMAT", names::RESETTING]
                 .iter()
                 .any(|name| data.join(name).exists()),
         "{data:?} holds no server"
     );
     ensure!(
         !process::is_running(&paths.run, "monitor"),
-        "`skiff up` is running the server: run `{skiff} down` first, which keeps the data"
+        "`skiff up` is running the server: run {} first, which keeps the data",
+        remedy!("down")
     );
     if let Some(mounted) = STATE
         .iter()
@@ -86,10 +84,10 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         ..Identity::first()
     };
     waiting.save(data)?;
-    skiff_sys::tree::remove(paths.run.join(local_server::FILE))?;
-    create_dir(&data.join(FINISHED))?;
+    skiff_sys::tree::remove(paths.run.join(names::SERVER_ADDRESS))?;
+    create_dir(&data.join(names::RESET))?;
     let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ").to_string();
-    let old = data.join(FINISHED).join(time);
+    let old = data.join(names::RESET).join(time);
     rename_synced(&unfinished, &old).with_context(|| format!("move {unfinished:?} to {old:?}"))?;
     File::open(data)
         .and_then(|dir| dir.sync_all())
@@ -97,8 +95,10 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
     say!(
         "The server is reset; the node, its pods, volumes and images are unchanged.\n\
          Its old store and the cluster's keys are in {}: delete that once you no longer need it.\n\
-         Next, join a cluster with `{skiff} install server --join URL --token-file FILE`, or run `{skiff} restore BACKUP`.",
-        old.display()
+         Next, join a cluster with {}, or run {}.",
+        old.display(),
+        remedy!("install server --join URL --token-file FILE"),
+        remedy!("restore BACKUP")
     );
     Ok(())
 }
@@ -106,16 +106,16 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
 /// Fails while a reset is interrupted.
 pub fn check_finished(paths: &Paths) -> Result<()> {
     ensure!(
-        !paths.data.join(UNFINISHED).exists(),
-        "the reset of this server was interrupted: run `{} server reset` again",
-        paths.command()
+        !paths.data.join(names::RESETTING).exists(),
+        "the reset of this server was interrupted: run {} again",
+        remedy!("server reset")
     );
     Ok(())
 }
 
 /// Whether the server was reset, or its join was interrupted, so that it has no cluster yet.
 pub fn is_waiting(paths: &Paths) -> bool {
-    let has_state = ["pki", "store", UNFINISHED]
+    let has_state = ["pki", "store", names::RESETTING]
         .iter()
         .any(|name| paths.data.join(name).exists());
     !has_state && matches!(Identity::load(&paths.data), Ok(Some(known)) if known.joined)
@@ -158,7 +158,7 @@ mod tests {
         for moved in 0..=STATE.len() + 1 {
             let dir = tempfile::tempdir().unwrap();
             let paths = Paths::new(dir.path().into(), dir.path().join("run"));
-            let unfinished = dir.path().join(UNFINISHED);
+            let unfinished = dir.path().join(names::RESETTING);
             create_dir(&unfinished).unwrap();
             File::create(paths.server_lock()).unwrap();
             for (step, name) in STATE.iter().enumerate() {
@@ -171,7 +171,7 @@ mod tests {
             assert!(check_finished(&paths).is_err() && !is_waiting(&paths));
             run(&paths, false).unwrap();
             assert!(check_finished(&paths).is_ok() && is_waiting(&paths));
-            let old = fs::read_dir(dir.path().join(FINISHED))
+            let old = fs::read_dir(dir.path().join(names::RESET))
                 .unwrap()
                 .next()
                 .unwrap()

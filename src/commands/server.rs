@@ -16,33 +16,36 @@ use skiff_control::{
     pki::{MinTls, Pki},
 };
 use skiff_node_agent::virtual_ip;
+use skiff_support::remedy;
 
 use crate::{
-    cli::{ServerArgs, ServerCommand, TlsVersion},
-    cluster::{self, FixedSettings},
-    commands::members,
+    args::ServerCommand,
+    executor::{runtime, shutdown_signal},
+    host,
     join::NodeCredentials,
-    kubeconfig, manifests,
-    monitor::{notify, process},
+    kubeconfig, logging, manifests, members,
+    monitor::notify,
     paths::Paths,
-    server_address, store_origin,
+    process, server_address, server_url,
+    settings::{FixedSettings, Given, ServerArgs, Start, TlsVersion},
+    store_origin,
 };
 
 /// Serves until SIGTERM or SIGINT, or until one of its tasks dies. Joins first, if requested and not done yet.
-pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
-    command.token.mask();
-    start_logging();
+pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> {
+    given.mask_token();
+    let start = Start::of_process(paths, given, command.start.forget_flags)?;
+    start.check_join(true)?;
+    let args = &start.settings.server;
+    let joining = &start.settings.joining;
+    logging::start();
     if let Err(error) = skiff_sys::process::raise_fd_limit() {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
-    let backups = super::backup::Schedule::new(paths, &command.server.backups)?;
-    crate::virtual_ip::check(&command.server, None)?;
-    if command.local_only {
-        command.server.check_local_only()?;
-    }
+    let backups = crate::backup::Schedule::new(paths, &args.backups)?;
+    crate::settings::virtual_ip::check(args, None)?;
     paths.create()?;
-    let args = &command.server;
-    if let Some(lan) = crate::local_nodes::attachment(paths) {
+    if let Some(lan) = crate::topology::attachment(paths) {
         // A new switch finds the namespaces through the recorded processes.
         process::register(&paths.run, "server")?;
         lan.enter()?;
@@ -55,22 +58,23 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
     let known = Identity::load(&paths.data)?;
     // Joining and recovery change the data directory, so an unreadable file must be refused first.
     FixedSettings::read(&paths.data)?;
-    let advertise = advertised(args, command.join.as_deref(), known.as_ref())?;
+    let advertise = advertised(args, joining.join.as_deref(), known.as_ref())?;
     let advertise = SocketAddr::new(advertise, address.port());
     let has_keys = paths.ca_key().exists();
-    let mut identity = match (known, &command.join) {
+    let mut identity = match (known, &joining.join) {
         (Some(known), ..) if has_keys => known,
         (None, Some(url)) if has_keys => bail!(
             "{:?} holds a cluster of its own: to make this server a member of the one at {url}, give another --data-dir, or \
-             run `skiff server reset`",
-            paths.data
+             run {}",
+            paths.data,
+            remedy!("server reset")
         ),
         (_, Some(url)) => members::join(
             paths,
             args,
             url,
-            &command.token.read()?,
-            cluster::host_name()?,
+            &joining.read_token()?,
+            host::host_name()?,
             advertise,
         )?,
         (Some(known), ..) if known.joined => {
@@ -96,6 +100,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         identity.save(&paths.data)?;
     }
     let fixed = FixedSettings::check(args, &paths.data)?;
+    start.record(paths);
     let pki = Arc::new(Pki::open(&paths.pki())?);
     let kubeconfig = kubeconfig::Updater::start(paths, pki.clone(), address, &identity)?;
     server_address::record(paths, args, address, advertise.ip());
@@ -130,7 +135,7 @@ pub fn run(paths: &Paths, command: &ServerCommand) -> Result<()> {
         class_aliases: args.class_aliases,
         exposes_registry: args.expose_registry,
         identity,
-        host: cluster::host_name()?,
+        host: host::host_name()?,
         local_node: Box::new(local_node),
         pki: pki.clone(),
     };
@@ -213,19 +218,17 @@ pub fn advertised(args: &ServerArgs, join: Option<&str>, known: Option<&Identity
     if let Some(known) = known
         && let Some(other) = known.members.iter().find(|member| member.id != known.id)
     {
-        return Ok(cluster::address_towards(other.address.ip()).unwrap_or_else(cluster::default_address));
+        return Ok(host::address_towards(other.address.ip()).unwrap_or_else(host::default_address));
     }
     if let Some(url) = join {
-        let authority = crate::join::authority(url)?;
+        let authority = server_url::authority(url)?;
         let mut found = authority
             .to_socket_addrs()
             .with_context(|| format!("look up {authority}"))?;
-        let towards = found
-            .next()
-            .and_then(|server| cluster::address_towards(server.ip()));
-        return Ok(towards.unwrap_or_else(cluster::default_address));
+        let towards = found.next().and_then(|server| host::address_towards(server.ip()));
+        return Ok(towards.unwrap_or_else(host::default_address));
     }
-    Ok(cluster::default_address())
+    Ok(host::default_address())
 }
 
 fn listen(args: &ServerArgs) -> Result<TcpListener> {
@@ -235,55 +238,4 @@ fn listen(args: &ServerArgs) -> Result<TcpListener> {
     })?;
     listener.set_nonblocking(true)?;
     Ok(listener)
-}
-
-/// Starts logging to standard error. `SKIFF_LOG` is the filter, in the syntax of `RUST_LOG`.
-pub fn start_logging() {
-    start_logging_to(std::io::stderr);
-}
-
-/// Starts logging as [`start_logging`] does, but to another writer.
-pub fn start_logging_to<W: std::io::Write + 'static>(writer: fn() -> W) {
-    use tracing_subscriber::EnvFilter;
-    // The log engine warns of a damaged file when it truncates the record that a killed server was writing. The store detects and
-    // reports any other damage. rustls warns of every client that sends an IP address as the server name.
-    let filter = EnvFilter::try_from_env("SKIFF_LOG")
-        .unwrap_or_else(|_| EnvFilter::new("info,raft_engine=error,rustls=error"));
-    let _ = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(writer)
-        .with_ansi(false)
-        // It would report a failed write with `eprintln!`, which panics when the log file's disk is full.
-        .log_internal_errors(false)
-        .try_init();
-}
-
-/// Builds the async runtime. Two workers are enough for one member, and every thread costs memory.
-pub fn runtime() -> Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
-        .context("start the async runtime")
-}
-
-/// Builds an async runtime without worker threads.
-pub fn local_runtime() -> Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("start the async runtime")
-}
-
-/// Resolves on SIGTERM or SIGINT.
-pub async fn shutdown_signal() {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = term.recv() => {}
-        _ = int.recv() => {}
-    }
 }

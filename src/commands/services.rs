@@ -10,9 +10,9 @@ use kube::{Api, Client, api::ListParams};
 use serde::Deserialize;
 
 use crate::{
-    cli::ServicesArgs,
-    commands::{server, status},
-    kubeconfig,
+    args::ServicesArgs,
+    executor, kubeconfig,
+    node::readiness,
     output::{aligned, amount, say},
     paths::Paths,
 };
@@ -57,7 +57,7 @@ type Key = (String, u16, String);
 
 /// Prints a line for each port of each service.
 pub fn run(paths: &Paths, args: &ServicesArgs) -> Result<()> {
-    server::runtime()?.block_on(async {
+    executor::runtime()?.block_on(async {
         let client = kubeconfig::client(paths).await?;
         let before = all(&client).await?;
         tokio::time::sleep(Duration::from_secs_f64(args.interval)).await;
@@ -87,7 +87,7 @@ async fn all(client: &Client) -> Result<BTreeMap<Key, Port>> {
     let nodes = nodes.context("list nodes")?.items;
     let mut sums: BTreeMap<Key, Port> = BTreeMap::new();
     let mut asked = 0;
-    for node in nodes.iter().filter(|node| status::node_is_ready(node, None)) {
+    for node in nodes.iter().filter(|node| readiness::node_is_ready(node, None)) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let request = http::Request::get(format!("/api/v1/nodes/{name}/proxy/services")).body(Vec::new())?;
         let report: Report = client

@@ -17,12 +17,11 @@ use skiff_control::{
 };
 
 use crate::{
-    cli::{SnapshotArgs, SnapshotCommand},
-    cluster::FixedSettings,
-    commands::server,
-    kubeconfig,
+    args::{SnapshotArgs, SnapshotCommand},
+    executor, kubeconfig,
     output::say,
     paths::Paths,
+    settings::FixedSettings,
 };
 
 /// Tells the user of a restore what becomes of pending deletions.
@@ -69,7 +68,7 @@ pub fn take(paths: &Paths, file: &Path) -> Result<Summary> {
             let written = store.snapshot().write(&mut out);
             written.with_context(|| format!("write {file:?}"))
         }
-        None => server::runtime()?.block_on(save_running(paths, file, out)),
+        None => executor::runtime()?.block_on(save_running(paths, file, out)),
     })
 }
 
@@ -101,7 +100,7 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
 /// Opens the store in the data directory, including entries that are only in the log; `None` while a server has it open, or one
 /// on another node of this machine serves.
 fn stopped(paths: &Paths) -> Result<Option<Offline>> {
-    if crate::local_nodes::command::serving_server(paths)?.is_some() {
+    if crate::topology::serving_server(paths)?.is_some() {
         return Ok(None);
     }
     let id = Identity::load(&paths.data)?.map_or(Identity::first().id, |known| known.id);

@@ -1,33 +1,27 @@
 //! `skiff status`: the state of processes, nodes and pods.
 
-use std::{
-    collections::BTreeMap,
-    net::SocketAddr,
-    path::PathBuf,
-    time::{Duration, SystemTime},
-};
+use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use futures::TryStreamExt;
+use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::{
-    Api,
-    api::ListParams,
-    runtime::{WatchStreamExt, watcher},
-};
+use kube::{Api, api::ListParams};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use skiff_support::remedy;
 
 use crate::{
-    cli::FormatArgs,
-    commands::{backup::BackupStatus, install, members, server, volume},
+    args::FormatArgs,
+    backup::BackupStatus,
+    commands::volume,
+    executor,
     kubeconfig::client,
-    local_nodes,
     local_server::LocalServer,
-    manifests,
-    monitor::process::{self, ALL_ROLES, ROLES},
+    manifests, members,
+    node::readiness::node_is_ready,
     output::{printable, say},
     paths::Paths,
+    process::{self, ALL_ROLES, ROLES},
+    systemd, topology,
 };
 
 /// A process of skiff on this machine.
@@ -145,9 +139,9 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let manifests = manifests::Report::load(paths);
     let has_agent = processes.iter().any(|process| process.role == "agent");
     if is_text {
-        if local_nodes::Layout::exists(&paths.data) {
+        if topology::Layout::exists(&paths.data) {
             print_processes(&processes, &[process::SWITCH]);
-            local_nodes::command::print_status(paths)?;
+            super::node::print_status(paths)?;
         } else {
             print_processes(&processes, &ROLES);
         }
@@ -170,10 +164,10 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
         }
         super::check::warn_if_unoptimized();
     }
-    if let Some(start) = install::start_command(paths) {
+    if let Some(start) = systemd::services::start_command(paths) {
         let stopped = services
             .iter()
-            .find(|service| service.unit != install::units::PODS && service.state != "active");
+            .find(|service| service.unit != systemd::units::PODS && service.state != "active");
         if let Some(Service { unit, state }) = stopped {
             let name = unit.trim_end_matches(".service");
             bail!("{unit} is {state}: start it with `{start}`, and see `journalctl -t {name}`");
@@ -182,16 +176,16 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let is_node_only = paths.is_node_only();
     if processes.is_empty() && is_node_only {
         bail!(
-            "this node's agent is not running (start it with `{} agent`)",
-            paths.command()
+            "this node's agent is not running (start it with {})",
+            remedy!("agent")
         );
     }
     if processes.is_empty() {
-        bail!("no cluster runs here (start one with `{} up`)", paths.command());
+        bail!("no cluster runs here (start one with {})", remedy!("up"));
     }
     let cluster = match is_node_only {
         true => None,
-        false => Some(server::runtime()?.block_on(ask(paths))?),
+        false => Some(executor::runtime()?.block_on(ask(paths))?),
     };
     match (&cluster, is_text) {
         (Some(cluster), true) => print_cluster(cluster),
@@ -222,12 +216,9 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
 pub(super) fn services(paths: &Paths) -> Vec<Service> {
     let service = |unit| Service {
         unit,
-        state: install::systemd::state(unit).unwrap_or_else(|_| "unknown".into()),
+        state: systemd::state(unit).unwrap_or_else(|_| "unknown".into()),
     };
-    install::systemd::installed(paths)
-        .into_iter()
-        .map(service)
-        .collect()
+    systemd::installed(paths).into_iter().map(service).collect()
 }
 
 pub(super) fn running(paths: &Paths) -> Vec<ProcessStatus> {
@@ -350,7 +341,7 @@ fn print_cluster(cluster: &Cluster) {
         }
     }
     if cluster.members.as_array().is_some_and(|all| all.len() > 1) {
-        members::print(&cluster.members);
+        super::members::print(&cluster.members);
     }
     // Nodes on one machine have the same conditions, and some of those are long.
     let mut first_with = BTreeMap::new();
@@ -385,23 +376,6 @@ fn print_cluster(cluster: &Cluster) {
     }
 }
 
-/// Whether a node reports Ready, and has done so after `since`.
-pub fn node_is_ready(node: &Node, since: Option<SystemTime>) -> bool {
-    let conditions = node
-        .status
-        .as_ref()
-        .and_then(|s| s.conditions.as_deref())
-        .unwrap_or_default();
-    // API timestamps have whole seconds.
-    let is_new = |said: SystemTime| since.is_none_or(|since| said + Duration::from_secs(1) > since);
-    conditions.iter().any(|condition| {
-        let said = condition.last_heartbeat_time.as_ref();
-        condition.type_ == "Ready"
-            && condition.status == "True"
-            && said.map_or(since.is_none(), |said| is_new(said.0.into()))
-    })
-}
-
 fn pod_is_ready(pod: &Pod) -> bool {
     let mut conditions = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
     conditions.any(|c| c.type_ == "Ready" && c.status == "True")
@@ -413,44 +387,6 @@ fn memory(pid: i32) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
     Some(kib * 1024)
-}
-
-/// Watches the node until it is ready. Reports from before `since` do not count: they came from a previous agent.
-pub async fn wait_for_node(
-    client: kube::Client,
-    name: &str,
-    since: Option<SystemTime>,
-    timeout: Duration,
-) -> Result<()> {
-    let nodes: Api<Node> = Api::all(client);
-    let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
-    let mut last = anyhow!("it has not registered");
-    let ready = async {
-        let mut events = std::pin::pin!(watcher(nodes, config).default_backoff().applied_objects());
-        while let Some(node) = events.try_next().await.transpose() {
-            match node {
-                Ok(node) if node_is_ready(&node, since) => return,
-                Ok(node) if node_is_ready(&node, None) => {
-                    last = anyhow!("its agent has not reported since it was started");
-                }
-                Ok(node) => {
-                    let conditions = node.status.and_then(|s| s.conditions).unwrap_or_default();
-                    let ready = conditions.into_iter().find(|c| c.type_ == "Ready");
-                    last = anyhow!(
-                        "{}",
-                        ready
-                            .and_then(|c| c.message)
-                            .unwrap_or("it has no Ready condition".into())
-                    );
-                }
-                Err(error) => last = error.into(),
-            }
-        }
-    };
-    match tokio::time::timeout(timeout, ready).await {
-        Ok(()) => Ok(()),
-        Err(_) => Err(last),
-    }
 }
 
 #[cfg(test)]

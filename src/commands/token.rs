@@ -12,11 +12,11 @@ use skiff_control::pki::{
     Pki,
     join_token::{self, Record, Role},
 };
+use skiff_support::remedy;
 
-use super::server;
 use crate::{
-    cli::{FormatArgs, TokenAction, TokenArgs, TokenKind},
-    kubeconfig,
+    args::{FormatArgs, TokenAction, TokenArgs, TokenKind},
+    executor, kubeconfig,
     local_server::LocalServer,
     output::{self, say},
     paths::Paths,
@@ -25,7 +25,9 @@ use crate::{
 pub fn run(paths: &Paths, args: &TokenArgs) -> Result<()> {
     ensure!(
         paths.ca_key().exists(),
-        "no server has been started here yet (`skiff up` or `skiff server`)"
+        "no server has been started here yet ({} or {})",
+        remedy!("up"),
+        remedy!("server")
     );
     let pki = Pki::open(&paths.pki())?;
     let Some(action) = &args.action else {
@@ -37,7 +39,7 @@ pub fn run(paths: &Paths, args: &TokenArgs) -> Result<()> {
         say!("{}{token}", prefix(paths, &args.kind)?);
         return Ok(());
     };
-    server::runtime()?.block_on(async {
+    executor::runtime()?.block_on(async {
         let secrets = Api::namespaced(kubeconfig::client(paths).await?, join_token::NAMESPACE);
         match action {
             TokenAction::Create {
@@ -68,9 +70,9 @@ fn prefix(paths: &Paths, kind: &TokenKind) -> Result<String> {
         return Ok(String::new());
     }
     ensure!(
-        !crate::local_nodes::Layout::exists(&paths.data),
-        "other machines cannot join a cluster of several nodes on this machine: use `{} node add`",
-        paths.command()
+        !crate::topology::Layout::exists(&paths.data),
+        "other machines cannot join a cluster of several nodes on this machine: use {}",
+        remedy!("node add")
     );
     let server =
         LocalServer::load(paths).context("the server's address is unknown, because it is not running")?;
@@ -148,7 +150,8 @@ async fn revoke(secrets: &Api<Secret>, given: &str) -> Result<()> {
         Some(id) => id,
         None if given.contains("::") => {
             bail!(
-                "this is not a token of `skiff token create`; `skiff server rotate-keys` replaces the permanent ones"
+                "this is not a token of `skiff token create`; {} replaces the permanent ones",
+                remedy!("server rotate-keys")
             )
         }
         None => given,
@@ -156,7 +159,8 @@ async fn revoke(secrets: &Api<Secret>, given: &str) -> Result<()> {
     let is_known = records(secrets).await?.iter().any(|record| record.id == id);
     ensure!(
         is_known,
-        "there is no token with the ID {id:?}; see `skiff token list`"
+        "there is no token with the ID {id:?}; see {}",
+        remedy!("token list")
     );
     let deleted = secrets
         .delete(&join_token::secret_name(id), &DeleteParams::default())

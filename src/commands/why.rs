@@ -2,11 +2,12 @@
 
 use anyhow::{Context as _, Result, anyhow};
 
-use super::{cluster_access::Access, server};
+use super::inspect::Access;
 use crate::{
-    cli::WhyArgs,
+    args::WhyArgs,
+    choice::Choice,
+    executor,
     output::{self, printable, say},
-    paths::Paths,
 };
 
 /// The exit code if problems were found. Codes 1 and 2 mean an error and wrong usage, as for every command.
@@ -14,9 +15,9 @@ const EXIT_PROBLEMS: i32 = 3;
 const EXIT_INCOMPLETE: i32 = 4;
 
 /// Prints the diagnosis, and returns the exit code.
-pub fn run(paths: &Paths, args: &WhyArgs) -> Result<i32> {
-    let diagnosis = server::runtime()?.block_on(async {
-        let access = Access::open(paths, &args.client).await?;
+pub fn run(choice: &Choice, args: &WhyArgs) -> Result<i32> {
+    let diagnosis = executor::runtime()?.block_on(async {
+        let access = Access::open(choice, args.context.as_deref()).await?;
         let config = &access.config;
         let namespace = match args.all_namespaces {
             true => String::new(),
@@ -32,6 +33,7 @@ pub fn run(paths: &Paths, args: &WhyArgs) -> Result<i32> {
     for line in &diagnosis.lines {
         say!("{}", printable(line));
     }
+    output::note_program(&diagnosis.lines.concat());
     output::finish()?;
     Ok(match (diagnosis.has_problems, diagnosis.is_complete) {
         (true, _) => EXIT_PROBLEMS,

@@ -17,7 +17,7 @@ use skiff_control::{
 };
 
 use super::flags;
-use crate::{cli::OidcArgs, commands::server};
+use crate::{executor, logging, settings::OidcArgs};
 
 const CONTROLLERS: &str = "SKIFF_ENVTEST_CONTROLLERS";
 
@@ -104,11 +104,11 @@ struct Args {
 /// Serves until `stop` resolves.
 pub fn run(args: Vec<OsString>, stop: impl Future<Output = ()>) -> Result<()> {
     let config = flags::parse::<Args>(args, HARMLESS)?.config()?;
-    server::start_logging();
+    logging::start();
     if let Err(error) = skiff_sys::process::raise_fd_limit() {
         tracing::warn!(%error, "failed to raise the open file limit");
     }
-    let runtime = server::runtime()?;
+    let runtime = executor::runtime()?;
     let served = runtime.block_on(standalone::serve(config, stop));
     runtime.shutdown_background();
     Ok(served?)

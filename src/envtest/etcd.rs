@@ -11,7 +11,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::flags;
-use crate::commands::server;
+use crate::executor;
 
 const MAX_CONNECTIONS: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ pub fn run(args: Vec<OsString>, stop: impl Future<Output = ()>) -> Result<()> {
     let url = flags::parse::<Args>(args, "*")?.listen_client_urls;
     let address = url.strip_prefix("http://").filter(|rest| !rest.contains(','));
     let address = address.context("--listen-client-urls must be one http URL")?;
-    server::local_runtime()?.block_on(async {
+    executor::local_runtime()?.block_on(async {
         let listener = TcpListener::bind(address.trim_end_matches('/')).await;
         let listener = listener.with_context(|| format!("listen on {url}"))?;
         let connections = stream::poll_fn(|cx| listener.poll_accept(cx).map(Some));

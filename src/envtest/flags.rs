@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use anyhow::{Result, bail};
 use clap::Parser;
 
-use crate::cli::is_listed;
+use crate::settings::values::is_listed;
 
 /// Parses the flags that `T` defines, and exits as clap does on a usage error. Of the other flags, those in the list `harmless` are named
 /// on standard error. The rest are refused, so a flag of a later Kubernetes fails closed.

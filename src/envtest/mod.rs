@@ -15,10 +15,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use sha2::{Digest as _, Sha256};
 
-use crate::{
-    commands::{kubectl, server},
-    output, paths,
-};
+use crate::{commands::kubectl, executor, output, paths};
 
 const PROGRAMS: [&str; 3] = ["etcd", "kube-apiserver", "kubectl"];
 const PARENT_INTERVAL: Duration = Duration::from_millis(250);
@@ -72,7 +69,7 @@ fn stop_signal() -> impl Future<Output = ()> {
     async {
         tokio::select! {
             () = orphaned => {}
-            () = server::shutdown_signal() => {}
+            () = executor::shutdown_signal() => {}
         }
     }
 }

@@ -43,7 +43,9 @@ pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()>
     std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     let _lock = Lock::take(&target)?;
     let old = match target.exists() {
-        true => crate::text_file::read(&target, MAX_BYTES).with_context(|| format!("read {target:?}"))?,
+        true => {
+            skiff_formats::text_file::read(&target, MAX_BYTES).with_context(|| format!("read {target:?}"))?
+        }
         false => String::new(),
     };
     let mut entries = entries(&parse(own)?, name, &paths.data);
@@ -84,7 +86,7 @@ pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()>
 /// other addresses, or of a cluster with several servers, are left out because they may still work.
 pub fn stale_contexts(paths: &Paths, own: &str) -> Option<Vec<String>> {
     let target = target(paths).ok().filter(|path| path.is_file())?;
-    let merged = parse(&crate::text_file::read(&target, MAX_BYTES).ok()?).ok()?;
+    let merged = parse(&skiff_formats::text_file::read(&target, MAX_BYTES).ok()?).ok()?;
     let own = parse(own).ok().filter(|own| own["clusters"][1].is_null())?;
     let [(_, current), ..] = entries(&own, "", &paths.data);
     let is_stale = |entry: &&Value| {

@@ -11,7 +11,7 @@ mod remove;
 
 use std::{
     fs::{File, TryLockError},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -27,12 +27,15 @@ use skiff_control::{
     members::{identity::Identity, record::Record},
     pki::{self, CLUSTER, Pki, ServerEndpoint, write_private},
 };
+use skiff_support::remedy;
 use tokio::sync::watch;
 
 pub use self::remove::remove_merged;
 use crate::{
-    cli::KubeconfigArgs, cluster, commands::server, join, local_nodes, local_server::LocalServer,
+    executor, host,
+    local_server::{LocalServer, local_url},
     paths::Paths,
+    server_url, topology,
 };
 
 const USER: &str = "kubernetes-admin";
@@ -44,26 +47,31 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a server's readiness check.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints the administrator's kubeconfig or its path, or merges it into the user's.
-pub fn run(paths: &Paths, args: &KubeconfigArgs, cluster: Option<&str>) -> Result<()> {
-    if args.path {
-        crate::output::say!("{}", current_path(paths)?.display());
-        return Ok(());
-    }
+/// Returns the administrator's kubeconfig for use elsewhere: for `server`, else for the virtual IP, else with a context that answers.
+pub fn export(paths: &Paths, server: Option<&str>) -> Result<String> {
     // The stored file never names the virtual IP: local commands must also work without a quorum.
     let shared = LocalServer::load(paths).and_then(|server| server.virtual_address);
     let shared = shared.map(|address| format!("https://{address}"));
-    let text = current(paths, &read(paths)?, args.server.as_deref().or(shared.as_deref()))?;
-    if args.merge {
-        let default = cluster.map_or("skiff".into(), |name| format!("skiff-{name}"));
-        let address = match args.server {
-            Some(_) => merge::Address::Pinned,
-            None => merge::Address::Default,
-        };
-        return merge::run(paths, &text, args.context.as_ref().unwrap_or(&default), address);
-    }
-    crate::output::write(format_args!("{text}"));
-    Ok(())
+    current(paths, &read(paths)?, server.or(shared.as_deref()))
+}
+
+/// Merges the result of [`export`] into the user's kubeconfig, as the context `name`.
+pub fn merge_as(paths: &Paths, server: Option<&str>, name: &str) -> Result<()> {
+    let address = match server {
+        Some(_) => merge::Address::Pinned,
+        None => merge::Address::Default,
+    };
+    merge::run(paths, &export(paths, server)?, name, address)
+}
+
+/// Returns the data directory from which [`merge_as`] has written a cluster entry.
+pub fn merged_from(cluster: &kube::config::Cluster) -> Option<std::path::PathBuf> {
+    let owner = cluster
+        .extensions
+        .iter()
+        .flatten()
+        .find(|named| named.name == merge::OWNER)?;
+    Some(owner.extension["data-dir"].as_str()?.into())
 }
 
 /// Merges again into each context of the user's kubeconfig that still has an earlier cluster of this data directory, or an earlier port.
@@ -95,7 +103,7 @@ fn current(paths: &Paths, stored: &str, server: Option<&str>) -> Result<String> 
     let mut admin = AdminKubeconfig::parse(stored)
         .with_context(|| format!("kubeconfig {:?}", paths.admin_kubeconfig()))?;
     if let Some(url) = server {
-        join::authority(url)?;
+        server_url::authority(url)?;
         return Ok(admin.text(&[ServerEndpoint::only(url.trim_end_matches('/'))], CLUSTER));
     }
     admin.choose(paths)?;
@@ -114,7 +122,7 @@ pub async fn node_client(paths: &Paths) -> Result<Client> {
 }
 
 /// Reads the kubeconfig that this machine's server wrote, without the entries of other clusters.
-fn read(paths: &Paths) -> Result<String> {
+pub fn read(paths: &Paths) -> Result<String> {
     if paths.is_node_only() {
         let port = forwarder(paths).map_or_else(|| "PORT".into(), |port| port.to_string());
         anyhow::bail!(
@@ -125,8 +133,8 @@ fn read(paths: &Paths) -> Result<String> {
     let path = paths.admin_kubeconfig();
     let stored = std::fs::read_to_string(&path).with_context(|| {
         format!(
-            "read {path:?} (there is no cluster here yet: start one with `{} up`)",
-            paths.command()
+            "read {path:?} (there is no cluster here yet: start one with {})",
+            remedy!("up")
         )
     })?;
     additions::without(stored).with_context(|| format!("kubeconfig {path:?}"))
@@ -154,6 +162,16 @@ pub async fn admin_config(paths: &Paths) -> Result<Config> {
         return Ok(config);
     }
     local.context("the kubeconfig has no context")
+}
+
+/// Returns the client settings of the current context.
+pub async fn current_config(kubeconfig: &Kubeconfig) -> Result<Config> {
+    let context = kubeconfig.current_context.as_ref();
+    config(
+        kubeconfig,
+        context.context("the kubeconfig has no current context")?,
+    )
+    .await
 }
 
 /// Returns the client settings of one context.
@@ -254,7 +272,7 @@ impl AdminKubeconfig {
             None
         };
         // The probes get a thread of their own, because the caller's may be in a runtime already.
-        let probe = || anyhow::Ok(server::runtime()?.block_on(first_ready));
+        let probe = || anyhow::Ok(executor::runtime()?.block_on(first_ready));
         let probed = std::thread::scope(|scope| scope.spawn(probe).join());
         let answers = probed.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
         match answers {
@@ -280,8 +298,8 @@ async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
 /// Returns the forwarder port of the local agent, whose file is locked while it listens.
 fn forwarder(paths: &Paths) -> Option<u16> {
     // The forwarder of one of several local nodes is in another network namespace, so the switch takes its place.
-    if local_nodes::attachment(paths).is_some() {
-        return local_nodes::machine_port(paths);
+    if topology::attachment(paths).is_some() {
+        return topology::machine_port(paths);
     }
     let path = paths.forwarder();
     let file = File::open(&path).ok()?;
@@ -293,15 +311,6 @@ fn forwarder(paths: &Paths) -> Option<u16> {
 
 fn forwarder_place(port: u16) -> ServerEndpoint {
     ServerEndpoint::only(format!("https://127.0.0.1:{port}"))
-}
-
-/// Returns the URL at which local clients reach a server on this machine.
-pub fn local_url(address: SocketAddr) -> String {
-    let local = match address.ip() {
-        ip if ip.is_unspecified() => IpAddr::from(Ipv4Addr::LOCALHOST),
-        ip => ip,
-    };
-    format!("https://{}", SocketAddr::new(local, address.port()))
 }
 
 /// Keeps the administrator's kubeconfig up to date.
@@ -331,10 +340,10 @@ impl Updater {
             issued: issue(&pki)?,
             pki,
             local: ServerEndpoint {
-                name: cluster::host_name()?,
+                name: host::host_name()?,
                 url: local_url(address),
             },
-            switch_port: local_nodes::machine_port(paths),
+            switch_port: topology::machine_port(paths),
             me: identity.id,
             written: String::new(),
         };

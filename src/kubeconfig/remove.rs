@@ -22,8 +22,8 @@ use super::{
 use crate::{
     output::{self, say},
     paths::Paths,
-    text_file,
 };
+use skiff_formats::text_file;
 
 /// Removes the merged entries of this data directory from the files of `KUBECONFIG` and from
 /// `~/.kube/config`. A file that cannot be changed does not keep the others from being changed. The error

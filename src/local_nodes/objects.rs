@@ -16,8 +16,7 @@ use kube::{
 use serde_json::json;
 use skiff_protocol::placement;
 
-use super::NodeId;
-use crate::{commands::server, kubeconfig, paths::Paths};
+use crate::{executor, kubeconfig, paths::Paths, topology::NodeId};
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -25,8 +24,8 @@ const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
 /// Repeats idempotent requests until they succeed, because the servers may be electing a leader. Starts no thread, which would keep the
 /// process from entering a user namespace.
-pub(super) fn with_client<T>(cluster: &Paths, work: impl AsyncFn(&Client) -> Result<T>) -> Result<T> {
-    server::local_runtime()?.block_on(async {
+pub fn with_client<T>(cluster: &Paths, work: impl AsyncFn(&Client) -> Result<T>) -> Result<T> {
+    executor::local_runtime()?.block_on(async {
         let client = kubeconfig::client(cluster).await?;
         let mut last = anyhow!("the API server does not answer");
         let attempts = async {
@@ -45,7 +44,7 @@ pub(super) fn with_client<T>(cluster: &Paths, work: impl AsyncFn(&Client) -> Res
 }
 
 /// Deletes a Node and its pods. The control plane would keep the pods for a while, in case they still run.
-pub(super) async fn delete(client: &Client, id: NodeId) -> Result<()> {
+pub async fn delete(client: &Client, id: NodeId) -> Result<()> {
     let nodes = Api::<Node>::all(client.clone());
     unless_gone(nodes.delete(&id.to_string(), &DeleteParams::default()).await)?;
     delete_pods(client, id, |_| true).await
@@ -53,7 +52,7 @@ pub(super) async fn delete(client: &Client, id: NodeId) -> Result<()> {
 
 /// Marks the Nodes unreachable, and deletes the pods that would eventually be evicted from them. An agent's next report makes its Node
 /// ready again. The out-of-service taint is not used, because a node that starts without a quorum could not remove it.
-pub(super) async fn evict(client: &Client, ids: &[NodeId]) -> Result<()> {
+pub async fn evict(client: &Client, ids: &[NodeId]) -> Result<()> {
     let nodes = Api::<Node>::all(client.clone());
     let unknown = Patch::Strategic(json!({"status": {"conditions": [{
         "type": "Ready",

@@ -1,18 +1,17 @@
-//! Divides the flags of `skiff up` between the switch and the nodes.
+//! Divides the settings of `skiff up` between the switch and the nodes.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use anyhow::{Result, ensure};
 use skiff_node_agent::IngressConfig;
 
-use super::{Layout, NodeId};
 use crate::{
-    cli::{Egress, UpArgs},
-    monitor,
+    settings::{Egress, Settings},
+    topology::{Layout, NodeId},
 };
 
 /// Refuses the flags that cannot apply to several nodes on one machine.
-pub fn check(UpArgs { server, node, .. }: &UpArgs) -> Result<()> {
+pub fn check(Settings { server, node, .. }: &Settings) -> Result<()> {
     for (flag, is_given) in [
         ("--node-name", node.node_name.is_some()),
         ("--node-ip", node.node_ip.is_some()),
@@ -41,7 +40,7 @@ pub fn check(UpArgs { server, node, .. }: &UpArgs) -> Result<()> {
 }
 
 /// Returns the machine's addresses of the API. The kubeconfig always names 127.0.0.1.
-pub(super) fn api_addresses(UpArgs { server, node, .. }: &UpArgs) -> Vec<SocketAddr> {
+pub fn api_addresses(Settings { server, node, .. }: &Settings) -> Vec<SocketAddr> {
     let covers_loopback = server.listen.is_unspecified() || server.listen == Ipv4Addr::LOCALHOST;
     let loopback = [
         (!covers_loopback).then_some(server.port),
@@ -55,22 +54,22 @@ pub(super) fn api_addresses(UpArgs { server, node, .. }: &UpArgs) -> Vec<SocketA
 }
 
 /// Returns the Ingress settings with the machine's default ports. The nodes use the same ports, so that redirects lead to the right one.
-pub(super) fn ingress(args: &UpArgs) -> IngressConfig {
+pub fn ingress(settings: &Settings) -> IngressConfig {
     let lowest = skiff_node_agent::lowest_unprivileged_port();
     let permitted = |port: u16| match nix::unistd::getuid().is_root() || port >= lowest {
         true => port,
         false => 8000 + port,
     };
-    let mut config = args.node.ingress.config();
+    let mut config = settings.node.ingress.config();
     config.http_port.get_or_insert(permitted(80));
     config.https_port.get_or_insert(permitted(443));
     config
 }
 
-/// Returns the options of a node's monitor.
-pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<String> {
-    let mut args = cluster.clone();
-    let UpArgs { server, node, .. } = &mut args;
+/// Returns the settings of a node's monitor.
+pub fn of_node(cluster: &Settings, layout: &Layout, id: NodeId) -> Settings {
+    let mut settings = cluster.clone();
+    let Settings { server, node, .. } = &mut settings;
     let address = Some(layout.address(id).into());
     let listen = std::mem::replace(&mut server.listen, Ipv4Addr::UNSPECIFIED.into());
     if !listen.is_unspecified() {
@@ -102,8 +101,7 @@ pub(super) fn of_node(cluster: &UpArgs, layout: &Layout, id: NodeId) -> Vec<Stri
             log.as_mut_os_string().push(format!(".{id}"));
         }
     }
-    let mut options = monitor::arguments(&args);
     // The usual kubelet port is free within a node, and a random port could hide a port of the machine's loopback.
-    options.retain(|option| option != "--kubelet-port=0");
-    options
+    node.kubelet.prefer_usual_port();
+    settings
 }

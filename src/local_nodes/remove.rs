@@ -5,32 +5,22 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 
 use super::{
-    DIR, Layout, Node, NodeId,
     objects::{self, with_client},
-    state::State,
     stop,
 };
 use crate::{
-    cli::DownArgs,
-    commands::{
-        down, members,
-        purge::{Consent, Policies},
-        volume,
-    },
+    members,
+    node::volumes,
     output::{self, say},
     paths::Paths,
+    teardown::{self, Consent, Policies, PurgeArgs},
+    topology::{DIR, Layout, Node, NodeId, State},
 };
 
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Removes a node. Repeating it finishes an interrupted removal.
-pub(super) fn run(
-    cluster: &Paths,
-    mut layout: Layout,
-    mut state: State,
-    id: NodeId,
-    yes: bool,
-) -> Result<()> {
+pub fn run(cluster: &Paths, mut layout: Layout, mut state: State, id: NodeId, yes: bool) -> Result<()> {
     let nodes = layout.select(cluster, &[id])?;
     let node = &nodes[0];
     ensure!(
@@ -54,9 +44,9 @@ pub(super) fn run(
     stop::shut_down(cluster, &mut state, &nodes, SHUTDOWN_TIMEOUT)?;
     with_client(cluster, async |client| objects::delete(client, id).await)
         .context("delete the Node and its pods")?;
-    let skiff = node.paths.command();
+    let skiff = node.paths.program();
     skiff_node_agent::map_ids()?;
-    down::purge(&node.paths, &consent, &skiff)?;
+    teardown::purge(&node.paths, &consent, &skiff)?;
     layout.members.remove(&id);
     layout.save(cluster)?;
     say!("removed {id}");
@@ -68,11 +58,11 @@ fn ask(node: &Node, yes: bool) -> Result<Consent> {
     if yes {
         return Ok(Consent::All);
     }
-    let volumes = volume::visible(&volume::store(&node.paths))?;
+    let volumes = volumes::visible(&volumes::store(&node.paths))?;
     if !volumes.is_empty() {
         eprintln!("{} holds these persistent volumes:", node.id);
         for found in &volumes {
-            eprintln!("  {}", volume::describe(found));
+            eprintln!("  {}", volumes::describe(found));
         }
         output::confirm_change("Delete them with the node?")?;
     }
@@ -98,10 +88,10 @@ pub struct Purge {
 
 impl Purge {
     /// Obtains the consent to a purge for each node. Changes nothing.
-    pub fn prepare(cluster: &Paths, args: &DownArgs, policies: &Policies) -> Result<Self> {
+    pub fn prepare(cluster: &Paths, args: &PurgeArgs, policies: &Policies) -> Result<Self> {
         let prepare = |node: Node| {
             let consent = Consent::obtain(&node.paths, args, policies)?;
-            let skiff = node.paths.command();
+            let skiff = node.paths.program();
             Ok((node, consent, skiff))
         };
         // Without a layout, only volumes that an earlier purge kept are this cluster's.
@@ -118,9 +108,9 @@ impl Purge {
         let mut keeps_volumes = false;
         for (node, consent, skiff) in &self.nodes {
             skiff_node_agent::map_ids()?;
-            down::record_policies(&node.paths, policies);
+            teardown::record_policies(&node.paths, policies);
             if let Some(consent) = consent {
-                keeps_volumes |= down::purge(&node.paths, consent, skiff)?;
+                keeps_volumes |= teardown::purge(&node.paths, consent, skiff)?;
             }
         }
         if !self.nodes.is_empty() || Layout::exists(&cluster.data) {

@@ -11,47 +11,52 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use skiff_control::pki::Pki;
 use skiff_node_agent::lan::Host;
+use skiff_support::remedy;
 
-use super::{Layout, Node, NodeId, options, state::State, stop, switch};
+use super::{options, stop, switch};
 use crate::{
-    cli::UpArgs,
-    cluster::FixedSettings,
-    commands::{members, server, up, volume},
-    join, kubeconfig,
-    monitor::{self, launch::Launch, process},
+    executor, join, kubeconfig, local_server, members,
+    monitor::{self, launch::Launch},
+    node::{readiness, volumes},
     output::say,
     paths::Paths,
+    process,
+    settings::{FixedSettings, Settings},
+    topology::{Layout, Node, NodeId, State},
 };
 
 /// The members' roles are polled, because they cannot be watched.
 const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. Returns the number of nodes. `args` apply unless
-/// the cluster runs. The caller holds the [`super::lock`].
-pub fn up(cluster: &Paths, mut layout: Layout, fixed: &FixedSettings, args: &UpArgs) -> Result<usize> {
+/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. Returns the number of nodes. `settings` apply unless
+/// the cluster runs. The caller holds the [`crate::topology::lock`].
+pub fn up(
+    cluster: &Paths,
+    mut layout: Layout,
+    fixed: &FixedSettings,
+    settings: &Settings,
+    timeout: Duration,
+) -> Result<usize> {
     if Layout::exists(&cluster.data) {
         // The layout may have changed before the lock was taken.
         layout = Layout::load(cluster)?;
     } else {
         layout.choose_range(fixed);
-        layout.api_port = args.server.port;
+        layout.api_port = settings.server.port;
         layout.save(cluster)?;
     }
     let running = State::load(cluster)?;
     let is_fresh = running.is_none();
-    let mut state = running.unwrap_or(State {
-        options: monitor::arguments(args),
-        ..State::default()
-    });
+    let mut state = running.unwrap_or_else(|| State::new(settings));
     state.end_partitions();
     let mut nodes = Vec::new();
     for (id, member) in &layout.members {
         match member.is_leaving {
-            true => eprintln!("skiff: warning: {}", half_removed(cluster, *id)),
+            true => eprintln!("skiff: warning: {}", half_removed(*id)),
             false => nodes.push(Node::new(cluster, *id)),
         }
     }
-    let started = start(cluster, &layout, state, &nodes, Duration::from_secs(args.timeout));
+    let started = start(cluster, &layout, state, &nodes, timeout);
     // A lone switch would hold the ports, and keep the user from correcting the flags.
     if started.is_err() && is_fresh && nodes.iter().all(|node| node.process("server").is_none()) {
         stop::down(cluster)?;
@@ -59,15 +64,15 @@ pub fn up(cluster: &Paths, mut layout: Layout, fixed: &FixedSettings, args: &UpA
     started.map(|_| nodes.len())
 }
 
-fn half_removed(cluster: &Paths, id: NodeId) -> String {
+fn half_removed(id: NodeId) -> String {
     format!(
-        "the removal of {id} was interrupted: finish it with `{} node remove {id}`",
-        cluster.command()
+        "the removal of {id} was interrupted: finish it with {}",
+        remedy!("node remove {id}")
     )
 }
 
 /// Starts these nodes. Returns whether they are ready, which they cannot be without a quorum or beyond a partition.
-pub(super) fn start(
+pub fn start(
     cluster: &Paths,
     layout: &Layout,
     mut state: State,
@@ -76,7 +81,7 @@ pub(super) fn start(
 ) -> Result<bool> {
     for node in nodes {
         let member = layout.members[&node.id];
-        ensure!(!member.is_leaving, "{}", half_removed(cluster, node.id));
+        ensure!(!member.is_leaving, "{}", half_removed(node.id));
         if let Entry::Vacant(entry) = state.topology.hosts.entry(node.id.0) {
             // An interrupted kill leaves processes in a namespace that has no link.
             stop::halt(std::slice::from_ref(node))?;
@@ -87,14 +92,13 @@ pub(super) fn start(
         }
         create_dirs(cluster, node)?;
     }
-    let args = UpArgs::of(&state.options)
-        .context("the running cluster has options that this version does not support")?;
+    let settings = state.settings()?;
     state.save(cluster)?;
     let starter = Starter {
         cluster,
         layout,
         state,
-        args,
+        settings,
         begin: Instant::now(),
         timeout,
     };
@@ -122,7 +126,7 @@ struct Starter<'a> {
     cluster: &'a Paths,
     layout: &'a Layout,
     state: State,
-    args: UpArgs,
+    settings: Settings,
     begin: Instant,
     timeout: Duration,
 }
@@ -134,7 +138,7 @@ impl Starter<'_> {
             .map(|node| process::surviving(&node.paths.run, "agent").filter(|agent| !agent.is_outdated()))
             .collect();
         for node in nodes.iter().filter(|node| !node.is_running()) {
-            up::outwait_last_heartbeat(&node.paths);
+            readiness::outwait_last_heartbeat(&node.paths);
         }
         let begun = SystemTime::now();
         let (servers, workers): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| self.is_server(node.id));
@@ -166,7 +170,7 @@ impl Starter<'_> {
             let since = agent
                 .is_none_or(|agent| monitor::retired::has_left(&node.paths.run, "agent", agent))
                 .then_some(begun);
-            up::wait_for_node(
+            readiness::wait_for_local_node(
                 self.cluster,
                 &node.paths,
                 &node.id.to_string(),
@@ -202,32 +206,31 @@ impl Starter<'_> {
             Some(_) => return Ok(None),
             None => {}
         }
-        let options = options::of_node(&self.args, self.layout, node.id);
+        let settings = options::of_node(&self.settings, self.layout, node.id);
         if !node.is_running() {
-            let args = UpArgs::of(&options)?;
-            if let Some(dir) = args
+            if let Some(dir) = settings
                 .node
                 .volume_dir
                 .clone()
                 .or_else(|| self.remembered_volume_dir(node))
             {
-                volume::store(&node.paths).use_dir(&dir)?;
+                volumes::store(&node.paths).use_dir(&dir)?;
             }
             if self.is_server(node.id) {
-                monitor::prepare(&node.paths, &args, &node.id.to_string())?;
+                monitor::prepare(&node.paths, &settings, &node.id.to_string())?;
             } else if let Ok(server) = self.live_server() {
                 // The server that the node joined may be gone.
                 join::set_server(&node.paths, &format!("https://{}", self.server_address(server)))?;
             }
         }
-        Launch::node(&node.paths, &options)?.recorded().map(Some)
+        Launch::node(&node.paths, &settings)?.recorded().map(Some)
     }
 
     /// Returns a new node's subdirectory of the `--volume-dir` of an earlier start. Only the nodes that existed then have recorded that
     /// flag.
     fn remembered_volume_dir(&self, node: &Node) -> Option<PathBuf> {
-        let first = volume::store(self.cluster).current_dir().ok()?;
-        if !first.ends_with(NodeId::FIRST.to_string()) || volume::store(&node.paths).may_have_volumes() {
+        let first = volumes::store(self.cluster).current_dir().ok()?;
+        if !first.ends_with(NodeId::FIRST.to_string()) || volumes::store(&node.paths).may_have_volumes() {
             return None;
         }
         if !first.exists() {
@@ -260,12 +263,12 @@ impl Starter<'_> {
     /// Joins on the node's behalf, through the switch, so that no token is stored or passed on.
     fn join(&self, node: &Node) -> Result<()> {
         let pki = Pki::open(&Node::new(self.cluster, self.live_server()?).paths.pki())?;
-        let url = kubeconfig::local_url((Ipv4Addr::LOCALHOST, self.args.server.port).into());
+        let url = local_server::local_url((Ipv4Addr::LOCALHOST, self.settings.server.port).into());
         let (name, address) = (node.id.to_string(), self.server_address(node.id));
         if self.is_server(node.id) {
             members::join(
                 &node.paths,
-                &self.args.server,
+                &self.settings.server,
                 &url,
                 &pki.server_token(),
                 name,
@@ -294,7 +297,7 @@ impl Starter<'_> {
             }
         };
         let waited =
-            server::runtime()?.block_on(async { tokio::time::timeout(self.remaining(), voting).await });
+            executor::runtime()?.block_on(async { tokio::time::timeout(self.remaining(), voting).await });
         waited.context("the new servers did not become voters")?
     }
 }
@@ -305,7 +308,7 @@ fn is_member(node: &Node) -> bool {
 }
 
 /// Whether more than half of the members are connected to each other.
-pub(super) fn has_quorum(cluster: &Paths, layout: &Layout, state: &State) -> bool {
+pub fn has_quorum(cluster: &Paths, layout: &Layout, state: &State) -> bool {
     let staying = layout.members.iter().filter(|(_, member)| !member.is_leaving);
     let members = staying.map(|(id, _)| Node::new(cluster, *id)).filter(is_member);
     let serving = state.topology.serving();

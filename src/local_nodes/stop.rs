@@ -8,16 +8,19 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::Signal;
 
-use super::{Node, NodeId, state::State, switch};
+use super::switch;
 use crate::{
-    cluster::{self, FixedSettings},
-    commands::down,
-    monitor::{self, launch, process},
+    monitor::{self, launch},
+    node,
     paths::{self, IN_RUN, Paths},
+    process,
+    settings::FixedSettings,
+    teardown,
+    topology::{self, Node, NodeId, State},
 };
 
 /// Shuts nodes down as a host would: pods first, then the server, then the link.
-pub(super) fn shut_down(cluster: &Paths, state: &mut State, nodes: &[Node], timeout: Duration) -> Result<()> {
+pub fn shut_down(cluster: &Paths, state: &mut State, nodes: &[Node], timeout: Duration) -> Result<()> {
     // The monitor is killed, because on SIGTERM it would end its agent before the pods.
     end(nodes, "monitor", Signal::SIGKILL, monitor::STOP_TIMEOUT);
     end(nodes, "agent", Signal::SIGPWR, timeout);
@@ -26,7 +29,7 @@ pub(super) fn shut_down(cluster: &Paths, state: &mut State, nodes: &[Node], time
 }
 
 /// Kills nodes as a power cut would. The links go first, so that no peer sees a connection close.
-pub(super) fn kill(cluster: &Paths, state: &mut State, nodes: &[Node]) -> Result<()> {
+pub fn kill(cluster: &Paths, state: &mut State, nodes: &[Node]) -> Result<()> {
     for node in nodes {
         state.topology.hosts.remove(&node.id.0);
     }
@@ -50,13 +53,13 @@ pub fn down(cluster: &Paths) -> Result<()> {
 }
 
 /// Kills the nodes' processes and pods, and removes what they leave.
-pub(super) fn halt(nodes: &[Node]) -> Result<()> {
+pub fn halt(nodes: &[Node]) -> Result<()> {
     for role in process::ROLES {
         end(nodes, role, Signal::SIGKILL, monitor::STOP_TIMEOUT);
     }
     for node in nodes {
         monitor::retired::end_all(&node.paths.run, "agent");
-        down::lock_stopped(&node.paths)?;
+        teardown::lock_stopped(&node.paths)?;
     }
     // Each node is cleaned by a child process, because cleaning enters the mount namespace of the node's pods.
     let used = nodes.iter().filter(|node| {
@@ -83,13 +86,13 @@ pub(super) fn halt(nodes: &[Node]) -> Result<()> {
 }
 
 /// Cleans up after the pods of a stopped node. [`halt`] runs this in a child process.
-pub(super) fn clean(node: &Paths) -> Result<()> {
+pub fn clean(node: &Paths) -> Result<()> {
     ensure!(
-        super::attachment(node).is_some() && !process::is_running(&node.run, "agent"),
+        topology::attachment(node).is_some() && !process::is_running(&node.run, "agent"),
         "{:?} is not a stopped node",
         node.data
     );
-    let config = cluster::agent_config(node, &Default::default(), &FixedSettings::default());
+    let config = node::agent_config(node, &Default::default(), &FixedSettings::default());
     skiff_node_agent::clean(&config, skiff_node_agent::Stopping::Immediate)
 }
 

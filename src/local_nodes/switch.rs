@@ -8,28 +8,24 @@ use skiff_node_agent::{
     lan::{self, SwitchConfig},
 };
 
-use super::{Layout, Node, options, state::State};
+use super::options;
 use crate::{
-    cli::UpArgs,
-    cluster::FixedSettings,
-    commands::server,
-    monitor::{
-        self,
-        launch::Launch,
-        notify,
-        process::{self, Process, SWITCH, SWITCH_MONITOR},
-        retired,
-    },
-    paths::Paths,
+    logging,
+    monitor::{self, launch::Launch, notify, retired},
+    paths::{Paths, names},
+    process::{self, Process, SWITCH, SWITCH_MONITOR},
+    settings::FixedSettings,
+    topology::{Layout, Node, State},
 };
 
-pub const SOCKET: &str = "switch.sock";
-
 /// Starts the switch and its monitor unless both run this version, and waits until it serves. The state must have been saved.
-pub(super) fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
+pub fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
     let [supervisor, switch] = process::SWITCH_ROLES.map(|role| process::surviving(&cluster.run, role));
     if let Some(supervisor) = supervisor {
-        if switch.is_some() && !supervisor.is_outdated() && lan::sync(&cluster.run.join(SOCKET)).is_ok() {
+        if switch.is_some()
+            && !supervisor.is_outdated()
+            && lan::sync(&cluster.run.join(names::SWITCH_SOCKET)).is_ok()
+        {
             return Ok(());
         }
         monitor::make_way(&cluster.run, supervisor, SWITCH);
@@ -38,7 +34,7 @@ pub(super) fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
 }
 
 /// Stops the switch, and with it the network.
-pub(super) fn stop(cluster: &Paths) {
+pub fn stop(cluster: &Paths) {
     for role in [SWITCH_MONITOR, SWITCH] {
         process::running(&cluster.run, role).for_each(|process| process.end(monitor::STOP_TIMEOUT));
     }
@@ -47,9 +43,9 @@ pub(super) fn stop(cluster: &Paths) {
 
 /// Runs the switch in this process.
 pub fn run(cluster: &Paths) -> Result<()> {
-    server::start_logging();
+    logging::start();
     let state = || State::read(&cluster.run)?.context("the cluster is down");
-    let args = UpArgs::of(&state()?.options)?;
+    let settings = state()?.settings()?;
     // The switch records itself, because its monitor may have been killed before doing so.
     Process::record_current(&cluster.run, SWITCH)?;
     let fixed = FixedSettings::read(&cluster.data)?.unwrap_or_default();
@@ -58,26 +54,33 @@ pub fn run(cluster: &Paths) -> Result<()> {
     let processes = nodes.iter().flat_map(|node| {
         ["server", "agent"].map(|role| Some((node.id.0, node.process(role)?.pid().cast_unsigned())))
     });
-    let mut ingress = options::ingress(&args);
-    if args.server.disable.contains(&skiff_control::Component::Ingress) {
+    let mut ingress = options::ingress(&settings);
+    if settings
+        .server
+        .disable
+        .contains(&skiff_control::Component::Ingress)
+    {
         (ingress.http_port, ingress.https_port) = (None, None);
     }
     let config = SwitchConfig {
         dir: cluster.run.join(process::SWITCH_DIR),
-        socket: cluster.run.join(SOCKET),
+        socket: cluster.run.join(names::SWITCH_SOCKET),
         kubeconfig: cluster.admin_kubeconfig(),
         context: skiff_control::pki::CLUSTER.into(),
         range: layout.range,
         cluster_cidr: fixed.cluster_cidr.v4,
         service_cidr: fixed.service_cidr.v4,
-        egress: args.node.egress.mode(),
+        egress: settings.node.egress.mode(),
         api_port: layout.api_port,
-        api_addresses: options::api_addresses(&args),
+        api_addresses: options::api_addresses(&settings),
         ingress,
-        restart: retired::config(&cluster.run, SWITCH, args.node.drain_timeout),
-        balancer_address: args.node.loopback_address().unwrap_or(Ipv4Addr::LOCALHOST.into()),
-        loopback_ports: args.node.loopback_ports(),
-        node_port_addresses: args.node.node_port_address,
+        restart: retired::config(&cluster.run, SWITCH, settings.node.drain_timeout),
+        balancer_address: settings
+            .node
+            .loopback_address()
+            .unwrap_or(Ipv4Addr::LOCALHOST.into()),
+        loopback_ports: settings.node.loopback_ports(),
+        node_port_addresses: settings.node.node_port_address,
         processes: processes.flatten().collect(),
         agent_dirs: nodes.iter().map(|node| node.paths.run.join("agent")).collect(),
     };

@@ -9,11 +9,12 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 
-use super::{
-    READY, last_line, open_log,
+use super::{READY, last_line, open_log};
+use crate::{
+    paths::Paths,
     process::{self, Process, SWITCH, SWITCH_MONITOR},
+    settings::{CONFIG_VARIABLE, Settings},
 };
-use crate::paths::Paths;
 
 /// Returns a command that runs this program with these directories.
 pub fn own_command(paths: &Paths) -> Command {
@@ -24,7 +25,7 @@ pub fn own_command(paths: &Paths) -> Command {
         .arg("--run-dir")
         .arg(&paths.run)
         // The options include those of the configuration file. Server and agent inherit this.
-        .env(crate::config::VARIABLE, "/dev/null")
+        .env(CONFIG_VARIABLE, "/dev/null")
         .current_dir("/");
     command
 }
@@ -41,12 +42,12 @@ pub struct Launch {
 
 impl Launch {
     /// Starts the monitor of a server and an agent.
-    pub fn node(paths: &Paths, options: &[String]) -> Result<Self> {
+    pub fn node(paths: &Paths, settings: &Settings) -> Result<Self> {
         Self::spawn(
             paths,
             "monitor",
             "server",
-            own_command(paths).arg("monitor").args(options),
+            own_command(paths).arg("monitor").args(settings.arguments()),
         )
     }
 

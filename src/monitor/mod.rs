@@ -11,7 +11,6 @@
 
 pub mod launch;
 pub mod notify;
-pub mod process;
 pub mod retired;
 pub mod scope;
 pub mod service;
@@ -39,17 +38,15 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use skiff_support::Backoff;
 
 use crate::{
-    cli::{NodeArgs, ServerArgs, UpArgs, flags, millis, value_name},
-    kubeconfig,
+    local_server,
     output::say,
-    paths::Paths,
+    paths::{Paths, names},
+    process::{self, Process},
+    settings::Settings,
 };
-use process::Process;
 
 /// The report that the server or the switch serves.
 const READY: &str = "server ready";
-/// The notification socket of the switch's monitor, which shares its run directory with the first node's monitor.
-pub const SWITCH_NOTIFY_SOCKET: &str = "switch-notify.sock";
 /// Time for a child to exit before it is killed.
 const CHILD_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for the monitor to stop both children and exit.
@@ -76,14 +73,14 @@ struct Child {
 }
 
 /// Supervises a node until SIGTERM.
-pub fn run(paths: &Paths, args: &UpArgs) -> Result<()> {
+pub fn run(paths: &Paths, settings: &Settings) -> Result<()> {
     supervise(paths, "monitor", process::notify_socket(&paths.run), || {
         // The agent is adopted first: if it must exit, it still needs its server.
-        let agent = Child::adopt(paths, "agent", agent_arguments(&args.node, &args.server));
+        let agent = Child::adopt(paths, "agent", settings.agent_arguments());
         if paths.is_node_only() {
             return [Some(agent), None];
         }
-        let server = Child::adopt(paths, "server", server_arguments(&args.server));
+        let server = Child::adopt(paths, "server", settings.server_arguments());
         [Some(agent), Some(server)]
     })
 }
@@ -93,7 +90,7 @@ pub fn run_for_switch(paths: &Paths) -> Result<()> {
     supervise(
         paths,
         process::SWITCH_MONITOR,
-        paths.run.join(SWITCH_NOTIFY_SOCKET),
+        paths.run.join(names::SWITCH_NOTIFY_SOCKET),
         || [None, Some(Child::adopt(paths, process::SWITCH, Vec::new()))],
     )
 }
@@ -438,109 +435,10 @@ pub fn last_line(paths: &Paths, role: &str) -> String {
         .map_or_else(|| format!("see {}", log.display()), str::to_owned)
 }
 
-fn server_arguments(args: &ServerArgs) -> Vec<String> {
-    let mut out = vec![
-        format!("--listen={}", args.listen),
-        format!("--port={}", args.port),
-    ];
-    out.extend(flags("tls-min-version", value_name(args.tls_min_version)));
-    out.extend(fixed_arguments(args));
-    if let (Some(policy), Some(log)) = (&args.audit_policy_file, &args.audit_log_path) {
-        // The monitor's working directory differs from the user's.
-        let absolute = |path: &PathBuf| match path.to_str() {
-            Some("-") => path.clone(),
-            _ => std::path::absolute(path).unwrap_or_else(|_| path.clone()),
-        };
-        out.push(format!("--audit-policy-file={}", absolute(policy).display()));
-        out.push(format!("--audit-log-path={}", absolute(log).display()));
-    }
-    out.extend([
-        format!("--audit-log-maxsize={}", args.audit_log_maxsize),
-        format!("--audit-log-maxbackup={}", args.audit_log_maxbackup),
-        format!("--audit-log-maxage={}", args.audit_log_maxage),
-    ]);
-    out.extend(flags("load-balancer-pool", &args.load_balancer_pool));
-    out.extend(flags("disable", args.disable.iter().map(|off| off.name())));
-    if args.expose_registry {
-        out.push("--expose-registry".to_owned());
-    }
-    out.extend(flags("class-aliases", args.class_aliases));
-    out.extend(flags("node-cidr-mask-size", args.node_cidr_mask_size));
-    out.extend(flags("manifests", args.manifests.as_deref().map(Path::display)));
-    out.extend(args.oidc.arguments());
-    out.extend(args.acme.arguments());
-    out.extend(args.backups.arguments());
-    out.extend(flags("advertise", args.advertise));
-    out.extend(flags("virtual-ip", args.virtual_ip));
-    out.extend(flags("tls-san", &args.tls_san));
-    out
-}
-
-/// Returns the flags that server and agent must share.
-fn fixed_arguments(server: &ServerArgs) -> Vec<String> {
-    let mut out = flags("cluster-cidr", server.cluster_cidr);
-    out.extend(flags("service-cidr", server.service_cidr));
-    out.extend(flags("cluster-domain", &server.cluster_domain));
-    out
-}
-
-fn agent_arguments(node: &NodeArgs, server: &ServerArgs) -> Vec<String> {
-    let mut out = fixed_arguments(server);
-    out.push(format!("--max-pods={}", node.max_pods));
-    out.extend(flags("eviction-hard", &node.eviction_hard));
-    let transition = node.eviction_pressure_transition_period.map(millis);
-    out.extend(flags("eviction-pressure-transition-period", transition));
-    out.extend(flags("drain-timeout", node.drain_timeout.map(millis)));
-    out.extend(flags("egress", value_name(node.egress)));
-    if node.proxy_mode == crate::cli::ProxyMode::Userspace {
-        out.push("--proxy-mode=userspace".to_owned());
-    }
-    out.extend(flags("on-demand-endpoints", node.on_demand_endpoints));
-    out.extend(node.ingress.arguments());
-    out.extend(node.kubelet.arguments());
-    out.extend(node.devices.arguments());
-    out.extend(flags("seccomp-default", node.seccomp_default));
-    out.extend(flags("swap-behavior", node.swap_behavior.and_then(value_name)));
-    out.extend(flags("node-name", &node.node_name));
-    out.extend(flags("volume-dir", node.volume_dir.as_deref().map(Path::display)));
-    out.extend(flags("node-taint", &node.node_taint));
-    out.extend(flags("node-ip", node.node_ip));
-    out.extend(flags("forwarder-port", node.forwarder_port));
-    if node.local_only {
-        out.push("--local-only".to_owned());
-    }
-    out.extend(flags("host-loopback-port", &node.host_loopback_port));
-    out.extend(flags("node-port-address", &node.node_port_address));
-    let pair = |(key, value): &(String, String)| format!("{key}={value}");
-    out.extend(flags("node-label", node.node_label.iter().map(pair)));
-    out.extend(flags("allowed-unsafe-sysctls", &node.allowed_unsafe_sysctls));
-    out.extend(flags("insecure-registry", &node.insecure_registry));
-    out.extend(flags("registry-mirror", node.registry_mirror.iter().map(pair)));
-    out.extend(flags(
-        "private-registry",
-        node.private_registry.as_deref().map(Path::display),
-    ));
-    out
-}
-
-/// Returns the arguments of `skiff monitor` for this `skiff up`.
-pub fn arguments(args: &UpArgs) -> Vec<String> {
-    combined_arguments(
-        server_arguments(&args.server),
-        agent_arguments(&args.node, &args.server),
-    )
-}
-
-/// Returns the arguments that make `skiff monitor` start a server and an agent with these arguments.
-pub fn combined_arguments(server: Vec<String>, mut agent: Vec<String>) -> Vec<String> {
-    agent.retain(|argument| !server.contains(argument));
-    [server, agent].concat()
-}
-
 /// The server's certificate authority must exist before the agent's kubeconfig can be written.
-pub fn prepare(paths: &Paths, args: &UpArgs, node: &str) -> Result<()> {
-    let address = std::net::SocketAddr::new(args.server.listen, args.server.port);
-    crate::join::join_local(paths, &kubeconfig::local_url(address), node)
+pub fn prepare(paths: &Paths, settings: &Settings, node: &str) -> Result<()> {
+    let address = std::net::SocketAddr::new(settings.server.listen, settings.server.port);
+    crate::join::join_local(paths, &local_server::local_url(address), node)
 }
 
 #[cfg(test)]

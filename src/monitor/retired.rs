@@ -10,10 +10,8 @@ use anyhow::{Context as _, Result};
 use nix::sys::signal::Signal;
 use skiff_node_agent::RestartConfig;
 
-use super::{
-    CHILD_STOP_TIMEOUT, notify,
-    process::{self, Process},
-};
+use super::{CHILD_STOP_TIMEOUT, notify};
+use crate::process::{self, Process};
 
 /// The environment variable by which a parent promises to start a successor when its child retires. The monitor of 0.2.0 would wait for the
 /// child's exit.

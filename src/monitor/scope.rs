@@ -14,9 +14,9 @@ use std::{
 use nix::unistd::getuid;
 
 use crate::{
-    commands::install::units,
-    monitor::process::{self, Process},
     paths,
+    process::{self, Process},
+    systemd::units,
 };
 
 /// The options of every scope. The default description would show the command line, including `--token`.

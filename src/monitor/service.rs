@@ -19,14 +19,11 @@ use nix::sys::{
 };
 use rustix::event::{PollFd, PollFlags, poll};
 
-use super::{
-    CHILD_STOP_TIMEOUT, FdStore, max_stored_fds, notify,
-    process::{self, Process},
-    retired, with_listen_fds,
-};
+use super::{CHILD_STOP_TIMEOUT, FdStore, max_stored_fds, notify, retired, with_listen_fds};
 use crate::{
-    commands::install::{systemd::systemctl, units},
     paths::Paths,
+    process::{self, Process},
+    systemd::{systemctl, units},
 };
 
 const ROLE: &str = "agent";

@@ -10,21 +10,16 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use skiff_control::members::identity::Identity;
 
-use super::{entries, run_dir};
-use crate::{
-    cluster::FixedSettings,
-    commands::{backup, reset, up},
-    local_nodes,
-    monitor::process,
-};
+use super::{entries, names, run_dir};
+use crate::process;
 
 /// The entries that skiff makes in the data directory. Only the volume store removes `agent`.
 pub const IN_DATA: &[&str] = &[
     "agent",
-    "cluster.json",
+    names::FIXED_SETTINGS,
     "forwarder",
     "kubeconfig",
-    local_nodes::LAYOUT_FILE,
+    names::LAYOUT,
     "logs",
     "member.json",
     "node.kubeconfig",
@@ -32,15 +27,15 @@ pub const IN_DATA: &[&str] = &[
     "pki.joining",
     run_dir::RECORD,
     "server.lock",
-    reset::FINISHED,
-    reset::UNFINISHED,
+    names::RESET,
+    names::RESETTING,
     "scheduled-backups",
     "servers",
     "snapshots",
     "store",
-    crate::store_origin::FILE,
+    names::STORE_ORIGIN,
     skiff_manifests::INVENTORY_FILE,
-    up::FLAGS_FILE,
+    names::RECORD,
 ];
 /// The entries that skiff makes in the run directory.
 pub const IN_RUN: &[&str] = &[
@@ -50,17 +45,17 @@ pub const IN_RUN: &[&str] = &[
     "monitor.json",
     "notify.sock",
     run_dir::OWNER,
-    backup::LEDGER_FILE,
+    names::BACKUP_LEDGER,
     skiff_manifests::REPORT_FILE,
-    crate::local_server::FILE,
+    names::SERVER_ADDRESS,
     "server.foreground.json",
     "server.json",
     "switch.json",
     "switch-monitor.json",
-    crate::monitor::SWITCH_NOTIFY_SOCKET,
-    local_nodes::STATE_FILE,
+    names::SWITCH_NOTIFY_SOCKET,
+    names::TOPOLOGY,
     process::SWITCH_DIR,
-    local_nodes::switch::SOCKET,
+    names::SWITCH_SOCKET,
 ];
 
 /// Whether a directory has a file that only skiff makes. A common name counts only with skiff's content.
@@ -70,7 +65,7 @@ pub fn is_marked(dir: &Path) -> bool {
         "agent/volume-owner.json",
         "agent.foreground.json",
         "node.kubeconfig",
-        crate::local_server::FILE,
+        names::SERVER_ADDRESS,
         "server.foreground.json",
     ];
     let is_lock = |name: &&str| {
@@ -82,11 +77,20 @@ pub fn is_marked(dir: &Path) -> bool {
         || ["agent/lock", "server.lock"].iter().any(is_lock)
         || run_dir::recorded(dir).is_some()
         || run_dir::has_owner(dir)
-        || matches!(FixedSettings::read(dir), Ok(Some(_)))
+        || has_fixed_settings(dir)
         || matches!(Identity::load(dir), Ok(Some(_)))
         || process::ROLES
             .iter()
             .any(|role| process::is_record(&process::file(dir, role)))
+}
+
+/// Whether a directory has skiff's `cluster.json`, and not another program's.
+fn has_fixed_settings(dir: &Path) -> bool {
+    let bytes = fs::read(dir.join(names::FIXED_SETTINGS)).unwrap_or_default();
+    serde_json::from_slice::<serde_json::Value>(&bytes).is_ok_and(|found| {
+        let keys = ["cluster_cidr", "service_cidr", "cluster_domain"];
+        keys.iter().all(|key| found[key].is_string())
+    })
 }
 
 /// Refuses a directory that was mistyped: one that is not marked, and has entries with these names that are not empty.
@@ -185,7 +189,7 @@ fn is_made_in(parent: &str, name: &str) -> bool {
             .trim_end_matches(".1")
             .strip_suffix(".log")
             .is_some_and(|role| process::ALL_ROLES.contains(&role)),
-        "scheduled-backups" => backup::is_scheduled_file(name),
+        "scheduled-backups" => names::is_scheduled_file(name),
         "snapshots" => {
             let revision = name.strip_prefix("auto-").and_then(|rest| rest.get(..20));
             name.starts_with(".backup-") || revision.is_some_and(|digits| digits.parse::<u64>().is_ok())
@@ -221,13 +225,13 @@ pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
             continue;
         }
         for entry in entries(path) {
-            if name == reset::FINISHED && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            if name == names::RESET && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 remove(&entry.path(), names)?;
             } else if is_made_in(&name, &entry.file_name().to_string_lossy()) {
                 skiff_sys::tree::remove(entry.path())?;
             }
         }
-        if name == reset::UNFINISHED {
+        if name == names::RESETTING {
             remove(path, names)?;
         }
         remove_if_empty(path)?;

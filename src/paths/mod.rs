@@ -2,6 +2,7 @@
 
 mod contents;
 pub mod named;
+pub mod names;
 mod run_dir;
 
 use std::{
@@ -14,6 +15,7 @@ use anyhow::{Context, Result, ensure};
 
 pub use self::contents::{IN_DATA, IN_RUN, check_own, is_marked, is_mount_point, remove};
 use self::run_dir::RunDirLocator;
+use crate::output::shell_word;
 
 /// The two directories that hold all of skiff's files.
 #[derive(Clone, Debug)]
@@ -130,7 +132,7 @@ impl Paths {
         contents::check_usable(&self.run, IN_RUN)?;
         ensure!(
             !self.is_data_in_run_dir() || is_marked(&self.data),
-            "`skiff down` would delete the data in {:?} with the run directory: give a separate --run-dir",
+            "stopping the cluster would delete the data in {:?} with the run directory: give a separate --run-dir",
             self.data
         );
         for dir in [&self.data, &self.run, &self.logs()] {
@@ -151,26 +153,41 @@ impl Paths {
         locator().claim(self)
     }
 
-    /// Returns the `skiff` command for these directories, without flags if it finds them by default.
-    pub fn command(&self) -> String {
-        let named = |variable| std::env::var_os(variable).map(PathBuf::from);
-        let plain = Self::resolve(named("SKIFF_DATA_DIR"), named("SKIFF_RUN_DIR")).ok();
-        let mut command = "skiff".to_owned();
-        let base = self.name.as_ref().and(named::base(&self.data));
-        let data = base.unwrap_or(&self.data);
-        let must_override_name = base.is_none() && named(named::VARIABLE).is_some();
-        if must_override_name || plain.as_ref().is_none_or(|plain| plain.data != data) {
-            command.push_str(&format!(" --data-dir {}", data.display()));
+    /// Returns the base directory: the data directory of the unnamed cluster beside this one.
+    pub fn base(&self) -> &Path {
+        self.name
+            .as_ref()
+            .and(named::base(&self.data))
+            .unwrap_or(&self.data)
+    }
+
+    /// Returns the flags that select these directories, each after a space. With `is_base_implied`, a command finds the base directory by
+    /// itself. Call this outside a user namespace, in which the defaults would be root's.
+    pub fn flags(&self, is_base_implied: bool) -> String {
+        let flag = |name: &str, dir: &Path| format!(" --{name} {}", shell_word(&dir.to_string_lossy()));
+        let mut flags = String::new();
+        if !is_base_implied {
+            flags.push_str(&flag("data-dir", self.base()));
         }
         if let Some(name) = &self.name {
-            command.push_str(&format!(" --name {name}"));
+            flags.push_str(&format!(" --name {}", shell_word(name)));
         }
-        let run = named("SKIFF_RUN_DIR").filter(|_| base.is_none());
-        let paired = Self::resolve(Some(self.data.clone()), run).ok();
+        let run = std::env::var_os("SKIFF_RUN_DIR").filter(|_| self.name.is_none());
+        let paired = Self::resolve(Some(self.data.clone()), run.map(PathBuf::from)).ok();
         if paired.is_none_or(|paired| paired.run != self.run) {
-            command.push_str(&format!(" --run-dir {}", self.run.display()));
+            flags.push_str(&flag("run-dir", &self.run));
         }
-        command
+        flags
+    }
+
+    /// Returns the start of a command for these directories, if they are not those of this process's cluster.
+    pub fn program(&self) -> String {
+        format!("skiff{}", self.flags(false))
+    }
+
+    /// Whether this machine has a server that has started at least once.
+    pub fn is_server(&self) -> bool {
+        self.admin_kubeconfig().exists() && !self.is_node_only()
     }
 
     /// Whether this machine has joined a cluster as a node, and has no server of it.
@@ -286,7 +303,7 @@ fn real(path: &Path) -> PathBuf {
 }
 
 /// Whether two paths lead to one directory, or would once it exists.
-fn is_same(one: &Path, other: &Path) -> bool {
+pub fn is_same(one: &Path, other: &Path) -> bool {
     match (one.metadata(), other.metadata()) {
         (Ok(one), Ok(other)) => (one.dev(), one.ino()) == (other.dev(), other.ino()),
         _ => real(one) == real(other),
@@ -322,26 +339,19 @@ mod tests {
     }
 
     #[test]
-    fn other_directories_than_the_usual_ones_are_in_the_command() {
-        let plain = Paths::resolve(None, None).unwrap();
-        assert_eq!(plain.command(), "skiff");
-        let with =
-            |run: Option<&str>| Paths::resolve(Some("/elsewhere".into()), run.map(Into::into)).unwrap();
-        assert_eq!(with(None).command(), "skiff --data-dir /elsewhere");
+    fn the_flags_select_the_directories_and_are_quoted_for_a_shell() {
+        let at =
+            |data: &str, run: Option<&str>| Paths::resolve(Some(data.into()), run.map(Into::into)).unwrap();
+        assert_eq!(at("/x", None).flags(true), "");
+        assert_eq!(at("/my data", None).program(), "skiff --data-dir '/my data'");
+        assert_eq!(at("/x", Some("/r")).program(), "skiff --data-dir /x --run-dir /r");
         assert_eq!(
-            with(Some("/r")).command(),
-            "skiff --data-dir /elsewhere --run-dir /r"
+            at("/x/clusters/a", None).program(),
+            "skiff --data-dir /x/clusters/a"
         );
-    }
-
-    #[test]
-    fn only_a_cluster_that_was_selected_by_name_has_one_in_its_command() {
-        let at = |data: &str| Paths::resolve(Some(data.into()), None).unwrap();
-        assert_eq!(at("/x/clusters/a").command(), "skiff --data-dir /x/clusters/a");
-        assert_eq!(
-            at("/x").named("a", None).unwrap().command(),
-            "skiff --data-dir /x --name a"
-        );
+        let named = at("/x", None).named("a", None).unwrap();
+        assert_eq!(named.program(), "skiff --data-dir /x --name a");
+        assert_eq!(named.flags(true), " --name a");
     }
 
     #[test]

@@ -14,10 +14,11 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use skiff_support::remedy;
 use skiff_support::versioned::Format;
 
 use super::{MAX_RUN_DIR_BYTES, Paths, entries, is_same, real};
-use crate::monitor::process::{self, Process};
+use crate::process::{self, Process};
 
 pub(super) const RECORD: &str = "run-dir.json";
 pub(super) const OWNER: &str = "owner.json";
@@ -177,8 +178,8 @@ impl RunDirLocator {
         ensure!(
             is_known,
             "cannot tell whether a pod uses the volume, because the node's pods are not in {run:?}: pass the --run-dir that it \
-             was started with. After a reboot, start the node or run `{} down` first",
-            paths.command()
+             was started with. After a reboot, start the node or run {} first",
+            remedy!("down")
         );
         // The stale record is removed, or an agent could start with the recorded directory, for which it takes no lock.
         if recorded(data).is_some_and(|recorded| recorded != *run) {

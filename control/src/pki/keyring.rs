@@ -34,6 +34,17 @@ pub(super) const FORMER_FORMAT: Format = Format {
 const FIRST: u64 = 1;
 const CA_NAME: &str = "skiff-ca";
 
+/// Whether a certificate, in DER, has the name that skiff gives the CAs of its clusters. This is a hint, and no proof.
+pub fn is_cluster_ca(der: &[u8]) -> bool {
+    x509_parser::parse_x509_certificate(der).is_ok_and(|(_, certificate)| {
+        let mut names = certificate.subject().iter_common_name();
+        names.any(|name| {
+            name.as_str()
+                .is_ok_and(|name| name.split(' ').next() == Some(CA_NAME))
+        })
+    })
+}
+
 /// The credentials from before a rotation, other than the CA. They stay valid until the rotation is finished.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Former {

@@ -35,6 +35,7 @@ use keyring::Keyring;
 
 pub use files::write_private;
 pub use inspect::{Authorities, descends_from};
+pub use keyring::is_cluster_ca;
 pub use keys::{Keys, Stage, prepare_member_key};
 pub use member::{Tls, member_name, member_of};
 pub use serving::{MinTls, Serving};

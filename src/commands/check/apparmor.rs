@@ -4,7 +4,7 @@ use nix::unistd::getuid;
 use skiff_runtime::apparmor::{self, DEFAULT_FILE, DEFAULT_NAME};
 
 use super::{Distribution, Finding};
-use crate::{monitor::process, output::shell_word};
+use crate::{output::shell_word, process};
 
 /// Checks the default profile. Returns `None` on a host without AppArmor.
 pub(super) fn check() -> Option<Finding> {

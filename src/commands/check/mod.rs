@@ -14,10 +14,11 @@ use nix::unistd::getuid;
 use skiff_node_agent::{NftablesFeature, OverlayError};
 
 use crate::{
-    cli::{CheckArgs, UpArgs},
-    cluster::FixedSettings,
+    args::CheckArgs,
+    host::login,
     output::shell_word,
     paths::Paths,
+    settings::{FixedSettings, Settings},
 };
 use distribution::Distribution;
 
@@ -69,9 +70,9 @@ impl Finding {
 }
 
 /// Prints all findings and the remedies together; fails when something essential is missing.
-pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
+pub fn run(paths: &Paths, args: &CheckArgs, settings: &Settings) -> Result<()> {
     if args.apparmor_profile {
-        let profile = namespaces::apparmor_profile(&crate::monitor::process::own_program());
+        let profile = namespaces::apparmor_profile(&crate::process::own_program());
         crate::output::write(format_args!("{profile}"));
         return Ok(());
     }
@@ -89,8 +90,8 @@ pub fn run(paths: &Paths, args: &CheckArgs) -> Result<()> {
     findings.extend(stop_timeout::check());
     findings.extend(apparmor::check());
     findings.extend(selinux::check());
-    findings.push(port(args.port));
-    findings.push(address_ranges(paths)?);
+    findings.push(port(settings.server.port));
+    findings.push(address_ranges(paths));
     findings.push(disk(paths));
     for finding in &findings {
         let mark = match finding.level {
@@ -306,23 +307,19 @@ fn overlay(paths: &Paths) -> Finding {
 }
 
 /// Checks the cluster's address ranges, or those that a new cluster would get.
-fn address_ranges(paths: &Paths) -> Result<Finding> {
+fn address_ranges(paths: &Paths) -> Finding {
     let what = "address ranges";
     let limited = |text| Finding::new(Level::Limited, what, text);
     let fixed = match FixedSettings::read(&paths.data) {
         Ok(Some(fixed)) => fixed,
-        Ok(None) => FixedSettings::proposed(&UpArgs::of(&[])?.server, &paths.data),
-        Err(error) => return Ok(limited(error.to_string())),
+        Ok(None) => FixedSettings::proposed(&Settings::defaults().server, &paths.data),
+        Err(error) => return limited(error.to_string()),
     };
     let ranges = format!("pods {}, services {}", fixed.cluster_cidr, fixed.service_cidr);
-    Ok(match fixed.overlap() {
+    match fixed.overlap() {
         Some(overlap) => limited(overlap),
         None => Finding::ok(what, ranges),
-    })
-}
-
-pub fn login() -> String {
-    skiff_node_agent::login(getuid()).unwrap_or_else(|| getuid().to_string())
+    }
 }
 
 fn tun() -> Finding {

@@ -5,7 +5,7 @@ use std::path::Path;
 use nix::unistd::getuid;
 
 use super::Finding;
-use crate::{monitor::process, output::shell_word};
+use crate::{output::shell_word, process};
 
 const PROFILE: &str = include_str!("../../../packaging/apparmor/skiff");
 const PACKAGED_BINARY: &str = "/usr/bin/skiff";

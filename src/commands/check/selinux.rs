@@ -5,7 +5,7 @@ use std::path::Path;
 use nix::unistd::getuid;
 
 use super::Finding;
-use crate::{monitor::process, output::shell_word};
+use crate::{output::shell_word, process};
 
 /// Checks this binary's label. Returns `None` unless SELinux is enforcing and the user is root: a user's service manager runs whatever the
 /// user can.

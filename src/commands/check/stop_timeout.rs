@@ -1,7 +1,7 @@
 //! Checks that systemd gives rootless pods time to terminate when the host shuts down.
 
 use super::Finding;
-use crate::commands::install::{systemd, units::PODS_STOP_SECONDS};
+use crate::systemd::{self, units::PODS_STOP_SECONDS};
 
 /// The command that raises the timeout. Drop-ins apply in the order of their names, and this one must follow Ubuntu's `timeout.conf`. The
 /// command appends, because the file may hold other settings.

@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, ensure};
 use skiff_image::{Archive, Import, Progress, Upload};
 use skiff_protocol::image::Listed;
+use skiff_support::remedy;
 
 use super::{
     push::{MissingBlob, push},
@@ -12,7 +13,7 @@ use super::{
 };
 use crate::{
     output::{amount, error_chain, say},
-    paths::{Paths, named},
+    paths::named,
     progress,
 };
 
@@ -82,17 +83,17 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
     let count = count_replaced()?;
     if count > replaced_before {
         eprintln!(
-            "skiff: replaced images: {count}; `{} image prune` removes them",
-            target.command
+            "skiff: replaced images: {count}; {} removes them",
+            remedy!("image prune")
         );
     }
     Ok(())
 }
 
-/// Refuses an image name that may have been meant as the name of a cluster, as `--name` is in every other command. `base` has the
-/// directories of the unnamed cluster.
-pub fn check_name(base: &Paths, name: &str) -> Result<()> {
-    let clusters = named::names(&base.data);
+/// Refuses an image name that may have been meant as the name of a cluster, as `--name` is in every other command. `base` is the
+/// data directory of the unnamed cluster.
+pub fn check_name(base: &std::path::Path, name: &str) -> Result<()> {
+    let clusters = named::names(base);
     ensure!(
         !clusters.iter().any(|cluster| cluster == name),
         "here --name names the image, but {name} is a cluster: pass `--cluster {name}` to import into it, or `--name {name}:latest` to \

@@ -18,40 +18,36 @@ use skiff_image::{Keyring, Progress};
 use self::{
     remote::Remote,
     source::Source,
-    target::{Scope, Target},
+    target::{Scope, Target, open_store},
 };
 use crate::{
-    cli::{ImageArgs, ImageCommand},
-    commands::server,
+    args::{ImageArgs, ImageCommand},
+    choice::Choice,
+    executor,
     join::NodeCredentials,
     kubeconfig,
     output::{amount, error_chain, say},
     paths::Paths,
     progress,
+    settings::{Given, Layer, Record},
 };
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs a subcommand. `has_data_dir` is true if the user has chosen `paths`.
-pub fn run(paths: &Paths, args: &ImageArgs, has_data_dir: bool) -> Result<()> {
+/// Runs a subcommand.
+pub fn run(choice: &Choice, args: &ImageArgs, given: &Given) -> Result<()> {
+    let paths = &choice.paths;
     ensure!(
-        !(args.local && args.kubeconfig.is_some()),
+        !(args.local && choice.is_api_only()),
         "--local and --kubeconfig exclude each other"
     );
-    let scope = Scope {
-        paths,
-        args,
-        has_data_dir,
-    };
+    let scope = Scope { choice, args };
     match &args.command {
         ImageCommand::Import {
             source, name, from, ..
         } => {
-            if let Some(name) = name
-                .as_ref()
-                .filter(|_| paths.name().is_none() && args.kubeconfig.is_none())
-            {
-                import::check_name(paths, name)?;
+            if let Some(name) = name.as_ref().filter(|_| !choice.is_named_by_user()) {
+                import::check_name(paths.base(), name)?;
             }
             // The engine is started first, because it needs the user's own namespaces.
             let source = Source::open(source, *from)?;
@@ -59,18 +55,22 @@ pub fn run(paths: &Paths, args: &ImageArgs, has_data_dir: bool) -> Result<()> {
         }
         ImageCommand::Pull { reference } => {
             ensure!(
-                args.kubeconfig.is_none(),
+                !choice.is_api_only(),
                 "`image pull` acts on this machine only, and takes no --kubeconfig"
             );
-            let (store, no_secrets, progress) =
-                (scope.open_store()?, Keyring::default(), Progress::default());
+            // The pull has the node's settings, so it does not bypass a remembered --private-registry.
+            let node = Record::effective(paths, given, false, Layer::new())?
+                .settings
+                .node;
+            let store = open_store(paths, &node)?;
+            let (no_secrets, progress) = (Keyring::default(), Progress::default());
             let pull = store.pull_with(reference, &no_secrets, &progress);
-            let image = server::runtime()?.block_on(progress::show("pulling", &progress, pull))?;
+            let image = executor::runtime()?.block_on(progress::show("pulling", &progress, pull))?;
             say!("pulled {} ({})", reference, image.id);
             Ok(())
         }
         ImageCommand::Login { print_token } => {
-            server::runtime()?.block_on(async { login::run(&scope.connect().await?, *print_token).await })
+            executor::runtime()?.block_on(async { login::run(&scope.connect().await?, *print_token).await })
         }
         ImageCommand::List => scope.with_target(async |target| list(target, paths, args.local).await),
         ImageCommand::Remove { reference } => {

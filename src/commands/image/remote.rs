@@ -1,18 +1,14 @@
-//! Finds the cluster that an image command acts on, and calls its image API.
+//! Calls the image API of a cluster.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail};
 use http::{Method, Request, Response, StatusCode};
-use kube::{Client, Config, client::Body, config::Kubeconfig};
+use kube::{Client, Config, client::Body};
 use serde_json::Value;
 use skiff_protocol::image::{IMAGES, Listed, Pruned, REGISTRY, repository};
 use tokio::time::timeout;
 
-use crate::{kubeconfig, paths::Paths};
-
-/// The probe's timeout is short, because the user's current context may be any cluster, even one on a machine that is off.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const API_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An error status from a server.
@@ -119,61 +115,4 @@ pub fn manifest_path(name: &str) -> String {
         "{REGISTRY}/{repository}/manifests/{}",
         name.get(repository.len() + 1..).unwrap_or_default()
     )
-}
-
-/// Finds a user's credentials: those of `file`, else of this machine's server, else of kubectl's current context. On a node, that context
-/// must belong to the node's cluster. On other machines, `~/.kube/config` is ignored if the user has chosen a data directory.
-pub async fn choose(paths: &Paths, file: Option<&Path>, has_data_dir: bool) -> Result<Config> {
-    if let Some(file) = file {
-        return current_context(Kubeconfig::read_from(file)?).await;
-    }
-    if is_server(paths) {
-        return kubeconfig::admin_config(paths).await;
-    }
-    let is_node = paths.node_kubeconfig().exists();
-    let found = if has_data_dir && !is_node {
-        Kubeconfig::from_env().ok().flatten()
-    } else {
-        Kubeconfig::read().ok()
-    };
-    let config = current_context(found.context("there is no kubeconfig of a user")?).await?;
-    if is_node {
-        let own = current_context(Kubeconfig::read_from(paths.node_kubeconfig())?)
-            .await?
-            .root_cert
-            .unwrap_or_default();
-        ensure!(
-            config.root_cert.iter().flatten().any(|root| own.contains(root)),
-            "kubectl's current context is not this node's cluster"
-        );
-    } else {
-        check_is_skiff(&config)
-            .await
-            .context("kubectl's current context")?;
-    }
-    Ok(config)
-}
-
-pub fn is_server(paths: &Paths) -> bool {
-    paths.admin_kubeconfig().exists() && !paths.is_node_only()
-}
-
-pub async fn current_context(kubeconfig: Kubeconfig) -> Result<Config> {
-    let context = kubeconfig
-        .current_context
-        .clone()
-        .context("the kubeconfig has no current context")?;
-    kubeconfig::config(&kubeconfig, &context).await
-}
-
-/// Fails unless a skiff server answers. Sends no credentials, so that no login plugin of an unrelated cluster runs.
-async fn check_is_skiff(config: &Config) -> Result<()> {
-    let (url, mut anonymous) = (&config.cluster_url, config.clone());
-    anonymous.auth_info = Default::default();
-    let version = timeout(PROBE_TIMEOUT, Client::try_from(anonymous)?.apiserver_version()).await;
-    ensure!(
-        matches!(version, Ok(Ok(version)) if version.git_version.contains("skiff")),
-        "no skiff server answers at {url}"
-    );
-    Ok(())
 }

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use rustix::event::{PollFd, PollFlags, poll};
 use skiff_image::{Archive, Progress};
 
-use crate::cli::Engine;
+use crate::args::Engine;
 
 #[derive(Default)]
 pub struct Source {

@@ -13,10 +13,10 @@ use regex::Regex;
 
 use super::{Bundle, MAX_FILE_BYTES, redact};
 use crate::{
-    commands::install::{systemd, units},
-    local_nodes::Node,
-    monitor::process::ALL_ROLES,
     paths::Paths,
+    process::ALL_ROLES,
+    systemd::{self, units},
+    topology::Node,
 };
 
 /// Matches skiff's log records, fatal errors and panics. Other lines may hold secrets: debug records, an audit log on standard output, and

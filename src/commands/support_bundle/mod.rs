@@ -12,11 +12,13 @@ use anyhow::{Context as _, Result, ensure};
 use flate2::{Compression, write::GzEncoder};
 use serde_json::{Value, json};
 
-use super::{install::systemd, server, status};
+use super::status;
 use crate::{
-    cluster::FixedSettings,
+    executor,
     output::{self, say},
     paths::{self, Paths},
+    settings::FixedSettings,
+    systemd,
 };
 
 /// The size at which a log or a list is cut off.
@@ -54,7 +56,7 @@ pub fn run(paths: &Paths, file: &Path) -> Result<()> {
     let mut bundle = Bundle::default();
     bundle.add("host.json", Ok(format!("{:#}\n", host(paths))));
     logs::collect(paths, &mut bundle);
-    if let Err(error) = server::runtime()?.block_on(objects::collect(paths, &mut bundle)) {
+    if let Err(error) = executor::runtime()?.block_on(objects::collect(paths, &mut bundle)) {
         bundle.add("API objects", Err(error));
     }
     for line in bundle.missing.lines() {

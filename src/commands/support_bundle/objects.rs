@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{Bundle, MAX_FILE_BYTES, redact};
-use crate::{commands::members, join::NodeCredentials, kubeconfig, paths::Paths};
+use crate::{join::NodeCredentials, kubeconfig, members, paths::Paths};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const PAGE_SIZE: u32 = 100;

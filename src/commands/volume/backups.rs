@@ -10,6 +10,7 @@ use skiff_backup_repository::{
     is_name,
 };
 use skiff_protocol::volume::{Action, Task};
+use skiff_support::remedy;
 use skiff_volume_plan::summary::{dispute, failures, left_out};
 
 use super::{
@@ -18,7 +19,7 @@ use super::{
     interruptible, repository,
 };
 use crate::{
-    cli::{ClaimArgs, ListBackupsArgs},
+    args::{ClaimArgs, ListBackupsArgs},
     output::{aligned, amount, printable, say},
     progress::Steps,
 };
@@ -32,7 +33,7 @@ pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
         return Ok(());
     }
     interruptible(
-        &format!("the backup goes on: see `skiff volume status {claim}`"),
+        &format!("the backup goes on: see {}", remedy!("volume status {claim}")),
         async {
             let mut steps = Steps::default();
             loop {
@@ -77,7 +78,10 @@ pub async fn verify(api: &Connection, args: &ClaimArgs) -> Result<()> {
         return Ok(());
     }
     interruptible(
-        &format!("the verification goes on: see `skiff volume status {claim}`"),
+        &format!(
+            "the verification goes on: see {}",
+            remedy!("volume status {claim}")
+        ),
         async {
             let mut steps = Steps::default();
             loop {

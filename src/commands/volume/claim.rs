@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_protocol::names::local_volume::PROVISIONER;
 use skiff_protocol::volume::{Action, Answer, Id, REQUEST, Request, Status, encode};
+use skiff_support::remedy;
 
 use super::connection::{Connection, code};
 use crate::progress::Steps;
@@ -165,7 +166,8 @@ impl Claim {
         while self.status.is_surveying {
             ensure!(
                 waited < SURVEY_TIMEOUT,
-                "the nodes have not reported their copies; see `skiff status`"
+                "the nodes have not reported their copies; see {}",
+                remedy!("status")
             );
             steps.show("waiting for the nodes to report their copies", (0, 0));
             waited += self.advance(api).await?;
@@ -214,7 +216,8 @@ impl Claim {
             }
             ensure!(
                 self.annotation(REQUEST) == Some(&request),
-                "another request replaced this one; see `skiff volume status {self}`"
+                "another request replaced this one; see {}",
+                remedy!("volume status {self}")
             );
             // The request is withdrawn, or it would be carried out after an upgrade, when nobody expects it.
             let is_withdrawn = self.set_request(api, None).await?;

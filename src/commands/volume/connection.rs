@@ -12,7 +12,12 @@ use kube::{Client, Config, config::Kubeconfig};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use crate::{cli::AccessArgs, commands::image::remote, kubeconfig, paths::Paths, progress::Steps};
+use crate::{
+    args::AccessArgs,
+    choice::{self, Choice},
+    kubeconfig,
+    progress::Steps,
+};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -40,10 +45,10 @@ pub fn code(error: &anyhow::Error) -> Option<u16> {
 
 impl Connection {
     /// Finds the cluster, and checks its release.
-    pub async fn open(paths: &Paths, access: &AccessArgs, has_data_dir: bool) -> Result<Self> {
-        let (chosen, file) = find(paths, access, has_data_dir)
-            .await
-            .context("find the cluster (--kubeconfig names one)")?;
+    pub async fn open(choice: &Choice, access: &AccessArgs) -> Result<Self> {
+        let file = choice.kubeconfig(choice::Client::Volumes, None).await;
+        let file = file.context("find the cluster (--kubeconfig names one)")?;
+        let chosen = kubeconfig::current_config(&file).await?;
         let others = other_servers(&file, &chosen).await;
         let server = |config: Config| Ok((config.cluster_url.clone(), config.try_into()?));
         let api = Self {
@@ -94,7 +99,7 @@ impl Connection {
 
     /// Returns the node that the user means. A number that is no node's name stands for that node of `skiff up --nodes`.
     pub async fn node_name(&self, given: &str) -> String {
-        match given.parse::<crate::local_nodes::NodeId>() {
+        match given.parse::<crate::topology::NodeId>() {
             Ok(id) if id.to_string() != given => match self.get(&format!("/api/v1/nodes/{given}")).await {
                 Ok(_) => given.to_owned(),
                 Err(_) => id.to_string(),
@@ -171,26 +176,6 @@ impl Connection {
         }
         changed
     }
-}
-
-/// Finds the cluster as `skiff image` does, except that `$KUBECONFIG` comes before this machine's default cluster: a failover in the wrong
-/// cluster would lose writes.
-async fn find(paths: &Paths, access: &AccessArgs, has_data_dir: bool) -> Result<(Config, Kubeconfig)> {
-    let named = match &access.kubeconfig {
-        Some(file) => Some(Kubeconfig::read_from(file)?),
-        None if has_data_dir => None,
-        None => Kubeconfig::from_env()?,
-    };
-    if let Some(file) = named {
-        return Ok((remote::current_context(file.clone()).await?, file));
-    }
-    let chosen = remote::choose(paths, None, has_data_dir).await?;
-    let file = if remote::is_server(paths) {
-        crate::kubeconfig::own(paths)?
-    } else {
-        Kubeconfig::read()?
-    };
-    Ok((chosen, file))
 }
 
 /// Returns the other contexts that have the current context's user and CA. `skiff kubeconfig` writes such contexts for the other servers.

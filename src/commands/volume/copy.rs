@@ -7,7 +7,7 @@ use skiff_volume_plan::summary::{Activity, SELECTED_NODE};
 
 use super::{claim::Claim, connection::Connection, fill};
 use crate::{
-    cli::CopyArgs,
+    args::CopyArgs,
     output::{printable, say},
 };
 

@@ -7,6 +7,7 @@ use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_protocol::volume::{Id, STATUS, Task};
+use skiff_support::remedy;
 use skiff_volume_plan::summary::{Activity, failures, left_out};
 
 use super::{
@@ -61,7 +62,10 @@ pub async fn create(
 
 /// Waits until a claim that [`create`] returned is filled. If it cannot be, deletes it and fails with the reason.
 pub async fn complete(api: &Connection, claim: &mut Claim) -> Result<()> {
-    let note = format!("the copy goes on: see `skiff volume status {claim}`, or delete that claim");
+    let note = format!(
+        "the copy goes on: see {}, or delete that claim",
+        remedy!("volume status {claim}")
+    );
     interruptible(&note, async {
         while let Some(reason) = wait(api, claim).await? {
             // The preconditions limit the deletion to the version that was seen to be empty.

@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
 use skiff_protocol::volume::{Action, CopyKind, Phase, STANDBY, Task};
+use skiff_support::remedy;
 use skiff_volume_plan::summary::{Activity, Summary, age, describe, failures};
 
 use super::{backups, claim::Claim, connection::Connection, interruptible};
 use crate::{
-    cli::ClaimArgs,
+    args::ClaimArgs,
     output::{confirm_change, error_chain, printable, say},
     progress::Steps,
 };
@@ -29,7 +30,8 @@ pub async fn move_to(api: &Connection, args: &ClaimArgs, to: &str) -> Result<()>
         return Ok(());
     }
     let note = format!(
-        "the move goes on: run this command again to follow it, or `skiff volume move {claim} --cancel`"
+        "the move goes on: run this command again to follow it, or {}",
+        remedy!("volume move {claim} --cancel")
     );
     interruptible(&note, async {
         let is_new = handover.is_none_or(|handover| handover.to != to || handover.standby.is_some());
@@ -82,7 +84,10 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
                 .newest_standby()
                 .with_context(|| match status.placement.settings.standby_millis {
                     Some(_) => {
-                        format!("{claim} has no complete standby copy; see `skiff volume status {claim}`")
+                        format!(
+                            "{claim} has no complete standby copy; see {}",
+                            remedy!("volume status {claim}")
+                        )
                     }
                     None => format!("{claim} has no standby copy; the annotation {STANDBY} turns one on"),
                 })?;
@@ -105,7 +110,7 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
         }
     }
     interruptible(
-        &format!("the failover goes on: see `skiff volume status {claim}`"),
+        &format!("the failover goes on: see {}", remedy!("volume status {claim}")),
         async {
             if is_new {
                 claim.request(api, Action::Failover).await?;
@@ -155,8 +160,9 @@ async fn check_standby_is_newest(api: &Connection, claim: &Claim) -> Result<()> 
         lost.iter()
             .map(|other| describe(status, other, Some(standby), now)),
     );
+    let recover = remedy!("volume recover {claim}");
     bail!(
-        "a failover would lose the writes of {}. `skiff volume recover {claim}` uses the newest copy once the owner is down, and with \
+        "a failover would lose the writes of {}. {recover} uses the newest copy once the owner is down, and with \
          `--from {}` the standby copy",
         lost.join(" and "),
         standby.name()
@@ -167,7 +173,7 @@ async fn check_standby_is_newest(api: &Connection, claim: &Claim) -> Result<()> 
 pub async fn finish_failover(api: &Connection, claim: &mut Claim, epoch: u64) -> Result<Timestamp> {
     follow(api, claim).await?;
     let time = data_time(claim).filter(|_| claim.status.placement.epoch > epoch);
-    time.with_context(|| outcome(claim).to_owned())
+    time.with_context(|| outcome(claim))
 }
 
 /// Shows the current handover until it ends. Returns how long it was seen to keep pods from running.
@@ -196,15 +202,11 @@ async fn follow(api: &Connection, claim: &mut Claim) -> Result<Option<Duration>>
     Ok(stopped.map(|since| since.elapsed()))
 }
 
-fn outcome(claim: &Claim) -> &str {
-    claim
-        .status
-        .placement
-        .answer
-        .as_ref()
-        .map_or("the outcome is unknown; see `skiff volume status`", |answer| {
-            &answer.message
-        })
+fn outcome(claim: &Claim) -> String {
+    claim.status.placement.answer.as_ref().map_or_else(
+        || format!("the outcome is unknown; see {}", remedy!("volume status")),
+        |answer| answer.message.clone(),
+    )
 }
 
 fn data_time(claim: &Claim) -> Option<Timestamp> {

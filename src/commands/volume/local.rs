@@ -12,10 +12,11 @@ use serde_json::json;
 use skiff_mirror::Replica;
 use skiff_node_agent::volumes::{CopyKind, Owner, Store, Volume};
 use skiff_protocol::volume::Seal;
+use skiff_support::remedy;
 
 use crate::{
-    cli::{Format, LocalVolumeCommand, NodeArgs},
-    cluster::{self, FixedSettings},
+    args::{Format, LocalVolumeCommand},
+    node::volumes::{describe, store, visible},
     output::{self, say},
     paths::Paths,
 };
@@ -56,25 +57,6 @@ pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
         LocalVolumeCommand::Delete { volume, yes } => delete(&store, volume, *yes),
         LocalVolumeCommand::Adopt { dir, yes } => adopt(&store, dir, *yes),
     }
-}
-
-/// Returns the volume store of this machine's node.
-pub fn store(paths: &Paths) -> Store {
-    Store::new(&cluster::agent_config(paths, &NodeArgs::default(), &FixedSettings::default()).dirs())
-}
-
-/// Lists the volumes, and warns about directories whose disk is not mounted.
-pub fn visible(store: &Store) -> Result<Vec<Volume>> {
-    for error in store.unavailable()? {
-        eprintln!("skiff: warning: {error}");
-    }
-    Ok(store.list()?)
-}
-
-/// Returns a volume's claim, capacity and path, for a list that the user decides on.
-pub fn describe(volume: &Volume) -> String {
-    let info = volume.info().unwrap_or_default();
-    format!("{}  {}  {}", info.claim, info.capacity, volume.path().display())
 }
 
 /// Returns a result's value, or prints its error as a warning.
@@ -137,7 +119,10 @@ fn resolve(store: &Store, given: &str) -> Result<String> {
             "this node has only copies of {given}; give one of {}",
             copies.join(", ")
         ),
-        [] => bail!("this node has no volume for {given:?}; give a NAME or CLAIM from `skiff volume list`"),
+        [] => bail!(
+            "this node has no volume for {given:?}; give a NAME or CLAIM from {}",
+            remedy!("volume list")
+        ),
         _ => bail!(
             "several volumes have had the claim {given}; give one of {}",
             names.join(", ")
@@ -149,7 +134,7 @@ fn find(store: &Store, given: &str) -> Result<Volume> {
     let name = resolve(store, given)?;
     let Some(volume) = store.find(&name)? else {
         visible(store)?;
-        bail!("this node has no volume {name}; see `skiff volume list`");
+        bail!("this node has no volume {name}; see {}", remedy!("volume list"));
     };
     Ok(volume)
 }

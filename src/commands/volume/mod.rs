@@ -14,38 +14,35 @@ mod status;
 
 use anyhow::{Result, anyhow, bail, ensure};
 
+pub use self::status::{Described, noteworthy};
 use self::{connection::Connection, copy::Kind};
-pub use self::{
-    local::{describe, store, visible},
-    status::{Described, noteworthy},
-};
 use crate::{
-    cli::{AccessArgs, ClaimCommand, VolumeArgs, VolumeCommand},
-    commands::server,
-    local_nodes,
-    output::{error_chain, printable},
-    paths::Paths,
+    args::{AccessArgs, ClaimCommand, VolumeArgs, VolumeCommand},
+    choice::Choice,
+    executor,
+    output::{error_chain, note_program, printable},
+    topology,
 };
 
-/// Runs a subcommand. `has_data_dir` is true if the user has chosen `paths`.
-pub fn run(paths: &Paths, args: &VolumeArgs, has_data_dir: bool) -> Result<()> {
+/// Runs a subcommand.
+pub fn run(choice: &Choice, args: &VolumeArgs) -> Result<()> {
     match &args.command {
-        VolumeCommand::Local(command) => {
-            local::run(&local_nodes::command::paths_of(paths, args.node)?, command)
-        }
+        VolumeCommand::Local(command) => local::run(&topology::paths_of(&choice.paths, args.node)?, command),
         VolumeCommand::Claim(command) => {
             ensure!(
                 args.node.is_none(),
                 "this command acts on the cluster, and takes no --node"
             );
-            let done = server::local_runtime()?.block_on(run_on_claim(paths, command, has_data_dir));
-            done.map_err(|error| anyhow!(printable(&error_chain(&error))))
+            let done = executor::local_runtime()?.block_on(run_on_claim(choice, command));
+            done.map_err(|error| printable(&error_chain(&error)))
+                .inspect_err(|text| note_program(text))
+                .map_err(|text| anyhow!(text))
         }
     }
 }
 
-async fn run_on_claim(paths: &Paths, command: &ClaimCommand, has_data_dir: bool) -> Result<()> {
-    let connect = async |access: &AccessArgs| Connection::open(paths, access, has_data_dir).await;
+async fn run_on_claim(choice: &Choice, command: &ClaimCommand) -> Result<()> {
+    let connect = async |access: &AccessArgs| Connection::open(choice, access).await;
     match command {
         ClaimCommand::Status {
             claim,
@@ -71,7 +68,6 @@ async fn run_on_claim(paths: &Paths, command: &ClaimCommand, has_data_dir: bool)
             let access = AccessArgs {
                 namespace: None,
                 _node: None,
-                kubeconfig: args.kubeconfig.clone(),
             };
             repository::run(&connect(&access).await?, &args.command).await
         }

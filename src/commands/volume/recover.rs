@@ -3,6 +3,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
 use skiff_protocol::volume::{Action, Candidate, Choice, CopyKind, Status};
+use skiff_support::remedy;
 use skiff_volume_plan::summary::describe;
 
 use super::{
@@ -13,7 +14,7 @@ use super::{
     restore::{data_of, items},
 };
 use crate::{
-    cli::RecoverVolumeArgs,
+    args::RecoverVolumeArgs,
     output::{confirm_change, error_chain, printable, say},
 };
 
@@ -52,14 +53,17 @@ pub async fn run(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
             Err(error) => fail(&claim, error),
         }
     }
-    interruptible("the recovery goes on: see `skiff volume status -A`", async {
-        for (mut claim, action, epoch) in ordered {
-            if let Err(error) = follow(api, &mut claim, &action, epoch).await {
-                fail(&claim, error);
+    interruptible(
+        &format!("the recovery goes on: see {}", remedy!("volume status -A")),
+        async {
+            for (mut claim, action, epoch) in ordered {
+                if let Err(error) = follow(api, &mut claim, &action, epoch).await {
+                    fail(&claim, error);
+                }
             }
-        }
-        Ok(())
-    })
+            Ok(())
+        },
+    )
     .await?;
     ensure!(failed == 0, "{failed} of {total} volumes were not recovered");
     Ok(())
@@ -129,7 +133,8 @@ async fn plan(api: &Connection, claim: &mut Claim, args: &RecoverVolumeArgs) -> 
         let is_reachable = |copy: &Candidate| !status.down.contains(&copy.node);
         ensure!(
             !candidates.is_empty(),
-            "its volume has no backup and no other copy; see `skiff volume backups`"
+            "its volume has no backup and no other copy; see {}",
+            remedy!("volume backups")
         );
         say!("{claim} on {owner} has these copies:");
         candidates.iter().for_each(|copy| say!("  {}", show(copy)));
@@ -142,7 +147,8 @@ async fn plan(api: &Connection, claim: &mut Claim, args: &RecoverVolumeArgs) -> 
             "none is within reach; start one of these nodes"
         );
         bail!(
-            "none is known to have every write of the others; choose one with `skiff volume recover {claim} --from COPY`"
+            "none is known to have every write of the others; choose one with {}",
+            remedy!("volume recover {claim} --from COPY")
         );
     };
     ensure!(
@@ -170,7 +176,8 @@ async fn plan(api: &Connection, claim: &mut Claim, args: &RecoverVolumeArgs) -> 
     };
     if chosen.kind != CopyKind::Backup && args.on.as_ref().is_some_and(|node| *node != chosen.node) {
         eprintln!(
-            "skiff: warning: --on places only backups; `skiff volume move` can move {claim} afterwards"
+            "skiff: warning: --on places only backups; {} can move {claim} afterwards",
+            remedy!("volume move")
         );
     }
     let abandons = status.abandoned_by(
@@ -248,7 +255,10 @@ async fn follow(api: &Connection, claim: &mut Claim, action: &Action, epoch: u64
         handover::finish_failover(api, claim, epoch).await?
     } else {
         if let Some(reason) = fill::wait(api, claim).await? {
-            bail!("{reason}; the node keeps trying until `skiff volume move {claim} --cancel`");
+            bail!(
+                "{reason}; the node keeps trying until {}",
+                remedy!("volume move {claim} --cancel")
+            );
         }
         let installed = claim
             .status
@@ -256,8 +266,12 @@ async fn follow(api: &Connection, claim: &mut Claim, action: &Action, epoch: u64
             .get(&claim.status.owner)
             .and_then(|report| report.installed);
         let installed = installed.filter(|installed| order.is_none_or(|id| id == installed.id));
-        let cancelled =
-            || format!("the recovery was cancelled or replaced; see `skiff volume status {claim}`");
+        let cancelled = || {
+            format!(
+                "the recovery was cancelled or replaced; see {}",
+                remedy!("volume status {claim}")
+            )
+        };
         installed.with_context(cancelled)?.seal.time
     };
     let node = printable(&claim.status.owner);

@@ -12,11 +12,12 @@ use super::{
     restore::items,
 };
 use crate::{
-    cli::{AddRepositoryArgs, RepositoryCommand},
-    commands::backup::read_s3_credentials,
+    args::{AddRepositoryArgs, RepositoryCommand},
+    backup::read_s3_credentials,
     output::{aligned, confirm_change, printable, say},
-    text_file,
 };
+use skiff_formats::text_file;
+use skiff_support::remedy;
 
 const MAX_FILE_BYTES: u64 = 512 << 10;
 
@@ -128,7 +129,7 @@ async fn list(api: &Connection) -> Result<()> {
             let (namespaces, location) = match Definition::of_secret(secret) {
                 Ok(Definition { id: None, .. }) => (
                     "-".into(),
-                    format!("unusable until `skiff volume repository init {name}`"),
+                    format!("unusable until {}", remedy!("volume repository init {name}")),
                 ),
                 Ok(found) => (
                     found.namespaces.map_or("*".into(), |names| names.join(",")),

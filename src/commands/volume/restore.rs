@@ -18,7 +18,7 @@ use super::{
     fill,
 };
 use crate::{
-    cli::RestoreVolumeArgs,
+    args::RestoreVolumeArgs,
     output::{printable, say},
 };
 

@@ -15,7 +15,7 @@ use super::{
     restore::items,
 };
 use crate::{
-    cli::Format,
+    args::Format,
     output::{aligned, amount, printable, say},
 };
 

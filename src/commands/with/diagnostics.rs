@@ -9,7 +9,7 @@ use kube::{
     api::{ListParams, LogParams},
 };
 
-use crate::{commands::cluster_access, kubeconfig, manifests, monitor, output::error_chain, paths::Paths};
+use crate::{commands::inspect, kubeconfig, manifests, monitor, output::error_chain, paths::Paths};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_PODS: usize = 20;
@@ -54,7 +54,7 @@ pub async fn print(paths: &Paths, code: i32) {
 }
 
 async fn diagnose(paths: &Paths) -> Result<Vec<String>> {
-    let cache = cluster_access::cache(kubeconfig::client(paths).await?, Some(paths.clone()));
+    let cache = inspect::cache(kubeconfig::client(paths).await?, Some(paths.clone()));
     Ok(skiff_diagnosis::diagnose(&cache, "", None).await?.lines)
 }
 

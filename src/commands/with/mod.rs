@@ -14,24 +14,30 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
+use skiff_support::remedy;
 use tokio::{
     io::AsyncReadExt as _,
     process::Command,
     signal::unix::{self, SignalKind},
 };
 
-use super::{down, exec, server, up};
+use super::{down, exec};
 use crate::{
-    cli::{DownArgs, WithArgs},
-    config::{self, Invocation},
-    monitor::process,
+    args::WithArgs,
+    choice::Selectors,
+    executor,
     paths::{Paths, named},
+    process,
+    settings::{self, CONFIG_VARIABLE, Given, Source},
+    teardown::PurgeArgs,
 };
 
 /// Runs the command, removes the cluster, and returns the command's exit code. `base` has the directories of the unnamed cluster.
-pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32> {
+pub fn run(base: &Paths, selectors: &Selectors, args: &WithArgs, given: &Given) -> Result<i32> {
+    let name_source = selectors.name.as_ref().map(|name| name.source);
+    let run_dir_source = selectors.run_dir.as_ref().map(|dir| dir.source);
     ensure!(
-        !invocation.is_typed("name") && !invocation.is_typed("run-dir"),
+        ![name_source, run_dir_source].contains(&Some(Source::Flag)),
         "`skiff with` creates and deletes a cluster of its own: leave out --name and --run-dir"
     );
     let name = format!("with-{:08x}", rand::random::<u32>());
@@ -40,8 +46,8 @@ pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32
     keeper
         .args(["keep", "--", &format!("--timeout={}", args.up.timeout)])
         .args(args.up.size.arguments())
-        .args(up::given_options(&args.up, invocation))
-        .env(config::VARIABLE, "/dev/null")
+        .args(settings::arguments(&given.alone()?.chosen, |_| true))
+        .env(CONFIG_VARIABLE, "/dev/null")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
     let mut command = Command::new(&args.command[0]);
@@ -56,7 +62,7 @@ pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32
             .env_remove(named::VARIABLE);
     }
 
-    server::runtime()?.block_on(async {
+    executor::runtime()?.block_on(async {
         let mut signals = Signals::listen()?;
         let mut keeper = keeper.spawn().context("start the cluster's keeper")?;
         let mut ready = keeper.stdout.take().context("read from the cluster's keeper")?;
@@ -72,8 +78,8 @@ pub fn run(base: &Paths, args: &WithArgs, invocation: &Invocation) -> Result<i32
         let is_removed = keeper.wait().await?.success();
         ensure!(
             is_removed || code != 0,
-            "the cluster was not removed: run `{} down --purge --yes`",
-            paths.command()
+            "the cluster was not removed: run {}",
+            remedy!("down --purge --yes").via(&paths.program())
         );
         Ok(code)
     })
@@ -163,7 +169,7 @@ pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
     }
     down::run(
         paths,
-        &DownArgs {
+        &PurgeArgs {
             purge: true,
             yes: true,
         },

@@ -1,0 +1,129 @@
+//! The ledger: the record of the scheduled backups that this server wrote. Only backups that it names are pruned, in its order and not by
+//! the clock.
+
+use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use skiff_support::AtomicFile;
+use skiff_support::versioned::Format;
+
+use crate::paths::names;
+use crate::{
+    paths::Paths,
+    store_origin::{self, Origin},
+};
+
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "delete it",
+};
+/// Bounds the ledger while writes or deletions keep failing.
+const MAX_OBSOLETE: usize = 64;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    /// The store that the backups are of. A restored or copied store has another origin, so it inherits no backups to prune.
+    origin: Option<Origin>,
+    /// Complete backups, oldest first.
+    pub kept: Vec<String>,
+    /// Expired backups and unfinished attempts, to delete after the next success.
+    pub obsolete: Vec<String>,
+    pub status: BackupStatus,
+}
+
+/// The outcome of this server's scheduled backups.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupStatus {
+    pub destination: String,
+    pub last_success: Option<Timestamp>,
+    /// The reason why the last attempt failed.
+    pub error: Option<String>,
+}
+
+impl BackupStatus {
+    pub fn load(paths: &Paths) -> Self {
+        Ledger::load(paths).status
+    }
+}
+
+impl Ledger {
+    /// Reads the ledger. Returns an empty one if the file is unreadable or belongs to another store.
+    fn load(paths: &Paths) -> Self {
+        let found = [&paths.run, &paths.scheduled_backups()].map(|dir| {
+            FORMAT
+                .read::<Self>(&dir.join(names::BACKUP_LEDGER))
+                .ok()
+                .flatten()
+        });
+        let is_valid = |ledger: &Self| {
+            ledger.origin == store_origin::current(paths)
+                && ledger
+                    .kept
+                    .iter()
+                    .chain(&ledger.obsolete)
+                    .all(|name| names::is_scheduled_backup(name))
+        };
+        found.into_iter().flatten().find(is_valid).unwrap_or_default()
+    }
+
+    /// Returns the ledger of this destination. Backups in an earlier destination are forgotten, and so are never pruned.
+    pub fn open(paths: &Paths, destination: String) -> Self {
+        let ledger = Self::load(paths);
+        if ledger.status.destination == destination {
+            return ledger;
+        }
+        Self {
+            origin: store_origin::current(paths),
+            status: BackupStatus {
+                destination,
+                ..BackupStatus::default()
+            },
+            ..Self::default()
+        }
+    }
+
+    /// Saves the ledger in the data directory, or else in the run directory: a full disk must not stop backups to another disk.
+    pub fn save(&self, paths: &Paths) -> io::Result<()> {
+        let write = |dir: &Path| {
+            AtomicFile::new(&dir.join(names::BACKUP_LEDGER))
+                .private()
+                .write(FORMAT.encode(self))
+        };
+        let dir = paths.scheduled_backups();
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        match made.and_then(|()| write(&dir)) {
+            Ok(()) => skiff_sys::tree::remove(paths.run.join(names::BACKUP_LEDGER)),
+            Err(error) if skiff_support::error_chain::is_disk_full(&error) => write(&paths.run),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Updates the origin after a `chown` or relabelling of the store, which cannot be a copy while it is open. Returns whether the origin
+    /// changed.
+    pub fn refresh_origin(&mut self, paths: &Paths) -> bool {
+        std::mem::replace(&mut self.origin, store_origin::current(paths)) != self.origin
+    }
+
+    /// Records an attempt, and returns the name for its backup. The name is unique, also in a destination that servers share.
+    pub fn begin(&mut self, now: Timestamp) -> String {
+        let name = format!(
+            "skiff-{}-{:08x}.backup",
+            now.strftime("%Y%m%dT%H%M%SZ"),
+            rand::random::<u32>()
+        );
+        // During an outage, truncating forgets failed attempts and keeps the expired backups that precede them.
+        self.obsolete.truncate(MAX_OBSOLETE - 1);
+        self.obsolete.push(name.clone());
+        name
+    }
+
+    /// Records that the attempt begun last has succeeded, and expires all but the newest `keep` backups.
+    pub fn finish(&mut self, now: Timestamp, keep: usize) {
+        self.kept.extend(self.obsolete.pop());
+        let expired = self.kept.len().saturating_sub(keep);
+        self.obsolete.extend(self.kept.drain(..expired));
+        (self.status.last_success, self.status.error) = (Some(now), None);
+    }
+}

@@ -1,0 +1,114 @@
+//! Finds the credentials for the chosen cluster.
+
+use std::{path::PathBuf, time::Duration};
+
+use anyhow::{Context as _, Result, ensure};
+use kube::{Config, config::Kubeconfig};
+use tokio::time::timeout;
+
+use super::{Choice, Ground};
+use crate::kubeconfig;
+
+/// The probe's timeout is short, because the user's current context may be any cluster, even one on a machine that is off.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The kinds of API clients. They differ in whose credentials they prefer, and in the clusters that they can work with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Client {
+    /// A diagnosis works with any cluster, and shows it as kubectl's user sees it.
+    Diagnosis,
+    /// The commands on claims act as kubectl's user, in that user's namespace.
+    Volumes,
+    /// The commands on images act as the administrator on a server, whose store they change too.
+    Images,
+}
+
+impl Choice {
+    /// Returns the kubeconfig whose current context leads to the chosen cluster. With `context`, the caller uses that one instead.
+    pub async fn kubeconfig(&self, client: Client, context: Option<&str>) -> Result<Kubeconfig> {
+        let paths = &self.paths;
+        let prefers_ambient = match (&self.ground, client) {
+            (Ground::Flag(file), _) => {
+                return Kubeconfig::read_from(file).with_context(|| format!("read {file:?}"));
+            }
+            _ if context.is_some() || self.remote.is_some() => true,
+            (_, Client::Images) => false,
+            (Ground::Followed, _) => true,
+            (Ground::Overruled, Client::Diagnosis) => !paths.is_server() && paths.name().is_none(),
+            (_, Client::Diagnosis) => paths.name().is_none(),
+            (_, Client::Volumes) => !self.has_selector,
+        };
+        if prefers_ambient
+            && let Some(ambient) = Kubeconfig::from_env().context("read the files of KUBECONFIG")?
+        {
+            return Ok(ambient);
+        }
+        if context.is_some() {
+            let path = kubeconfig::current_path(paths)?;
+            return Kubeconfig::read_from(&path).with_context(|| format!("read {path:?}"));
+        }
+        if paths.is_server() || client == Client::Diagnosis {
+            return kubeconfig::own(paths);
+        }
+        self.kubeconfig_of_kubectl().await
+    }
+
+    /// Returns the client settings of [`Self::kubeconfig`]'s current context.
+    pub async fn config(&self, client: Client) -> Result<Config> {
+        if client == Client::Images && !self.is_api_only() && self.paths.is_server() {
+            // This machine's own server comes first, because it has the images that the command has stored.
+            return kubeconfig::admin_config(&self.paths).await;
+        }
+        kubeconfig::current_config(&self.kubeconfig(client, None).await?).await
+    }
+
+    /// Returns the file that kubectl must get as `KUBECONFIG`; `None` if the variable already leads to the cluster.
+    pub fn kubeconfig_for_kubectl(&self) -> Result<Option<PathBuf>> {
+        match &self.ground {
+            Ground::Flag(file) => Ok(Some(file.clone())),
+            Ground::Followed if self.remote.is_some() || !self.paths.is_server() => Ok(None),
+            _ => kubeconfig::current_path(&self.paths).map(Some),
+        }
+    }
+
+    /// Returns kubectl's kubeconfig on a machine without a server. On a node, its current context must belong to the node's cluster. On
+    /// other machines, `~/.kube/config` is ignored if the user has chosen a data directory.
+    async fn kubeconfig_of_kubectl(&self) -> Result<Kubeconfig> {
+        let node = self.paths.node_kubeconfig();
+        let found = match self.has_selector && !node.exists() {
+            true => Kubeconfig::from_env().ok().flatten(),
+            false => Kubeconfig::read().ok(),
+        };
+        let found = found.context("there is no kubeconfig of a user")?;
+        let config = kubeconfig::current_config(&found).await?;
+        if node.exists() {
+            let own = kubeconfig::current_config(&Kubeconfig::read_from(node)?).await?;
+            let own = own.root_cert.unwrap_or_default();
+            ensure!(
+                config.root_cert.iter().flatten().any(|root| own.contains(root)),
+                "kubectl's current context is not this node's cluster"
+            );
+        } else {
+            check_is_skiff(&config)
+                .await
+                .context("kubectl's current context")?;
+        }
+        Ok(found)
+    }
+}
+
+/// Fails unless a skiff server answers. Sends no credentials, so that no login plugin of an unrelated cluster runs.
+async fn check_is_skiff(config: &Config) -> Result<()> {
+    let (url, mut anonymous) = (&config.cluster_url, config.clone());
+    anonymous.auth_info = Default::default();
+    let version = timeout(
+        PROBE_TIMEOUT,
+        kube::Client::try_from(anonymous)?.apiserver_version(),
+    )
+    .await;
+    ensure!(
+        matches!(version, Ok(Ok(version)) if version.git_version.contains("skiff")),
+        "no skiff server answers at {url}"
+    );
+    Ok(())
+}

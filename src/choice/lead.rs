@@ -1,0 +1,161 @@
+//! Finds the cluster of skiff that a kubeconfig leads to, by its CA. It sends nothing, and runs no login plugin.
+
+use std::{
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use kube::config::{Cluster, Kubeconfig};
+
+use crate::{
+    kubeconfig,
+    output::printable,
+    paths::{Paths, is_marked, named},
+    topology,
+};
+
+const MAX_FILE_BYTES: u64 = 16 << 20;
+
+/// A cluster of skiff.
+pub enum Lead {
+    /// The cluster has these directories, which belong to this user.
+    Local(Paths),
+    /// The cluster has this address, and no directories that this user could act on.
+    Remote(String),
+}
+
+impl Lead {
+    /// Returns the cluster of the context, or of the current one. Returns `None` if that is no cluster of skiff, or if the files do not say.
+    /// A command that needs such files reads them again, and reports their faults.
+    pub fn find(files: &[PathBuf], context: Option<&str>, selected: &Paths, base: &Paths) -> Option<Self> {
+        let cluster = cluster_of(files, context)?;
+        let authorities = authorities(&cluster);
+        if !authorities
+            .iter()
+            .any(|der| skiff_control::pki::is_cluster_ca(der))
+        {
+            return None;
+        }
+        // A restored backup has the CA of its original, so the origin of the file and the address decide between the two.
+        let origins = files
+            .iter()
+            .filter_map(|file| Some(file.canonicalize().ok()?.parent()?.to_owned()));
+        let origins = origins
+            .chain(kubeconfig::merged_from(&cluster))
+            .filter_map(|dir| at(&dir, base));
+        let likely: Vec<_> = origins.chain([selected.clone()]).collect();
+        let others = named::names(&base.data)
+            .into_iter()
+            .filter_map(|name| base.named(&name, None).ok());
+        let shares_ca = |own: &Cluster| self::authorities(own).iter().any(|der| authorities.contains(der));
+        let has_address = |paths: &Paths| {
+            endpoints(paths)
+                .iter()
+                .any(|own| own.server == cluster.server && shares_ca(own))
+        };
+        let found = likely
+            .iter()
+            .cloned()
+            .chain([base.clone()])
+            .chain(others)
+            .find(has_address);
+        let found = found.or_else(|| {
+            likely
+                .into_iter()
+                .find(|paths| endpoints(paths).iter().any(shares_ca))
+        });
+        Some(match found {
+            Some(paths) => Self::Local(paths),
+            None => Self::Remote(cluster.server.unwrap_or_default()),
+        })
+    }
+
+    /// Names the cluster for a person.
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Local(paths) => super::describe(paths),
+            Self::Remote(url) => format!("the cluster at {}", printable(url)),
+        }
+    }
+}
+
+/// Reads a kubeconfig if it is a regular file. A pipe could not be read a second time.
+fn read(file: &Path) -> Option<Kubeconfig> {
+    file.metadata()
+        .ok()
+        .filter(|found| found.is_file() && found.len() <= MAX_FILE_BYTES)?;
+    Kubeconfig::read_from(file).ok()
+}
+
+/// Returns the cluster entry of a context. As in kubectl, the first file that has a value wins.
+fn cluster_of(files: &[PathBuf], context: Option<&str>) -> Option<Cluster> {
+    let configs: Vec<_> = files.iter().filter_map(|file| read(file)).collect();
+    let mut current = configs
+        .iter()
+        .filter_map(|config| config.current_context.as_deref());
+    let context = context.or(current.find(|name| !name.is_empty()))?;
+    let context = configs
+        .iter()
+        .flat_map(|config| &config.contexts)
+        .find(|named| named.name == context)?;
+    let name = &context.context.as_ref()?.cluster;
+    let named = configs
+        .iter()
+        .flat_map(|config| &config.clusters)
+        .find(|named| named.name == *name)?;
+    named.cluster.clone()
+}
+
+/// Returns the CA certificates of a cluster entry, in DER.
+fn authorities(cluster: &Cluster) -> Vec<Vec<u8>> {
+    let text = match (
+        &cluster.certificate_authority_data,
+        &cluster.certificate_authority,
+    ) {
+        (Some(data), _) => BASE64_STANDARD.decode(data).ok(),
+        (None, Some(file)) if Path::new(file).is_file() => {
+            skiff_formats::text_file::read(file.as_ref(), MAX_FILE_BYTES)
+                .ok()
+                .map(String::into_bytes)
+        }
+        _ => None,
+    };
+    let certificates = text.and_then(|text| pem::parse_many(text).ok());
+    certificates
+        .into_iter()
+        .flatten()
+        .map(pem::Pem::into_contents)
+        .collect()
+}
+
+/// Returns the cluster entries that skiff has written for a data directory's server and for its node.
+fn endpoints(paths: &Paths) -> Vec<Cluster> {
+    let admin = kubeconfig::read(paths)
+        .ok()
+        .and_then(|text| Kubeconfig::from_yaml(&text).ok());
+    let configs = admin.into_iter().chain(read(&paths.node_kubeconfig()));
+    configs
+        .flat_map(|config| config.clusters)
+        .filter_map(|named| named.cluster)
+        .collect()
+}
+
+/// Returns the cluster whose data directory is `dir`, if it belongs to this user.
+fn at(dir: &Path, base: &Paths) -> Option<Paths> {
+    let is_own = dir.metadata().ok()?.uid() == nix::unistd::getuid().as_raw();
+    if !is_own || !is_marked(dir) {
+        return None;
+    }
+    let dir = topology::cluster_of(dir).unwrap_or(dir);
+    let own_base = named::base(dir).unwrap_or(dir);
+    // The base directory keeps its spelling, because units and merged contexts name it.
+    let own_base = match crate::paths::is_same(own_base, &base.data) {
+        true => base.clone(),
+        false => Paths::resolve(Some(own_base.to_owned()), None).ok()?,
+    };
+    match named::base(dir) {
+        Some(_) => own_base.named(dir.file_name()?.to_str()?, None).ok(),
+        None => Some(own_base),
+    }
+}

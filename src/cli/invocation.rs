@@ -1,0 +1,168 @@
+//! Turns a command line into a command, its cluster and the settings that it is given.
+
+use std::{ffi::OsString, path::PathBuf};
+
+use anyhow::Result;
+use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, parser::ValueSource};
+
+use super::{Cli, Command};
+use crate::{
+    choice::{self, Choice, Selectors, Sourced},
+    settings::{ConfigFile, Given, Source},
+};
+
+/// A command that is ready to run.
+pub struct Invocation {
+    pub command: Command,
+    pub selectors: Selectors,
+    pub choice: Choice,
+    pub config: ConfigFile,
+    /// The settings of the flags and the file; none if the command takes no settings.
+    pub given: Given,
+}
+
+impl Invocation {
+    /// Parses the arguments, the program's name first, and chooses the cluster.
+    ///
+    /// # Errors
+    /// A [`clap::Error`] stands for wrong usage, or for a request for help.
+    pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Self> {
+        let mut root = Cli::command();
+        let matches = root.try_get_matches_from_mut(words)?;
+        let command = Cli::from_arg_matches(&matches)?.command;
+        let (mut leaf, mut leaf_matches) = (&root, &matches);
+        while let Some((name, inner)) = leaf_matches.subcommand()
+            && let Some(subcommand) = leaf.find_subcommand(name)
+        {
+            (leaf, leaf_matches) = (subcommand, inner);
+        }
+        let (selectors, config) = selectors(leaf_matches)?;
+        let (reach, effect) = command.intent();
+        let choice = choice::choose(&selectors, reach, effect)?;
+        let is_other_cluster = choice.paths.name().is_some() || matches!(command, Command::With(_));
+        let given = match command {
+            Command::Config(_) => Given::from_file(&config, is_other_cluster && !selectors.has_own_config)?,
+            // A monitor's command line is complete.
+            Command::Monitor(_) => Given::collect(leaf, leaf_matches, &ConfigFile::default(), false)?,
+            _ if command.takes_settings() => Given::collect(
+                leaf,
+                leaf_matches,
+                &config,
+                is_other_cluster && !selectors.has_own_config,
+            )?,
+            _ => Given::default(),
+        };
+        Ok(Self {
+            command,
+            selectors,
+            choice,
+            config,
+            given,
+        })
+    }
+
+    /// Refuses a command that cannot run on its cluster.
+    pub fn check(&self) -> Result<()> {
+        self.command.check(&self.choice)
+    }
+}
+
+/// Reads the configuration file, and collects everything that selects a cluster. `matches` are those of the innermost command.
+pub(super) fn selectors(matches: &ArgMatches) -> Result<(Selectors, ConfigFile)> {
+    let file = sourced::<PathBuf>(matches, "config");
+    let config = ConfigFile::read(file.as_ref().map(|file| file.value.as_path()))?;
+    let directory = |id: &str| match sourced(matches, id) {
+        Some(given) => anyhow::Ok(Some(given)),
+        None => {
+            let value = config.directory(&id.replace('_', "-"))?;
+            Ok(value.map(|value| Sourced {
+                value,
+                source: Source::File,
+            }))
+        }
+    };
+    let ambient = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    // `skiff kubeconfig --context` names a context that does not exist yet.
+    let is_merging = sourced::<bool>(matches, "merge").is_some();
+    let selectors = Selectors {
+        name: sourced(matches, "cluster"),
+        data_dir: directory("data_dir")?,
+        run_dir: directory("run_dir")?,
+        has_own_config: file.is_some_and(|file| file.source == Source::Flag),
+        kubeconfig: sourced(matches, "kubeconfig").map(|given| given.value),
+        context: sourced(matches, "context")
+            .filter(|_| !is_merging)
+            .map(|given| given.value),
+        ambient: std::env::split_paths(&ambient)
+            .filter(|path| !path.as_os_str().is_empty())
+            .collect(),
+    };
+    Ok((selectors, config))
+}
+
+/// Returns the value of an argument that the command has, if a flag or a variable gives it.
+pub(super) fn sourced<T: Clone + Send + Sync + 'static>(
+    matches: &ArgMatches,
+    id: &str,
+) -> Option<Sourced<T>> {
+    let value = matches.try_get_one::<T>(id).ok()??.clone();
+    let source = match matches.value_source(id)? {
+        ValueSource::CommandLine => Source::Flag,
+        ValueSource::EnvVariable => Source::Environment,
+        _ => return None,
+    };
+    Some(Sourced { value, source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(config: &str, line: &str) -> Result<Invocation> {
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, config)?;
+        let line = format!("skiff --config {} {line}", file.path().display());
+        Invocation::parse(line.split(' ').map(OsString::from))
+    }
+
+    #[test]
+    fn the_name_of_an_imported_image_is_not_that_of_a_cluster() {
+        for (line, cluster) in [
+            ("image import f --name x", None),
+            ("--name a image import f --name x", Some("a")),
+            ("image import f --cluster a --name x", Some("a")),
+            ("image list --name a", Some("a")),
+            ("kubectl expose pod p --name x", None),
+            ("exec -- tool --name x", None),
+        ] {
+            assert_eq!(parse("", line).unwrap().choice.paths.name(), cluster, "{line}");
+        }
+        assert!(parse("", "down --name ..").is_err());
+    }
+
+    #[test]
+    fn other_commands_take_only_the_directories() {
+        for line in [
+            "server list",
+            "kubectl get pods",
+            "status",
+            "image list",
+            "token create",
+        ] {
+            let parsed = parse("port: 1\ndata-dir: /d\njoin: https://a\n", line).unwrap();
+            assert_eq!(parsed.choice.paths.data, PathBuf::from("/d"), "{line}");
+            assert_eq!(parsed.given.values("port"), None, "{line}");
+            if let Command::Kubectl { args } = parsed.command {
+                assert_eq!(args, ["get", "pods"]);
+            }
+        }
+    }
+
+    #[test]
+    fn a_flag_may_need_a_setting_of_the_file() {
+        let given = parse("audit-log-path: /log\n", "server --audit-policy-file /policy")
+            .unwrap()
+            .given;
+        assert!(given.alone().unwrap().settings.server.audit().is_some());
+    }
+}

@@ -1,0 +1,229 @@
+//! `skiff node`, and the part of the nodes in the output of other commands.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, ensure};
+use serde::Serialize;
+use skiff_node_agent::lan;
+use skiff_support::remedy;
+
+use crate::{
+    args::{FormatArgs, NodeAction},
+    local_nodes::{objects, options, remove, start, stop, switch},
+    monitor,
+    output::{aligned, say},
+    paths::{Paths, names},
+    topology::{self, Layout, Node, NodeId, State},
+};
+
+const SWITCH_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
+    let seconds = |count: &u64| Duration::from_secs(*count);
+    match action {
+        NodeAction::List(format) => list(cluster, format),
+        NodeAction::Add { server, timeout } => change(cluster, |mut layout, state| {
+            require_quorum(cluster, &layout, &state)?;
+            let id = layout.add(cluster, *server)?;
+            layout.save(cluster)?;
+            start_nodes(cluster, &layout, state, &[id], seconds(timeout))
+        }),
+        NodeAction::Start { list, timeout } => change(cluster, |layout, state| {
+            start_nodes(cluster, &layout, state, &list.nodes, seconds(timeout))
+        }),
+        NodeAction::Stop { list, timeout } => change(cluster, |layout, mut state| {
+            let nodes = layout.select(cluster, &list.nodes)?;
+            stop::shut_down(cluster, &mut state, &nodes, seconds(timeout))?;
+            report(&nodes, "stopped");
+            Ok(())
+        }),
+        NodeAction::Kill { list, evict } => change(cluster, |layout, state| {
+            kill(cluster, &layout, state, &list.nodes, *evict)
+        }),
+        NodeAction::Partition(list) => change(cluster, |layout, state| {
+            partition(cluster, state, &layout.select(cluster, &list.nodes)?)
+        }),
+        NodeAction::Heal => change(cluster, |_, mut state| {
+            state.end_partitions();
+            state.apply(cluster)?;
+            say!("all running nodes reach each other");
+            Ok(())
+        }),
+        NodeAction::Remove { node, yes } => change(cluster, |layout, state| {
+            require_quorum(cluster, &layout, &state)?;
+            remove::run(cluster, layout, state, *node, *yes)
+        }),
+        NodeAction::Clean => stop::clean(cluster),
+        NodeAction::SwitchMonitor => monitor::run_for_switch(cluster),
+    }
+}
+
+/// Runs `work` on a running cluster, while no other command changes it.
+fn change(cluster: &Paths, work: impl FnOnce(Layout, State) -> Result<()>) -> Result<()> {
+    // The layout is checked before taking the lock, which creates a directory.
+    Layout::load(cluster)?;
+    let _lock = topology::lock(cluster)?;
+    let state = State::load(cluster)?
+        .with_context(|| format!("the cluster is down: start it with {}", remedy!("up")))?;
+    switch::ensure(cluster, SWITCH_TIMEOUT)?;
+    work(Layout::load(cluster)?, state)
+}
+
+fn require_quorum(cluster: &Paths, layout: &Layout, state: &State) -> Result<()> {
+    ensure!(
+        start::has_quorum(cluster, layout, state),
+        "too many servers are stopped or cut off: run {} first",
+        remedy!("up")
+    );
+    Ok(())
+}
+
+fn report(nodes: &[Node], state: &str) {
+    nodes.iter().for_each(|node| say!("{} {state}", node.id));
+}
+
+fn start_nodes(
+    cluster: &Paths,
+    layout: &Layout,
+    state: State,
+    ids: &[NodeId],
+    timeout: Duration,
+) -> Result<()> {
+    let nodes = layout.select(cluster, ids)?;
+    let is_ready = start::start(cluster, layout, state, &nodes, timeout)?;
+    report(&nodes, if is_ready { "ready" } else { "started" });
+    Ok(())
+}
+
+fn kill(cluster: &Paths, layout: &Layout, mut state: State, ids: &[NodeId], evict: bool) -> Result<()> {
+    let nodes = layout.select(cluster, ids)?;
+    state
+        .topology
+        .hosts
+        .retain(|number, _| !ids.contains(&NodeId(*number)));
+    ensure!(
+        !evict || start::has_quorum(cluster, layout, &state),
+        "--evict needs a quorum of the servers on the other nodes; nothing was killed"
+    );
+    stop::kill(cluster, &mut state, &nodes)?;
+    report(&nodes, "killed");
+    if evict {
+        objects::with_client(cluster, async |client| objects::evict(client, ids).await)
+            .context("evict the pods")?;
+    }
+    Ok(())
+}
+
+fn partition(cluster: &Paths, mut state: State, nodes: &[Node]) -> Result<()> {
+    let hosts = &mut state.topology.hosts;
+    let new = hosts.values().map(|host| host.partition).max().unwrap_or(0) + 1;
+    for Node { id, .. } in nodes {
+        hosts
+            .get_mut(&id.0)
+            .with_context(|| format!("{id} is stopped"))?
+            .partition = new;
+    }
+    ensure!(
+        nodes.len() < hosts.len(),
+        "these are all running nodes: name only those on one side"
+    );
+    state.apply(cluster)?;
+    report(nodes, &format!("is in partition {new}"));
+    Ok(())
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeStatus {
+    name: String,
+    server: bool,
+    address: Ipv4Addr,
+    state: &'static str,
+    /// The node's partition; `None` unless the node is cut off.
+    partition: Option<u32>,
+    data_dir: PathBuf,
+}
+
+fn statuses(cluster: &Paths) -> Result<Vec<NodeStatus>> {
+    let layout = Layout::load(cluster)?;
+    let topology = State::load(cluster)?.unwrap_or_default().topology;
+    let all = layout.members.iter().map(|(id, member)| {
+        let (node, host) = (Node::new(cluster, *id), topology.hosts.get(&id.0));
+        NodeStatus {
+            name: id.to_string(),
+            server: member.is_server,
+            address: layout.address(*id),
+            state: match host {
+                _ if member.is_leaving => "removing",
+                Some(_) if node.is_running() => "running",
+                _ => "stopped",
+            },
+            partition: host
+                .map(|host| host.partition)
+                .filter(|partition| *partition != 0),
+            data_dir: node.paths.data,
+        }
+    });
+    Ok(all.collect())
+}
+
+fn list(cluster: &Paths, format: &FormatArgs) -> Result<()> {
+    let nodes = statuses(cluster)?;
+    if format.output.is_some() {
+        say!("{}", serde_json::to_string_pretty(&nodes)?);
+        return Ok(());
+    }
+    let mut rows = vec![["NAME", "ROLE", "ADDRESS", "STATE", "PARTITION"].map(str::to_owned)];
+    rows.extend(nodes.into_iter().map(|node| {
+        [
+            node.name,
+            if node.server { "server" } else { "worker" }.into(),
+            node.address.to_string(),
+            node.state.into(),
+            node.partition
+                .map_or("-".into(), |partition| partition.to_string()),
+        ]
+    }));
+    say!("{}", aligned(&rows).join("\n"));
+    Ok(())
+}
+
+/// Returns the machine's addresses that lead to the nodes; `None` for a cluster without a switch.
+pub fn forwarded(cluster: &Paths) -> Option<skiff_dashboard::Forwarded> {
+    let settings = State::load(cluster).ok()??.settings().ok()?;
+    let [ingress, node_ports] = [
+        options::ingress(&settings).address,
+        settings.node.node_port_address.first().copied(),
+    ]
+    .map(|address| {
+        address
+            .filter(|ip| !ip.is_unspecified())
+            .unwrap_or(Ipv4Addr::LOCALHOST.into())
+    });
+    Some(skiff_dashboard::Forwarded { ingress, node_ports })
+}
+
+/// Prints the nodes and the switch's part of `skiff status`.
+pub fn print_status(cluster: &Paths) -> Result<()> {
+    if let Some(state) = State::load(cluster)? {
+        let ingress = options::ingress(&state.settings()?);
+        let at = |port| SocketAddr::new(ingress.address.unwrap_or(Ipv4Addr::LOCALHOST.into()), port);
+        if let Some((http, https)) = ingress.http_port.zip(ingress.https_port) {
+            say!(
+                "         Ingresses from this machine: http://{}, https://{}",
+                at(http),
+                at(https)
+            );
+        }
+        let warnings = match lan::sync(&cluster.run.join(names::SWITCH_SOCKET)) {
+            Ok(report) => report.warnings,
+            Err(error) => vec![skiff_support::chain(&error)],
+        };
+        warnings.iter().for_each(|warning| say!("         {warning}"));
+    }
+    list(cluster, &FormatArgs { output: None })
+}

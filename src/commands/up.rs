@@ -1,0 +1,392 @@
+//! `skiff up`: a cluster for this user on this machine, in the background.
+
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    time::{Duration, Instant, SystemTime},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use skiff_support::remedy;
+
+use super::check;
+use crate::{
+    args::UpArgs,
+    host::require_free_port,
+    local_nodes, manifests, monitor,
+    node::{self, readiness, volumes},
+    output::say,
+    paths::Paths,
+    process::{self, Process},
+    settings::{FixedSettings, Given, Record, Settings, Start, Starter},
+    systemd::services,
+    topology,
+};
+
+/// Starts any process that is not running yet, waits until the node is ready, and prints the next steps.
+pub fn run(paths: &Paths, args: &UpArgs, given: &Given, forget_flags: bool) -> Result<()> {
+    let begin = Instant::now();
+    let [monitor, server, agent] = process::ROLES.map(|role| process::surviving(&paths.run, role));
+    let layout = topology::Layout::resolve(paths, args.size)?;
+    let has_running_nodes = topology::is_running(paths);
+    let is_running = has_running_nodes || monitor.or(server).or(agent).is_some();
+    ensure!(
+        !(is_running && forget_flags),
+        "skiff is already running: run {} before --forget-flags",
+        remedy!("down")
+    );
+    if let Some(command) = services::start_command(paths) {
+        bail!(
+            "skiff is installed as a service here: start it with `{command}`, or run {}",
+            remedy!("uninstall")
+        );
+    }
+    let start = Start::resolve(paths, given, Starter::Up { is_running }, forget_flags)?;
+    let mut settings = start.settings.clone();
+    // All checks precede the first write: a refused first start must not fix the cluster's settings.
+    if layout.is_some() {
+        local_nodes::options::check(&settings)?;
+    }
+    check_start(paths, &settings)?;
+    let node = node::name(settings.node.node_name.as_deref(), paths)?;
+    if monitor.is_none() && server.is_none() && !has_running_nodes {
+        ports_are_free(&settings)?;
+        skiff_node_agent::check_overlay(&paths.data.join("agent"))?;
+    }
+    paths.create()?;
+    let is_new = FixedSettings::read(&paths.data)?.is_none();
+    let fixed = FixedSettings::check(&settings.server, &paths.data)?;
+    let nodes_lock = match layout {
+        Some(_) => Some(topology::lock(paths)?),
+        None => None,
+    };
+    if nodes_lock.is_some() && topology::is_running(paths) != has_running_nodes {
+        // Another command got the lock first, so the settings and ports were chosen for an outdated state.
+        drop((nodes_lock, start));
+        return run(paths, args, given, forget_flags);
+    }
+    report_ranges(&fixed, &settings, is_new);
+    fixed.apply_to(&mut settings.server);
+    // An existing or restored cluster must not begin to serve an Ingress that was dormant.
+    if !is_running && !paths.data.join("store").exists() {
+        settings.server.class_aliases.get_or_insert(true);
+    }
+    if is_running {
+        Record::preserve(paths);
+    }
+    let timeout = Duration::from_secs(args.timeout);
+    let has_switch = layout.is_some();
+    let started = if let Some(layout) = layout {
+        let start_nodes = || local_nodes::start::up(paths, layout, &fixed, &settings, timeout);
+        let count = match topology::State::load(paths)? {
+            Some(running) => {
+                check_settings_apply(&running.settings()?, &settings)?;
+                start_nodes()?
+            }
+            None => start.attempt(paths, start_nodes)?,
+        };
+        format!("{count} nodes")
+    } else {
+        let since = start_single(paths, &settings, &start, &node, [monitor, server, agent], begin)?;
+        readiness::wait_for_local_node(paths, paths, &node, since, timeout)?;
+        format!("node {node}")
+    };
+    say!("{started} ready after {:.2} s", begin.elapsed().as_secs_f64());
+    if settings.server.manifests.is_some() {
+        report_manifests(paths, timeout);
+    }
+    if paths.name().is_some() {
+        report_addresses(&settings, has_switch);
+    }
+    if let Err(error) = crate::kubeconfig::refresh_merged(paths) {
+        eprintln!("skiff: warning: cannot update the merged kubeconfig: {error:#}");
+    }
+    let kubeconfig = crate::output::shell_word(&paths.admin_kubeconfig().to_string_lossy());
+    let kubectl = match crate::paths::find_programs("kubectl").is_empty() {
+        true => remedy!("kubectl get nodes").line(),
+        false => "kubectl get nodes".to_owned(),
+    };
+    say!(
+        "\nNext steps:\n  export KUBECONFIG={kubeconfig}\n  {kubectl}\nStop with\n  {}",
+        remedy!("down").line()
+    );
+    Ok(())
+}
+
+/// Starts a cluster of one node, given the processes that already run. Returns the time from which the reports of its agent count, unless
+/// the agent is the one that ran before.
+fn start_single(
+    paths: &Paths,
+    asked: &Settings,
+    start: &Start,
+    node: &str,
+    [monitor, server, agent]: [Option<Process>; 3],
+    begin: Instant,
+) -> Result<Option<SystemTime>> {
+    let settings = running_settings(asked, [monitor, server, agent])?;
+    check_settings_apply(&settings, asked)?;
+    if let Some(dir) = settings
+        .node
+        .volume_dir
+        .as_ref()
+        .filter(|_| monitor.or(agent).is_none())
+    {
+        // The agent does this too, but its failure would only show in its log.
+        volumes::store(paths).use_dir(dir)?;
+    }
+    if monitor.or(server).or(agent).is_none() {
+        readiness::outwait_last_heartbeat(paths);
+    }
+    let begun = SystemTime::now();
+    match monitor {
+        Some(monitor) if monitor.is_outdated() => {
+            replace(paths, monitor, &settings)?;
+            say!("restarted the server and agent with this binary; pods keep running");
+        }
+        Some(monitor) => {
+            say!("skiff is already running (process {})", monitor.pid());
+            if !monitor.has_our_program()
+                && let Some(program) = monitor.program()
+            {
+                say!(
+                    "It runs a different binary, {}: to switch, copy this binary to that path, or run {} first",
+                    program.display(),
+                    remedy!("down")
+                );
+            }
+        }
+        None => {
+            if server.is_none() {
+                monitor::prepare(paths, &settings, node)?;
+            }
+            match server.and(agent) {
+                Some(_) => start_monitor(paths, &settings)?,
+                None => start.attempt(paths, || start_monitor(paths, &settings))?,
+            }
+            say!("API server ready after {:.2} s", begin.elapsed().as_secs_f64());
+        }
+    }
+    let goes_on = agent.is_some_and(|agent| !monitor::retired::has_left(&paths.run, "agent", agent));
+    Ok((!goes_on).then_some(begun))
+}
+
+/// Returns the settings of the processes that run. A server or an agent that does not run gets those of `asked`.
+fn running_settings(asked: &Settings, [monitor, server, agent]: [Option<Process>; 3]) -> Result<Settings> {
+    let of = |process: Process, role: &str| {
+        let words = process.options(role);
+        // Each of them has some flags, so an empty command line must not be taken for the defaults.
+        ensure!(
+            !words.is_empty(),
+            "the {role} has just exited: run this command again"
+        );
+        Settings::of_running(&words)
+    };
+    if let Some(monitor) = monitor {
+        return of(monitor, "monitor");
+    }
+    let mut settings = asked.clone();
+    if let Some(server) = server {
+        settings.server = of(server, "server")?.server;
+    }
+    if let Some(agent) = agent {
+        settings.node = of(agent, "agent")?.node;
+    }
+    Ok(settings)
+}
+
+/// Finds the errors that would otherwise show only in a log.
+fn check_start(paths: &Paths, settings: &Settings) -> Result<()> {
+    check::essentials().context("this machine can't run skiff yet (`skiff check` explains)")?;
+    super::reset::check_finished(paths)?;
+    crate::private_registry::read(settings.node.private_registry.as_deref())?;
+    crate::settings::virtual_ip::check(&settings.server, settings.node.node_ip)?;
+    match crate::backup::Schedule::new(paths, &settings.server.backups)?.check() {
+        // A missing backup disk must not keep an existing cluster down.
+        Err(error) if paths.ca_key().exists() => {
+            eprintln!("skiff: warning: scheduled backups will fail: {error:#}")
+        }
+        checked => checked?,
+    }
+    ensure!(
+        !super::reset::is_waiting(paths),
+        "this server was reset, or its joining was not finished: run {} or {}, or start over after {}",
+        remedy!("server --join URL --token-file FILE"),
+        remedy!("restore BACKUP"),
+        remedy!("down --purge")
+    );
+    ensure!(
+        !paths.is_node_only(),
+        "this machine is a node of a cluster whose servers are elsewhere: {} starts its agent, and {} makes it forget that cluster",
+        remedy!("agent"),
+        remedy!("down --purge")
+    );
+    // Labels and manifests are checked only for a new cluster. An existing Node may have the label already, and a server reports on the
+    // folder itself.
+    if !paths.ca_key().exists() {
+        for (key, _) in &settings.node.node_label {
+            ensure!(
+                !skiff_control::is_restricted_node_label(key),
+                "a node may not give itself the label {key}: set it with `kubectl label node`"
+            );
+        }
+        if let Some(dir) = &settings.server.manifests {
+            manifests::read_whole(dir).context("--manifests")?;
+        }
+    }
+    check::warn_of_single_id();
+    Ok(())
+}
+
+/// Waits for the manifests. Errors are only warnings, because an operator may still create the missing CRDs.
+fn report_manifests(paths: &Paths, timeout: Duration) {
+    let Some(report) = manifests::Report::wait(paths, timeout) else {
+        eprintln!("skiff: warning: the manifests are not applied yet");
+        return;
+    };
+    say!("applied {} objects of {}", report.applied, report.dir.display());
+    for error in &report.errors {
+        eprintln!("skiff: warning: will retry {error}");
+    }
+}
+
+/// Prints the addresses of a named cluster, since its user has not chosen them.
+fn report_addresses(settings: &Settings, has_switch: bool) {
+    let ingress = settings.node.ingress.config();
+    if let (Some(ip), Some(http), Some(https)) = (ingress.address, ingress.http_port, ingress.https_port) {
+        say!(
+            "Ingresses will be at http://{} and https://{}",
+            SocketAddr::new(ip, http),
+            SocketAddr::new(ip, https)
+        );
+    }
+    for address in &settings.node.node_port_address {
+        say!("NodePorts will be at {address}");
+    }
+    let balancers = match has_switch {
+        true => settings.node.loopback_address(),
+        false => {
+            settings
+                .node
+                .loopback(settings.server.listen.is_loopback(), true)
+                .published_at
+        }
+    };
+    if let Some(address) = balancers {
+        say!("LoadBalancers will be at {address}, and at localhost if their port is free there");
+    }
+}
+
+/// Reports when a new cluster got non-default ranges, and warns of ranges that hide a network of the host.
+fn report_ranges(fixed: &FixedSettings, settings: &Settings, is_new: bool) {
+    let usual = FixedSettings::default();
+    let report = |option, usual, chosen| {
+        if is_new && chosen != usual {
+            say!("using {option} {chosen}, because this host uses addresses of {usual}");
+        }
+    };
+    if settings.server.cluster_cidr.is_none() {
+        report("--cluster-cidr", usual.cluster_cidr, fixed.cluster_cidr);
+    }
+    if settings.server.service_cidr.is_none() {
+        report("--service-cidr", usual.service_cidr, fixed.service_cidr);
+    }
+    if let Some(overlap) = fixed.overlap() {
+        eprintln!("skiff: warning: {overlap}");
+    }
+}
+
+/// Fails if the settings differ from those of the running cluster: they would be ignored, and the user must not think that they apply.
+fn check_settings_apply(running: &Settings, asked: &Settings) -> Result<()> {
+    let ignored = asked.missing_from(running);
+    ensure!(
+        ignored.is_empty(),
+        "skiff is already running, started without {}: run {} first, objects and images are kept",
+        ignored.join(" "),
+        remedy!("down")
+    );
+    Ok(())
+}
+
+/// Checks that the ports are free before anything is written: server and agent would report a conflict only in their logs.
+fn ports_are_free(settings: &Settings) -> Result<()> {
+    require_free_port(settings.server.listen, settings.server.port, "--port")?;
+    settings.node.kubelet.require_available()?;
+    match settings.node.forwarder_port {
+        Some(port) => require_free_port(Ipv4Addr::LOCALHOST.into(), port, "--forwarder-port"),
+        None => Ok(()),
+    }
+}
+
+/// Replaces a running earlier version with this program, keeping its settings.
+fn replace(paths: &Paths, monitor: Process, settings: &Settings) -> Result<()> {
+    monitor::make_way(&paths.run, monitor, "server");
+    start_monitor(paths, settings).with_context(|| {
+        format!(
+            "the previous server has stopped and this version failed to start; the previous command was {}",
+            remedy!("up {}", settings.arguments().join(" "))
+        )
+    })
+}
+
+fn start_monitor(paths: &Paths, settings: &Settings) -> Result<()> {
+    monitor::launch::Launch::node(paths, settings)?.wait(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::Read as _,
+        process::{Command, Stdio},
+    };
+
+    use super::*;
+
+    fn parse(line: &str) -> Settings {
+        Settings::from_arguments(line.split_whitespace()).unwrap()
+    }
+
+    /// Returns the settings that `skiff up` finds if a process with this command line runs at this place of the roles.
+    fn beside(place: usize, words: &str, asked: &str) -> Result<Settings> {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", "echo; read line"]).args(words.split(' '));
+        let mut child = shell
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        // The child's arguments are readable once it has written.
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        let mut running = [None; 3];
+        running[place] = Process::of(child.id().cast_signed());
+        let found = running_settings(&parse(asked), running);
+        child.wait().unwrap();
+        found
+    }
+
+    #[test]
+    fn a_monitor_with_options_that_are_not_known_any_more_is_refused_before_it_is_replaced() {
+        let error = beside(0, "monitor --port=7443 --gone=1", "").err().unwrap();
+        assert!(error.to_string().contains("--gone"), "{error:#}");
+    }
+
+    #[test]
+    fn a_server_that_has_outlived_its_monitor_keeps_its_settings() {
+        let found = beside(1, "server --listen=127.0.0.1", "--max-pods=7").unwrap();
+        assert_eq!(
+            found.arguments(),
+            parse("--listen=127.0.0.1 --max-pods=7").arguments()
+        );
+    }
+
+    #[test]
+    fn only_what_was_asked_for_and_does_not_run_is_told() {
+        // An earlier release did not split its lists.
+        let running = parse("--port=7443 --tls-san=a,c --drain-timeout=60000ms");
+        let told = |asked: &str| parse(asked).missing_from(&running);
+        assert!(told("--port=6443 --max-pods=250").is_empty());
+        assert!(told("--port=7443 --tls-san=a --drain-timeout=1m").is_empty());
+        assert_eq!(
+            told("--port=8443 --max-pods=250 --tls-san=b"),
+            ["--port=8443", "--tls-san=b"]
+        );
+    }
+}

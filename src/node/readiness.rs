@@ -1,0 +1,103 @@
+//! Waits for a node to become ready.
+
+use std::time::{Duration, SystemTime};
+
+use anyhow::{Result, anyhow, bail};
+use futures::TryStreamExt as _;
+use k8s_openapi::api::core::v1::Node;
+use kube::{
+    Api,
+    runtime::{WatchStreamExt as _, watcher},
+};
+
+use crate::{executor, monitor, paths::Paths};
+
+/// Whether a node reports Ready, and has done so after `since`.
+pub fn node_is_ready(node: &Node, since: Option<SystemTime>) -> bool {
+    let conditions = node
+        .status
+        .as_ref()
+        .and_then(|s| s.conditions.as_deref())
+        .unwrap_or_default();
+    // API timestamps have whole seconds.
+    let is_new = |said: SystemTime| since.is_none_or(|since| said + Duration::from_secs(1) > since);
+    conditions.iter().any(|condition| {
+        let said = condition.last_heartbeat_time.as_ref();
+        condition.type_ == "Ready"
+            && condition.status == "True"
+            && said.map_or(since.is_none(), |said| is_new(said.0.into()))
+    })
+}
+
+/// Watches the node until it is ready. Reports from before `since` do not count: they came from a previous agent.
+pub async fn wait_for_node(
+    client: kube::Client,
+    name: &str,
+    since: Option<SystemTime>,
+    timeout: Duration,
+) -> Result<()> {
+    let nodes: Api<Node> = Api::all(client);
+    let config = watcher::Config::default().fields(&format!("metadata.name={name}"));
+    let mut last = anyhow!("it has not registered");
+    let ready = async {
+        let mut events = std::pin::pin!(watcher(nodes, config).default_backoff().applied_objects());
+        while let Some(node) = events.try_next().await.transpose() {
+            match node {
+                Ok(node) if node_is_ready(&node, since) => return,
+                Ok(node) if node_is_ready(&node, None) => {
+                    last = anyhow!("its agent has not reported since it was started");
+                }
+                Ok(node) => {
+                    let conditions = node.status.and_then(|s| s.conditions).unwrap_or_default();
+                    let ready = conditions.into_iter().find(|c| c.type_ == "Ready");
+                    last = anyhow!(
+                        "{}",
+                        ready
+                            .and_then(|c| c.message)
+                            .unwrap_or("it has no Ready condition".into())
+                    );
+                }
+                Err(error) => last = error.into(),
+            }
+        }
+    };
+    match tokio::time::timeout(timeout, ready).await {
+        Ok(()) => Ok(()),
+        Err(_) => Err(last),
+    }
+}
+
+/// Waits until the node with the directories `own` is ready, as [`wait_for_node`] does. The error quotes its log.
+pub fn wait_for_local_node(
+    cluster: &Paths,
+    own: &Paths,
+    node: &str,
+    since: Option<SystemTime>,
+    timeout: Duration,
+) -> Result<()> {
+    let waited = executor::local_runtime()?.block_on(async {
+        wait_for_node(crate::kubeconfig::client(cluster).await?, node, since, timeout).await
+    });
+    if let Err(error) = waited {
+        bail!(
+            "node {node} is not ready: {}\nEnd of the agent's log: {}\nLogs: {}",
+            crate::output::error_chain(&error),
+            monitor::last_line(own, "agent"),
+            own.logs().display()
+        );
+    }
+    Ok(())
+}
+
+/// Waits for the next second if the previous agent was still logging in the current one. API timestamps have whole seconds, so that agent's
+/// last heartbeat would pass for the new agent's.
+pub fn outwait_last_heartbeat(paths: &Paths) {
+    let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let logged = monitor::log_file(paths, "agent")
+        .metadata()
+        .and_then(|log| log.modified());
+    let now = since_epoch(SystemTime::now());
+    if logged.is_ok_and(|logged| since_epoch(logged).as_secs() == now.as_secs()) {
+        std::thread::sleep(Duration::from_secs(now.as_secs() + 1) - now);
+    }
+}

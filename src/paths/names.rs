@@ -1,0 +1,39 @@
+//! The names of the entries that higher modules keep in the data and run directories. They stand here, because a purge must know them all.
+
+/// The settings that the cluster's first start fixes.
+pub const FIXED_SETTINGS: &str = "cluster.json";
+/// The record of the last start. Every starter writes it, under the name that earlier releases also read.
+pub const RECORD: &str = "up.json";
+/// The nodes of a cluster that has several on this machine.
+pub const LAYOUT: &str = "local-nodes.json";
+/// The running nodes of such a cluster, in the run directory.
+pub const TOPOLOGY: &str = "topology.json";
+/// The socket of the switch that connects those nodes.
+pub const SWITCH_SOCKET: &str = "switch.sock";
+/// The notification socket of the switch's monitor, which shares its run directory with the first node's monitor.
+pub const SWITCH_NOTIFY_SOCKET: &str = "switch-notify.sock";
+/// The addresses of this machine's server, in the run directory.
+pub const SERVER_ADDRESS: &str = "server.address.json";
+/// The record that tells the store from its copies.
+pub const STORE_ORIGIN: &str = "store-origin.json";
+/// The ledger of scheduled backups.
+pub const BACKUP_LEDGER: &str = "scheduled-backups.json";
+/// The state that `skiff server reset` is setting aside.
+pub const RESETTING: &str = "server.resetting";
+/// The states that `skiff server reset` has set aside.
+pub const RESET: &str = "server.old";
+
+/// Whether this is the name of a scheduled backup.
+pub fn is_scheduled_backup(name: &str) -> bool {
+    let shape = |text: &str| text.replace(|c: char| c.is_ascii_hexdigit(), "0");
+    let middle = name
+        .strip_prefix("skiff-")
+        .and_then(|rest| rest.strip_suffix(".backup"));
+    middle.is_some_and(|middle| shape(middle) == "00000000T000000Z-00000000")
+}
+
+/// Whether this is the name of a scheduled backup, of the ledger, or of the temporary file of either.
+pub fn is_scheduled_file(name: &str) -> bool {
+    let name = name.strip_suffix(".tmp").unwrap_or(name);
+    name == BACKUP_LEDGER || is_scheduled_backup(name)
+}

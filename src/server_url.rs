@@ -1,0 +1,23 @@
+//! The URL of an API server, as a user gives it.
+
+use anyhow::{Result, anyhow};
+use http::uri::Authority;
+
+/// Port that API servers listen on unless told otherwise.
+pub const API_PORT: u16 = 6443;
+
+/// Returns the host and port of a server's URL, with the default port if it has none.
+pub fn authority(url: &str) -> Result<String> {
+    let parse = |rest: &str| {
+        let authority: Authority = rest.trim_end_matches('/').parse().ok()?;
+        let port = match authority.as_str().strip_prefix(authority.host())? {
+            "" => API_PORT,
+            _ => authority.port_u16()?,
+        };
+        Some(format!("{}:{port}", authority.host()))
+    };
+    url.trim()
+        .strip_prefix("https://")
+        .and_then(parse)
+        .ok_or_else(|| anyhow!("{url:?} is not the URL of a server: https://host:port"))
+}

@@ -1,0 +1,208 @@
+//! The declaration of a setting: how long its value lasts, and whether it protects the cluster.
+
+use std::{any::TypeId, net::IpAddr, sync::LazyLock};
+
+use clap::ValueHint;
+use serde::Serialize;
+
+use super::{JoinArgs, Layer, NodeArgs, ServerArgs, Settings};
+
+/// The one setting of a node that a server takes too.
+pub const LOCAL_ONLY: &str = "local-only";
+
+/// How long a value lasts once it has been given.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Lifetime {
+    /// The cluster's first start fixes the value, and a later start with another one is refused.
+    Fixed,
+    /// The cluster or the node keeps the value with its data, so no later start repeats it.
+    Stored,
+    /// Every later start takes a protective value from the record. Any other value lasts as long as with [`Self::OneStart`].
+    Remembered,
+    /// The value lasts until the processes stop. A named cluster remembers it.
+    OneStart,
+    /// The value serves one command, and is never written down, because it is a secret or belongs to one.
+    Unrecorded,
+}
+
+/// Whether a start without the setting would leave the cluster more exposed, or its data less safe.
+#[derive(Clone, Copy, Debug)]
+pub enum Protects {
+    No,
+    Yes,
+    /// The setting protects through a file or directory, which must exist.
+    ByFile,
+    /// The setting protects if it names addresses to listen on, instead of all. The machine must have those addresses.
+    ByAddress,
+    /// The setting protects if the function accepts one of its values.
+    IfAny(fn(&str) -> bool),
+}
+
+/// The declaration of one field, as [`settings!`] collects it.
+pub struct Declaration {
+    field: &'static str,
+    lifetime: Lifetime,
+    protects: Protects,
+}
+
+impl Declaration {
+    /// [`settings!`] evaluates this at compile time, so a protective setting that is not remembered does not compile.
+    pub const fn new(field: &'static str, lifetime: Lifetime, protects: Protects) -> Self {
+        assert!(
+            matches!(protects, Protects::No) != matches!(lifetime, Lifetime::Remembered),
+            "exactly the protective settings are remembered"
+        );
+        Self {
+            field,
+            lifetime,
+            protects,
+        }
+    }
+}
+
+/// A struct of settings, which [`settings!`] has defined.
+pub trait Section: clap::Args {
+    fn declare(all: &mut Vec<Declaration>);
+    fn add_values(&self, layer: &mut Layer);
+}
+
+/// Defines a struct of settings. Each field is a flag with clap's attributes, followed by `=> (LIFETIME, PROTECTS)`, which are variants
+/// of [`Lifetime`] and [`Protects`]. The optional `sections` are further such structs.
+macro_rules! settings {
+    (
+        $(#[$meta:meta])*
+        pub struct $name:ident {
+            $($(#[$field_meta:meta])* $vis:vis $field:ident: $type:ty => ($lifetime:ident, $protects:ident $(($test:expr))?),)*
+        }
+        $(sections { $(pub $section:ident: $section_type:ty,)* })?
+    ) => {
+        #[derive(clap::Args, Clone)]
+        $(#[$meta])*
+        pub struct $name {
+            $($(#[$field_meta])* $vis $field: $type,)*
+            $($(#[command(flatten)] pub $section: $section_type,)*)?
+        }
+
+        impl $crate::settings::key::Section for $name {
+            fn declare(all: &mut Vec<$crate::settings::key::Declaration>) {
+                use $crate::settings::key::{Declaration, Lifetime, Protects};
+                $(all.push(const {
+                    Declaration::new(stringify!($field), Lifetime::$lifetime, Protects::$protects $(($test))?)
+                });)*
+                $($(<$section_type>::declare(all);)*)?
+            }
+
+            fn add_values(&self, layer: &mut $crate::settings::Layer) {
+                use $crate::settings::{Entry, Source, text::Text};
+                $(layer.insert(
+                    stringify!($field).replace('_', "-"),
+                    Entry::new(Text::texts(&self.$field), Source::Default),
+                );)*
+                $($(self.$section.add_values(layer);)*)?
+            }
+        }
+    };
+}
+
+pub(super) use settings;
+
+/// The field of [`Settings`] that a setting belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Part {
+    Server,
+    Node,
+    Joining,
+}
+
+/// A setting, with its declaration and the facts that follow from its flag.
+#[derive(Debug)]
+pub struct Key {
+    /// The name of the flag, and of the key in the configuration file.
+    pub name: String,
+    pub lifetime: Lifetime,
+    pub protects: Protects,
+    pub part: Part,
+    /// Whether the flag takes no value.
+    pub is_switch: bool,
+    /// Whether the values are `true` and `false`, as those of a switch are.
+    pub is_boolean: bool,
+    pub is_path: bool,
+    /// The settings that this one excludes.
+    conflicts: Vec<String>,
+}
+
+static KEYS: LazyLock<Vec<Key>> = LazyLock::new(|| {
+    let mut parser = Settings::parser();
+    parser.build();
+    let mut keys = Vec::new();
+    let mut add = |part: Part, declare: fn(&mut Vec<Declaration>)| {
+        let mut declared = Vec::new();
+        declare(&mut declared);
+        keys.extend(declared.iter().map(|one| Key::new(&parser, part, one)));
+    };
+    add(Part::Server, ServerArgs::declare);
+    add(Part::Node, NodeArgs::declare);
+    add(Part::Joining, JoinArgs::declare);
+    keys
+});
+
+impl Key {
+    fn new(parser: &clap::Command, part: Part, declared: &Declaration) -> Self {
+        let arg = parser.get_arguments().find(|arg| arg.get_id() == declared.field);
+        let arg = arg.expect("each declared field is an argument");
+        let conflicts = parser.get_arg_conflicts_with(arg).into_iter();
+        Self {
+            name: declared.field.replace('_', "-"),
+            lifetime: declared.lifetime,
+            protects: declared.protects,
+            part,
+            is_switch: !arg.get_action().takes_values(),
+            is_boolean: arg.get_value_parser().type_id() == TypeId::of::<bool>(),
+            is_path: arg.get_value_hint() == ValueHint::AnyPath,
+            conflicts: conflicts
+                .filter_map(clap::Arg::get_long)
+                .map(str::to_owned)
+                .collect(),
+        }
+    }
+
+    /// Returns all settings, in the order of their definitions.
+    pub fn all() -> &'static [Self] {
+        &KEYS
+    }
+
+    pub fn named(name: &str) -> Option<&'static Self> {
+        Self::all().iter().find(|key| key.name == name)
+    }
+
+    /// Whether a server without a node takes this setting.
+    pub fn is_for_server(&self) -> bool {
+        self.part == Part::Server || self.name == LOCAL_ONLY
+    }
+
+    /// Whether the setting protects the cluster with these values.
+    pub fn is_protective(&self, values: &[String]) -> bool {
+        match self.protects {
+            Protects::No => false,
+            Protects::Yes | Protects::ByFile => !values.is_empty(),
+            Protects::ByAddress => {
+                !values.is_empty() && !self.addresses(values).any(|ip| ip.is_unspecified())
+            }
+            Protects::IfAny(accepts) => values.iter().any(|value| accepts(value)),
+        }
+    }
+
+    /// Returns the addresses that these values make skiff listen on; none for a setting of another kind.
+    pub fn addresses(&self, values: &[String]) -> impl Iterator<Item = IpAddr> {
+        let values = values
+            .iter()
+            .filter(|_| matches!(self.protects, Protects::ByAddress));
+        values.filter_map(|value| value.trim().parse().ok())
+    }
+
+    /// Whether the two settings cannot both have a value.
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        self.conflicts.contains(&other.name) || other.conflicts.contains(&self.name)
+    }
+}

@@ -1,0 +1,164 @@
+//! Merges the layers into the settings of a start. It reads and writes nothing.
+//!
+//! A flag comes first, then the environment, the configuration file, the record, and the defaults. The record comes before a file that
+//! says nothing new: one that still has the value which a flag overrode.
+
+use anyhow::{Result, anyhow};
+use clap::{
+    FromArgMatches as _,
+    error::{ContextKind, ContextValue},
+};
+
+use super::{
+    Entry, Given, Key, Layer, Lifetime, Settings, Source, arguments, key::LOCAL_ONLY, layer::entries, slot,
+};
+
+/// The part of the record that a start takes over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recall {
+    /// Nothing, as after `--forget-flags`.
+    Nothing,
+    /// The protective settings.
+    Protective,
+    /// Those, and all others that the user chose for this cluster, as a named cluster does.
+    Chosen,
+    /// All settings, because processes still run with them.
+    Everything,
+}
+
+impl Recall {
+    fn takes(self, key: &Key, recorded: &Entry) -> bool {
+        let is_chosen =
+            matches!(recorded.source, Source::Flag | Source::File) && key.lifetime != Lifetime::Stored;
+        match self {
+            Self::Nothing => false,
+            Self::Protective => key.is_protective(&recorded.values),
+            Self::Chosen => key.is_protective(&recorded.values) || is_chosen,
+            Self::Everything => true,
+        }
+    }
+}
+
+/// The result of a merge.
+pub struct Merged {
+    pub settings: Settings,
+    /// The settings that any layer gave, in their canonical spelling and with their sources.
+    pub chosen: Layer,
+}
+
+/// Merges the given settings with those of the `record` that `recall` takes, and with `defaults`.
+///
+/// # Errors
+/// A [`clap::Error`] if the command line is at fault. Any other error names the line of the file, or the remedy for the record.
+pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) -> Result<Merged> {
+    let mut chosen = Layer::new();
+    for key in &given.scope {
+        let default = defaults.get(&key.name);
+        let recorded = record.get(&key.name).filter(|recorded| {
+            let has_new_slot = recorded.source == Source::Slot && default.is_some();
+            recall.takes(key, recorded) && !has_new_slot
+        });
+        let entry = match choose(key, given, recorded, recall) {
+            Some(entry) if key.name == "port" && slot::is_any_port(&entry.values) => {
+                default.cloned().or(Some(entry))
+            }
+            entry => entry.or(default.cloned()),
+        };
+        chosen.extend(entry.map(|entry| (key.name.clone(), entry)));
+    }
+    let displaced: Vec<_> = entries(&chosen)
+        .filter(|(key, entry)| entry.is_remembered && is_displaced(key, entry, &chosen))
+        .map(|(key, _)| key)
+        .collect();
+    for key in displaced {
+        chosen.remove(&key.name);
+        chosen.extend(
+            defaults
+                .get(&key.name)
+                .map(|default| (key.name.clone(), default.clone())),
+        );
+    }
+
+    let parser = Settings::parser().bin_name(&given.command);
+    let settings = parser
+        .try_get_matches_from(arguments(&chosen, |_| true))
+        .and_then(|matches| Settings::from_arg_matches(&matches))
+        .map_err(|error| blame(error, given, &chosen))?;
+    for (name, canonical) in settings.layer() {
+        if let Some(entry) = chosen.get_mut(&name) {
+            entry.values = canonical.values;
+            entry.line = None;
+        }
+    }
+    Ok(Merged { settings, chosen })
+}
+
+/// Chooses between the flag, the file and the record for one setting.
+fn choose(key: &Key, given: &Given, recorded: Option<&Entry>, recall: Recall) -> Option<Entry> {
+    let file = given.file.get(&key.name);
+    if let Some(flag) = given.flags.get(&key.name) {
+        let overridden_before = recorded.unwrap_or(flag).overrides.clone();
+        return Some(Entry {
+            overrides: file.map(|file| file.values.clone()).or(overridden_before),
+            ..flag.clone()
+        });
+    }
+    let Some(recorded) = recorded else {
+        return file.cloned();
+    };
+    let is_file_newer = |file: &&Entry| {
+        if file.source == Source::SharedFile {
+            return recorded.source == Source::SharedFile;
+        }
+        let must_last = recall == Recall::Everything || key.is_protective(&recorded.values);
+        !must_last || recorded.overrides.as_ref() != Some(&file.values)
+    };
+    let remembered = || Entry {
+        is_remembered: true,
+        ..recorded.clone()
+    };
+    Some(file.filter(is_file_newer).cloned().unwrap_or_else(remembered))
+}
+
+/// Whether a remembered setting gives way to one that is given now: to its alternative, or to `--local-only`, which closes more.
+fn is_displaced(key: &Key, remembered: &Entry, chosen: &Layer) -> bool {
+    let is_on_network = key.addresses(&remembered.values).any(|ip| !ip.is_loopback());
+    let mut given = entries(chosen).filter(|(_, entry)| !entry.is_remembered && !entry.values.is_empty());
+    given.any(|(other, entry)| {
+        other.conflicts_with(key)
+            || (is_on_network && other.name == LOCAL_ONLY && other.is_protective(&entry.values))
+    })
+}
+
+/// Restates a usage error if the setting that it is about does not come from the command line.
+fn blame(error: clap::Error, given: &Given, chosen: &Layer) -> anyhow::Error {
+    let reason = reason(&error);
+    let culprit = match error.get(ContextKind::InvalidArg) {
+        Some(ContextValue::String(usage)) => usage
+            .trim_start_matches('-')
+            .split(' ')
+            .next()
+            .and_then(|name| chosen.get(name)),
+        _ => None,
+    };
+    match culprit {
+        Some(Entry { line: Some(line), .. }) => {
+            anyhow!("configuration file {:?}: line {line}: {reason}", given.file_path)
+        }
+        Some(Entry {
+            is_remembered: true, ..
+        }) => {
+            anyhow!(
+                "a setting of the previous start is not valid: {reason}; give it another value, or pass --forget-flags"
+            )
+        }
+        _ => error.into(),
+    }
+}
+
+/// Returns the reason of a usage error in one line. It serves where the fault is not in the command line of this process.
+pub fn reason(error: &clap::Error) -> String {
+    let text = error.to_string();
+    let paragraph = text.trim_start_matches("error: ").split("\n\n").next();
+    Vec::from_iter(paragraph.unwrap_or_default().lines().map(str::trim)).join(" ")
+}

@@ -1,0 +1,201 @@
+//! The record of the last start, in the data directory.
+
+use std::{fs::File, path::Path};
+
+use anyhow::{Context as _, Result, bail};
+use serde::{Deserialize, Serialize};
+use skiff_support::versioned::Format;
+
+use super::{
+    Given, Key, Layer, Lifetime, Recall, Source, arguments, earlier, layer::entries, merge, slot::Slots,
+};
+use crate::paths::{Paths, names};
+
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "delete it, and give the next start all its flags again",
+};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    slots: Slots,
+    /// The settings as flags. Releases 0.3.0 and 0.4.0 read and write only these, so a rollback keeps the ports closed.
+    options: Vec<String>,
+    /// Absent if one of those releases wrote the file.
+    #[serde(default)]
+    settings: Option<Layer>,
+}
+
+impl Stored {
+    fn read(data: &Path) -> Result<Self> {
+        Ok(FORMAT.read(&data.join(names::RECORD))?.unwrap_or_default())
+    }
+}
+
+/// Returns the slots that the cluster in a data directory holds.
+pub fn slots(data: &Path) -> Result<Slots> {
+    Ok(Stored::read(data)?.slots)
+}
+
+/// The settings of the last start of this machine's server and of its node.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Record {
+    pub(super) slots: Slots,
+    pub settings: Layer,
+}
+
+impl Record {
+    /// Reads the record. If an earlier release made the last start, recovers its settings from what that release left.
+    pub fn load(paths: &Paths) -> Result<Self> {
+        Self::from_stored(paths, Stored::read(&paths.data)?)
+    }
+
+    fn from_stored(
+        paths: &Paths,
+        Stored {
+            slots,
+            options,
+            settings,
+        }: Stored,
+    ) -> Result<Self> {
+        let settings = match settings {
+            Some(settings) => settings,
+            None => earlier::recover(paths, &options, slots.slot)
+                .context("recover the settings of the previous start")?,
+        };
+        Ok(Self { slots, settings })
+    }
+
+    /// Changes the record, while no other process does. A server and an agent may start at the same moment. Writes only a change.
+    pub(super) fn update(paths: &Paths, change: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
+        // The lock is on a directory, because the file is replaced, and a full disk has no room for another.
+        let lock = File::open(paths.logs()).and_then(|dir| dir.lock().map(|()| dir));
+        let _lock = lock.with_context(|| format!("lock {:?}", paths.logs()))?;
+        let stored = Stored::read(&paths.data)?;
+        let is_current = stored.settings.is_some();
+        let before = Self::from_stored(paths, stored)?;
+        let mut record = before.clone();
+        change(&mut record)?;
+        record
+            .settings
+            .retain(|name, _| Key::named(name).is_none_or(Key::is_recorded));
+        if is_current && record == before {
+            return Ok(());
+        }
+        let mut chosen = record.settings.clone();
+        chosen.retain(|_, entry| matches!(entry.source, Source::Flag | Source::File));
+        let stored = Stored {
+            slots: record.slots,
+            options: arguments(&chosen, |key| key.lifetime != Lifetime::Stored),
+            settings: Some(record.settings),
+        };
+        Ok(skiff_control::pki::write_private(
+            &paths.data.join(names::RECORD),
+            &FORMAT.encode(&stored),
+        )?)
+    }
+
+    /// Records the settings of an earlier release's processes and units. Call it before those are stopped or removed.
+    pub fn preserve(paths: &Paths) {
+        let preserve = || -> Result<()> {
+            let stored = Stored::read(&paths.data)?;
+            if stored.settings.is_some()
+                || Self::from_stored(paths, stored)?.settings.is_empty()
+                || !paths.logs().exists()
+            {
+                return Ok(());
+            }
+            Self::update(paths, |_| Ok(()))
+        };
+        if let Err(error) = preserve() {
+            warn_of_failure(&error);
+        }
+    }
+
+    /// Adds the protective settings of a backup, and returns the result. The protective settings that this machine already has are newer,
+    /// so they come first.
+    pub fn restore(paths: &Paths, backup: &Layer) -> Result<Layer> {
+        let mut restored = Layer::new();
+        Self::update(paths, |record| {
+            let own = entries(&record.settings).filter(|(key, entry)| key.is_protective(&entry.values));
+            let own = own.map(|(key, entry)| {
+                (
+                    key.name.clone(),
+                    super::Entry {
+                        is_remembered: false,
+                        ..entry.clone()
+                    },
+                )
+            });
+            restored = merge(
+                &Given::from_layer(own.collect()),
+                backup,
+                Recall::Protective,
+                &Layer::new(),
+            )?
+            .chosen;
+            record.settings.extend(restored.clone());
+            // A later release may know more settings. They are kept, so that no start goes without them unnoticed.
+            let unknown = backup.iter().filter(|(name, _)| Key::named(name).is_none());
+            record
+                .settings
+                .extend(unknown.map(|(name, entry)| (name.clone(), entry.clone())));
+            Ok(())
+        })?;
+        Ok(restored)
+    }
+
+    /// Returns the settings that are in force, or else those of the next start without flags. `stored` has the values that the cluster
+    /// keeps with its data.
+    pub fn effective(
+        paths: &Paths,
+        given: &Given,
+        is_running: bool,
+        mut stored: Layer,
+    ) -> Result<super::Merged> {
+        let record = Self::load(paths)?;
+        record.check_known()?;
+        if !is_running {
+            let slot = record.slots.slot.filter(|_| paths.name().is_some());
+            stored.extend(slot.into_iter().flat_map(super::slot::Slot::defaults));
+            return merge(given, &record.settings, Recall::of_stopped(paths), &stored);
+        }
+        let mut merged = merge(
+            &given.clone().without_file(),
+            &record.settings,
+            Recall::Everything,
+            &stored,
+        )?;
+        for (name, entry) in &mut merged.chosen {
+            entry.is_remembered &= record
+                .settings
+                .get(name)
+                .is_some_and(|recorded| recorded.is_remembered);
+        }
+        Ok(merged)
+    }
+
+    /// Fails if the record has a setting of a later release, because this release cannot tell whether it protects the cluster.
+    pub(super) fn check_known(&self) -> Result<()> {
+        if let Some(name) = self.settings.keys().find(|name| Key::named(name).is_none()) {
+            bail!(
+                "the previous start had the setting {name:?}, which this release does not know: use the release that made that \
+                 start, or pass --forget-flags and give the other settings again"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl Key {
+    /// Whether the record holds this setting. The fixed settings have a file of their own, which nodes get when they join.
+    fn is_recorded(&self) -> bool {
+        !matches!(self.lifetime, Lifetime::Fixed | Lifetime::Unrecorded)
+    }
+}
+
+/// Reports a failure to write the record. It is only a warning, because a cluster must start and stop on a full disk.
+pub fn warn_of_failure(error: &anyhow::Error) {
+    eprintln!("skiff: warning: cannot record the settings, so give them again at the next start: {error:#}");
+}

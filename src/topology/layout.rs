@@ -1,0 +1,194 @@
+//! The nodes that a cluster has, whether or not they run.
+
+use std::{collections::BTreeMap, net::Ipv4Addr, path::Path};
+
+use anyhow::{Context as _, Result, ensure};
+use ipnet::{IpNet, Ipv4Net};
+use serde::{Deserialize, Serialize};
+use skiff_node_agent::{HostRoutes, lan};
+use skiff_support::remedy;
+use skiff_support::versioned::Format;
+
+use super::{DIR, Node, NodeId};
+use crate::{
+    paths::{Paths, names},
+    ranges,
+    server_url::API_PORT,
+    settings::FixedSettings,
+};
+
+const FORMAT: Format = Format {
+    version: 1,
+    remedy: "purge the cluster and create it again",
+};
+const MAX_NODES: u8 = 32;
+
+const fn slash_24(first: u8, second: u8, third: u8) -> Ipv4Net {
+    Ipv4Net::new_assert(Ipv4Addr::new(first, second, third, 0), 24)
+}
+
+/// The address ranges for the nodes, the default first. The machine has no route to them, so several clusters can use the same range.
+const RANGES: [Ipv4Net; 4] = [
+    slash_24(10, 243, 0),
+    slash_24(172, 27, 243),
+    slash_24(192, 168, 243),
+    slash_24(198, 51, 100),
+];
+
+#[derive(clap::Args, Clone, Copy)]
+pub struct SizeArgs {
+    /// Number of nodes of a new cluster, all on this machine [default: that of --servers]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(MAX_NODES)))]
+    pub nodes: Option<u8>,
+    /// How many of these nodes also run a server [default: 1]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
+    pub servers: Option<u8>,
+}
+
+impl SizeArgs {
+    /// Returns the flags again, for a child process.
+    pub fn arguments(self) -> Vec<String> {
+        let nodes = self.nodes.map(|count| format!("--nodes={count}"));
+        let servers = self.servers.map(|count| format!("--servers={count}"));
+        nodes.into_iter().chain(servers).collect()
+    }
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Member {
+    pub is_server: bool,
+    /// Whether the node's removal has begun. Such a node must not start again.
+    pub is_leaving: bool,
+}
+
+impl Member {
+    fn new(is_server: bool) -> Self {
+        Self {
+            is_server,
+            is_leaving: false,
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct Layout {
+    pub range: Ipv4Net,
+    /// The servers' port. It stays when the machine's API port changes, because the members cannot all move at once.
+    pub api_port: u16,
+    pub members: BTreeMap<NodeId, Member>,
+    /// The node that was added last.
+    newest: NodeId,
+}
+
+impl Layout {
+    /// Whether the cluster in this data directory has several nodes on this machine.
+    pub fn exists(data: &Path) -> bool {
+        data.join(names::LAYOUT).exists()
+    }
+
+    pub fn load(cluster: &Paths) -> Result<Self> {
+        FORMAT.read(&cluster.data.join(names::LAYOUT))?.context(
+            "there is no cluster of several nodes here: create one with `skiff up --name NAME --nodes 2`",
+        )
+    }
+
+    pub fn save(&self, cluster: &Paths) -> Result<()> {
+        Ok(skiff_control::pki::write_private(
+            &cluster.data.join(names::LAYOUT),
+            &FORMAT.encode(self),
+        )?)
+    }
+
+    /// Returns the layout for `skiff up`: the stored one, or a new one; `None` for a cluster of one node. Writes nothing.
+    pub fn resolve(cluster: &Paths, size: SizeArgs) -> Result<Option<Self>> {
+        if Self::exists(&cluster.data) {
+            let layout = Self::load(cluster)?;
+            let (nodes, servers) = (layout.members.len(), layout.servers());
+            let agrees = |given: Option<u8>, count| given.is_none_or(|given| usize::from(given) == count);
+            ensure!(
+                agrees(size.nodes, nodes) && agrees(size.servers, servers),
+                "this cluster has --nodes {nodes} --servers {servers}: leave the flags out, and change it with {} or {}",
+                remedy!("node add"),
+                remedy!("node remove")
+            );
+            return Ok(Some(layout));
+        }
+        ensure!(
+            super::attachment(cluster).is_none(),
+            "{:?} is one node of a cluster: use `node start` with that cluster",
+            cluster.data
+        );
+        let servers = size.servers.unwrap_or(1);
+        let nodes = size.nodes.unwrap_or(servers);
+        ensure!(
+            servers <= nodes,
+            "--servers {servers} needs at least as many --nodes, because each server runs on a node"
+        );
+        if nodes == 1 {
+            return Ok(None);
+        }
+        ensure!(
+            !cluster.ca_key().exists() && !cluster.data.join("store").exists(),
+            "only a new cluster can have several nodes on this machine: give it a new --name, or run {} first",
+            remedy!("down --purge")
+        );
+        // Once a layout exists, commands take every directory in `nodes` for a node of this cluster.
+        ensure!(
+            Node::others(cluster).iter().all(|node| node.is_purged()),
+            "{:?} holds the data of other nodes: give another --data-dir",
+            cluster.data.join(DIR)
+        );
+        Node::new(cluster, NodeId::LAST).paths.check_run_dir_length()?;
+        let member = |number| (NodeId(number), Member::new(number <= servers));
+        Ok(Some(Self {
+            range: RANGES[0],
+            api_port: API_PORT,
+            members: (1..=nodes).map(member).collect(),
+            newest: NodeId(nodes),
+        }))
+    }
+
+    /// Gives a new cluster a range that hides neither its pods and Services nor a network of the machine.
+    pub fn choose_range(&mut self, fixed: &FixedSettings) {
+        let name_servers = skiff_node_agent::name_servers(Path::new("/etc/resolv.conf"));
+        let mut taken: Vec<IpNet> = vec![fixed.cluster_cidr.v4.into(), fixed.service_cidr.v4.into()];
+        taken.extend(name_servers.iter().map(|server| IpNet::from(server.ip())));
+        self.range = ranges::choose(RANGES, &HostRoutes::read().unwrap_or_default(), &taken);
+    }
+
+    /// Adds a node. A removed node's name comes back as late as possible, because PersistentVolumes may still refer to it.
+    pub fn add(&mut self, cluster: &Paths, is_server: bool) -> Result<NodeId> {
+        let mut ids = (self.newest.0..=NodeId::LAST.0)
+            .skip(1)
+            .chain(1..=self.newest.0)
+            .map(NodeId);
+        let free =
+            ids.find(|id| !self.members.contains_key(id) && !Node::new(cluster, *id).paths.data.exists());
+        let free = free.filter(|_| self.members.len() < MAX_NODES.into());
+        self.newest =
+            free.with_context(|| format!("a cluster has at most {MAX_NODES} nodes on one machine"))?;
+        self.members.insert(self.newest, Member::new(is_server));
+        Ok(self.newest)
+    }
+
+    /// Returns the nodes that a user has named, in order and each once.
+    pub fn select(&self, cluster: &Paths, ids: &[NodeId]) -> Result<Vec<Node>> {
+        for id in ids {
+            ensure!(
+                self.members.contains_key(id),
+                "there is no {id}; see {}",
+                remedy!("node list")
+            );
+        }
+        let selected = self.members.keys().filter(|id| ids.contains(id));
+        Ok(selected.map(|id| Node::new(cluster, *id)).collect())
+    }
+
+    pub fn servers(&self) -> usize {
+        self.members.values().filter(|member| member.is_server).count()
+    }
+
+    pub fn address(&self, id: NodeId) -> Ipv4Addr {
+        lan::address(self.range, id.0)
+    }
+}

@@ -1,0 +1,47 @@
+//! The nodes of a cluster that has several on this machine: which there are, where their directories are, and which of them run.
+//!
+//! The *layout* is the stored list of nodes, and the *state* says which of them are connected. The module `local_nodes` changes both.
+
+mod layout;
+mod node;
+mod state;
+
+use anyhow::Result;
+
+pub use self::{
+    layout::{Layout, SizeArgs},
+    node::{DIR, Node, NodeId, attachment, cluster_of},
+    state::{State, has_processes, is_running, lock, machine_port},
+};
+use crate::paths::Paths;
+
+/// Returns the directories of the named node, or the cluster's.
+pub fn paths_of(cluster: &Paths, id: Option<NodeId>) -> Result<Paths> {
+    match id {
+        Some(id) => Ok(Layout::load(cluster)?.select(cluster, &[id])?.remove(0).paths),
+        None => Ok(cluster.clone()),
+    }
+}
+
+/// Returns the first node that has an agent and is not cut off; `None` in a cluster of one node.
+pub fn serving_node(cluster: &Paths) -> Result<Option<NodeId>> {
+    let serving = State::load(cluster)?.unwrap_or_default().topology.serving();
+    Ok(serving
+        .into_iter()
+        .map(NodeId)
+        .find(|id| Node::new(cluster, *id).process("agent").is_some()))
+}
+
+/// Returns the directories of a server that runs and is not cut off; `None` in a cluster of one node.
+pub fn serving_server(cluster: &Paths) -> Result<Option<Paths>> {
+    let servers = State::load(cluster)?
+        .unwrap_or_default()
+        .topology
+        .serving_servers();
+    let mut nodes = servers
+        .into_iter()
+        .map(|number| Node::new(cluster, NodeId(number)));
+    Ok(nodes
+        .find(|node| node.process("server").is_some())
+        .map(|node| node.paths))
+}

@@ -1,0 +1,119 @@
+//! A node's name and directories.
+
+use std::{fmt, path::Path, str::FromStr};
+
+use serde::{Deserialize, Serialize};
+use skiff_node_agent::lan::Attachment;
+
+use super::Layout;
+use crate::{
+    paths::{Paths, entries, is_marked, names},
+    process::{self, Process},
+};
+
+/// The directory, within the cluster's data directory, that holds the data directories of all nodes but the first.
+pub const DIR: &str = "nodes";
+
+/// The number of a node, from 1 to 99. It prints as the node's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NodeId(pub u8);
+
+impl NodeId {
+    pub const FIRST: Self = Self(1);
+    pub const LAST: Self = Self(99);
+
+    /// Returns the node whose data directory has this name.
+    fn of_dir(dir: &Path) -> Option<Self> {
+        let name = dir.file_name()?.to_str()?;
+        name.parse()
+            .ok()
+            .filter(|id: &Self| id.to_string() == name && *id != Self::FIRST)
+    }
+}
+
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "node-{}", self.0)
+    }
+}
+
+impl FromStr for NodeId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let id = text.strip_prefix("node-").unwrap_or(text).parse().map(Self).ok();
+        id.filter(|id| (Self::FIRST..=Self::LAST).contains(id))
+            .ok_or("expected a node such as node-2, or its number")
+    }
+}
+
+pub struct Node {
+    pub id: NodeId,
+    pub paths: Paths,
+}
+
+impl Node {
+    pub fn new(cluster: &Paths, id: NodeId) -> Self {
+        let paths = match id {
+            NodeId::FIRST => cluster.clone(),
+            // The run directory's name is short, because it holds Unix sockets.
+            _ => Paths::new(
+                cluster.data.join(DIR).join(id.to_string()),
+                cluster.run.join(format!("n{}", id.0)),
+            ),
+        };
+        Self { id, paths }
+    }
+
+    /// Finds all nodes but the first by their directories. This also works if the layout is corrupt or a purge has kept their volumes.
+    pub fn others(cluster: &Paths) -> Vec<Self> {
+        let dirs = entries(&cluster.data.join(DIR))
+            .map(|entry| entry.path())
+            .filter(|dir| !dir.is_symlink() && is_marked(dir));
+        let mut ids: Vec<_> = dirs.filter_map(|dir| NodeId::of_dir(&dir)).collect();
+        ids.sort();
+        ids.into_iter().map(|id| Self::new(cluster, id)).collect()
+    }
+
+    /// Returns the first node and [`Self::others`].
+    pub fn all(cluster: &Paths) -> Vec<Self> {
+        [Self::new(cluster, NodeId::FIRST)]
+            .into_iter()
+            .chain(Self::others(cluster))
+            .collect()
+    }
+
+    pub fn process(&self, role: &str) -> Option<Process> {
+        Process::load(&process::file(&self.paths.run, role))
+    }
+
+    /// Whether nothing but volumes is left of the node.
+    pub fn is_purged(&self) -> bool {
+        !self.paths.node_kubeconfig().exists() && !self.paths.ca_key().exists()
+    }
+
+    pub fn is_running(&self) -> bool {
+        process::ROLES.iter().any(|role| self.process(role).is_some())
+    }
+}
+
+/// Returns the data directory of the cluster, if `data` is that of one of its further nodes.
+pub fn cluster_of(data: &Path) -> Option<&Path> {
+    let cluster = data.parent().filter(|dir| dir.ends_with(DIR))?.parent()?;
+    (NodeId::of_dir(data).is_some() && Layout::exists(cluster)).then_some(cluster)
+}
+
+/// Returns how the node with these directories attaches to the switch, if it is one of several local nodes.
+pub fn attachment(node: &Paths) -> Option<Attachment> {
+    let (id, run) = if Layout::exists(&node.data) {
+        (NodeId::FIRST, &*node.run)
+    } else {
+        cluster_of(&node.data)?;
+        (NodeId::of_dir(&node.data)?, node.run.parent()?)
+    };
+    Some(Attachment {
+        socket: run.join(names::SWITCH_SOCKET),
+        number: id.0,
+        host_name: id.to_string(),
+    })
+}
