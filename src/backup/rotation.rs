@@ -368,7 +368,7 @@ mod tests {
             };
             let ops = vec![Op::Put(format!("{DATA_KEYS_PREFIX}{number}").into(), value)];
             let write = async {
-                let store = Store::open(Config::new(&self.paths.data.join("store")))
+                let store = Store::open(Config::new(self.paths.data.join("store")))
                     .await
                     .unwrap();
                 store
@@ -407,7 +407,7 @@ mod tests {
         /// Resets the server, and returns the directory of its old state.
         fn reset(&self) -> PathBuf {
             fs::write(self.paths.server_lock(), "").unwrap();
-            reset::run(&self.paths, true).unwrap();
+            crate::commands::reset::run(&self.paths, true).unwrap();
             list(&self.paths.data.join(names::RESET)).unwrap().pop().unwrap()
         }
 

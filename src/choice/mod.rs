@@ -119,7 +119,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     };
     let agrees = matches!(&lead, Some(Lead::Local(found)) if paths::is_same(&found.data, &selected.data));
     let elsewhere = lead.filter(|_| !agrees);
-    let exists = is_marked(&selected.data);
+    let exists = selected.has_cluster();
 
     let follows = match &selectors.kubeconfig {
         Some(file) => {
@@ -194,7 +194,7 @@ fn follows_ambient(
     if selectors.is_typed() || reach == Reach::Starts {
         return Ok(false);
     }
-    let exists = is_marked(&selected.data);
+    let exists = selected.has_cluster();
     let (is_local, is_below_base) = match lead {
         Lead::Local(found) => (true, paths::is_same(found.base(), &base.data)),
         Lead::Remote(_) => (false, false),

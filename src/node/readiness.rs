@@ -101,3 +101,22 @@ pub fn outwait_last_heartbeat(paths: &Paths) {
         std::thread::sleep(Duration::from_secs(now.as_secs() + 1) - now);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_ready_by_the_word_of_the_agent_that_runs() {
+        let conditions =
+            json!([{"type": "Ready", "status": "True", "lastHeartbeatTime": "1970-01-01T00:00:10Z"}]);
+        let node: Node = serde_json::from_value(json!({"status": {"conditions": conditions}})).unwrap();
+        let at = |milliseconds| Some(SystemTime::UNIX_EPOCH + Duration::from_millis(milliseconds));
+        assert!(node_is_ready(&node, None));
+        assert!(node_is_ready(&node, at(9_000)) && node_is_ready(&node, at(10_999)));
+        assert!(!node_is_ready(&node, at(11_000)));
+        assert!(!node_is_ready(&Node::default(), None));
+    }
+}

@@ -185,6 +185,11 @@ impl Paths {
         format!("skiff{}", self.flags(false))
     }
 
+    /// Whether the data directory holds a server or a node, and not only images or volumes.
+    pub fn has_cluster(&self) -> bool {
+        self.ca_key().exists() || self.data.join("store").exists() || self.node_kubeconfig().exists()
+    }
+
     /// Whether this machine has a server that has started at least once.
     pub fn is_server(&self) -> bool {
         self.admin_kubeconfig().exists() && !self.is_node_only()

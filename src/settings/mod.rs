@@ -31,6 +31,8 @@ use std::ffi::OsString;
 
 use clap::{Args, FromArgMatches as _};
 
+#[cfg(test)]
+pub use self::given::config_keys;
 pub use self::{
     fixed::{FixedSettings, agent_range},
     flags::{
@@ -43,8 +45,6 @@ pub use self::{
     record::Record,
     start::{Start, Starter},
 };
-#[cfg(test)]
-pub use self::given::config_keys;
 use self::{
     key::Section as _,
     merge::{Recall, merge},

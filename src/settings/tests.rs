@@ -1,1 +1,374 @@
+//! Tests of the layers, their merge and the record. `simulation` checks the rule over whole histories.
 
+use std::path::Path;
+
+use anyhow::Result;
+use clap::Args as _;
+use tempfile::TempDir;
+
+use super::{slot::Assignment, *};
+use crate::paths::{Paths, names};
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/0.4.0/settings");
+
+/// A machine with a data directory and a configuration file.
+pub(super) struct Machine {
+    pub dir: TempDir,
+    pub paths: Paths,
+}
+
+impl Machine {
+    pub fn new(name: Option<&str>) -> Self {
+        // Each record is synced, which costs nothing in memory.
+        let dir = tempfile::tempdir_in("/dev/shm")
+            .or_else(|_| tempfile::tempdir())
+            .unwrap();
+        let mut paths = Paths::new(dir.path().join("data"), dir.path().join("run"));
+        if let Some(name) = name {
+            paths = paths.named(name, Some(paths.run.clone())).unwrap();
+        }
+        std::fs::create_dir_all(paths.logs()).unwrap();
+        let machine = Self { dir, paths };
+        machine.configure("");
+        machine
+    }
+
+    pub fn configure(&self, text: &str) {
+        std::fs::write(self.dir.path().join("config.yaml"), text).unwrap();
+    }
+
+    /// Collects the settings of a command that has all flags.
+    pub fn given(&self, line: &str) -> Result<Given> {
+        let file = ConfigFile::read(Some(&self.dir.path().join("config.yaml")))?;
+        let mut command = Flags::<Settings>::augment_args(clap::Command::new("skiff").no_binary_name(true));
+        let matches = command.try_get_matches_from_mut(line.split_whitespace())?;
+        Given::collect(&command, &matches, &file, false)
+    }
+
+    /// Starts as a service does.
+    fn start(&self, line: &str) -> Result<Start> {
+        let start = Start::resolve(&self.paths, &self.given(line)?, Starter::Service, false)?;
+        start.record(&self.paths);
+        Ok(start)
+    }
+
+    fn refusal(&self, line: &str) -> String {
+        format!("{:#}", self.start(line).err().expect("the start is refused"))
+    }
+}
+
+fn flags(layer: &Layer) -> String {
+    arguments(layer, |_| true).join(" ")
+}
+
+#[test]
+fn flags_win_and_the_file_fills_the_rest() {
+    let machine = Machine::new(None);
+    machine.configure(
+        "port: 7443\ntls-min-version: 1.2\ntls-san: [a, b]\nnode-label: {zone: '1', x: no}\nmax-pods: 5\nvolume-dir: disk\njoin:\n",
+    );
+    let Merged { settings, chosen } = machine
+        .given("--max-pods 9 --tls-san c")
+        .unwrap()
+        .alone()
+        .unwrap();
+    assert_eq!((settings.server.port, settings.node.max_pods), (7443, 9));
+    assert_eq!(settings.server.tls_min_version, TlsVersion::V1_2);
+    assert_eq!(settings.server.tls_san, ["c"]);
+    assert_eq!(chosen["node-label"].values, ["zone=1", "x=no"]);
+    assert_eq!(settings.node.volume_dir, Some(machine.dir.path().join("disk")));
+    assert_eq!(
+        (chosen["port"].source, chosen["max-pods"].source),
+        (Source::File, Source::Flag)
+    );
+    assert!(!chosen.contains_key("join"));
+}
+
+#[test]
+fn the_file_is_read_as_people_type_it() {
+    let machine = Machine::new(None);
+    machine.configure(
+        "tls-san: a.test, b.test\nlocal-only: True\nseccomp-default: no\nkubelet-port: off\nvolume-dir: $HOME/v\ncdi-dir: ~/c\n",
+    );
+    let Merged { settings, chosen } = machine.given("--manifests=~/m").unwrap().alone().unwrap();
+    let home = std::env::home_dir().unwrap();
+    assert_eq!(settings.server.tls_san, ["a.test", "b.test"]);
+    assert_eq!(
+        (settings.node.local_only, settings.node.seccomp_default),
+        (true, Some(false))
+    );
+    assert_eq!(chosen["kubelet-port"].values, ["off"]);
+    assert_eq!(settings.node.volume_dir, Some(home.join("v")));
+    assert_eq!(Path::new(&chosen["cdi-dir"].values[0]), home.join("c"));
+    assert_eq!(settings.server.manifests, Some(home.join("m")));
+}
+
+#[test]
+fn a_mistake_in_the_file_is_reported_with_its_line_and_key() {
+    for (text, words) in [
+        (
+            "port: 1\n\nnode_lable: a=b",
+            "line 3: unknown key \"node_lable\"; the nearest valid one is \"node-label\"",
+        ),
+        (
+            "node-label: a=b c",
+            "line 1: invalid value 'a=b c' for '--node-label",
+        ),
+        ("recover: true", "line 1: unknown key \"recover\"; the keys are"),
+        (
+            "write-kubeconfig-mode: 644\nserver: a",
+            "line 2: \"server\": use `join`",
+        ),
+        (
+            "mirrors:\n  a.test:\n    endpoint: [b]",
+            "give it to --private-registry",
+        ),
+        (
+            "kind: Cluster\nname: a\nnodes:\n- role: worker",
+            "line 3: \"nodes\": use `skiff up --nodes N`",
+        ),
+        ("disable: [traefik]", "is called `ingress`"),
+        ("# ports\nport: http", "line 2: invalid value 'http' for '--port"),
+        (
+            "port: [1, 2]",
+            "line 1: the argument '--port <PORT>' cannot be used multiple times",
+        ),
+        (
+            "port: 1\nlocal-only: maybe",
+            "line 2: local-only: expected true or false",
+        ),
+        ("volume-dir: $DISK/v", "line 1: volume-dir: "),
+    ] {
+        let machine = Machine::new(None);
+        machine.configure(text);
+        let message = machine.refusal("");
+        assert!(
+            message.contains(words) && message.contains("config.yaml"),
+            "{message}"
+        );
+    }
+}
+
+#[test]
+fn a_token_flag_overrides_the_files_token_file_and_no_token_is_recorded() {
+    let machine = Machine::new(None);
+    machine.configure("join: https://a\ntoken-file: /nowhere\n");
+    let start = machine.start("--token Ka::secret --max-pods 7").unwrap();
+    assert_eq!(start.settings.joining.read_token().unwrap(), "Ka::secret");
+    let record = std::fs::read_to_string(machine.paths.data.join(names::RECORD)).unwrap();
+    assert!(
+        record.contains("max-pods") && !record.contains("secret"),
+        "{record}"
+    );
+}
+
+/// Returns command lines that together give each setting a value other than its default.
+fn samples() -> [&'static str; 2] {
+    [
+        "--listen=::1 --port=1 --advertise=10.0.0.1 --virtual-ip=10.0.0.2 --tls-san=a,b --cluster-cidr=10.1.0.0/16,fd00:1::/56 \
+         --node-cidr-mask-size=25 --service-cidr=10.2.0.0/16 --cluster-domain=x --load-balancer-pool=10.3.0.1-10.3.0.9,10.4.0.0/30 \
+         --disable=hpa,ingress --class-aliases=false --expose-registry --manifests=/m --tls-min-version=1.2 --audit-policy-file=/p \
+         --audit-log-path=- --audit-log-maxsize=1 --audit-log-maxbackup=2 --audit-log-maxage=3 --authentication-config=/a \
+         --acme-directory=https://ca.test --acme-email=a@b.test --acme-domain=b.test --acme-weekly-limit=2 --acme-ca-file=/c \
+         --acme-eab-key-id=i --acme-eab-key-file=/k --backup-interval=90m --backup-keep=9 --backup-dir=/b --backup-recipient=r \
+         --node-name=n --node-ip=10.0.0.3 --node-label=a=,b=c --node-taint=a=b:NoSchedule,c:NoExecute --local-only \
+         --host-loopback-port=5432 --node-port-address=127.0.0.2 --max-pods=1 --forwarder-port=2 --volume-dir=/v --egress=pasta \
+         --proxy-mode=userspace --on-demand-endpoints=1 --allowed-unsafe-sysctls=kernel.msg* --seccomp-default=false \
+         --swap-behavior=LimitedSwap --eviction-hard=memory.available<500Mi,nodefs.available<7.5% \
+         --eviction-pressure-transition-period=1500ms --drain-timeout=0s --insecure-registry=r.test --registry-mirror=*=m.test \
+         --private-registry=/r --ingress-address=127.0.0.3 --ingress-http-port=3 --ingress-https-port=4 \
+         --ingress-trusted-proxy=10.5.0.1 --ingress-response-timeout=24h --ingress-access-log --kubelet-port=off \
+         --kubelet-address=127.0.0.4 --cdi-dir=/d --device-share=a.test/gpu=0",
+        "--oidc-issuer-url=https://id.test --oidc-client-id=c --oidc-username-claim=email --oidc-username-prefix=- \
+         --oidc-groups-claim=g --oidc-groups-prefix=p: --oidc-required-claim=a=b,c --oidc-ca-file=/c --oidc-signing-algs=ES256 \
+         --backup-s3-url=https://s3.test/b --backup-s3-region=r --backup-s3-credentials-file=/s --eviction-hard=",
+    ]
+}
+
+#[test]
+fn every_setting_reaches_the_monitor_and_its_children_unchanged() {
+    let defaults = Settings::defaults().layer();
+    let mut untried: Vec<_> = Key::all()
+        .iter()
+        .filter(|key| key.part != Part::Joining)
+        .collect();
+    for line in samples() {
+        let given = Settings::from_arguments(line.split_whitespace()).unwrap();
+        let monitor = Settings::from_arguments(given.arguments()).unwrap();
+        let children = Settings {
+            server: Settings::from_arguments(monitor.server_arguments())
+                .unwrap()
+                .server,
+            ..Settings::from_arguments(monitor.agent_arguments()).unwrap()
+        };
+        let given = given.layer();
+        assert_eq!(children.layer(), given);
+        untried.retain(|key| given[&key.name] == defaults[&key.name]);
+    }
+    assert_eq!(Vec::from_iter(untried.iter().map(|key| &key.name)), [""; 0]);
+}
+
+#[test]
+fn the_settings_that_are_declared_fixed_are_those_that_the_first_start_stores() {
+    let mut declared = Settings::defaults().layer();
+    declared.retain(|name, _| Key::named(name).unwrap().lifetime == Lifetime::Fixed);
+    assert!(declared.keys().eq(FixedSettings::default().layer().keys()));
+}
+
+#[test]
+fn only_a_named_cluster_remembers_settings_that_protect_nothing() {
+    for (name, max_pods) in [(None, 250), (Some("shop"), 7)] {
+        let machine = Machine::new(name);
+        machine
+            .start("--max-pods 7 --host-loopback-port 5432 --disable ingress")
+            .unwrap();
+        let next = machine.start("").unwrap();
+        assert_eq!(next.settings.node.max_pods, max_pods);
+        assert_eq!(
+            next.kept(),
+            ["keeping --disable=ingress from the previous start; --forget-flags drops it"]
+        );
+        assert_eq!(
+            next.dropped()
+                .concat()
+                .contains("had --host-loopback-port=5432 --max-pods=7"),
+            name.is_none()
+        );
+    }
+}
+
+#[test]
+fn a_remembered_file_or_address_that_is_gone_refuses_the_start_with_the_remedy() {
+    for (flags, reason) in [
+        ("--authentication-config=/gone.yaml", "No such file"),
+        ("--node-port-address=192.0.2.77", "does not have the address"),
+    ] {
+        let machine = Machine::new(None);
+        machine.start(flags).unwrap();
+        let refusal = machine.refusal("");
+        assert!(
+            [flags, reason, "--forget-flags"]
+                .iter()
+                .all(|part| refusal.contains(part)),
+            "{refusal}"
+        );
+    }
+}
+
+#[test]
+fn a_remembered_local_only_is_not_undone_by_an_address() {
+    let machine = Machine::new(None);
+    machine.start("--node-port-address 192.0.2.77").unwrap();
+    assert!(
+        machine
+            .start("--local-only")
+            .unwrap()
+            .settings
+            .node
+            .loopback_address()
+            .is_some()
+    );
+    assert!(machine.refusal("--listen 0.0.0.0").contains("--forget-flags"));
+    let joining = machine.start("--join https://a --token t").unwrap();
+    assert!(
+        joining
+            .check_join(true)
+            .unwrap_err()
+            .to_string()
+            .contains("--forget-flags")
+    );
+}
+
+#[test]
+fn a_record_that_cannot_be_understood_refuses_the_start_and_stays() {
+    let later = r#"{"options":[],"settings":{"lock-down":{"values":["true"],"source":"flag"}}}"#;
+    for (text, words) in [
+        ("{", "is corrupt"),
+        (r#"{"version":2}"#, "format version 2"),
+        (later, "\"lock-down\""),
+    ] {
+        let machine = Machine::new(None);
+        let path = machine.paths.data.join(names::RECORD);
+        std::fs::write(&path, text).unwrap();
+        assert!(machine.refusal("").contains(words), "{text}");
+        assert_eq!(std::fs::read_to_string(path).unwrap(), text);
+    }
+}
+
+#[test]
+fn a_server_and_an_agent_that_start_together_both_leave_their_settings() {
+    for _ in 0..20 {
+        let machine = Machine::new(None);
+        let resolve = |line: &str, is_wanted: fn(&Key) -> bool| {
+            let given = machine.given(line).unwrap().narrow(is_wanted);
+            Start::resolve(&machine.paths, &given, Starter::Service, false).unwrap()
+        };
+        let starts = [
+            resolve("--listen 127.0.0.1", Key::is_for_server),
+            resolve("--kubelet-port off", |key| key.part == Part::Node),
+        ];
+        std::thread::scope(|scope| {
+            for start in &starts {
+                scope.spawn(|| start.record(&machine.paths));
+            }
+        });
+        let record = Record::load(&machine.paths).unwrap();
+        assert_eq!(flags(&record.settings), "--listen=127.0.0.1 --kubelet-port=off");
+    }
+}
+
+const GOLDEN_PROTECTIONS: &str = "--audit-policy-file=/mnt/home/audit-policy.yaml --audit-log-path=/mnt/home/audit.log \
+    --audit-log-maxsize=20 --audit-log-maxbackup=3 --audit-log-maxage=7 --authentication-config=/mnt/home/authentication.yaml \
+    --backup-recipient=age1gl8lmz9hxmw0hu6rh3pttfwgfhhznxck0khf9jdcansp490hj38qtp8ykn --local-only";
+
+#[test]
+fn the_flags_that_release_0_4_0_wrote_down_are_kept() {
+    for (name, file) in [(None, "unnamed-up.json"), (Some("shop"), "named-up.json")] {
+        let machine = Machine::new(name);
+        std::fs::copy(
+            Path::new(GOLDEN).join(file),
+            machine.paths.data.join(names::RECORD),
+        )
+        .unwrap();
+        let record = Record::load(&machine.paths).unwrap();
+        let assignment = Assignment::unused(record.slots);
+        let recall = Recall::of_stopped(&machine.paths);
+        let start = Start::from_record(&machine.given("").unwrap(), record, recall, assignment).unwrap();
+        let mut kept = start.unit_settings();
+        kept.retain(|_, entry| entry.source == Source::Flag);
+        let rest = if name.is_some() { " --max-pods=37" } else { "" };
+        assert_eq!(flags(&kept), format!("{GOLDEN_PROTECTIONS}{rest}"));
+        assert!(start.settings.server.listen.is_loopback());
+    }
+}
+
+#[test]
+fn the_flags_in_the_units_of_release_0_4_0_are_recovered() {
+    let of = |role: &str| {
+        let unit = std::fs::read_to_string(format!("{GOLDEN}/skiff-{role}.service")).unwrap();
+        flags(&earlier::of_unit(&unit, role).unwrap())
+    };
+    assert_eq!(of("server"), GOLDEN_PROTECTIONS);
+    assert_eq!(of("agent"), "--local-only --max-pods=37");
+}
+
+#[test]
+fn a_rollback_finds_the_flags_and_its_own_start_counts_afterwards() {
+    let machine = Machine::new(None);
+    machine.start("--local-only").unwrap();
+    let path = machine.paths.data.join(names::RECORD);
+    let written: serde_json::Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    assert_eq!(
+        (&written["version"], &written["options"]),
+        (&1.into(), &serde_json::json!(["--local-only"]))
+    );
+    std::fs::write(
+        &path,
+        r#"{"version":1,"slot":null,"range_slot":null,"options":["--kubelet-port=off"]}"#,
+    )
+    .unwrap();
+    assert_eq!(
+        flags(&machine.start("").unwrap().unit_settings()),
+        "--kubelet-port=off"
+    );
+}

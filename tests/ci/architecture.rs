@@ -1,4 +1,5 @@
-//! Checks the dependencies between the workspace's crates against `docs/architecture.md`. Those of tests are exempt.
+//! Checks the dependencies between the workspace's crates, and between the modules of `src/`, against `docs/architecture.md`. Those of
+//! the crates' tests are exempt.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -178,5 +179,158 @@ fn the_architecture_page_names_every_crate_of_the_product() {
             page.contains(&format!("| `{folder}` |")),
             "docs/architecture.md has no row for {folder}"
         );
+    }
+}
+
+/// Returns the modules of `src/` in the order of their rows on the architecture page, the highest first.
+fn modules_from_the_top() -> Vec<&'static str> {
+    let page = include_str!("../../docs/architecture.md");
+    let table = page
+        .lines()
+        .skip_while(|line| !line.starts_with("| floor of `src/` |"));
+    let rows = table.take_while(|line| line.starts_with('|')).skip(2);
+    let cells = rows.map(|row| row.split('|').nth(2).unwrap());
+    cells
+        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
+        .collect()
+}
+
+/// Returns each source file of `src/` with the path of its module.
+fn sources(dir: &Path, module: &[String]) -> Vec<(Vec<String>, String)> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        let mut inner = module.to_vec();
+        inner.push(path.file_stem().unwrap().to_str().unwrap().to_owned());
+        if path.is_dir() {
+            found.extend(sources(&path, &inner));
+        } else {
+            inner.pop_if(|name| name == "mod");
+            found.push((inner, std::fs::read_to_string(path).unwrap()));
+        }
+    }
+    found
+}
+
+/// Returns the paths that a module's code names through `crate::` or `super::`, from the root of the crate. Its inline tests are left out.
+fn used_paths(module: &[String], source: &str) -> Vec<Vec<String>> {
+    let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let code: Vec<_> = product
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"))
+        .collect();
+    let code = code.join(" ");
+    let lexer = regex::Regex::new(r"\w+|::|\S").unwrap();
+    let mut tokens = lexer.find_iter(&code).map(|token| token.as_str()).peekable();
+    let mut paths = Vec::new();
+    while let Some(token) = tokens.next() {
+        let root = match token {
+            "crate" => &[],
+            "super" => &module[..module.len() - 1],
+            _ => continue,
+        };
+        if tokens.next_if_eq(&"::").is_some() {
+            read_tree(&mut tokens, root.to_vec(), &mut paths);
+        }
+    }
+    paths
+}
+
+/// Reads a path, or a tree of paths in braces, that continues `path`.
+fn read_tree<'a>(
+    tokens: &mut std::iter::Peekable<impl Iterator<Item = &'a str>>,
+    mut path: Vec<String>,
+    paths: &mut Vec<Vec<String>>,
+) {
+    match tokens.next().unwrap() {
+        "{" => {
+            while tokens.next_if_eq(&"}").is_none() {
+                read_tree(tokens, path.clone(), paths);
+                while tokens.next_if(|token| ![",", "}"].contains(token)).is_some() {}
+                tokens.next_if_eq(&",");
+            }
+            return;
+        }
+        "super" => {
+            path.pop();
+        }
+        name => path.push(name.to_owned()),
+    }
+    match tokens.next_if_eq(&"::") {
+        Some(_) => read_tree(tokens, path, paths),
+        None => paths.push(path),
+    }
+}
+
+/// Returns the uses of a module from the same or a higher place on the page, and the commands that use each other.
+fn misplaced_uses(sources: &[(Vec<String>, String)]) -> BTreeSet<String> {
+    let order = modules_from_the_top();
+    let place = |name: &str| order.iter().position(|listed| *listed == name);
+    let mut faults = BTreeSet::new();
+    let mut commands = Graph::new();
+    for (module, source) in sources {
+        let user = &module[0];
+        if place(user).is_none() {
+            faults.insert(format!("docs/architecture.md has no row for {user}"));
+        }
+        for path in used_paths(module, source) {
+            if place(&path[0]) < place(user) {
+                faults.insert(format!("{user} uses {}", path[0]));
+            }
+            if let ([top, from, ..], [other_top, to, ..]) = (&module[..], &path[..])
+                && [top, other_top] == ["commands"; 2]
+                && from != to
+            {
+                commands.entry(to.clone()).or_default();
+                commands.entry(from.clone()).or_default().insert(to.clone());
+            }
+        }
+    }
+    let cyclic = commands
+        .keys()
+        .filter(|command| reachable(&commands, command).contains(command.as_str()));
+    faults.extend(cyclic.map(|command| format!("commands::{command} is in a cycle")));
+    faults
+}
+
+fn source_folder() -> Vec<(Vec<String>, String)> {
+    sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &[])
+}
+
+#[test]
+fn each_module_of_the_command_line_uses_only_those_below_it() {
+    let sources = source_folder();
+    assert_eq!(misplaced_uses(&sources), BTreeSet::new());
+    for listed in modules_from_the_top() {
+        assert!(
+            sources.iter().any(|(module, _)| module[0] == listed),
+            "src/ has no module {listed}"
+        );
+    }
+}
+
+#[test]
+fn an_upward_use_of_a_module_is_noticed_however_it_is_written() {
+    for (module, code, complaint) in [
+        (
+            "paths",
+            "use crate::{output::{self, say}, monitor::launch as start};",
+            "paths uses monitor",
+        ),
+        (
+            "settings::file",
+            "fn f() { super::super::cli::Cli::command(); }",
+            "settings uses cli",
+        ),
+        (
+            "commands::check",
+            "use super::up;",
+            "commands::check is in a cycle",
+        ),
+        ("novel", "", "docs/architecture.md has no row for novel"),
+    ] {
+        let mut sources = source_folder();
+        sources.push((module.split("::").map(str::to_owned).collect(), code.to_owned()));
+        assert!(misplaced_uses(&sources).contains(complaint), "{complaint}");
     }
 }

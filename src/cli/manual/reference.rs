@@ -191,6 +191,7 @@ fn render() -> String {
          The keys of the YAML file are the settings below without the leading `--`, and `data-dir` and `run-dir`.\n\
          A flag overrides the environment, which overrides the file. Use a list for a repeated flag, and `true` or `false` for a flag\n\
          without a value. A relative path starts at the file's directory. An unknown key is an error.\n\
+         [Settings](settings.md) says which values a later start remembers.\n\
          All commands read the two directories; the other keys apply to {}.\n\
          [Install](../guides/install.md#configuration-file) has an example.\n",
         table(arguments(&root)),

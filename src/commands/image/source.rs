@@ -54,6 +54,10 @@ impl Source {
             );
             source.stream = Some(io::stdin().as_fd().try_clone_to_owned()?.into());
         } else {
+            ensure!(
+                !matches!(path.try_exists(), Ok(false)),
+                "there is no file or folder {path:?}; for an image of a container engine, add --from docker or --from podman"
+            );
             source.path = std::path::absolute(path)?;
         }
         Ok(source)
