@@ -422,16 +422,8 @@ fn the_command_line_teaches() -> Result<()> {
         .map_or_else(|| skiff_tests::target_dir().join("debug/skiff"), Into::into);
     let skiff = |word: &str| -> Result<Output> { run(Command::new(&program).args(word.split(' '))) };
     has(
-        &skiff("--help")?.ok()?,
-        &["Start here:", "skiff up", "KUBECONFIG", "skiff down --purge"],
-    )?;
-    has(
         &skiff("up --help")?.ok()?,
         &["--port", "[default: 6443]", "--cluster-cidr"],
-    )?;
-    has(
-        &skiff("nonsense")?.fails(2)?,
-        &["unrecognized subcommand 'nonsense'"],
     )?;
     let checked = skiff("check")?;
     has(&checked.stdout, &["kernel", "namespaces", "cgroups", "overlay"])?;
@@ -443,10 +435,6 @@ fn the_command_line_teaches() -> Result<()> {
         has(&checked.stdout, &["MISSING  namespaces", "--privileged"])?;
         checked.fails(1)?;
     }
-    has(
-        &skiff("--data-dir /nowhere server list")?.fails(1)?,
-        &["there is no cluster here yet", "skiff --data-dir /nowhere up"],
-    )?;
     let script = skiff("completion bash")?.ok()?;
     let bash = need("bash")?;
     skiff_tests::run_with_input(Command::new(bash).arg("-n"), script.as_bytes())?.ok()?;

@@ -4,6 +4,7 @@
 mod autoscaling;
 mod backups;
 mod clients;
+mod command_line;
 mod development;
 mod faults;
 mod host_paths;

@@ -15,6 +15,7 @@ const FEATURES: &[&str] = &[
     "clients::kube_rs",
     "clients::python::the_python_client_lists_watches_patches_and_executes",
     "clients::why",
+    "command_line",
     "development::aliases",
     "development::exec",
     "development::images::a_replaced_image_is_listed_and_pruned_once_no_pod_needs_it",

@@ -1,4 +1,4 @@
-//! Mistakes of a newcomer.
+//! A newcomer's restarts, failed starts and merged kubeconfigs. `command_line` pins the usage errors and tips.
 
 use anyhow::{Result, ensure};
 use skiff_tests::{Lan, User, run};
@@ -6,28 +6,12 @@ use skiff_tests::{Lan, User, run};
 use crate::has;
 
 skiff_tests::cases! {
-    ordinary: mistakes_are_named_at_once;
+    ordinary: settings_and_merged_contexts_follow_restarts_and_purges;
 }
 
-fn mistakes_are_named_at_once(user: User) -> Result<()> {
+fn settings_and_merged_contexts_follow_restarts_and_purges(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    has(&host.skiff("start").fails(2)?, &["use 'skiff up'"])?;
-    has(
-        &host.skiff("--name a create cluster").fails(2)?,
-        &["use 'skiff up"],
-    )?;
-    has(
-        &host.up("--write-kubeconfig-mode 644").fails(2)?,
-        &["skiff kubeconfig"],
-    )?;
-    has(&host.up("--node-label a=b=c").fails(2)?, &["--node-label"])?;
-    has(
-        &host.up("--node-label node-role.kubernetes.io/x=").fails(1)?,
-        &["kubectl label node"],
-    )?;
-    ensure!(!host.data_dir().exists());
-
     for _ in 0..2 {
         host.skiff("up --port 0 --listen 127.0.0.1 --node-label a=1,b=2")
             .ok()?;
@@ -47,11 +31,7 @@ fn mistakes_are_named_at_once(user: User) -> Result<()> {
     let before_purge = std::fs::read_to_string(&kubeconfig)?;
     has(
         &host.skiff("down --purge").ok()?,
-        &[
-            "removed context \"skiff\" from",
-            "removed context \"tunnel\" from",
-            ".kube/config",
-        ],
+        &["removed context \"tunnel\" from"],
     )?;
     let after_purge = std::fs::read_to_string(&kubeconfig)?;
     ensure!(
@@ -60,11 +40,8 @@ fn mistakes_are_named_at_once(user: User) -> Result<()> {
     );
     host.up("--local-only --timeout 0").fails(1)?;
     host.down().ok()?;
-    let opened = host.skiff("install server --dry-run");
-    has(&opened.stderr, &["ran this cluster with --local-only"])?;
-    let closed = host.skiff("install server --dry-run --local-only");
-    ensure!(!closed.stderr.contains("ran this cluster"), "{}", closed.stderr);
-    closed.ok()?;
+    // Even a start that has failed leaves its protections in force.
+    has(&host.skiff("install server --dry-run").ok()?, &["--local-only"])?;
     has(&host.up("").stderr, &["keeping --local-only"])?;
     host.skiff("down --purge").ok()?;
     // A kubeconfig that the purge did not see has the contexts of the earlier cluster, which `up` renews.

@@ -78,18 +78,6 @@ fn a_named_cluster_remembers_its_flags_and_outlives_the_unnamed_one(user: User) 
     };
     same(complete("down --name=")?.trim(), "--name=a")?;
     host.skiff("up --name a").ok()?;
-    has(
-        &host.skiff("up --name a --cluster-domain other").fails(1)?,
-        &["`skiff --name a down --purge`"],
-    )?;
-    has(
-        &host.skiff("image list --name typo").fails(1)?,
-        &["no cluster named typo"],
-    )?;
-    has(
-        &host.skiff("volume export a/b --name a").fails(1)?,
-        &["`skiff --name a volume list`"],
-    )?;
     host.skiff("down --purge --yes").ok()?;
 
     let restart = |flags: &str| -> Result<String> {
