@@ -21,3 +21,13 @@ pub fn authority(url: &str) -> Result<String> {
         .and_then(parse)
         .ok_or_else(|| anyhow!("{url:?} is not the URL of a server: https://host:port"))
 }
+
+/// Whether a server's URL names this machine's loopback. No name is looked up.
+pub fn is_loopback(url: &str) -> bool {
+    authority(url).is_ok_and(|authority| {
+        authority.starts_with("localhost:")
+            || authority
+                .parse::<std::net::SocketAddr>()
+                .is_ok_and(|address| address.ip().is_loopback())
+    })
+}

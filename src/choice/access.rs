@@ -1,6 +1,6 @@
 //! Finds the credentials for the chosen cluster.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use kube::{Config, config::Kubeconfig};
@@ -62,13 +62,20 @@ impl Choice {
         kubeconfig::current_config(&self.kubeconfig(client, None).await?).await
     }
 
-    /// Returns the file that kubectl must get as `KUBECONFIG`; `None` if the variable already leads to the cluster.
-    pub fn kubeconfig_for_kubectl(&self) -> Result<Option<PathBuf>> {
-        match &self.ground {
-            Ground::Flag(file) => Ok(Some(file.clone())),
-            Ground::Followed if self.remote.is_some() || !self.paths.is_server() => Ok(None),
-            _ => kubeconfig::current_path(&self.paths).map(Some),
+    /// Returns a command that runs kubectl on the chosen cluster. A kubeconfig of the user stays as it is, with its contexts, user and namespace.
+    pub fn kubectl(&self, find_program: impl FnOnce() -> Result<PathBuf>) -> Result<Command> {
+        // A cluster that does not exist is reported before kubectl is downloaded.
+        let (flag, variable) = match &self.ground {
+            Ground::Flag(file) => (Some(file), None),
+            Ground::Followed => (None, None),
+            Ground::Overruled | Ground::Selected => (None, Some(kubeconfig::current_path(&self.paths)?)),
+        };
+        let mut kubectl = Command::new(find_program()?);
+        if let Some(file) = flag {
+            kubectl.arg("--kubeconfig").arg(file);
         }
+        kubectl.envs(variable.map(|file| ("KUBECONFIG", file)));
+        Ok(kubectl)
     }
 
     /// Returns kubectl's kubeconfig on a machine without a server. On a node, its current context must belong to the node's cluster. On

@@ -1,6 +1,7 @@
 //! Finds the cluster of skiff that a kubeconfig leads to, by its CA. It sends nothing, and runs no login plugin.
 
 use std::{
+    net::IpAddr,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
@@ -9,10 +10,10 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use kube::config::{Cluster, Kubeconfig};
 
 use crate::{
-    kubeconfig,
+    host, kubeconfig,
     output::printable,
     paths::{Paths, is_marked, named},
-    topology,
+    server_url, topology,
 };
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -37,38 +38,39 @@ impl Lead {
         {
             return None;
         }
-        // A restored backup has the CA of its original, so the origin of the file and the address decide between the two.
+        // A restored backup has the CA of its original, so the origin of the file or the address must agree too.
+        let url = cluster.server.clone().unwrap_or_default();
+        let shares_ca = |paths: &Paths| {
+            let mut own = endpoints(paths)
+                .into_iter()
+                .flat_map(|own| self::authorities(&own));
+            own.any(|der| authorities.contains(&der))
+        };
         let origins = files
             .iter()
             .filter_map(|file| Some(file.canonicalize().ok()?.parent()?.to_owned()));
-        let origins = origins
-            .chain(kubeconfig::merged_from(&cluster))
-            .filter_map(|dir| at(&dir, base));
-        let likely: Vec<_> = origins.chain([selected.clone()]).collect();
+        let origins = origins.chain(kubeconfig::merged_from(&cluster));
+        let origins: Vec<_> = origins
+            .filter_map(|dir| at(&dir, base))
+            .filter(shares_ca)
+            .collect();
         let others = named::names(&base.data)
             .into_iter()
             .filter_map(|name| base.named(&name, None).ok());
-        let shares_ca = |own: &Cluster| self::authorities(own).iter().any(|der| authorities.contains(der));
-        let has_address = |paths: &Paths| {
-            endpoints(paths)
-                .iter()
-                .any(|own| own.server == cluster.server && shares_ca(own))
-        };
-        let found = likely
+        let mut candidates = origins
             .iter()
             .cloned()
-            .chain([base.clone()])
-            .chain(others)
-            .find(has_address);
-        let found = found.or_else(|| {
-            likely
-                .into_iter()
-                .find(|paths| endpoints(paths).iter().any(shares_ca))
-        });
-        Some(match found {
-            Some(paths) => Self::Local(paths),
-            None => Self::Remote(cluster.server.unwrap_or_default()),
-        })
+            .chain([selected.clone(), base.clone()])
+            .chain(others);
+        let found = candidates.find(|paths| answers_at(paths, &url) && shares_ca(paths));
+        if let Some(paths) = found.or(origins.into_iter().next()) {
+            return Some(Self::Local(paths));
+        }
+        // Another machine with the selected cluster's CA may be one of its servers, or a copy. The files do not say which.
+        if local_port(&url).is_none() && shares_ca(selected) {
+            return None;
+        }
+        Some(Self::Remote(url))
     }
 
     /// Names the cluster for a person.
@@ -139,6 +141,32 @@ fn endpoints(paths: &Paths) -> Vec<Cluster> {
         .flat_map(|config| config.clusters)
         .filter_map(|named| named.cluster)
         .collect()
+}
+
+/// Whether a URL is an address of the cluster with these directories, however it spells this machine.
+fn answers_at(paths: &Paths, url: &str) -> bool {
+    let known: Vec<_> = endpoints(paths)
+        .into_iter()
+        .filter_map(|own| own.server)
+        .collect();
+    let forwarder = std::fs::read_to_string(paths.forwarder())
+        .ok()
+        .and_then(|port| port.trim().parse().ok());
+    let mut ports = known.iter().filter_map(|own| local_port(own)).chain(forwarder);
+    local_port(url).is_some_and(|port| ports.any(|own| own == port)) || known.iter().any(|own| own == url)
+}
+
+/// Returns the port of a URL that names this machine. No name is looked up.
+fn local_port(url: &str) -> Option<u16> {
+    let authority = server_url::authority(url).ok()?;
+    let (name, port) = authority.rsplit_once(':')?;
+    let is_local = match name.trim_matches(['[', ']']).parse::<IpAddr>() {
+        Ok(address) => host::is_assigned(address),
+        Err(_) => host::host_name().is_ok_and(|own| own.eq_ignore_ascii_case(name)),
+    };
+    port.parse()
+        .ok()
+        .filter(|_| is_local || server_url::is_loopback(url))
 }
 
 /// Returns the cluster whose data directory is `dir`, if it belongs to this user.

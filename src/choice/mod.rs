@@ -72,11 +72,11 @@ pub enum Effect {
 /// The reason why the command talks to its cluster, as far as kubeconfigs have a part in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Ground {
-    /// `--kubeconfig` names this file.
+    /// `--kubeconfig` names this file, for a command that needs only the API.
     Flag(PathBuf),
     /// The command follows `$KUBECONFIG`.
     Followed,
-    /// `$KUBECONFIG` leads to another cluster, and is not followed.
+    /// `$KUBECONFIG` may lead to another cluster, and is not followed.
     Overruled,
     /// `$KUBECONFIG` is not set, or agrees, or leads to no cluster of skiff.
     Selected,
@@ -145,6 +145,8 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         },
     };
     let ground = match (&selectors.kubeconfig, &elsewhere) {
+        // The flag has only selected the directories, and the next command may find another context in that file.
+        (Some(_), _) if reach != Reach::Api => Ground::Overruled,
         (Some(file), _) => Ground::Flag(file.clone()),
         (None, Some(_)) if follows => Ground::Followed,
         (None, Some(_)) => Ground::Overruled,
@@ -167,7 +169,10 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         && match effect {
             Effect::Reads => ground == Ground::Followed && exists,
             Effect::Changes => ground == Ground::Followed || has_several(),
-            Effect::Destroys => is_ambient || has_several(),
+            // A kubeconfig that does not agree may be that of a cluster which has just been purged.
+            Effect::Destroys => {
+                is_ambient || has_several() || (!files.is_empty() && !agrees && !selectors.is_typed())
+            }
         };
     Ok(Choice {
         is_implied: is_base_implied && (paths.name().is_some() || !is_led_away),
@@ -241,7 +246,9 @@ impl Selectors {
 
     /// Whether the command line selects a cluster.
     fn is_typed(&self) -> bool {
-        has_source(&self.name, Source::Flag) || self.has_own_base() || has_source(&self.run_dir, Source::Flag)
+        let has_own_data_dir = has_source(&self.data_dir, Source::Flag)
+            || (self.has_own_config && has_source(&self.data_dir, Source::File));
+        has_own_data_dir || has_source(&self.name, Source::Flag) || has_source(&self.run_dir, Source::Flag)
     }
 
     /// Whether the command line may give another base directory than a command without flags has.

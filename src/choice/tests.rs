@@ -229,6 +229,35 @@ fn a_restored_copy_is_told_from_its_original_by_its_address() {
         outcome(&machine.selectors("copy-of-clone"), Directories, Reads),
         "clone"
     );
+
+    // Neither another spelling of the address nor the end of the copy makes its kubeconfig lead to the original.
+    let respelled = std::fs::read_to_string(clone.join("kubeconfig"))
+        .unwrap()
+        .replace("127.0.0.1", "localhost");
+    std::fs::write(machine.kubeconfig("respelled"), respelled).unwrap();
+    let by_flag = Selectors {
+        name: given("shop", Source::Environment),
+        kubeconfig: Some(machine.kubeconfig("respelled")),
+        ..machine.selectors("missing")
+    };
+    assert_eq!(
+        choose(&by_flag, Directories, Destroys).unwrap().program(),
+        "skiff --name clone"
+    );
+    skiff_sys::tree::remove(&clone).unwrap();
+    assert_eq!(outcome(&by_flag, Directories, Destroys), "refused");
+}
+
+#[test]
+fn kubectl_keeps_the_users_kubeconfig_when_it_follows_that() {
+    let machine = Machine::new(true);
+    let variable = |ambient: &str| {
+        let choice = choose(&machine.selectors(ambient), Api, Reads).unwrap();
+        let kubectl = choice.kubectl(|| Ok("kubectl".into())).unwrap();
+        kubectl.get_envs().find_map(|(_, value)| value.map(PathBuf::from))
+    };
+    assert_eq!(variable("copy"), None);
+    assert_eq!(variable("foreign"), Some(machine.kubeconfig("unnamed")));
 }
 
 #[test]

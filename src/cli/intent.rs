@@ -57,10 +57,10 @@ impl Command {
             Self::Server(server) => match &server.action {
                 None => (Starts, Changes),
                 Some(ServerAction::List(_)) => (Directories, Reads),
-                Some(ServerAction::RotateSecretsKey) => (Directories, Changes),
                 Some(
                     ServerAction::Remove { .. }
                     | ServerAction::Reset { .. }
+                    | ServerAction::RotateSecretsKey
                     | ServerAction::RotateKeys { .. }
                     | ServerAction::RevokeNode { .. },
                 ) => (Directories, Destroys),

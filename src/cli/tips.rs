@@ -17,6 +17,10 @@ pub fn report(mut error: clap::Error, args: &[OsString]) -> i32 {
         return error.exit_code();
     }
     drop_far_suggestions(&mut error);
+    // An empty list of further tips would print as an empty line.
+    if matches!(error.get(ContextKind::Suggested), Some(ContextValue::StyledStrs(tips)) if tips.is_empty()) {
+        error.remove(ContextKind::Suggested);
+    }
     let _ = error.print();
     // An engine that resolved a `skiff-oci` symlink ends up here.
     if error.use_stderr()
@@ -90,9 +94,9 @@ fn split_selectors<'a>(words: &[&'a str]) -> (String, Vec<&'a str>) {
 fn equivalent(words: &[&str]) -> Option<&'static str> {
     Some(match words {
         // With other arguments, `create`, `delete`, `start` and `list` are commands of the OCI runtime.
-        ["create", "cluster", ..] | ["cluster", "create", ..] => "up [--name NAME] [--nodes N]",
+        ["create", "cluster", ..] | ["cluster", "create", ..] => "up [--nodes N]",
         ["start"] | ["cluster", "start", ..] => "up",
-        ["delete", "cluster" | "clusters", ..] | ["cluster", "delete", ..] => "down --purge [--name NAME]",
+        ["delete", "cluster" | "clusters", ..] | ["cluster", "delete", ..] => "down --purge",
         ["stop", ..] | ["cluster", "stop", ..] => "down",
         ["list" | "ls"] | ["get", "clusters", ..] | ["cluster", "list", ..] => "clusters",
         ["get" | "export", "kubeconfig", ..] => "kubeconfig [--merge]",

@@ -115,7 +115,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     snapshots::print(&snapshot::restore(&snapshot, &store, identity.id)?);
     say!("{}", snapshots::RETAINED);
     match manifest.settings.zip(restored) {
-        Some((backup, restored)) => report_settings(&backup, &restored),
+        Some((backup, restored)) => report_settings(paths, &backup, restored),
         None => say!(
             "This backup has no settings, so give the flags of the old server again, such as --local-only."
         ),
@@ -134,10 +134,20 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
 }
 
 /// Says which settings the next start keeps, and which of the backup it lacks.
-fn report_settings(backup: &Layer, restored: &Layer) {
-    let kept = settings::arguments(restored, |_| true);
+fn report_settings(paths: &Paths, backup: &Layer, mut restored: Layer) {
+    // A named cluster gets addresses of its own.
+    restored.retain(|_, entry| entry.source != settings::Source::Slot || paths.name().is_none());
+    let kept = settings::arguments(&restored, |_| true);
     if !kept.is_empty() {
         say!("The next start keeps {}.", output::printable(&kept.join(" ")));
+    }
+    let outputs = ["audit-log-path", "backup-dir", "backup-s3-url"];
+    let shared = Vec::from_iter(outputs.into_iter().filter(|name| restored.contains_key(*name)));
+    if !shared.is_empty() {
+        say!(
+            "If the original cluster still runs, give this copy its own --{}.",
+            shared.join(" and --")
+        );
     }
     let mut lacking = backup.clone();
     lacking.retain(|name, entry| {

@@ -12,7 +12,9 @@ use crate::{
     node::volumes,
     output::{aligned, printable, say},
     paths::Paths,
-    settings::{ConfigFile, Entry, FixedSettings, Given, Key, Layer, Lifetime, Part, Record, Source},
+    settings::{
+        ConfigFile, Entry, FixedSettings, Given, Key, Layer, Lifetime, Part, Record, Settings, Source,
+    },
     topology,
 };
 
@@ -48,6 +50,7 @@ pub fn run(
     let is_shown =
         |key: &Key| !paths.is_node_only() || key.part != Part::Server || key.lifetime == Lifetime::Fixed;
     let merged = Record::effective(paths, &given.clone().narrow(is_shown), running, stored(paths)?)?;
+    let defaults = Settings::defaults().layer();
     let mut all = merged.settings.layer();
     all.extend(merged.chosen);
     let describe = |key: &'static Key| {
@@ -64,7 +67,7 @@ pub fn run(
                 label(entry.source)
             },
             lifetime: key.lifetime,
-            protective: entry.source != Source::Default && key.is_protective(&values),
+            protective: *entry != defaults[&key.name] && key.is_protective(&values),
             values,
         }
     };

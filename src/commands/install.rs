@@ -59,7 +59,7 @@ pub fn install(
     let given = given
         .clone()
         .narrow(|key| has_node || key.is_for_server() || key.part == Part::Joining);
-    let start = Start::resolve(paths, &given, Starter::Service, args.start.forget_flags)?;
+    let start = Start::resolve(paths, &given, Starter::Install, args.start.forget_flags)?;
     start.check_join(true)?;
     let plan = Plan {
         joining: &start.settings.joining,

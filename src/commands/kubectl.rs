@@ -28,22 +28,19 @@ const MAX_CHECKSUM_BYTES: usize = 4096;
 /// For connecting, and for each read.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Replaces this process with kubectl, which gets the kubeconfig of `cluster` if one is given.
+/// Replaces this process with kubectl, which talks to `cluster` if one is given.
 pub fn run(cluster: Option<&Choice>, args: &[OsString]) -> Result<()> {
     ensure!(
         std::env::var_os(PROBING).is_none(),
         "kubectl is a wrapper of `skiff kubectl`"
     );
-    let kubeconfig = cluster.map(Choice::kubeconfig_for_kubectl).transpose()?.flatten();
-    let program = match installed() {
-        Some(program) => program,
-        None => cached()?,
+    let find_program = || installed().map_or_else(cached, Ok);
+    let mut kubectl = match cluster {
+        Some(cluster) => cluster.kubectl(find_program)?,
+        None => Command::new(find_program()?),
     };
-    let error = Command::new(&program)
-        .args(args)
-        .envs(kubeconfig.map(|path| ("KUBECONFIG", path)))
-        .exec();
-    Err(error).with_context(|| format!("run {program:?}"))
+    let error = kubectl.args(args).exec();
+    Err(error).with_context(|| format!("run {:?}", kubectl.get_program()))
 }
 
 /// Returns the first kubectl in `PATH` that is recent enough.

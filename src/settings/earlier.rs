@@ -1,4 +1,4 @@
-//! Recovers the settings of a start by release 0.4.0 or an earlier one, which kept no complete record.
+//! Recovers the settings of a start that has left no complete record, such as a start by release 0.4.0 or an earlier one.
 //!
 //! The best evidence is the command line of a process that runs, then that of its unit, and then the flags that `skiff up` wrote down.
 
@@ -39,14 +39,46 @@ pub fn recover(paths: &Paths, options: &[String], slot: Option<Slot>) -> Result<
         })
     });
     settings.extend(server.into_iter().chain(agent).flatten());
-    // A monitor spells out the addresses that follow from `--local-only`. They must end with that flag.
+    drop_implied(&mut settings)?;
+    Ok(settings)
+}
+
+/// Adds the protective settings that the processes or the units have, and the record lacks. The record may not have been written on a
+/// full disk, or an earlier release may have installed the units after a rollback.
+pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
+    if paths.data.join(names::LAYOUT).exists() {
+        return Ok(());
+    }
+    let mut found = of_role(paths, "server", units::SERVER, true)?.unwrap_or_default();
+    found.extend(of_role(paths, "agent", units::AGENT, true)?.unwrap_or_default());
+    found.extend(
+        recorded
+            .get(LOCAL_ONLY)
+            .filter(|entry| entry.values == ["true"])
+            .map(|entry| (LOCAL_ONLY.to_owned(), entry.clone())),
+    );
+    drop_implied(&mut found)?;
+    for (key, entry) in layer::entries(&found).filter(|(key, entry)| key.is_protective(&entry.values)) {
+        if !recorded
+            .get(&key.name)
+            .is_some_and(|known| key.is_protective(&known.values))
+        {
+            recorded.retain(|name, _| Key::named(name).is_none_or(|other| !other.conflicts_with(key)));
+            recorded.insert(key.name.clone(), entry.clone());
+        }
+    }
+    Ok(())
+}
+
+/// Leaves out the addresses that follow from `--local-only`. A monitor spells them out, but they must end with that flag.
+fn drop_implied(settings: &mut Layer) -> Result<()> {
     if settings.contains_key(LOCAL_ONLY) {
         let implied = Settings::from_arguments([format!("--{LOCAL_ONLY}")])?.layer();
         settings.retain(|name, entry| {
             name == LOCAL_ONLY || entry.source == Source::Slot || implied[name].values != entry.values
         });
     }
-    Ok(settings)
+    Ok(())
 }
 
 /// Returns the settings of the server or the agent, if it runs or is installed.
@@ -58,10 +90,11 @@ fn of_role(paths: &Paths, role: &str, unit: &str, may_ask_monitor: bool) -> Resu
             continue;
         }
         let words = running.options(role);
-        // A process that has exited has no working directory, and no arguments either.
-        let Ok(dir) = std::fs::read_link(format!("/proc/{}/cwd", running.pid())) else {
+        if !running.is_alive() {
             continue;
-        };
+        }
+        // If the working directory is hidden, a relative path leads to no file, and the next start is refused with the remedy.
+        let dir = std::fs::read_link(format!("/proc/{}/cwd", running.pid())).unwrap_or("/".into());
         let settings = parse(&words, &dir).with_context(|| format!("the {role} that runs"))?;
         return Ok(Some(if is_supervised {
             without_defaults(settings)

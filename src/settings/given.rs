@@ -11,9 +11,11 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 use skiff_formats::user_path;
 
 use super::{
-    Entry, Key, Layer, Source,
+    Entry, Key, Layer, Lifetime, Part, Source,
     file::{self, Setting},
-    foreign, layer,
+    foreign,
+    key::LOCAL_ONLY,
+    layer,
 };
 
 /// The variable that names the configuration file. `/dev/null` stands for none.
@@ -264,6 +266,13 @@ impl Given {
     pub fn narrow(mut self, is_wanted: impl Fn(&Key) -> bool) -> Self {
         self.scope.retain(|key| is_wanted(key));
         self
+    }
+
+    /// Whether the command has the settings of the server, or of the node, and not only the few that the two share.
+    pub(super) fn has_part(&self, part: Part) -> bool {
+        self.scope
+            .iter()
+            .any(|key| key.part == part && key.lifetime != Lifetime::Fixed && key.name != LOCAL_ONLY)
     }
 
     /// Leaves out the configuration file.

@@ -3,7 +3,7 @@
 use std::{any::TypeId, net::IpAddr, sync::LazyLock};
 
 use clap::ValueHint;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{JoinArgs, Layer, NodeArgs, ServerArgs, Settings};
 
@@ -33,6 +33,8 @@ pub enum Protects {
     Yes,
     /// The setting protects through a file or directory, which must exist.
     ByFile,
+    /// The setting protects through a file that skiff writes, whose directory must exist.
+    ByLog,
     /// The setting protects if it names addresses to listen on, instead of all. The machine must have those addresses.
     ByAddress,
     /// The setting protects if the function accepts one of its values.
@@ -108,7 +110,8 @@ macro_rules! settings {
 pub(super) use settings;
 
 /// The field of [`Settings`] that a setting belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum Part {
     Server,
     Node,
@@ -185,7 +188,7 @@ impl Key {
     pub fn is_protective(&self, values: &[String]) -> bool {
         match self.protects {
             Protects::No => false,
-            Protects::Yes | Protects::ByFile => !values.is_empty(),
+            Protects::Yes | Protects::ByFile | Protects::ByLog => !values.is_empty(),
             Protects::ByAddress => {
                 !values.is_empty() && !self.addresses(values).any(|ip| ip.is_unspecified())
             }

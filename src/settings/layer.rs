@@ -7,7 +7,7 @@ use clap::{ArgMatches, parser::ValueSource};
 use serde::{Deserialize, Serialize};
 use skiff_formats::user_path;
 
-use super::Key;
+use super::{Key, Part};
 
 /// The settings of one origin, or the result of a merge.
 pub type Layer = BTreeMap<String, Entry>;
@@ -41,6 +41,9 @@ pub struct Entry {
     /// The values of the configuration file that a flag has overridden. While the file keeps them, it says nothing new.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overrides: Option<Vec<String>>,
+    /// The only process that still has a setting which server and node share, because the other one has dropped it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_to: Option<Part>,
     /// The line of the configuration file, for errors.
     #[serde(skip)]
     pub line: Option<usize>,
@@ -53,6 +56,7 @@ impl Entry {
             source,
             is_remembered: false,
             overrides: None,
+            left_to: None,
             line: None,
         }
     }

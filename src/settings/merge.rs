@@ -10,7 +10,8 @@ use clap::{
 };
 
 use super::{
-    Entry, Given, Key, Layer, Lifetime, Settings, Source, arguments, key::LOCAL_ONLY, layer::entries, slot,
+    Entry, Given, Key, Layer, Lifetime, Part, Settings, Source, arguments, key::LOCAL_ONLY, layer::entries,
+    slot,
 };
 
 /// The part of the record that a start takes over.
@@ -56,7 +57,9 @@ pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) ->
         let default = defaults.get(&key.name);
         let recorded = record.get(&key.name).filter(|recorded| {
             let has_new_slot = recorded.source == Source::Slot && default.is_some();
-            recall.takes(key, recorded) && !has_new_slot
+            recall.takes(key, recorded)
+                && !has_new_slot
+                && recorded.left_to.is_none_or(|part| given.has_part(part))
         });
         let entry = match choose(key, given, recorded, recall) {
             Some(entry) if key.name == "port" && slot::is_any_port(&entry.values) => {
@@ -72,11 +75,9 @@ pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) ->
         .collect();
     for key in displaced {
         chosen.remove(&key.name);
-        chosen.extend(
-            defaults
-                .get(&key.name)
-                .map(|default| (key.name.clone(), default.clone())),
-        );
+        // A value of the file that the remembered one hid counts again, as it would for a service that reads the file itself.
+        let next = given.file.get(&key.name).or(defaults.get(&key.name));
+        chosen.extend(next.map(|entry| (key.name.clone(), entry.clone())));
     }
 
     let parser = Settings::parser().bin_name(&given.command);
@@ -97,7 +98,7 @@ pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) ->
 fn choose(key: &Key, given: &Given, recorded: Option<&Entry>, recall: Recall) -> Option<Entry> {
     let file = given.file.get(&key.name);
     if let Some(flag) = given.flags.get(&key.name) {
-        let overridden_before = recorded.unwrap_or(flag).overrides.clone();
+        let overridden_before = flag.overrides.clone().or_else(|| recorded?.overrides.clone());
         return Some(Entry {
             overrides: file.map(|file| file.values.clone()).or(overridden_before),
             ..flag.clone()
@@ -115,6 +116,10 @@ fn choose(key: &Key, given: &Given, recorded: Option<&Entry>, recall: Recall) ->
     };
     let remembered = || Entry {
         is_remembered: true,
+        // A start of both processes gives the setting to both again.
+        left_to: recorded
+            .left_to
+            .filter(|_| !given.has_part(Part::Server) || !given.has_part(Part::Node)),
         ..recorded.clone()
     };
     Some(file.filter(is_file_newer).cloned().unwrap_or_else(remembered))
@@ -133,6 +138,11 @@ fn is_displaced(key: &Key, remembered: &Entry, chosen: &Layer) -> bool {
 /// Restates a usage error if the setting that it is about does not come from the command line.
 fn blame(error: clap::Error, given: &Given, chosen: &Layer) -> anyhow::Error {
     let reason = reason(&error);
+    let parses_without_record = || {
+        let mut fresh = chosen.clone();
+        fresh.retain(|_, entry| !entry.is_remembered);
+        Settings::from_arguments(arguments(&fresh, |_| true)).is_ok()
+    };
     let culprit = match error.get(ContextKind::InvalidArg) {
         Some(ContextValue::String(usage)) => usage
             .trim_start_matches('-')
@@ -145,13 +155,10 @@ fn blame(error: clap::Error, given: &Given, chosen: &Layer) -> anyhow::Error {
         Some(Entry { line: Some(line), .. }) => {
             anyhow!("configuration file {:?}: line {line}: {reason}", given.file_path)
         }
-        Some(Entry {
-            is_remembered: true, ..
-        }) => {
-            anyhow!(
-                "a setting of the previous start is not valid: {reason}; give it another value, or pass --forget-flags"
-            )
-        }
+        _ if parses_without_record() => anyhow!(
+            "cannot keep the settings of the previous start: {reason}. Correct that, or pass --forget-flags and give the other \
+             settings again"
+        ),
         _ => error.into(),
     }
 }

@@ -7,9 +7,13 @@ use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
 use super::{
-    Given, Key, Layer, Lifetime, Recall, Source, arguments, earlier, layer::entries, merge, slot::Slots,
+    Entry, Given, Key, Layer, Lifetime, Recall, Source, arguments, earlier, layer::entries, merge,
+    slot::Slots,
 };
-use crate::paths::{Paths, names};
+use crate::{
+    paths::{Paths, names},
+    systemd,
+};
 
 const FORMAT: Format = Format {
     version: 1,
@@ -96,17 +100,21 @@ impl Record {
         )?)
     }
 
-    /// Records the settings of an earlier release's processes and units. Call it before those are stopped or removed.
+    /// Reads the record, with the protective settings that only the processes or the units have. A starting server or agent must not use
+    /// this, because the process beside it may still run with a setting that the user has just dropped.
+    pub(super) fn survey(paths: &Paths) -> Result<Self> {
+        let mut record = Self::load(paths)?;
+        earlier::add_missing(paths, &mut record.settings).context("read the settings that are in force")?;
+        Ok(record)
+    }
+
+    /// Records the settings that only the processes or the units have. Call it before those are stopped or removed.
     pub fn preserve(paths: &Paths) {
         let preserve = || -> Result<()> {
-            let stored = Stored::read(&paths.data)?;
-            if stored.settings.is_some()
-                || Self::from_stored(paths, stored)?.settings.is_empty()
-                || !paths.logs().exists()
-            {
+            if !paths.logs().exists() || Self::survey(paths)?.settings.is_empty() {
                 return Ok(());
             }
-            Self::update(paths, |_| Ok(()))
+            Self::update(paths, |record| earlier::add_missing(paths, &mut record.settings))
         };
         if let Err(error) = preserve() {
             warn_of_failure(&error);
@@ -116,13 +124,21 @@ impl Record {
     /// Adds the protective settings of a backup, and returns the result. The protective settings that this machine already has are newer,
     /// so they come first.
     pub fn restore(paths: &Paths, backup: &Layer) -> Result<Layer> {
+        let mut backup = backup.clone();
+        // A named cluster stays on loopback. It is often a copy beside the original, whose addresses it must not take.
+        for (name, entry) in backup.iter_mut().filter(|_| paths.name().is_some()) {
+            if Key::named(name).is_some_and(|key| key.addresses(&entry.values).any(|ip| !ip.is_loopback())) {
+                *entry = Entry::new(["127.0.0.1".to_owned()], Source::Slot);
+            }
+        }
+        let backup = &backup;
         let mut restored = Layer::new();
         Self::update(paths, |record| {
             let own = entries(&record.settings).filter(|(key, entry)| key.is_protective(&entry.values));
             let own = own.map(|(key, entry)| {
                 (
                     key.name.clone(),
-                    super::Entry {
+                    Entry {
                         is_remembered: false,
                         ..entry.clone()
                     },
@@ -154,12 +170,17 @@ impl Record {
         is_running: bool,
         mut stored: Layer,
     ) -> Result<super::Merged> {
-        let record = Self::load(paths)?;
+        let record = Self::survey(paths)?;
         record.check_known()?;
         if !is_running {
             let slot = record.slots.slot.filter(|_| paths.name().is_some());
             stored.extend(slot.into_iter().flat_map(super::slot::Slot::defaults));
-            return merge(given, &record.settings, Recall::of_stopped(paths), &stored);
+            // The units of an installed service have all its flags.
+            let recall = match systemd::installed(paths).is_empty() {
+                true => Recall::of_stopped(paths),
+                false => Recall::Chosen,
+            };
+            return merge(given, &record.settings, recall, &stored);
         }
         let mut merged = merge(
             &given.clone().without_file(),

@@ -311,7 +311,7 @@ impl World {
             recall,
             Assignment::default(),
         );
-        let Ok(start) = resolved.and_then(|start| start.check().map(|()| start)) else {
+        let Ok(start) = resolved.and_then(|start| start.check_remembered().map(|()| start)) else {
             self.history.push("refused".into());
             return (stored() == before)
                 .then_some(())
@@ -341,13 +341,7 @@ impl World {
             .filter(|index| covers(&TOPICS[*index]))
             .collect();
         for index in indices {
-            self.judge(
-                index,
-                typed.get(&index).copied(),
-                recall == Recall::Nothing,
-                &settings,
-                &said,
-            )?;
+            self.judge(index, typed.get(&index).copied(), recall, &settings, &said)?;
         }
         Ok(())
     }
@@ -357,16 +351,18 @@ impl World {
         &mut self,
         index: usize,
         typed: Option<Word>,
-        forgets: bool,
+        recall: Recall,
         settings: &Settings,
         said: &str,
     ) -> Result<(), String> {
         let topic = &TOPICS[index];
+        let forgets = recall == Recall::Nothing;
         let observed = (topic.observe)(settings);
         let promised = self.promises.get(&index).cloned();
         let in_file = self.file.get(&index).copied();
-        let is_stale =
-            |word: &Word| promised.is_some() && !forgets && self.overridden.get(&index) == Some(word);
+        // A crash is no stop, so after one even a flag that withdrew a protection still overrides the file.
+        let flag_lasts = (promised.is_some() && !forgets) || recall == Recall::Everything;
+        let is_stale = |word: &Word| flag_lasts && self.overridden.get(&index) == Some(word);
         let word = typed.or(in_file.filter(|word| !is_stale(word)));
         let expected = match word {
             Some(word) if word.protects => Some(word.effect(topic)),

@@ -1,22 +1,28 @@
 //! One start of a server or a node: resolves its settings, tells the user what they keep and drop, and records them.
 
-use std::{io::ErrorKind, net::TcpListener};
+use std::{io::ErrorKind, net::TcpListener, path::Path};
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 use clap::error::ErrorKind as UsageKind;
 
 use super::{
-    Entry, Given, Key, Layer, Lifetime, Merged, Recall, Record, Settings, Source, arguments, key::Protects,
-    layer::entries, merge, record::warn_of_failure, slot::Assignment,
+    Entry, Given, Key, Layer, Lifetime, Merged, Part, Recall, Record, Settings, Source, arguments,
+    key::{LOCAL_ONLY, Protects},
+    layer::entries,
+    merge,
+    record::warn_of_failure,
+    slot::Assignment,
 };
-use crate::{output::printable, paths::Paths, process};
+use crate::{output::printable, paths::Paths, process, server_url};
 
 /// The kind of command that starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Starter {
     /// `skiff up`, which gives a named cluster its ports. With `is_running`, some of the cluster's processes are already there.
     Up { is_running: bool },
-    /// `skiff server`, `skiff agent` or `skiff install`.
+    /// `skiff install`, which replaces the units.
+    Install,
+    /// `skiff server` or `skiff agent`.
     Service,
 }
 
@@ -34,10 +40,13 @@ pub struct Start {
 impl Start {
     /// Merges the given settings with the record, and refuses those that contradict each other or cannot be honoured. Writes nothing.
     pub fn resolve(paths: &Paths, given: &Given, starter: Starter, forget_flags: bool) -> Result<Self> {
-        let record = Record::load(paths)?;
+        let record = match starter {
+            Starter::Install => Record::survey(paths)?,
+            Starter::Up { .. } | Starter::Service => Record::load(paths)?,
+        };
         let assignment = match starter {
             Starter::Up { is_running } => Assignment::choose(paths, given, record.slots, is_running)?,
-            Starter::Service => Assignment::unused(record.slots),
+            Starter::Install | Starter::Service => Assignment::unused(record.slots),
         };
         let recall = match starter {
             Starter::Up { is_running: true } => Recall::Everything,
@@ -45,8 +54,10 @@ impl Start {
             _ => Recall::of_stopped(paths),
         };
         let start = Self::from_record(given, record, recall, assignment)?;
+        start.check_remembered()?;
+        // The notice comes first, because a remembered setting may be the reason for any later refusal.
         start.kept().iter().for_each(|line| report(line));
-        start.check()?;
+        start.settings.check_loopback()?;
         Ok(start)
     }
 
@@ -56,7 +67,7 @@ impl Start {
             return Self::resolve(paths, given, Starter::Service, forget_flags);
         }
         let start = Self::from_record(given, Record::default(), Recall::Nothing, Assignment::default())?;
-        start.check()?;
+        start.settings.check_loopback()?;
         Ok(Self {
             previous: None,
             ..start
@@ -83,8 +94,8 @@ impl Start {
         })
     }
 
-    pub(super) fn check(&self) -> Result<()> {
-        self.settings.check_loopback()?;
+    /// Refuses a remembered setting that cannot be honoured.
+    pub(super) fn check_remembered(&self) -> Result<()> {
         // A cluster that runs must not be held up by a file that only its next start needs.
         if self.recall == Recall::Everything {
             return Ok(());
@@ -105,7 +116,13 @@ impl Start {
     /// Refuses a `--join` that cannot work. A missing token is a usage error if the command `needs_token`.
     pub fn check_join(&self, needs_token: bool) -> Result<()> {
         let joining = &self.settings.joining;
-        if joining.join.is_some() && self.settings.node.local_only {
+        // An agent may join the server beside it, whose `--local-only` it then shares.
+        let is_inherited = self
+            .chosen
+            .get(LOCAL_ONLY)
+            .is_some_and(|entry| entry.is_remembered);
+        let needs_network = |url: &str| !is_inherited || !server_url::is_loopback(url);
+        if joining.join.as_deref().is_some_and(needs_network) && self.settings.node.local_only {
             bail!(
                 "a machine that joins another needs the network: leave out --local-only, and pass --forget-flags if it is remembered"
             );
@@ -135,9 +152,11 @@ impl Start {
         if kept.is_empty() || self.recall == Recall::Everything {
             return Vec::new();
         }
-        let flags = arguments(&kept, |_| true).join(" ");
+        let flags = arguments(&kept, |_| true);
+        let pronoun = if flags.len() == 1 { "it" } else { "them" };
+        let flags = flags.join(" ");
         let mut lines = vec![format!(
-            "keeping {flags} from the previous start; --forget-flags drops it"
+            "keeping {flags} from the previous start; --forget-flags drops {pronoun}"
         )];
         for name in kept.keys().filter(|name| self.given.file.contains_key(*name)) {
             lines.push(format!(
@@ -156,6 +175,9 @@ impl Start {
         let (mut lines, mut ended, mut lapsed) = (Vec::new(), Vec::new(), Vec::new());
         for (key, old) in entries(previous).filter(|(key, _)| self.covers(key)) {
             let (new, had) = (self.chosen.get(&key.name), key.arguments(&old.values));
+            if old.left_to.is_some_and(|part| !self.given.has_part(part)) {
+                continue;
+            }
             let has = key.arguments(&effective[&key.name].values);
             let is_moved_slot =
                 old.source == Source::Slot && new.is_some_and(|new| new.source == Source::Slot);
@@ -229,12 +251,47 @@ impl Start {
     }
 
     fn after_failure(&self) -> Layer {
-        let is_protective = |(key, entry): &(&Key, &Entry)| key.is_protective(&entry.values);
-        let previous = self.previous.iter().filter(|_| self.recall != Recall::Nothing);
-        let earlier = previous.flat_map(entries).filter(|pair| !is_protective(pair));
-        let all = earlier.chain(entries(&self.chosen).filter(is_protective));
-        all.map(|(key, entry)| (key.name.clone(), entry.clone()))
-            .collect()
+        let mut settings = self
+            .previous
+            .clone()
+            .filter(|_| self.recall != Recall::Nothing)
+            .unwrap_or_default();
+        // A protection stays as it was if its new value names something that does not exist, as after a slip in a path.
+        let is_slip = |key: &Key| {
+            self.chosen
+                .get(&key.name)
+                .is_some_and(|new| check_available(key, new).is_err())
+        };
+        settings.retain(|name, old| {
+            Key::named(name).is_some_and(|key| !key.is_protective(&old.values) || is_slip(key))
+        });
+        for (key, new) in entries(&self.chosen).filter(|(key, new)| key.is_protective(&new.values)) {
+            if !settings
+                .get(&key.name)
+                .is_some_and(|old| key.is_protective(&old.values))
+            {
+                settings.insert(key.name.clone(), new.clone());
+            }
+        }
+        settings
+    }
+
+    /// Returns the recorded `--local-only` if this start lacks it, and the machine's other process has not dropped it.
+    fn left_to_other_process(&self, paths: &Paths, recorded: &Layer) -> Option<Entry> {
+        let entry = recorded
+            .get(LOCAL_ONLY)
+            .filter(|entry| entry.values == ["true"] && !self.settings.node.local_only)?;
+        let others = [
+            (Part::Server, paths.ca_key()),
+            (Part::Node, paths.node_kubeconfig()),
+        ];
+        let (other, _) = others
+            .into_iter()
+            .find(|(part, file)| !self.given.has_part(*part) && file.exists())?;
+        entry.left_to.is_none_or(|part| part == other).then(|| Entry {
+            left_to: Some(other),
+            ..entry.clone()
+        })
     }
 
     /// Replaces the settings that this start covers. Those of the machine's other process stay.
@@ -244,6 +301,7 @@ impl Start {
         }
         let written = Record::update(paths, |record| {
             record.slots = self.assignment.slots;
+            let left = self.left_to_other_process(paths, &record.settings);
             record
                 .settings
                 .retain(|name, _| Key::named(name).is_some_and(|key| !self.covers(key)));
@@ -251,6 +309,9 @@ impl Start {
             record
                 .settings
                 .extend(own.map(|(key, entry)| (key.name.clone(), entry.clone())));
+            record
+                .settings
+                .extend(left.map(|entry| (LOCAL_ONLY.to_owned(), entry)));
             Ok(())
         });
         if let Err(error) = written {
@@ -271,10 +332,14 @@ impl Recall {
 
 /// Fails if the machine no longer has the file or the address that a setting names.
 fn check_available(key: &Key, entry: &Entry) -> Result<()> {
-    if matches!(key.protects, Protects::ByFile) {
-        for path in &entry.values {
-            rustix::fs::access(path, rustix::fs::Access::READ_OK)
-                .map_err(|error| anyhow!(std::io::Error::from(error)))?;
+    for value in &entry.values {
+        let needed = match key.protects {
+            Protects::ByFile => Some(Path::new(value)),
+            Protects::ByLog if value != "-" => Path::new(value).parent(),
+            _ => None,
+        };
+        if let Some(path) = needed {
+            path.metadata()?;
         }
     }
     for address in key.addresses(&entry.values) {

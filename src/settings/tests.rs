@@ -241,10 +241,16 @@ fn only_a_named_cluster_remembers_settings_that_protect_nothing() {
 fn a_remembered_file_or_address_that_is_gone_refuses_the_start_with_the_remedy() {
     for (flags, reason) in [
         ("--authentication-config=/gone.yaml", "No such file"),
+        ("--audit-log-path=/gone/audit.log", "No such file"),
         ("--node-port-address=192.0.2.77", "does not have the address"),
     ] {
         let machine = Machine::new(None);
-        machine.start(flags).unwrap();
+        let partner = if flags.contains("audit") {
+            "--audit-policy-file=/dev/null"
+        } else {
+            ""
+        };
+        machine.start(&format!("{flags} {partner}")).unwrap();
         let refusal = machine.refusal("");
         assert!(
             [flags, reason, "--forget-flags"]
@@ -370,5 +376,149 @@ fn a_rollback_finds_the_flags_and_its_own_start_counts_afterwards() {
     assert_eq!(
         flags(&machine.start("").unwrap().unit_settings()),
         "--kubelet-port=off"
+    );
+}
+
+#[test]
+fn an_agent_that_drops_local_only_leaves_it_to_the_server_until_that_drops_it_too() {
+    let machine = Machine::new(None);
+    std::fs::create_dir(machine.paths.pki()).unwrap();
+    for file in [machine.paths.ca_key(), machine.paths.node_kubeconfig()] {
+        std::fs::write(file, "").unwrap();
+    }
+    let start = |part: Part, line: &str, forget_flags: bool| {
+        let given = machine.given(line).unwrap();
+        let given =
+            given.narrow(|key| [part, Part::Joining].contains(&key.part) || key.name == key::LOCAL_ONLY);
+        let start = Start::resolve(&machine.paths, &given, Starter::Service, forget_flags).unwrap();
+        start.check_join(false).unwrap();
+        start.record(&machine.paths);
+        start.settings.node.local_only
+    };
+    assert!(start(Part::Server, "--local-only", false));
+    assert!(start(Part::Node, "--join https://127.0.0.1:6443", false));
+    assert!(!start(Part::Node, "", true));
+    assert!(start(Part::Server, "", false));
+    assert!(!start(Part::Node, "", false));
+    assert!(start(Part::Server, "", false));
+    assert!(!start(Part::Server, "", true));
+    assert!(!machine.start("").unwrap().settings.node.local_only);
+}
+
+#[test]
+fn a_protection_that_only_a_running_process_has_is_recorded_before_it_stops() {
+    use std::{
+        io::Read as _,
+        process::{Command, Stdio},
+    };
+
+    let machine = Machine::new(None);
+    machine.start("--backup-keep 5").unwrap();
+    let mut shell = Command::new("sh");
+    shell.args([
+        "-c",
+        "echo; read line",
+        "server",
+        "--listen=127.0.0.1",
+        "--port=7443",
+    ]);
+    let mut child = shell
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    // The child's arguments are readable once it has written.
+    child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    std::fs::create_dir(&machine.paths.run).unwrap();
+    let server = crate::process::Process::of(child.id().cast_signed()).unwrap();
+    server
+        .save(&crate::process::file(&machine.paths.run, "server"))
+        .unwrap();
+    Record::preserve(&machine.paths);
+    child.wait().unwrap();
+    assert_eq!(
+        flags(&machine.start("").unwrap().unit_settings()),
+        "--listen=127.0.0.1 --backup-keep=5"
+    );
+}
+
+#[test]
+fn a_failed_start_with_a_slip_in_a_path_keeps_the_remembered_file() {
+    let machine = Machine::new(None);
+    machine.start("--authentication-config /dev/null").unwrap();
+    let given = machine
+        .given("--authentication-config /slip --max-pods 7 --local-only")
+        .unwrap();
+    let start = Start::resolve(&machine.paths, &given, Starter::Service, false).unwrap();
+    start
+        .attempt::<()>(&machine.paths, || anyhow::bail!("failed"))
+        .unwrap_err();
+    let record = Record::load(&machine.paths).unwrap();
+    assert_eq!(
+        flags(&record.settings),
+        "--authentication-config=/dev/null --local-only"
+    );
+}
+
+#[test]
+fn a_value_that_turns_a_protection_off_lasts_for_one_start() {
+    let machine = Machine::new(None);
+    machine
+        .start("--backup-interval 0s --eviction-hard= --listen 0.0.0.0")
+        .unwrap();
+    assert_eq!(flags(&machine.start("").unwrap().unit_settings()), "");
+}
+
+#[test]
+fn ending_half_of_a_remembered_pair_is_refused_with_the_remedy() {
+    let machine = Machine::new(None);
+    machine
+        .start("--audit-policy-file /dev/null --audit-log-path -")
+        .unwrap();
+    machine.configure("audit-log-path: []");
+    let refusal = machine.refusal("");
+    assert!(
+        refusal.contains("--audit-log-path") && refusal.contains("--forget-flags"),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn a_restore_under_a_name_stays_on_loopback() {
+    let original = Machine::new(None);
+    original
+        .start("--listen 192.0.2.77 --kubelet-address 192.0.2.77 --backup-keep 5")
+        .unwrap();
+    let copy = Machine::new(Some("drill"));
+    let restored = Record::restore(&copy.paths, &Record::load(&original.paths).unwrap().settings).unwrap();
+    assert_eq!(
+        flags(&restored),
+        "--listen=127.0.0.1 --backup-keep=5 --kubelet-address=127.0.0.1"
+    );
+}
+
+#[test]
+fn an_overridden_value_of_the_file_stays_overridden_after_a_restore() {
+    let machine = Machine::new(None);
+    machine.start("--listen 127.0.0.2").unwrap();
+    let backup = Record::load(&machine.paths).unwrap().settings;
+    machine.configure("listen: 0.0.0.0");
+    machine.start("--listen 127.0.0.1").unwrap();
+    Record::restore(&machine.paths, &backup).unwrap();
+    assert_eq!(
+        flags(&machine.start("").unwrap().unit_settings()),
+        "--listen=127.0.0.1"
+    );
+}
+
+#[test]
+fn a_flag_that_conflicts_with_the_file_is_refused_even_if_the_record_hid_that_key() {
+    let machine = Machine::new(None);
+    machine.configure("authentication-config: /dev/zero");
+    machine.start("--authentication-config /dev/null").unwrap();
+    let refusal = machine.refusal("--oidc-issuer-url https://id.test --oidc-client-id a");
+    assert!(
+        refusal.contains("line 1: the argument '--authentication-config"),
+        "{refusal}"
     );
 }

@@ -11,7 +11,7 @@ settings! {
     pub struct ScheduleArgs {
         /// Time between scheduled backups of the control plane; 0s: none [default: 12h]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
-        pub backup_interval: Option<Duration> => (Remembered, Yes),
+        pub backup_interval: Option<Duration> => (OneStart, No),
         /// Number of scheduled backups to keep [default: 3]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
         pub backup_keep: Option<u16> => (Remembered, Yes),

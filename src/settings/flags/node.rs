@@ -110,7 +110,7 @@ settings! {
         /// Evict pods below these levels, such as 'memory.available<500Mi,nodefs.available<10%'; '' evicts none [default: 100Mi of
         /// memory; 5% of the disk, its inodes and the PIDs, but at most 1Gi, 10000 and 500]
         #[arg(long, value_name = "THRESHOLDS")]
-        pub eviction_hard: Option<skiff_node_agent::Thresholds> => (Remembered, Yes),
+        pub eviction_hard: Option<skiff_node_agent::Thresholds> => (Remembered, IfAny(|value| !value.is_empty())),
         /// How long a pressure condition stays after its cause has gone [default: 30s]
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         pub eviction_pressure_transition_period: Option<std::time::Duration> => (OneStart, No),

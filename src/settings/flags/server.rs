@@ -84,7 +84,7 @@ settings! {
         pub audit_policy_file: Option<PathBuf> => (Remembered, ByFile),
         /// Audit log; -: standard output
         #[arg(long, value_name = "FILE", requires = "audit_policy_file", value_parser = path())]
-        pub audit_log_path: Option<PathBuf> => (Remembered, Yes),
+        pub audit_log_path: Option<PathBuf> => (Remembered, ByLog),
         /// Size in megabytes at which the audit log is rotated
         #[arg(long, value_name = "MB", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
         pub audit_log_maxsize: u64 => (Remembered, Yes),

@@ -321,7 +321,7 @@ fn the_built_in_class_yields_to_other_controllers_and_can_be_disabled(user: User
     same(create("classless", "")?.as_str(), "")?;
 
     // As after an upgrade: another controller may be serving the Ingress without a class.
-    restart("")?;
+    restart("--forget-flags")?;
     eventually("the addresses", || same(&addresses(&ns, "first")?, &served))?;
     let routes = || {
         server
