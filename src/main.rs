@@ -1,4 +1,5 @@
-//! The `skiff` command line: parse, wire, serve, drain. `commands` has one module per command; [`run`] is the table of contents.
+//! The `skiff` command line: parse, wire, serve, drain. `commands` has one module per command; [`run`] is the
+//! table of contents.
 //!
 //! The modules form floors, which `docs/architecture.md` lists. Each uses only those below it.
 
@@ -83,7 +84,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
     let paths = &choice.paths;
     skiff_support::remedy::address(choice.program());
     invocation.check()?;
-    if let Some(notice) = choice.notice().filter(|_| !process::has_monitor(&paths.run)) {
+    if let Some(notice) = invocation.notice() {
         eprintln!("skiff: {notice}");
     }
     match command {
@@ -158,7 +159,8 @@ fn oci_arguments() -> Option<Vec<std::ffi::OsString>> {
     (args.next()? == "oci").then(|| args.collect())
 }
 
-/// Ends the program with a command's exit code. Prints the whole chain of an error once, here where it is handled.
+/// Ends the program with a command's exit code. Prints the whole chain of an error once, here where it is
+/// handled.
 fn conclude(result: Result<i32>) -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(u8::try_from(code).unwrap_or(1)),

@@ -44,7 +44,8 @@ pub fn finish() -> Result<()> {
     }
 }
 
-/// Formats an error with its causes. An API error is shown as its message, because kube's own text dumps the whole `Status`.
+/// Formats an error with its causes. An API error is shown as its message, because kube's own text dumps the
+/// whole `Status`.
 pub fn error_chain(error: &anyhow::Error) -> String {
     let text = skiff_support::chain(error.as_ref());
     match error.chain().find_map(|cause| cause.downcast_ref()) {
@@ -53,8 +54,8 @@ pub fn error_chain(error: &anyhow::Error) -> String {
     }
 }
 
-/// Says how to address this process's cluster, if a text from a server advises a command. A server does not know how the user has
-/// selected it, so its commands lack those flags.
+/// Says how to address this process's cluster, if a text from a server advises a command. A server does not
+/// know how the user has selected it, so its commands lack those flags.
 pub fn note_program(text: &str) {
     let program = skiff_support::remedy::program();
     let has_own_remedy = text.contains(program);
@@ -136,7 +137,8 @@ pub fn confirm_change(question: &str) -> Result<()> {
     Ok(())
 }
 
-/// Resolves the symlinks in the path of a regular file, which need not exist yet. `hint` ends the error for any other file type.
+/// Resolves the symlinks in the path of a regular file, which need not exist yet. `hint` ends the error for
+/// any other file type.
 pub fn regular_file(file: &Path, hint: &str) -> Result<PathBuf> {
     match file.metadata() {
         Ok(known) if !known.is_file() => {

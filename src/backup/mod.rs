@@ -1,6 +1,8 @@
-//! The backup of the control plane in one file, which `skiff backup` writes on request and a server on a [`Schedule`].
+//! The backup of the control plane in one file, which `skiff backup` writes on request and a server on a
+//! [`Schedule`].
 //!
-//! The file is a tar archive, optionally inside age encryption, of `backup.json` (the cluster's settings and keys) and `snapshot`.
+//! The file is a tar archive, optionally inside age encryption, of `backup.json` (the cluster's settings and
+//! keys) and `snapshot`.
 
 mod destination;
 pub mod encryption;
@@ -48,7 +50,8 @@ pub struct Manifest {
 }
 
 impl Manifest {
-    /// Encodes the manifest. Call this after taking the snapshot: a rotation keeps former keys, so later keys still open the snapshot.
+    /// Encodes the manifest. Call this after taking the snapshot: a rotation keeps former keys, so later keys
+    /// still open the snapshot.
     pub fn encode(paths: &Paths, cluster: FixedSettings, pki: &Pki) -> Result<String> {
         // Of several nodes on one machine, the first has the record.
         let first = topology::cluster_of(&paths.data).map(|data| Paths::new(data.into(), paths.run.clone()));

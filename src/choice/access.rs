@@ -9,10 +9,12 @@ use tokio::time::timeout;
 use super::{Choice, Ground};
 use crate::kubeconfig;
 
-/// The probe's timeout is short, because the user's current context may be any cluster, even one on a machine that is off.
+/// The probe's timeout is short, because the user's current context may be any cluster, even one on a machine
+/// that is off.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The kinds of API clients. They differ in whose credentials they prefer, and in the clusters that they can work with.
+/// The kinds of API clients. They differ in whose credentials they prefer, and in the clusters that they can
+/// work with.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Client {
     /// A diagnosis works with any cluster, and shows it as kubectl's user sees it.
@@ -24,7 +26,8 @@ pub enum Client {
 }
 
 impl Choice {
-    /// Returns the kubeconfig whose current context leads to the chosen cluster. With `context`, the caller uses that one instead.
+    /// Returns the kubeconfig whose current context leads to the chosen cluster. With `context`, the caller
+    /// uses that one instead.
     pub async fn kubeconfig(&self, client: Client, context: Option<&str>) -> Result<Kubeconfig> {
         let paths = &self.paths;
         let prefers_ambient = match (&self.ground, client) {
@@ -62,7 +65,8 @@ impl Choice {
         kubeconfig::current_config(&self.kubeconfig(client, None).await?).await
     }
 
-    /// Returns a command that runs kubectl on the chosen cluster. A kubeconfig of the user stays as it is, with its contexts, user and namespace.
+    /// Returns a command that runs kubectl on the chosen cluster. A kubeconfig of the user stays as it is,
+    /// with its contexts, user and namespace.
     pub fn kubectl(&self, find_program: impl FnOnce() -> Result<PathBuf>) -> Result<Command> {
         // A cluster that does not exist is reported before kubectl is downloaded.
         let (flag, variable) = match &self.ground {
@@ -78,8 +82,9 @@ impl Choice {
         Ok(kubectl)
     }
 
-    /// Returns kubectl's kubeconfig on a machine without a server. On a node, its current context must belong to the node's cluster. On
-    /// other machines, `~/.kube/config` is ignored if the user has chosen a data directory.
+    /// Returns kubectl's kubeconfig on a machine without a server. On a node, its current context must belong
+    /// to the node's cluster. On other machines, `~/.kube/config` is ignored if the user has chosen a data
+    /// directory.
     async fn kubeconfig_of_kubectl(&self) -> Result<Kubeconfig> {
         let node = self.paths.node_kubeconfig();
         let found = match self.has_selector && !node.exists() {
@@ -104,7 +109,8 @@ impl Choice {
     }
 }
 
-/// Fails unless a skiff server answers. Sends no credentials, so that no login plugin of an unrelated cluster runs.
+/// Fails unless a skiff server answers. Sends no credentials, so that no login plugin of an unrelated cluster
+/// runs.
 async fn check_is_skiff(config: &Config) -> Result<()> {
     let (url, mut anonymous) = (&config.cluster_url, config.clone());
     anonymous.auth_info = Default::default();

@@ -1,4 +1,5 @@
-//! Finds the cluster of skiff that a kubeconfig leads to, by its CA. It sends nothing, and runs no login plugin.
+//! Finds the cluster of skiff that a kubeconfig leads to, by its CA. It sends nothing, and runs no login
+//! plugin.
 
 use std::{
     net::IpAddr,
@@ -27,8 +28,9 @@ pub enum Lead {
 }
 
 impl Lead {
-    /// Returns the cluster of the context, or of the current one. Returns `None` if that is no cluster of skiff, or if the files do not say.
-    /// A command that needs such files reads them again, and reports their faults.
+    /// Returns the cluster of the context, or of the current one. Returns `None` if that is no cluster of
+    /// skiff, or if the files do not say. A command that needs such files reads them again, and reports their
+    /// faults.
     pub fn find(files: &[PathBuf], context: Option<&str>, selected: &Paths, base: &Paths) -> Option<Self> {
         let cluster = cluster_of(files, context)?;
         let authorities = authorities(&cluster);
@@ -38,7 +40,8 @@ impl Lead {
         {
             return None;
         }
-        // A restored backup has the CA of its original, so the origin of the file or the address must agree too.
+        // A restored backup has the CA of its original, so the origin of the file or the address must agree
+        // too.
         let url = cluster.server.clone().unwrap_or_default();
         let shares_ca = |paths: &Paths| {
             let mut own = endpoints(paths)
@@ -66,7 +69,8 @@ impl Lead {
         if let Some(paths) = found.or(origins.into_iter().next()) {
             return Some(Self::Local(paths));
         }
-        // Another machine with the selected cluster's CA may be one of its servers, or a copy. The files do not say which.
+        // Another machine with the selected cluster's CA may be one of its servers, or a copy. The files do
+        // not say which.
         if local_port(&url).is_none() && shares_ca(selected) {
             return None;
         }

@@ -1,9 +1,9 @@
 //! Chooses the cluster that a command acts on. The main path is [`choose`].
 //!
-//! The *selected* cluster is the one that skiff's own flags, variables and configuration file give: a named one, or else the unnamed
-//! one. A kubeconfig *leads* to a cluster if its context is one of skiff's, on this machine or on another. A command *follows*
-//! `$KUBECONFIG` if that leads elsewhere, unless the user has pinned the selected cluster. A kubeconfig that leads to no cluster of skiff
-//! changes nothing.
+//! The *selected* cluster is the one that skiff's own flags, variables and configuration file give: a named
+//! one, or else the unnamed one. A kubeconfig *leads* to a cluster if its context is one of skiff's, on this
+//! machine or on another. A command *follows* `$KUBECONFIG` if that leads elsewhere, unless the user has
+//! pinned the selected cluster. A kubeconfig that leads to no cluster of skiff changes nothing.
 
 mod access;
 mod lead;
@@ -50,9 +50,11 @@ pub struct Selectors {
 pub enum Reach {
     /// The command is about the machine, and gets the directories of the unnamed cluster.
     Machine,
-    /// The command creates or starts the selected cluster. `$KUBECONFIG` is set afterwards, so it is not followed.
+    /// The command creates or starts the selected cluster. `$KUBECONFIG` is set afterwards, so it is not
+    /// followed.
     Starts,
-    /// The command gives a kubeconfig, which often becomes `$KUBECONFIG`. That is followed only if the selected cluster does not exist.
+    /// The command gives a kubeconfig, which often becomes `$KUBECONFIG`. That is followed only if the
+    /// selected cluster does not exist.
     Exports,
     /// The command needs the cluster's directories.
     Directories,
@@ -85,14 +87,16 @@ enum Ground {
 /// The cluster that a command acts on.
 #[derive(Debug)]
 pub struct Choice {
-    /// The cluster's directories. If it is on another machine, these are the selected ones, and the command must not act on them.
+    /// The cluster's directories. If it is on another machine, these are the selected ones, and the command
+    /// must not act on them.
     pub paths: Paths,
     /// The address of a cluster on another machine.
     remote: Option<String>,
     ground: Ground,
     /// Whether the user has given a name or a data directory in any way.
     has_selector: bool,
-    /// Whether a command without flags has the same base directory, and no kubeconfig or variable leads it elsewhere.
+    /// Whether a command without flags has the same base directory, and no kubeconfig or variable leads it
+    /// elsewhere.
     is_implied: bool,
     /// Whether the user must be told which cluster this is.
     is_notable: bool,
@@ -101,7 +105,8 @@ pub struct Choice {
 /// Chooses the cluster of a command. It contacts no server.
 ///
 /// # Errors
-/// Fails if a destructive command could mean two clusters, or if the command cannot act on the cluster that its flags name.
+/// Fails if a destructive command could mean two clusters, or if the command cannot act on the cluster that
+/// its flags name.
 pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Choice> {
     let name = selectors.effective_name().filter(|_| reach != Reach::Machine);
     let base = Paths::resolve(value(&selectors.data_dir), value(&selectors.run_dir))?;
@@ -145,7 +150,8 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         },
     };
     let ground = match (&selectors.kubeconfig, &elsewhere) {
-        // The flag has only selected the directories, and the next command may find another context in that file.
+        // The flag has only selected the directories, and the next command may find another context in that
+        // file.
         (Some(_), _) if reach != Reach::Api => Ground::Overruled,
         (Some(file), _) => Ground::Flag(file.clone()),
         (None, Some(_)) if follows => Ground::Followed,
@@ -211,7 +217,8 @@ fn follows_ambient(
         && match reach {
             Reach::Exports => is_local && !exists,
             Reach::Directories => is_local,
-            // A machine without a cluster is only a client, for which `access` reads the kubeconfigs as kubectl does.
+            // A machine without a cluster is only a client, for which `access` reads the kubeconfigs as
+            // kubectl does.
             _ => is_local || exists,
         };
     if effect == Effect::Destroys && (exists || (may_follow && reach != Reach::Api)) {
@@ -230,14 +237,15 @@ fn follows_ambient(
 }
 
 impl Selectors {
-    /// Returns the name, unless it comes from the environment and a flag gives the data directory. skiff's own processes inherit the
-    /// variable, and get their cluster's directory as a flag.
+    /// Returns the name, unless it comes from the environment and a flag gives the data directory. skiff's
+    /// own processes inherit the variable, and get their cluster's directory as a flag.
     fn effective_name(&self) -> Option<&Sourced<String>> {
         let name = self.name.as_ref()?;
         (name.source == Source::Flag || !has_source(&self.data_dir, Source::Flag)).then_some(name)
     }
 
-    /// Returns the run directory of a named cluster. That of the environment or of the default file belongs to the unnamed cluster.
+    /// Returns the run directory of a named cluster. That of the environment or of the default file belongs
+    /// to the unnamed cluster.
     pub fn named_run_dir(&self) -> Option<PathBuf> {
         let is_own = has_source(&self.run_dir, Source::Flag)
             || (self.has_own_config && has_source(&self.run_dir, Source::File));
@@ -316,7 +324,8 @@ impl Choice {
         }
     }
 
-    /// Whether the command must leave this machine's directories alone, and talk only to the API of a kubeconfig.
+    /// Whether the command must leave this machine's directories alone, and talk only to the API of a
+    /// kubeconfig.
     pub fn is_api_only(&self) -> bool {
         self.remote.is_some() || matches!(self.ground, Ground::Flag(_))
     }

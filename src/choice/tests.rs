@@ -68,7 +68,8 @@ impl Machine {
         }
     }
 
-    /// Returns the selectors of a command without flags. The configuration file stands in for the default data directory.
+    /// Returns the selectors of a command without flags. The configuration file stands in for the default
+    /// data directory.
     fn selectors(&self, ambient: &str) -> Selectors {
         Selectors {
             data_dir: given(&self.base, Source::File),
@@ -230,7 +231,8 @@ fn a_restored_copy_is_told_from_its_original_by_its_address() {
         "clone"
     );
 
-    // Neither another spelling of the address nor the end of the copy makes its kubeconfig lead to the original.
+    // Neither another spelling of the address nor the end of the copy makes its kubeconfig lead to the
+    // original.
     let respelled = std::fs::read_to_string(clone.join("kubeconfig"))
         .unwrap()
         .replace("127.0.0.1", "localhost");

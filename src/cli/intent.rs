@@ -21,7 +21,8 @@ use crate::{
 };
 
 impl Command {
-    /// Returns the inputs of [`crate::choice::choose`]. No arm is a wildcard, so a new command must declare them.
+    /// Returns the inputs of [`crate::choice::choose`]. No arm is a wildcard, so a new command must declare
+    /// them.
     pub(super) fn intent(&self) -> (Reach, Effect) {
         match self {
             Self::Clusters(_)
@@ -108,7 +109,8 @@ impl Command {
         }
     }
 
-    /// Refuses a command that cannot act on the chosen cluster, or would act on another cluster's processes, or in the wrong namespaces.
+    /// Refuses a command that cannot act on the chosen cluster, or would act on another cluster's processes,
+    /// or in the wrong namespaces.
     pub(super) fn check(&self, choice: &Choice) -> Result<()> {
         let paths = &choice.paths;
         if let Some(name) = paths.name() {
@@ -190,7 +192,8 @@ fn volume_intent(command: &VolumeCommand) -> (Reach, Effect) {
     }
 }
 
-/// Refuses the commands that would start or remove part of a local node without updating the cluster's layout.
+/// Refuses the commands that would start or remove part of a local node without updating the cluster's
+/// layout.
 fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
     let restores = match command {
         Command::Snapshot(args) => matches!(args.command, SnapshotCommand::Restore { .. }),

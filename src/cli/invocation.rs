@@ -61,13 +61,22 @@ impl Invocation {
         })
     }
 
+    /// Returns the line that names the cluster, if the user needs one. A monitor's child has no user, and
+    /// kubectl's own flags may choose another context.
+    pub fn notice(&self) -> Option<String> {
+        let is_silent = matches!(self.command, Command::Kubectl { .. })
+            || crate::process::has_monitor(&self.choice.paths.run);
+        self.choice.notice().filter(|_| !is_silent)
+    }
+
     /// Refuses a command that cannot run on its cluster.
     pub fn check(&self) -> Result<()> {
         self.command.check(&self.choice)
     }
 }
 
-/// Reads the configuration file, and collects everything that selects a cluster. `matches` are those of the innermost command.
+/// Reads the configuration file, and collects everything that selects a cluster. `matches` are those of the
+/// innermost command.
 pub(super) fn selectors(matches: &ArgMatches) -> Result<(Selectors, ConfigFile)> {
     let file = sourced::<PathBuf>(matches, "config");
     let config = ConfigFile::read(file.as_ref().map(|file| file.value.as_path()))?;

@@ -1,4 +1,5 @@
-//! Reports wrong usage. A tip leads to the command with the nearest meaning, and to the nearest spelling only after a slip.
+//! Reports wrong usage. A tip leads to the command with the nearest meaning, and to the nearest spelling only
+//! after a slip.
 
 use std::ffi::OsString;
 
@@ -90,7 +91,8 @@ fn split_selectors<'a>(words: &[&'a str]) -> (String, Vec<&'a str>) {
     (program, rest)
 }
 
-/// Returns skiff's command for one that begins with these words in kind, k3d or other tools. A semicolon separates two commands.
+/// Returns skiff's command for one that begins with these words in kind, k3d or other tools. A semicolon
+/// separates two commands.
 fn equivalent(words: &[&str]) -> Option<&'static str> {
     Some(match words {
         // With other arguments, `create`, `delete`, `start` and `list` are commands of the OCI runtime.

@@ -55,7 +55,8 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     Ok(())
 }
 
-/// Fills a data directory without a store from a backup. Nothing changes before the whole file has been verified.
+/// Fills a data directory without a store from a backup. Nothing changes before the whole file has been
+/// verified.
 pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     let input = encryption::open(
         &args.file,
@@ -95,13 +96,15 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         remedy!("server reset")
     );
     rotation::warn(paths, &keys, &snapshot, scratch.path());
-    // The settings are recorded before the keys and the store, so that no start finds those without their protection.
+    // The settings are recorded before the keys and the store, so that no start finds those without their
+    // protection.
     let restored = manifest
         .settings
         .as_ref()
         .map(|settings| Record::restore(paths, settings));
     let restored = restored.transpose().context("record the backup's settings")?;
-    // The identity is next: if we are killed, no server starts an empty cluster here, and the restore can be repeated.
+    // The identity is next: if we are killed, no server starts an empty cluster here, and the restore can be
+    // repeated.
     let identity = Identity {
         stored: true,
         ..Identity::first().alone()
@@ -151,10 +154,10 @@ fn report_settings(paths: &Paths, backup: &Layer, mut restored: Layer) {
     }
     let mut lacking = backup.clone();
     lacking.retain(|name, entry| {
-        entry.source != settings::Source::Slot
+        settings::Key::named(name).is_some_and(|key| key.is_chosen(entry))
             && restored.get(name).is_none_or(|kept| kept.values != entry.values)
     });
-    let lacking = settings::arguments(&lacking, |key| key.lifetime != settings::Lifetime::Stored);
+    let lacking = settings::arguments(&lacking, |_| true);
     if !lacking.is_empty() {
         say!(
             "The old server also had {}; give those again if you need them.",

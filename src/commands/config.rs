@@ -37,6 +37,9 @@ struct Setting {
     source: &'static str,
     lifetime: Lifetime,
     protective: bool,
+    /// The only process that has a setting which server and node usually share.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    only_for: Option<Part>,
 }
 
 pub fn run(
@@ -67,6 +70,7 @@ pub fn run(
                 label(entry.source)
             },
             lifetime: key.lifetime,
+            only_for: entry.left_to,
             protective: *entry != defaults[&key.name] && key.is_protective(&values),
             values,
         }
@@ -138,6 +142,11 @@ fn print(report: Report<'_>, selectors: &Selectors) {
         let value = match setting.values.is_empty() {
             true => "-".to_owned(),
             false => printable(&setting.values.join(", ")),
+        };
+        let value = match setting.only_for {
+            Some(Part::Server) => value + " (only for the server)",
+            Some(_) => value + " (only for the node)",
+            None => value,
         };
         let protects = if setting.protective { "yes" } else { "-" };
         [setting.name.into(), setting.source.into(), protects.into(), value]

@@ -1,7 +1,7 @@
 //! `skiff install` and `skiff uninstall`: systemd services that start at boot. User units for an ordinary user, system units for root.
 //!
-//! Typed and remembered flags go into the units; the services read the configuration file themselves. Joining happens here, once, so that no token is
-//! stored.
+//! Typed and remembered flags go into the units; the services read the configuration file themselves. Joining
+//! happens here, once, so that no token is stored.
 
 use std::{
     ffi::OsString,

@@ -112,8 +112,8 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &Given, forget_flags: bool) -> R
     Ok(())
 }
 
-/// Starts a cluster of one node, given the processes that already run. Returns the time from which the reports of its agent count, unless
-/// the agent is the one that ran before.
+/// Starts a cluster of one node, given the processes that already run. Returns the time from which the
+/// reports of its agent count, unless the agent is the one that ran before.
 fn start_single(
     paths: &Paths,
     asked: &Settings,
@@ -169,7 +169,8 @@ fn start_single(
     Ok((!goes_on).then_some(begun))
 }
 
-/// Returns the settings of the processes that run. A server or an agent that does not run gets those of `asked`.
+/// Returns the settings of the processes that run. A server or an agent that does not run gets those of
+/// `asked`.
 fn running_settings(asked: &Settings, [monitor, server, agent]: [Option<Process>; 3]) -> Result<Settings> {
     let of = |process: Process, role: &str| {
         let words = process.options(role);
@@ -219,8 +220,8 @@ fn check_start(paths: &Paths, settings: &Settings) -> Result<()> {
         remedy!("agent"),
         remedy!("down --purge")
     );
-    // Labels and manifests are checked only for a new cluster. An existing Node may have the label already, and a server reports on the
-    // folder itself.
+    // Labels and manifests are checked only for a new cluster. An existing Node may have the label already,
+    // and a server reports on the folder itself.
     if !paths.ca_key().exists() {
         for (key, _) in &settings.node.node_label {
             ensure!(
@@ -294,7 +295,8 @@ fn report_ranges(fixed: &FixedSettings, settings: &Settings, is_new: bool) {
     }
 }
 
-/// Fails if the settings differ from those of the running cluster: they would be ignored, and the user must not think that they apply.
+/// Fails if the settings differ from those of the running cluster: they would be ignored, and the user must
+/// not think that they apply.
 fn check_settings_apply(running: &Settings, asked: &Settings) -> Result<()> {
     let ignored = asked.missing_from(running);
     ensure!(
@@ -306,7 +308,8 @@ fn check_settings_apply(running: &Settings, asked: &Settings) -> Result<()> {
     Ok(())
 }
 
-/// Checks that the ports are free before anything is written: server and agent would report a conflict only in their logs.
+/// Checks that the ports are free before anything is written: server and agent would report a conflict only
+/// in their logs.
 fn ports_are_free(settings: &Settings) -> Result<()> {
     require_free_port(settings.server.listen, settings.server.port, "--port")?;
     settings.node.kubelet.require_available()?;
@@ -344,7 +347,8 @@ mod tests {
         Settings::from_arguments(line.split_whitespace()).unwrap()
     }
 
-    /// Returns the settings that `skiff up` finds if a process with this command line runs at this place of the roles.
+    /// Returns the settings that `skiff up` finds if a process with this command line runs at this place of
+    /// the roles.
     fn beside(place: usize, words: &str, asked: &str) -> Result<Settings> {
         let mut shell = Command::new("sh");
         shell.args(["-c", "echo; read line"]).args(words.split(' '));

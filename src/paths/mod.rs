@@ -28,7 +28,8 @@ pub struct Paths {
     name: Option<String>,
 }
 
-/// The maximum length of a Unix socket's path (unix(7)), minus the part that is appended to the run directory.
+/// The maximum length of a Unix socket's path (unix(7)), minus the part that is appended to the run
+/// directory.
 const MAX_RUN_DIR_BYTES: usize =
     107 - "/agent/pods/00000000-0000-0000-0000-000000000000/supervisor.sock".len();
 
@@ -82,15 +83,16 @@ impl Paths {
         })
     }
 
-    /// Fails if either directory is paired with another directory or used in the other role, or if another user created the run directory.
+    /// Fails if either directory is paired with another directory or used in the other role, or if another
+    /// user created the run directory.
     pub fn check_pair(&self) -> Result<()> {
         self.check_run_dir_owner()?;
         contents::check_roles(&self.data, &self.run)?;
         locator().check(self)
     }
 
-    /// Refuses a foreign owner: any user can create a default run directory in `/tmp`, and fill it with records
-    /// and links that commands would act on.
+    /// Refuses a foreign owner: any user can create a default run directory in `/tmp`, and fill it with
+    /// records and links that commands would act on.
     fn check_run_dir_owner(&self) -> Result<()> {
         let uid = nix::unistd::getuid().as_raw();
         let trusted = [0, uid, self.data.metadata().map_or(uid, |found| found.uid())];
@@ -115,7 +117,8 @@ impl Paths {
         self.check_run_dir_owner()
     }
 
-    /// Fails unless the run directory shows all pods of this node, and keeps it so until the result is dropped.
+    /// Fails unless the run directory shows all pods of this node, and keeps it so until the result is
+    /// dropped.
     pub fn pin_run_dir(&self) -> Result<File> {
         locator().pin(self)
     }
@@ -125,8 +128,8 @@ impl Paths {
         real(&self.data.join("agent")).starts_with(real(&self.run.join("agent")))
     }
 
-    /// Creates both directories with mode 0700, and records them as a pair. Refuses another user's directories, and those with files that
-    /// skiff would mistake for its own.
+    /// Creates both directories with mode 0700, and records them as a pair. Refuses another user's
+    /// directories, and those with files that skiff would mistake for its own.
     pub fn create(&self) -> Result<()> {
         contents::check_usable(&self.data, IN_DATA)?;
         contents::check_usable(&self.run, IN_RUN)?;
@@ -161,8 +164,9 @@ impl Paths {
             .unwrap_or(&self.data)
     }
 
-    /// Returns the flags that select these directories, each after a space. With `is_base_implied`, a command finds the base directory by
-    /// itself. Call this outside a user namespace, in which the defaults would be root's.
+    /// Returns the flags that select these directories, each after a space. With `is_base_implied`, a command
+    /// finds the base directory by itself. Call this outside a user namespace, in which the defaults would be
+    /// root's.
     pub fn flags(&self, is_base_implied: bool) -> String {
         let flag = |name: &str, dir: &Path| format!(" --{name} {}", shell_word(&dir.to_string_lossy()));
         let mut flags = String::new();
@@ -217,7 +221,8 @@ impl Paths {
         self.data.join("pki")
     }
 
-    /// The directory for the ledger of scheduled backups, and by default for the backups. Unlike snapshots, backups contain keys.
+    /// The directory for the ledger of scheduled backups, and by default for the backups. Unlike snapshots,
+    /// backups contain keys.
     pub fn scheduled_backups(&self) -> PathBuf {
         self.data.join("scheduled-backups")
     }
@@ -273,16 +278,16 @@ pub fn xdg_dir(variable: &str, default: &str) -> Option<PathBuf> {
     named(variable).or_else(|| Some(named("HOME")?.join(default)))
 }
 
-/// Returns this user's runtime directory, which lasts until a reboot. After `su` or `sudo -u` and in cron jobs the environment names none,
-/// or another user's; the cluster must be found from there too.
+/// Returns this user's runtime directory, which lasts until a reboot. After `su` or `sudo -u` and in cron
+/// jobs the environment names none, or another user's; the cluster must be found from there too.
 pub fn runtime_dir() -> Option<PathBuf> {
     let uid = nix::unistd::getuid().as_raw();
     let named = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     own_directory(named.into_iter().chain([format!("/run/user/{uid}").into()]), uid)
 }
 
-/// Returns the candidates for the run directory. The user's runtime directory exists only during sessions: a cluster that was started
-/// without it, for example at boot, continues in `/tmp` and must be found there.
+/// Returns the candidates for the run directory. The user's runtime directory exists only during sessions: a
+/// cluster that was started without it, for example at boot, continues in `/tmp` and must be found there.
 fn locator() -> RunDirLocator {
     let uid = nix::unistd::getuid().as_raw();
     let defaults = match uid {

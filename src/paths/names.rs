@@ -1,4 +1,5 @@
-//! The names of the entries that higher modules keep in the data and run directories. They stand here, because a purge must know them all.
+//! The names of the entries that higher modules keep in the data and run directories. They stand here,
+//! because a purge must know them all.
 
 /// The settings that the cluster's first start fixes.
 pub const FIXED_SETTINGS: &str = "cluster.json";
@@ -10,7 +11,8 @@ pub const LAYOUT: &str = "local-nodes.json";
 pub const TOPOLOGY: &str = "topology.json";
 /// The socket of the switch that connects those nodes.
 pub const SWITCH_SOCKET: &str = "switch.sock";
-/// The notification socket of the switch's monitor, which shares its run directory with the first node's monitor.
+/// The notification socket of the switch's monitor, which shares its run directory with the first node's
+/// monitor.
 pub const SWITCH_NOTIFY_SOCKET: &str = "switch-notify.sock";
 /// The addresses of this machine's server, in the run directory.
 pub const SERVER_ADDRESS: &str = "server.address.json";

@@ -1,6 +1,8 @@
-//! Recovers the settings of a start that has left no complete record, such as a start by release 0.4.0 or an earlier one.
+//! Recovers the settings of a start that has left no complete record, such as a start by release 0.4.0 or an
+//! earlier one.
 //!
-//! The best evidence is the command line of a process that runs, then that of its unit, and then the flags that `skiff up` wrote down.
+//! The best evidence is the command line of a process that runs, then that of its unit, and then the flags
+//! that `skiff up` wrote down.
 
 use std::path::Path;
 
@@ -43,8 +45,8 @@ pub fn recover(paths: &Paths, options: &[String], slot: Option<Slot>) -> Result<
     Ok(settings)
 }
 
-/// Adds the protective settings that the processes or the units have, and the record lacks. The record may not have been written on a
-/// full disk, or an earlier release may have installed the units after a rollback.
+/// Adds the protective settings that the processes or the units have, and the record lacks. The record may
+/// not have been written on a full disk, or an earlier release may have installed the units after a rollback.
 pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
     if paths.data.join(names::LAYOUT).exists() {
         return Ok(());
@@ -70,7 +72,8 @@ pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
     Ok(())
 }
 
-/// Leaves out the addresses that follow from `--local-only`. A monitor spells them out, but they must end with that flag.
+/// Leaves out the addresses that follow from `--local-only`. A monitor spells them out, but they must end
+/// with that flag.
 fn drop_implied(settings: &mut Layer) -> Result<()> {
     if settings.contains_key(LOCAL_ONLY) {
         let implied = Settings::from_arguments([format!("--{LOCAL_ONLY}")])?.layer();
@@ -93,7 +96,8 @@ fn of_role(paths: &Paths, role: &str, unit: &str, may_ask_monitor: bool) -> Resu
         if !running.is_alive() {
             continue;
         }
-        // If the working directory is hidden, a relative path leads to no file, and the next start is refused with the remedy.
+        // If the working directory is hidden, a relative path leads to no file, and the next start is refused
+        // with the remedy.
         let dir = std::fs::read_link(format!("/proc/{}/cwd", running.pid())).unwrap_or("/".into());
         let settings = parse(&words, &dir).with_context(|| format!("the {role} that runs"))?;
         return Ok(Some(if is_supervised {

@@ -22,12 +22,14 @@ use super::{
 pub const CONFIG_VARIABLE: &str = "SKIFF_CONFIG";
 /// The keys that choose the cluster, and are no settings of it.
 const DIRECTORY_KEYS: [&str; 2] = ["data-dir", "run-dir"];
-/// The settings that a named cluster takes from the unnamed cluster's file. If they shared ports, the two clusters would collide.
+/// The settings that a named cluster takes from the unnamed cluster's file. If they shared ports, the two
+/// clusters would collide.
 const SHARED_KEYS: [&str; 3] = ["insecure-registry", "registry-mirror", "private-registry"];
 /// Either flag overrides both keys.
 const TOKEN_KEYS: [&str; 2] = ["token", "token-file"];
 
-/// Gives a command the flags of a struct of settings. It holds no values, so a command gets them only from a merge.
+/// Gives a command the flags of a struct of settings. It holds no values, so a command gets them only from a
+/// merge.
 pub struct Flags<T>(PhantomData<T>);
 
 impl<T> FromArgMatches for Flags<T> {
@@ -159,7 +161,8 @@ impl ConfigFile {
     }
 }
 
-/// Returns the default file if there is one. A link that leads nowhere counts, so that reading it reports the fault.
+/// Returns the default file if there is one. A link that leads nowhere counts, so that reading it reports the
+/// fault.
 fn default_path() -> Option<PathBuf> {
     let dir = config_dir()?;
     let (path, misnamed) = (dir.join("config.yaml"), dir.join("config.yml"));
@@ -202,7 +205,8 @@ pub struct Given {
 }
 
 impl Given {
-    /// Collects the settings of a parsed command. `is_shared` says that the file belongs to another cluster than the command's.
+    /// Collects the settings of a parsed command. `is_shared` says that the file belongs to another cluster
+    /// than the command's.
     pub fn collect(
         command: &Command,
         matches: &ArgMatches,
@@ -268,7 +272,8 @@ impl Given {
         self
     }
 
-    /// Whether the command has the settings of the server, or of the node, and not only the few that the two share.
+    /// Whether the command has the settings of the server, or of the node, and not only the few that the two
+    /// share.
     pub(super) fn has_part(&self, part: Part) -> bool {
         self.scope
             .iter()
@@ -283,12 +288,14 @@ impl Given {
         }
     }
 
-    /// Merges these settings without a record, for a command that does not start the cluster, or starts a new one.
+    /// Merges these settings without a record, for a command that does not start the cluster, or starts a new
+    /// one.
     pub fn alone(&self) -> Result<super::Merged> {
         super::merge(self, &Layer::new(), super::Recall::Nothing, &Layer::new())
     }
 
-    /// Hides `--token` from `ps`, which other users and `hostPID` pods can run. Call it before any thread starts.
+    /// Hides `--token` from `ps`, which other users and `hostPID` pods can run. Call it before any thread
+    /// starts.
     pub fn mask_token(&self) {
         // Anything without the separator is not a secret, and could match other arguments.
         if let Some(token) = self

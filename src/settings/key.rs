@@ -18,7 +18,8 @@ pub enum Lifetime {
     Fixed,
     /// The cluster or the node keeps the value with its data, so no later start repeats it.
     Stored,
-    /// Every later start takes a protective value from the record. Any other value lasts as long as with [`Self::OneStart`].
+    /// Every later start takes a protective value from the record. Any other value lasts as long as with
+    /// [`Self::OneStart`].
     Remembered,
     /// The value lasts until the processes stop. A named cluster remembers it.
     OneStart,
@@ -35,7 +36,8 @@ pub enum Protects {
     ByFile,
     /// The setting protects through a file that skiff writes, whose directory must exist.
     ByLog,
-    /// The setting protects if it names addresses to listen on, instead of all. The machine must have those addresses.
+    /// The setting protects if it names addresses to listen on, instead of all. The machine must have those
+    /// addresses.
     ByAddress,
     /// The setting protects if the function accepts one of its values.
     IfAny(fn(&str) -> bool),
@@ -49,7 +51,8 @@ pub struct Declaration {
 }
 
 impl Declaration {
-    /// [`settings!`] evaluates this at compile time, so a protective setting that is not remembered does not compile.
+    /// [`settings!`] evaluates this at compile time, so a protective setting that is not remembered does not
+    /// compile.
     pub const fn new(field: &'static str, lifetime: Lifetime, protects: Protects) -> Self {
         assert!(
             matches!(protects, Protects::No) != matches!(lifetime, Lifetime::Remembered),
@@ -69,8 +72,9 @@ pub trait Section: clap::Args {
     fn add_values(&self, layer: &mut Layer);
 }
 
-/// Defines a struct of settings. Each field is a flag with clap's attributes, followed by `=> (LIFETIME, PROTECTS)`, which are variants
-/// of [`Lifetime`] and [`Protects`]. The optional `sections` are further such structs.
+/// Defines a struct of settings. Each field is a flag with clap's attributes, followed by
+/// `=> (LIFETIME, PROTECTS)`, which are variants of [`Lifetime`] and [`Protects`]. The optional `sections`
+/// are further such structs.
 macro_rules! settings {
     (
         $(#[$meta:meta])*

@@ -7,7 +7,7 @@ use clap::{ArgMatches, parser::ValueSource};
 use serde::{Deserialize, Serialize};
 use skiff_formats::user_path;
 
-use super::{Key, Part};
+use super::{Key, Lifetime, Part};
 
 /// The settings of one origin, or the result of a merge.
 pub type Layer = BTreeMap<String, Entry>;
@@ -38,10 +38,12 @@ pub struct Entry {
     /// Whether the values come from the record of an earlier start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_remembered: bool,
-    /// The values of the configuration file that a flag has overridden. While the file keeps them, it says nothing new.
+    /// The values of the configuration file that a flag has overridden. While the file keeps them, it says
+    /// nothing new.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overrides: Option<Vec<String>>,
-    /// The only process that still has a setting which server and node share, because the other one has dropped it.
+    /// The only process that still has a setting which server and node share, because the other one has
+    /// dropped it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_to: Option<Part>,
     /// The line of the configuration file, for errors.
@@ -70,6 +72,11 @@ impl Key {
             false => Some(format!("--{}={value}", self.name)),
         };
         values.iter().filter_map(argument).collect()
+    }
+
+    /// Whether the user has chosen an entry for this very cluster, and only the record would bring it back.
+    pub fn is_chosen(&self, entry: &Entry) -> bool {
+        matches!(entry.source, Source::Flag | Source::File) && self.lifetime != Lifetime::Stored
     }
 
     /// Makes a value independent of the working directory. A relative path starts at `base`.

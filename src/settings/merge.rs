@@ -1,7 +1,7 @@
 //! Merges the layers into the settings of a start. It reads and writes nothing.
 //!
-//! A flag comes first, then the environment, the configuration file, the record, and the defaults. The record comes before a file that
-//! says nothing new: one that still has the value which a flag overrode.
+//! A flag comes first, then the environment, the configuration file, the record, and the defaults. The record
+//! comes before a file that says nothing new: one that still has the value which a flag overrode.
 
 use anyhow::{Result, anyhow};
 use clap::{
@@ -10,8 +10,7 @@ use clap::{
 };
 
 use super::{
-    Entry, Given, Key, Layer, Lifetime, Part, Settings, Source, arguments, key::LOCAL_ONLY, layer::entries,
-    slot,
+    Entry, Given, Key, Layer, Part, Settings, Source, arguments, key::LOCAL_ONLY, layer::entries, slot,
 };
 
 /// The part of the record that a start takes over.
@@ -29,12 +28,10 @@ pub enum Recall {
 
 impl Recall {
     fn takes(self, key: &Key, recorded: &Entry) -> bool {
-        let is_chosen =
-            matches!(recorded.source, Source::Flag | Source::File) && key.lifetime != Lifetime::Stored;
         match self {
             Self::Nothing => false,
             Self::Protective => key.is_protective(&recorded.values),
-            Self::Chosen => key.is_protective(&recorded.values) || is_chosen,
+            Self::Chosen => key.is_protective(&recorded.values) || key.is_chosen(recorded),
             Self::Everything => true,
         }
     }
@@ -50,7 +47,8 @@ pub struct Merged {
 /// Merges the given settings with those of the `record` that `recall` takes, and with `defaults`.
 ///
 /// # Errors
-/// A [`clap::Error`] if the command line is at fault. Any other error names the line of the file, or the remedy for the record.
+/// A [`clap::Error`] if the command line is at fault. Any other error names the line of the file, or the
+/// remedy for the record.
 pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) -> Result<Merged> {
     let mut chosen = Layer::new();
     for key in &given.scope {
@@ -75,7 +73,8 @@ pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) ->
         .collect();
     for key in displaced {
         chosen.remove(&key.name);
-        // A value of the file that the remembered one hid counts again, as it would for a service that reads the file itself.
+        // A value of the file that the remembered one hid counts again, as it would for a service that reads
+        // the file itself.
         let next = given.file.get(&key.name).or(defaults.get(&key.name));
         chosen.extend(next.map(|entry| (key.name.clone(), entry.clone())));
     }
@@ -125,7 +124,8 @@ fn choose(key: &Key, given: &Given, recorded: Option<&Entry>, recall: Recall) ->
     Some(file.filter(is_file_newer).cloned().unwrap_or_else(remembered))
 }
 
-/// Whether a remembered setting gives way to one that is given now: to its alternative, or to `--local-only`, which closes more.
+/// Whether a remembered setting gives way to one that is given now: to its alternative, or to `--local-only`,
+/// which closes more.
 fn is_displaced(key: &Key, remembered: &Entry, chosen: &Layer) -> bool {
     let is_on_network = key.addresses(&remembered.values).any(|ip| !ip.is_loopback());
     let mut given = entries(chosen).filter(|(_, entry)| !entry.is_remembered && !entry.values.is_empty());
@@ -163,7 +163,8 @@ fn blame(error: clap::Error, given: &Given, chosen: &Layer) -> anyhow::Error {
     }
 }
 
-/// Returns the reason of a usage error in one line. It serves where the fault is not in the command line of this process.
+/// Returns the reason of a usage error in one line. It serves where the fault is not in the command line of
+/// this process.
 pub fn reason(error: &clap::Error) -> String {
     let text = error.to_string();
     let paragraph = text.trim_start_matches("error: ").split("\n\n").next();

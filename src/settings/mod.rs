@@ -1,10 +1,12 @@
 //! A machine's settings, and where each value comes from. The main path is [`Start::resolve`].
 //!
-//! [`Settings`] is the typed value. [`flags`] defines its fields, each with a [`Key`] that declares how long a value lasts and whether it
-//! protects the cluster. A [`Layer`] holds the values of one origin as text: the command line, the configuration file, a slot, or the
-//! *record* of the last start. [`merge()`] combines the layers, and is the only place that decides which value counts.
+//! [`Settings`] is the typed value. [`flags`] defines its fields, each with a [`Key`] that declares how long
+//! a value lasts and whether it protects the cluster. A [`Layer`] holds the values of one origin as text: the
+//! command line, the configuration file, a slot, or the *record* of the last start. [`merge()`] combines the
+//! layers, and is the only place that decides which value counts.
 //!
-//! The rule: a *protective* setting stays in force until the user gives it another value, or passes `--forget-flags`.
+//! The rule: a *protective* setting stays in force until the user gives it another value, or passes
+//! `--forget-flags`.
 
 mod earlier;
 mod file;
@@ -96,7 +98,8 @@ impl Settings {
         layer
     }
 
-    /// Returns the flags of these settings that have no effect on processes that run with `running`. A default does not count.
+    /// Returns the flags of these settings that have no effect on processes that run with `running`. A
+    /// default does not count.
     pub fn missing_from(&self, running: &Self) -> Vec<String> {
         let (running, defaults) = (running.layer(), Self::defaults().layer());
         let mut asked = self.layer();

@@ -24,7 +24,8 @@ const FORMAT: Format = Format {
 struct Stored {
     #[serde(flatten)]
     slots: Slots,
-    /// The settings as flags. Releases 0.3.0 and 0.4.0 read and write only these, so a rollback keeps the ports closed.
+    /// The settings as flags. Releases 0.3.0 and 0.4.0 read and write only these, so a rollback keeps the
+    /// ports closed.
     options: Vec<String>,
     /// Absent if one of those releases wrote the file.
     #[serde(default)]
@@ -50,7 +51,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// Reads the record. If an earlier release made the last start, recovers its settings from what that release left.
+    /// Reads the record. If an earlier release made the last start, recovers its settings from what that
+    /// release left.
     pub fn load(paths: &Paths) -> Result<Self> {
         Self::from_stored(paths, Stored::read(&paths.data)?)
     }
@@ -71,7 +73,8 @@ impl Record {
         Ok(Self { slots, settings })
     }
 
-    /// Changes the record, while no other process does. A server and an agent may start at the same moment. Writes only a change.
+    /// Changes the record, while no other process does. A server and an agent may start at the same moment.
+    /// Writes only a change.
     pub(super) fn update(paths: &Paths, change: impl FnOnce(&mut Self) -> Result<()>) -> Result<()> {
         // The lock is on a directory, because the file is replaced, and a full disk has no room for another.
         let lock = File::open(paths.logs()).and_then(|dir| dir.lock().map(|()| dir));
@@ -88,10 +91,10 @@ impl Record {
             return Ok(());
         }
         let mut chosen = record.settings.clone();
-        chosen.retain(|_, entry| matches!(entry.source, Source::Flag | Source::File));
+        chosen.retain(|name, entry| Key::named(name).is_some_and(|key| key.is_chosen(entry)));
         let stored = Stored {
             slots: record.slots,
-            options: arguments(&chosen, |key| key.lifetime != Lifetime::Stored),
+            options: arguments(&chosen, |_| true),
             settings: Some(record.settings),
         };
         Ok(skiff_control::pki::write_private(
@@ -100,15 +103,17 @@ impl Record {
         )?)
     }
 
-    /// Reads the record, with the protective settings that only the processes or the units have. A starting server or agent must not use
-    /// this, because the process beside it may still run with a setting that the user has just dropped.
+    /// Reads the record, with the protective settings that only the processes or the units have. A starting
+    /// server or agent must not use this, because the process beside it may still run with a setting that the
+    /// user has just dropped.
     pub(super) fn survey(paths: &Paths) -> Result<Self> {
         let mut record = Self::load(paths)?;
         earlier::add_missing(paths, &mut record.settings).context("read the settings that are in force")?;
         Ok(record)
     }
 
-    /// Records the settings that only the processes or the units have. Call it before those are stopped or removed.
+    /// Records the settings that only the processes or the units have. Call it before those are stopped or
+    /// removed.
     pub fn preserve(paths: &Paths) {
         let preserve = || -> Result<()> {
             if !paths.logs().exists() || Self::survey(paths)?.settings.is_empty() {
@@ -121,11 +126,12 @@ impl Record {
         }
     }
 
-    /// Adds the protective settings of a backup, and returns the result. The protective settings that this machine already has are newer,
-    /// so they come first.
+    /// Adds the protective settings of a backup, and returns the result. The protective settings that this
+    /// machine already has are newer, so they come first.
     pub fn restore(paths: &Paths, backup: &Layer) -> Result<Layer> {
         let mut backup = backup.clone();
-        // A named cluster stays on loopback. It is often a copy beside the original, whose addresses it must not take.
+        // A named cluster stays on loopback. It is often a copy beside the original, whose addresses it must
+        // not take.
         for (name, entry) in backup.iter_mut().filter(|_| paths.name().is_some()) {
             if Key::named(name).is_some_and(|key| key.addresses(&entry.values).any(|ip| !ip.is_loopback())) {
                 *entry = Entry::new(["127.0.0.1".to_owned()], Source::Slot);
@@ -152,7 +158,8 @@ impl Record {
             )?
             .chosen;
             record.settings.extend(restored.clone());
-            // A later release may know more settings. They are kept, so that no start goes without them unnoticed.
+            // A later release may know more settings. They are kept, so that no start goes without them
+            // unnoticed.
             let unknown = backup.iter().filter(|(name, _)| Key::named(name).is_none());
             record
                 .settings
@@ -162,8 +169,8 @@ impl Record {
         Ok(restored)
     }
 
-    /// Returns the settings that are in force, or else those of the next start without flags. `stored` has the values that the cluster
-    /// keeps with its data.
+    /// Returns the settings that are in force, or else those of the next start without flags. `stored` has
+    /// the values that the cluster keeps with its data.
     pub fn effective(
         paths: &Paths,
         given: &Given,
@@ -197,7 +204,8 @@ impl Record {
         Ok(merged)
     }
 
-    /// Fails if the record has a setting of a later release, because this release cannot tell whether it protects the cluster.
+    /// Fails if the record has a setting of a later release, because this release cannot tell whether it
+    /// protects the cluster.
     pub(super) fn check_known(&self) -> Result<()> {
         if let Some(name) = self.settings.keys().find(|name| Key::named(name).is_none()) {
             bail!(
@@ -210,13 +218,15 @@ impl Record {
 }
 
 impl Key {
-    /// Whether the record holds this setting. The fixed settings have a file of their own, which nodes get when they join.
+    /// Whether the record holds this setting. The fixed settings have a file of their own, which nodes get
+    /// when they join.
     fn is_recorded(&self) -> bool {
         !matches!(self.lifetime, Lifetime::Fixed | Lifetime::Unrecorded)
     }
 }
 
-/// Reports a failure to write the record. It is only a warning, because a cluster must start and stop on a full disk.
+/// Reports a failure to write the record. It is only a warning, because a cluster must start and stop on a
+/// full disk.
 pub fn warn_of_failure(error: &anyhow::Error) {
     eprintln!("skiff: warning: cannot record the settings, so give them again at the next start: {error:#}");
 }

@@ -1,8 +1,10 @@
-//! Checks the rule over seeded histories of one machine: no protection ends without the user's word, and a start that ends one says so.
+//! Checks the rule over seeded histories of one machine: no protection ends without the user's word, and a
+//! start that ends one says so.
 //!
-//! A history is a sequence of starts by every starter, failed starts, crashes, edits of the configuration file, backups and restores.
-//! Each step runs the product's own parser, merge and record on real files. The model knows only what the user has said, and judges a
-//! start by the typed configuration that its processes get. It has its own list of protections, so a wrong declaration fails too.
+//! A history is a sequence of starts by every starter, failed starts, stops, crashes, edits of the
+//! configuration file, backups and restores. Each step runs the product's own parser, merge and record on
+//! real files. The model knows only what the user has said, and judges a start by the typed configuration
+//! that its processes get. It has its own list of protections, so a wrong declaration fails too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +21,8 @@ struct Topic {
     /// The key by which a notice names the topic.
     key: &'static str,
     part: Part,
-    /// The ways to protect, and then the ways to say otherwise, as keys with values. `@` stands for a file that exists.
+    /// The ways to protect, and then the ways to say otherwise, as keys with values. `@` stands for a file
+    /// that exists.
     protections: &'static [&'static [(&'static str, &'static str)]],
     withdrawals: &'static [&'static [(&'static str, &'static str)]],
     /// Describes the configuration that the processes get.
@@ -178,7 +181,8 @@ enum Sabotage {
     StartsSayNothing,
 }
 
-/// The protections that the user has asked for and not withdrawn: for each topic's index, the configuration that must be observed.
+/// The protections that the user has asked for and not withdrawn: for each topic's index, the configuration
+/// that must be observed.
 type Promises = BTreeMap<usize, String>;
 
 struct World {
@@ -186,7 +190,8 @@ struct World {
     name: Option<&'static str>,
     machine: Machine,
     file: BTreeMap<usize, Word>,
-    /// The topics for which the file has a value that a flag has overridden, and that is therefore no new word.
+    /// The topics for which the file has a value that a flag has overridden, and that is therefore no new
+    /// word.
     overridden: BTreeMap<usize, Word>,
     promises: Promises,
     backup: Option<(String, Promises)>,
@@ -215,10 +220,11 @@ impl World {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        match self.rng.random_range(0..10) {
+        match self.rng.random_range(0..11) {
             0 | 1 => self.edit_file(),
             2 => self.back_up(),
             3 => self.restore(),
+            4 => self.stop(),
             _ => return self.start(),
         }
         Ok(())
@@ -235,6 +241,12 @@ impl World {
         let text: String = self.file.values().map(|word| word.lines()).collect();
         self.machine.configure(&text);
         self.history.push(format!("file {text:?}"));
+    }
+
+    /// Does the part of `skiff down` and `skiff uninstall` that concerns the record.
+    fn stop(&mut self) {
+        Record::preserve(&self.machine.paths);
+        self.history.push("down".into());
     }
 
     fn back_up(&mut self) {
@@ -260,7 +272,8 @@ impl World {
             Record::restore(&self.machine.paths, &serde_json::from_str(&text).unwrap()).unwrap();
         }
         for (index, promise) in promises {
-            // Single sign-on by flags is a later protection of this machine, which excludes the backup's file.
+            // Single sign-on by flags is a later protection of this machine, which excludes the backup's
+            // file.
             let is_replaced =
                 TOPICS[index].key == "authentication-config" && own.contains_key("oidc-issuer-url");
             if !is_replaced && !self.promises.contains_key(&index) {
@@ -325,7 +338,8 @@ impl World {
             let outcome = start.attempt(&paths, || if fails { anyhow::bail!("failed") } else { Ok(()) });
             assert_eq!(outcome.is_err(), fails);
         }
-        // The processes get their settings through a command line: the monitor's, or a unit's beside the file.
+        // The processes get their settings through a command line: the monitor's, or a unit's beside the
+        // file.
         let settings = match starter {
             "install" => {
                 self.machine
@@ -370,7 +384,8 @@ impl World {
             None => promised.clone().filter(|_| !forgets),
         };
         self.kept += usize::from(word.is_none() && expected.is_some());
-        // A restored protection may be the one that a flag once put before this same file, which the model does not follow. Keeping it is safe.
+        // A restored protection may be the one that a flag once put before this same file, which the model
+        // does not follow. Keeping it is safe.
         let is_kept = typed.is_none() && promised.as_ref() == Some(&observed) && !forgets;
         if expected.as_ref().is_some_and(|expected| *expected != observed) && !is_kept {
             return Err(format!("{} must be {expected:?}, but is {observed}", topic.key));

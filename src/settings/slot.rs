@@ -31,7 +31,8 @@ const PORT_FLAGS: [&str; 4] = [
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slot(u8);
 
-/// Keeps other commands, of any user, from choosing a slot. A reservation must live until the cluster has bound its ports.
+/// Keeps other commands, of any user, from choosing a slot. A reservation must live until the cluster has
+/// bound its ports.
 struct Reservation {
     slot: Slot,
     /// An abstract socket: like a port, it belongs to the network namespace and ends with its process.
@@ -60,7 +61,8 @@ impl Slot {
         FIRST_PORT + u16::from(self.0) * 10
     }
 
-    /// Returns the defaults of a named cluster. NodePorts get a loopback address of their own, because manifests choose their numbers.
+    /// Returns the defaults of a named cluster. NodePorts get a loopback address of their own, because
+    /// manifests choose their numbers.
     pub fn defaults(self) -> Layer {
         let ports = PORT_FLAGS.iter().zip(self.api_port()..);
         let mut defaults = layer(ports.map(|(flag, port)| (*flag, port.to_string())));
@@ -73,7 +75,8 @@ impl Slot {
         defaults
     }
 
-    /// Returns address ranges for a new cluster of root, because the host gets routes to them. Returns none if the host uses these ranges.
+    /// Returns address ranges for a new cluster of root, because the host gets routes to them. Returns none
+    /// if the host uses these ranges.
     fn ranges(self) -> Layer {
         let second = 100 + self.0 % SLOTS;
         let both = Ipv4Net::new_assert(Ipv4Addr::new(10, second, 0, 0), 16);
@@ -121,7 +124,8 @@ impl Assignment {
         }
     }
 
-    /// Chooses the slot of a named cluster, or of one with `--port 0`. A cluster that runs keeps its slot unchecked.
+    /// Chooses the slot of a named cluster, or of one with `--port 0`. A cluster that runs keeps its slot
+    /// unchecked.
     pub fn choose(paths: &Paths, given: &Given, mut slots: Slots, is_running: bool) -> Result<Self> {
         let is_named = paths.name().is_some();
         if !is_named && !given.values("port").is_some_and(is_any_port) {

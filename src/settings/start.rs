@@ -1,4 +1,5 @@
-//! One start of a server or a node: resolves its settings, tells the user what they keep and drop, and records them.
+//! One start of a server or a node: resolves its settings, tells the user what they keep and drop, and
+//! records them.
 
 use std::{io::ErrorKind, net::TcpListener, path::Path};
 
@@ -6,7 +7,7 @@ use anyhow::{Result, bail};
 use clap::error::ErrorKind as UsageKind;
 
 use super::{
-    Entry, Given, Key, Layer, Lifetime, Merged, Part, Recall, Record, Settings, Source, arguments,
+    Entry, Given, Key, Layer, Merged, Part, Recall, Record, Settings, Source, arguments,
     key::{LOCAL_ONLY, Protects},
     layer::entries,
     merge,
@@ -18,7 +19,8 @@ use crate::{output::printable, paths::Paths, process, server_url};
 /// The kind of command that starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Starter {
-    /// `skiff up`, which gives a named cluster its ports. With `is_running`, some of the cluster's processes are already there.
+    /// `skiff up`, which gives a named cluster its ports. With `is_running`, some of the cluster's processes
+    /// are already there.
     Up { is_running: bool },
     /// `skiff install`, which replaces the units.
     Install,
@@ -32,13 +34,15 @@ pub struct Start {
     chosen: Layer,
     given: Given,
     recall: Recall,
-    /// The record before this start; `None` under a monitor, whose starter has resolved and recorded the settings.
+    /// The record before this start; `None` under a monitor, whose starter has resolved and recorded the
+    /// settings.
     previous: Option<Layer>,
     assignment: Assignment,
 }
 
 impl Start {
-    /// Merges the given settings with the record, and refuses those that contradict each other or cannot be honoured. Writes nothing.
+    /// Merges the given settings with the record, and refuses those that contradict each other or cannot be
+    /// honoured. Writes nothing.
     pub fn resolve(paths: &Paths, given: &Given, starter: Starter, forget_flags: bool) -> Result<Self> {
         let record = match starter {
             Starter::Install => Record::survey(paths)?,
@@ -61,7 +65,8 @@ impl Start {
         Ok(start)
     }
 
-    /// Resolves the settings of `skiff server` or `skiff agent`. Under a monitor, their command line is complete.
+    /// Resolves the settings of `skiff server` or `skiff agent`. Under a monitor, their command line is
+    /// complete.
     pub fn of_process(paths: &Paths, given: &Given, forget_flags: bool) -> Result<Self> {
         if !process::has_monitor(&paths.run) {
             return Self::resolve(paths, given, Starter::Service, forget_flags);
@@ -134,8 +139,8 @@ impl Start {
         Ok(())
     }
 
-    /// Returns the settings that a service's command line must have: the typed ones, and the remembered ones. The service reads the
-    /// configuration file itself.
+    /// Returns the settings that a service's command line must have: the typed ones, and the remembered ones.
+    /// The service reads the configuration file itself.
     pub fn unit_settings(&self) -> Layer {
         let mut settings = self.chosen.clone();
         settings.retain(|_, entry| entry.is_remembered);
@@ -166,7 +171,8 @@ impl Start {
         lines
     }
 
-    /// Returns the lines that name the settings of the previous start which this one lacks, or in which it weakens or changes a protection.
+    /// Returns the lines that name the settings of the previous start which this one lacks, or in which it
+    /// weakens or changes a protection.
     pub(super) fn dropped(&self) -> Vec<String> {
         let Some(previous) = &self.previous else {
             return Vec::new();
@@ -184,11 +190,9 @@ impl Start {
             if had == has || is_moved_slot || new.is_some_and(|new| new.is_remembered) {
                 continue;
             }
-            let was_chosen =
-                matches!(old.source, Source::Flag | Source::File) && key.lifetime != Lifetime::Stored;
             match new {
                 _ if !key.is_protective(&old.values) => {
-                    if new.is_none() && was_chosen && self.recall != Recall::Nothing {
+                    if new.is_none() && key.is_chosen(old) && self.recall != Recall::Nothing {
                         lapsed.extend(had);
                     }
                 }
@@ -232,15 +236,16 @@ impl Start {
         self.dropped().iter().for_each(|line| report(line));
     }
 
-    /// Says what this start drops, and records its settings. Call it after the last check, and before the first process starts, because
-    /// the cluster comes up even if the command is interrupted.
+    /// Says what this start drops, and records its settings. Call it after the last check, and before the
+    /// first process starts, because the cluster comes up even if the command is interrupted.
     pub fn record(&self, paths: &Paths) {
         self.report_dropped();
         self.write(paths, &self.chosen);
     }
 
-    /// Records the settings and runs `start`. If that fails, the settings that protect nothing are not remembered, because one of them may
-    /// be the cause. The protective ones stay, because a failed start may leave a cluster behind.
+    /// Records the settings and runs `start`. If that fails, the settings that protect nothing are not
+    /// remembered, because one of them may be the cause. The protective ones stay, because a failed start may
+    /// leave a cluster behind.
     pub fn attempt<T>(&self, paths: &Paths, start: impl FnOnce() -> Result<T>) -> Result<T> {
         self.record(paths);
         let started = start();
@@ -256,7 +261,8 @@ impl Start {
             .clone()
             .filter(|_| self.recall != Recall::Nothing)
             .unwrap_or_default();
-        // A protection stays as it was if its new value names something that does not exist, as after a slip in a path.
+        // A protection stays as it was if its new value names something that does not exist, as after a slip
+        // in a path.
         let is_slip = |key: &Key| {
             self.chosen
                 .get(&key.name)
@@ -276,7 +282,8 @@ impl Start {
         settings
     }
 
-    /// Returns the recorded `--local-only` if this start lacks it, and the machine's other process has not dropped it.
+    /// Returns the recorded `--local-only` if this start lacks it, and the machine's other process has not
+    /// dropped it.
     fn left_to_other_process(&self, paths: &Paths, recorded: &Layer) -> Option<Entry> {
         let entry = recorded
             .get(LOCAL_ONLY)

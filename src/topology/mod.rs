@@ -1,6 +1,8 @@
-//! The nodes of a cluster that has several on this machine: which there are, where their directories are, and which of them run.
+//! The nodes of a cluster that has several on this machine: which there are, where their directories are, and
+//! which of them run.
 //!
-//! The *layout* is the stored list of nodes, and the *state* says which of them are connected. The module `local_nodes` changes both.
+//! The *layout* is the stored list of nodes, and the *state* says which of them are connected. The module
+//! `local_nodes` changes both.
 
 mod layout;
 mod node;

@@ -1,5 +1,5 @@
-//! Checks the dependencies between the workspace's crates, and between the modules of `src/`, against `docs/architecture.md`. Those of
-//! the crates' tests are exempt.
+//! Checks the dependencies between the workspace's crates, and between the modules of `src/`, against
+//! `docs/architecture.md`. Those of the crates' tests are exempt.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,8 @@ use std::{
 
 use serde_json::Value;
 
-/// The folders whose crates may be used by those of each top folder, besides its own. The root crate wires them all together.
+/// The folders whose crates may be used by those of each top folder, besides its own. The root crate wires
+/// them all together.
 const MAY_USE: [(&str, &[&str]); 6] = [
     ("lib", &["runtime/sys"]),
     ("runtime", &["lib/support"]),
@@ -56,7 +57,8 @@ const MUST_NOT_REACH: [(&[&str], &[&str]); 7] = [
     (&["control/schema", "control/cel"], &["lib/protocol"]),
 ];
 
-/// The direct dependencies of each crate within the workspace. A crate is named by its folder, which is empty for the root crate.
+/// The direct dependencies of each crate within the workspace. A crate is named by its folder, which is empty
+/// for the root crate.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 fn workspace() -> Graph {
@@ -212,7 +214,8 @@ fn sources(dir: &Path, module: &[String]) -> Vec<(Vec<String>, String)> {
     found
 }
 
-/// Returns the paths that a module's code names through `crate::` or `super::`, from the root of the crate. Its inline tests are left out.
+/// Returns the paths that a module's code names through `crate::` or `super::`, from the root of the crate.
+/// Its inline tests are left out.
 fn used_paths(module: &[String], source: &str) -> Vec<Vec<String>> {
     let product = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let code: Vec<_> = product
@@ -262,7 +265,8 @@ fn read_tree<'a>(
     }
 }
 
-/// Returns the uses of a module from the same or a higher place on the page, and the commands that use each other.
+/// Returns the uses of a module from the same or a higher place on the page, and the commands that use each
+/// other.
 fn misplaced_uses(sources: &[(Vec<String>, String)]) -> BTreeSet<String> {
     let order = modules_from_the_top();
     let place = |name: &str| order.iter().position(|listed| *listed == name);

@@ -1,7 +1,8 @@
 //! The commands that messages advise.
 //!
-//! A machine can have several clusters, so an advised command must select the one that the message is about. A process acts on one
-//! cluster. It calls [`address`] once it has chosen that cluster, and every [`Remedy`] then renders with the flags that select it.
+//! A machine can have several clusters, so an advised command must select the one that the message is about.
+//! A process acts on one cluster. It calls [`address`] once it has chosen that cluster, and every [`Remedy`]
+//! then renders with the flags that select it.
 
 use std::{fmt, sync::OnceLock};
 
@@ -10,7 +11,8 @@ static PROGRAM: OnceLock<String> = OnceLock::new();
 /// The start of a command that needs no flag to find its cluster.
 pub const PLAIN: &str = "skiff";
 
-/// Sets the start of every advised command, such as `skiff --name shop`. Only the first call of a process counts.
+/// Sets the start of every advised command, such as `skiff --name shop`. Only the first call of a process
+/// counts.
 pub fn address(program: String) {
     let _ = PROGRAM.set(program);
 }
@@ -36,7 +38,8 @@ impl Remedy {
         }
     }
 
-    /// Addresses other directories than those of this process's cluster. `program` has the flags that select them.
+    /// Addresses other directories than those of this process's cluster. `program` has the flags that select
+    /// them.
     #[must_use]
     pub fn via(self, program: &str) -> Self {
         Self {

@@ -56,7 +56,8 @@ impl Scope<'_> {
 
     pub fn with_target(&self, act: impl AsyncFnOnce(&Target) -> Result<()>) -> Result<()> {
         let (is_member, paths) = (self.is_member(), &self.choice.paths);
-        // The store opens only in a process with a single thread, so the choice of the cluster has a runtime of its own.
+        // The store opens only in a process with a single thread, so the choice of the cluster has a runtime
+        // of its own.
         let config = single_threaded(self.choose())?;
         let is_local = is_member || config.is_err() && !self.choice.is_api_only();
         let store = if is_local {
@@ -82,8 +83,8 @@ impl Scope<'_> {
     }
 }
 
-/// Opens the agent's store, whether or not the agent runs. For an ordinary user it enters the agent's user namespace, where the owners of
-/// the layers' files are mapped. Only a pull depends on `settings`.
+/// Opens the agent's store, whether or not the agent runs. For an ordinary user it enters the agent's user
+/// namespace, where the owners of the layers' files are mapped. Only a pull depends on `settings`.
 pub fn open_store(paths: &Paths, settings: &NodeArgs) -> Result<ImageStore> {
     paths.create()?;
     // The image store does not depend on the cluster's address ranges.
