@@ -13,7 +13,7 @@ skiff_tests::cases! {
 }
 
 const AUDIT_POLICY: &str = r#"{"apiVersion": "audit.k8s.io/v1", "kind": "Policy",
-    "rules": [{"level": "Metadata", "verbs": ["create"], "resources": [{"group": "", "resources": ["configmaps"]}]}]}"#;
+    "rules": [{"level": "Metadata", "verbs": ["get"], "resources": [{"group": "", "resources": ["configmaps"]}]}]}"#;
 
 fn protective_flags_stay_in_force_after_an_upgrade_and_a_restart(user: User) -> Result<()> {
     let releases = Releases::copy()?;
@@ -74,13 +74,16 @@ impl<'h> Protections<'h> {
         Ok(flags)
     }
 
-    /// Checks that the protections are in force. `step` names the ConfigMap that this creates.
+    /// Checks that the protections are in force. `step` names the ConfigMap that this asks for.
     fn check(&self, step: &str) -> Result<()> {
         if self.is_local_only {
             listens_only_on_loopback(self.host, "").with_context(|| format!("--local-only {step}"))?;
         }
         if self.has_audit_log {
-            self.host.kubectl(["create", "configmap", step]).ok()?;
+            // Releases before 0.3.0 do not log the name of a created object, but the URL of a read has it.
+            self.host
+                .kubectl(["get", "configmap", step, "--ignore-not-found"])
+                .ok()?;
             eventually(&format!("an audit event {step}"), || {
                 has(&fs::read_to_string(self.host.home().join("audit.log"))?, &[step])
             })?;
