@@ -25,9 +25,11 @@ pub(crate) const STATE: &str = "state.json";
 /// The version that this binary's supervisors speak, and the newest that its agent accepts.
 pub(crate) const VERSION: u32 = 1;
 
-/// The remedy for anything that a newer version left.
-pub(super) const USE_NEWER: &str =
-    "run the newer skiff that started this pod, or stop the pods with its command `down` first";
+/// Returns the remedy for anything that a newer version left.
+pub(super) fn use_newer() -> String {
+    let down = skiff_support::remedy!("down");
+    format!("run the newer skiff that started this pod, or stop the pods with its {down} first")
+}
 
 /// The version of a supervisor that announces none.
 pub(crate) fn unversioned() -> u32 {
@@ -40,7 +42,8 @@ pub(super) fn accept(version: u32, source: &Path) -> io::Result<()> {
         return Ok(());
     }
     let text = format!(
-        "{source:?} belongs to a supervisor with protocol version {version}, but this skiff speaks only up to {VERSION}; {USE_NEWER}"
+        "{source:?} belongs to a supervisor with protocol version {version}, but this skiff speaks only up to {VERSION}; {}",
+        use_newer()
     );
     Err(io::Error::new(io::ErrorKind::Unsupported, text))
 }

@@ -56,7 +56,7 @@ pub(super) fn read(dir: &Path) -> io::Result<StateFile> {
             "{path:?} has format version {}, but this skiff reads only version {}; {}",
             header.version,
             PodState::VERSION,
-            protocol::USE_NEWER
+            protocol::use_newer()
         );
         return Err(io::Error::new(io::ErrorKind::Unsupported, text));
     }
