@@ -40,16 +40,12 @@ impl Invocation {
         let (reach, effect) = command.intent();
         let choice = choice::choose(&selectors, reach, effect)?;
         let is_other_cluster = choice.paths.name().is_some() || matches!(command, Command::With(_));
+        let is_shared = is_other_cluster && !selectors.has_own_config;
         let given = match command {
-            Command::Config(_) => Given::from_file(&config, is_other_cluster && !selectors.has_own_config)?,
+            Command::Config(_) => Given::from_file(&config, is_shared)?,
             // A monitor's command line is complete.
             Command::Monitor(_) => Given::collect(leaf, leaf_matches, &ConfigFile::default(), false)?,
-            _ if command.takes_settings() => Given::collect(
-                leaf,
-                leaf_matches,
-                &config,
-                is_other_cluster && !selectors.has_own_config,
-            )?,
+            _ if command.takes_settings() => Given::collect(leaf, leaf_matches, &config, is_shared)?,
             _ => Given::default(),
         };
         Ok(Self {

@@ -8,14 +8,10 @@ use serde_json::Value;
 
 use super::{
     USER,
-    merge::{parse, render},
+    merge::{items, parse, render},
 };
 
 const LISTS: [&str; 3] = ["clusters", "users", "contexts"];
-
-fn entries<'a>(config: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
-    config[list].as_array().into_iter().flatten()
-}
 
 /// Whether skiff has written an entry of a list. Each of its contexts has the name of its cluster.
 fn is_own(config: &Value, list: &str, entry: &Value) -> bool {
@@ -26,7 +22,7 @@ fn is_own(config: &Value, list: &str, entry: &Value) -> bool {
     };
     match list {
         "users" => entry["name"] == USER,
-        _ => entries(config, "contexts").any(is_own_context),
+        _ => items(config, "contexts").any(is_own_context),
     }
 }
 
@@ -35,7 +31,7 @@ pub fn without(stored: String) -> Result<String> {
     let all = parse(&stored)?;
     let mut own = all.clone();
     for list in LISTS {
-        own[list] = entries(&all, list)
+        own[list] = items(&all, list)
             .filter(|entry| is_own(&all, list, entry))
             .cloned()
             .collect();
@@ -43,7 +39,7 @@ pub fn without(stored: String) -> Result<String> {
     if own == all || own["contexts"][0].is_null() {
         return Ok(stored);
     }
-    if entries(&own, "contexts").all(|context| context["name"] != all["current-context"]) {
+    if items(&own, "contexts").all(|context| context["name"] != all["current-context"]) {
         own["current-context"] = own["contexts"][0]["name"].clone();
     }
     render(&own)
@@ -55,8 +51,8 @@ pub fn with(new: &str, file: &Path) -> Result<String> {
     let (stored, generated) = (parse(&stored).unwrap_or_default(), parse(new)?);
     let mut merged = generated.clone();
     for list in LISTS {
-        let mut kept = Vec::from_iter(entries(&generated, list).cloned());
-        for entry in entries(&stored, list) {
+        let mut kept = Vec::from_iter(items(&generated, list).cloned());
+        for entry in items(&stored, list) {
             let same = kept.iter_mut().find(|known| known["name"] == entry["name"]);
             match (same, entry["context"].get("namespace")) {
                 (Some(context), Some(namespace)) => context["context"]["namespace"] = namespace.clone(),
@@ -69,7 +65,7 @@ pub fn with(new: &str, file: &Path) -> Result<String> {
     let is_selected = |context: &Value| {
         context["name"] == stored["current-context"] && !is_own(&stored, "contexts", context)
     };
-    if entries(&stored, "contexts").any(is_selected) {
+    if items(&stored, "contexts").any(is_selected) {
         merged["current-context"] = stored["current-context"].clone();
     }
     if merged == generated {
@@ -117,7 +113,7 @@ mod tests {
         std::fs::write(&file, edited.to_string()).unwrap();
         assert_eq!(rewrite(generated("skiff")), edited);
         let names = Vec::from_iter(
-            entries(&rewrite(generated("moved")), "clusters").map(|entry| entry["name"].clone()),
+            items(&rewrite(generated("moved")), "clusters").map(|entry| entry["name"].clone()),
         );
         assert_eq!(names, ["moved", "other"]);
 

@@ -172,10 +172,12 @@ pub(super) fn parse(text: &str) -> Result<Value> {
 }
 
 pub(super) fn find<'a>(config: &'a Value, list: &str, name: &Value) -> Option<&'a Value> {
-    config[list]
-        .as_array()?
-        .iter()
-        .find(|entry| entry["name"] == *name)
+    items(config, list).find(|entry| entry["name"] == *name)
+}
+
+/// Returns the items of a list of a kubeconfig. A missing list has none.
+pub(super) fn items<'a>(config: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+    config[list].as_array().into_iter().flatten()
 }
 
 /// Returns the name of the user that is merged with the cluster `name`.

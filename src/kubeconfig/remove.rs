@@ -14,16 +14,16 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use skiff_formats::text_file;
 
 use super::{
     edit,
-    merge::{Lock, MAX_BYTES, OWNER, find, owner, parse, user_files, user_name},
+    merge::{Lock, MAX_BYTES, OWNER, find, items, owner, parse, user_files, user_name},
 };
 use crate::{
     output::{self, say},
     paths::Paths,
 };
-use skiff_formats::text_file;
 
 /// Removes the merged entries of this data directory from the files of `KUBECONFIG` and from
 /// `~/.kube/config`. A file that cannot be changed does not keep the others from being changed. The error
@@ -115,10 +115,6 @@ fn encode_like(original: &[u8], text: &str) -> Vec<u8> {
     }
 }
 
-fn entries<'a>(config: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
-    config[list].as_array().into_iter().flatten()
-}
-
 /// Returns the names of the clusters that were merged for the data directory, under any spelling of its path.
 fn merged_clusters<'a>(config: &'a Value, data: &Path) -> Vec<&'a str> {
     let real = data.canonicalize().ok();
@@ -126,7 +122,7 @@ fn merged_clusters<'a>(config: &'a Value, data: &Path) -> Vec<&'a str> {
         Path::new(dir) == Path::new(&*data.to_string_lossy())
             || real.is_some() && Path::new(dir).canonicalize().ok() == real
     };
-    entries(config, "clusters")
+    items(config, "clusters")
         .filter(|cluster| {
             let dir = owner(cluster).and_then(|owner| owner["extension"]["data-dir"].as_str());
             dir.is_some_and(is_ours)
@@ -157,7 +153,7 @@ fn dependent_context(name: &str, config: &Value, all: &[&Value], data: &Path) ->
                 context["context"][field] == *name && (is_same_file || find(file, list, name).is_none())
             })
         };
-        let found = entries(file, "contexts")
+        let found = items(file, "contexts")
             .filter(is_dependent)
             .find(|context| !is_merged_context(file, context, data))?;
         Some(found["name"].to_string())
