@@ -25,22 +25,26 @@ pub struct LocalServer {
     pub advertise: SocketAddr,
     /// The address of a node beside it; `None` if that is the default route's, which the agent follows by itself.
     pub node_ip: Option<IpAddr>,
+    /// The address at which this machine's clients find the server listening. Releases up to 0.4.0 did not record it.
+    #[serde(default)]
+    pub listening: Option<SocketAddr>,
     /// The virtual IP, with the API's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_address: Option<SocketAddr>,
 }
 
 impl LocalServer {
-    pub fn new(args: &ServerArgs, listening: SocketAddr, advertise: SocketAddr) -> Self {
-        let is_chosen = args.advertise.is_some() || advertise.ip() != host::default_address();
-        Self {
+    pub fn new(args: &ServerArgs, listening: SocketAddr, advertise: SocketAddr) -> Result<Self> {
+        let is_chosen = args.advertise.is_some() || advertise.ip() != host::default_address()?.ip;
+        Ok(Self {
             url: local_url(listening),
             advertise,
+            listening: Some(listening),
             node_ip: Some(advertise.ip()).filter(|ip| is_chosen && !ip.is_loopback()),
             virtual_address: args
                 .virtual_ip
                 .map(|ip| SocketAddr::new(ip.into(), listening.port())),
-        }
+        })
     }
 
     pub fn save(&self, paths: &Paths) -> Result<()> {
@@ -55,7 +59,9 @@ impl LocalServer {
         let found = FORMAT.read(&paths.run.join(names::SERVER_ADDRESS)).ok()?;
         let mut server: Self = found.filter(|_| paths.ca_key().exists())?;
         if let Some(port) = crate::topology::machine_port(paths) {
-            server.url = local_url((Ipv4Addr::LOCALHOST, port).into());
+            let switch = (Ipv4Addr::LOCALHOST, port).into();
+            server.url = local_url(switch);
+            server.listening = Some(switch);
         }
         Some(server)
     }

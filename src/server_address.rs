@@ -1,4 +1,4 @@
-//! Follows the address of a server that was not given one, as after a new DHCP lease.
+//! Follows the address of a server that was not given one, as after a new DHCP lease, and the names of any server's machine.
 
 use std::{
     collections::VecDeque,
@@ -6,7 +6,8 @@ use std::{
     sync::Mutex,
 };
 
-use skiff_control::member::FindNewAddress;
+use skiff_control::{FindLocalNames, member::FindNewAddress};
+use skiff_node_agent::local_addresses::{self, LocalAddresses};
 
 use crate::{host, local_server::LocalServer, paths::Paths, settings::ServerArgs};
 
@@ -16,7 +17,7 @@ const MAX_FORMER: usize = 8;
 /// Records the address for the agent and for commands on this machine.
 pub fn record(paths: &Paths, args: &ServerArgs, listening: SocketAddr, advertise: IpAddr) {
     let advertise = SocketAddr::new(advertise, listening.port());
-    if let Err(error) = LocalServer::new(args, listening, advertise).save(paths) {
+    if let Err(error) = LocalServer::new(args, listening, advertise).and_then(|server| server.save(paths)) {
         tracing::warn!(
             error = format!("{error:#}"),
             "cannot record this server's address for the agent"
@@ -29,35 +30,70 @@ pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewA
     if args.advertise.is_some() || !args.listen.is_unspecified() {
         return Box::new(|_, _| None);
     }
-    let former = Mutex::default();
+    let history = Mutex::new(History {
+        former: VecDeque::new(),
+        unrouted: host::default_address()
+            .ok()
+            .filter(|found| !found.is_routed)
+            .map(|found| found.ip),
+    });
     Box::new(move |old, member| {
+        let History { former, unrouted } = &mut *history.lock().ok()?;
+        let local = LocalAddresses::read().ok()?;
+        let is_provisional = member.is_none() && *unrouted == Some(old);
         let routed = || match member {
-            Some(member) => host::address_towards(member),
-            None => Some(host::default_address()),
+            Some(member) => local_addresses::towards(member).ok(),
+            None => {
+                let found = host::default_address().ok()?;
+                *unrouted = (!found.is_routed).then_some(found.ip);
+                Some(found.ip)
+            }
         };
-        let new = successor(&mut *former.lock().ok()?, old, host::is_assigned, routed)?;
+        let new = successor(former, old, is_provisional, |ip| local.contains(ip), routed)?;
         record(&paths, &args, listening, new);
         Some(new)
     })
 }
 
+/// What a server remembers between two checks of its address.
+struct History {
+    former: VecDeque<IpAddr>,
+    /// The address that was chosen for lack of a default route. It may be that of a container engine's bridge, so it gives way to a route.
+    unrouted: Option<IpAddr>,
+}
+
+/// Returns a function that lists the machine's names for the server's certificate. The addresses of the load balancer pool stay out,
+/// because they belong to Services and move between machines.
+pub fn local_names(args: &ServerArgs) -> FindLocalNames {
+    let listen = args.listen;
+    let pool = args.load_balancer_pool.clone();
+    let is_in_pool = move |address| match (&pool, address) {
+        (Some(pool), IpAddr::V4(ip)) => pool.contains(ip),
+        _ => false,
+    };
+    Box::new(move || host::names_at(listen, &is_in_pool))
+}
+
 /// Chooses the address that replaces `old`, and updates `former`. An address that still works stays, because a VPN that takes over the
-/// route must not move the server. A former address that returns wins, because its link was only down.
+/// route must not move the server. A former address that returns wins, because its link was only down. A provisional address is
+/// replaced although it works, and never returned to.
 fn successor(
     former: &mut VecDeque<IpAddr>,
     old: IpAddr,
+    is_provisional: bool,
     is_assigned: impl Fn(IpAddr) -> bool,
     routed: impl FnOnce() -> Option<IpAddr>,
 ) -> Option<IpAddr> {
     if let Some(returned) = former.iter().rposition(|address| is_assigned(*address)) {
         return former.drain(..=returned).next_back();
     }
-    if is_assigned(old) && !is_placeholder(old) {
+    let is_settled = !is_provisional && !is_placeholder(old);
+    if is_settled && is_assigned(old) {
         return None;
     }
     let new =
         routed().filter(|new| *new != old && !is_placeholder(*new) && new.is_ipv4() == old.is_ipv4())?;
-    if !is_placeholder(old) {
+    if is_settled {
         former.push_front(old);
         former.truncate(MAX_FORMER);
     }
@@ -90,11 +126,27 @@ mod tests {
             let new = successor(
                 &mut VecDeque::new(),
                 old.parse().unwrap(),
+                false,
                 |_| is_assigned,
                 || routed.parse().ok(),
             );
             assert_eq!(new.is_some(), moves, "{old} to {routed}");
         }
+    }
+
+    #[test]
+    fn an_address_that_was_chosen_without_a_route_gives_way_for_good() {
+        let [bridge, lan] = [[172, 17, 0, 1], [10, 0, 0, 1]].map(IpAddr::from);
+        let mut former = VecDeque::new();
+        assert_eq!(
+            successor(&mut former, bridge, true, |_| true, || Some(bridge)),
+            None
+        );
+        assert_eq!(
+            successor(&mut former, bridge, true, |_| true, || Some(lan)),
+            Some(lan)
+        );
+        assert_eq!(successor(&mut former, lan, false, |_| true, || Some(lan)), None);
     }
 
     #[test]
@@ -105,10 +157,13 @@ mod tests {
             VecDeque::new(),
         );
         assert_eq!(
-            successor(&mut former, lan, |ip| ip == wifi, || Some(wifi)),
+            successor(&mut former, lan, false, |ip| ip == wifi, || Some(wifi)),
             Some(wifi)
         );
-        assert_eq!(successor(&mut former, wifi, |_| true, || Some(wifi)), Some(lan));
-        assert_eq!(successor(&mut former, lan, |_| true, || Some(wifi)), None);
+        assert_eq!(
+            successor(&mut former, wifi, false, |_| true, || Some(wifi)),
+            Some(lan)
+        );
+        assert_eq!(successor(&mut former, lan, false, |_| true, || Some(wifi)), None);
     }
 }

@@ -8,13 +8,19 @@ pub const API_PORT: u16 = 6443;
 
 /// Returns the host and port of a server's URL, with the default port if it has none.
 pub fn authority(url: &str) -> Result<String> {
+    let (host, port) = host_and_port(url)?;
+    Ok(format!("{host}:{}", port.unwrap_or(API_PORT)))
+}
+
+/// Returns the host of a server's URL, in brackets if it is an IPv6 address, and the port if the URL has one.
+pub fn host_and_port(url: &str) -> Result<(String, Option<u16>)> {
     let parse = |rest: &str| {
         let authority: Authority = rest.trim_end_matches('/').parse().ok()?;
         let port = match authority.as_str().strip_prefix(authority.host())? {
-            "" => API_PORT,
-            _ => authority.port_u16()?,
+            "" => None,
+            _ => Some(authority.port_u16()?),
         };
-        Some(format!("{}:{port}", authority.host()))
+        Some((authority.host().to_owned(), port))
     };
     url.trim()
         .strip_prefix("https://")

@@ -6,6 +6,7 @@
 //! A *member* is a server in the Raft group, and its *peers* are the other members. A member's *record* is its entry in the store. A
 //! *registration* ties a node's name to the key of one machine. The *stage* says how far a rotation of the cluster's keys has got.
 
+mod certificate_names;
 mod controllers;
 mod gateways;
 mod join;
@@ -21,6 +22,7 @@ mod spawns;
 pub mod standalone;
 mod threads;
 
+pub use certificate_names::FindLocalNames;
 pub use role::{FindLocalNode, LocalNode};
 pub use skiff_acme as acme;
 pub use skiff_api::{

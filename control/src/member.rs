@@ -15,11 +15,12 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    certificate_names::CertificateNames,
     controllers::ControllerApi,
     join::Signer,
     members::{Membership, identity::Identity, record, version::Version, virtual_ip},
     peers::Peers,
-    pki::{self, MinTls, Pki, Serving, Tls},
+    pki::{MinTls, Pki, Serving, Tls},
     threads::Threads,
 };
 
@@ -45,6 +46,8 @@ pub struct Config {
     pub new_address: FindNewAddress,
     /// Further names and addresses of the server's certificate.
     pub names: Vec<String>,
+    /// Finds the names that the certificate has for the machine's sake.
+    pub local_names: crate::FindLocalNames,
     /// The minimum TLS version for clients.
     pub min_tls: MinTls,
     /// Addresses of pods.
@@ -108,8 +111,8 @@ pub async fn start(mut config: Config) -> Result<Member> {
     let store = open_store(&config.data_dir, &config.identity, &peers).await?;
     finish_recovery(&store, &config.data_dir, &mut config.identity).await?;
     let membership = Membership::new(store.clone(), peers.clone(), pki.clone(), fixed_settings(&config));
-    let names_at = certificate_names(&config);
-    let (serving, tls) = Serving::start(&pki, names_at(config.advertise.ip()), config.min_tls, now)?;
+    let mut names = CertificateNames::take_from(&mut config);
+    let (serving, tls) = Serving::start(&pki, names.current(config.advertise.ip()), config.min_tls, now)?;
     let tasks = Tasks::default();
     spawn_store_tasks(&config, &tasks, &store, &membership)?;
 
@@ -148,12 +151,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
     };
 
     member.spawn_registry_tasks(config.local_node);
-    let check_address = address_check(
-        member.peers.clone(),
-        serving.clone(),
-        config.new_address,
-        names_at,
-    );
+    let check_address = address_check(member.peers.clone(), serving.clone(), config.new_address, names);
     let renewal = renew(serving, tls_to_members, check_address, pki.clone());
     member
         .tasks
@@ -217,18 +215,6 @@ fn fixed_settings(config: &Config) -> serde_json::Value {
     serde_json::json!({
         "cluster_cidr": config.cluster_cidr, "service_cidr": config.service_cidr, "cluster_domain": config.cluster_domain,
     })
-}
-
-/// Returns a function that lists the names of the serving certificate, given the advertised address.
-fn certificate_names(config: &Config) -> impl Fn(IpAddr) -> Vec<String> + use<> {
-    let first_service = Ipv4Addr::from_bits(config.service_cidr.v4.network().to_bits() + 1);
-    let id = config.identity.id;
-    let (names, domain) = (config.names.clone(), config.cluster_domain.clone());
-    move |address| {
-        let mut all = pki::server_names(&[address, first_service.into()], &names, &domain);
-        all.push(pki::member_name(id));
-        all
-    }
 }
 
 /// Spawns the snapshots and the tasks of the membership. Call it before the API server starts: in a larger group, that needs the other
@@ -390,19 +376,20 @@ fn gone(why: &str) -> anyhow::Error {
     )
 }
 
-/// Returns a function that adopts this machine's new address, if it has one.
+/// Returns a function that adopts this machine's new address, if it has one, and updates the names of the certificate.
 fn address_check(
     peers: Arc<Peers>,
     serving: Arc<Serving>,
     new_address: FindNewAddress,
-    names_at: impl Fn(IpAddr) -> Vec<String>,
-) -> impl Fn() {
+    mut names: CertificateNames,
+) -> impl FnMut() {
     move || {
         let old = peers.advertise();
         let other = peers.others().into_iter().find_map(|id| peers.record(id));
-        if let Some(new) = new_address(old.ip(), other.map(|record| record.address.ip())) {
+        let new = new_address(old.ip(), other.map(|record| record.address.ip()));
+        serving.set_names(names.current(new.unwrap_or(old.ip())));
+        if let Some(new) = new {
             tracing::info!(old = %old.ip(), %new, "this server's address changed");
-            serving.set_names(names_at(new));
             peers.set_advertise(SocketAddr::new(new, old.port()));
         }
     }
@@ -410,7 +397,7 @@ fn address_check(
 
 /// Renews this member's certificates: before they expire, when the cluster's keys are rotated, and when its address
 /// changes. The address is checked here so that it needs no timer of its own.
-async fn renew(serving: Arc<Serving>, members: Arc<Tls>, check_address: impl Fn(), pki: Arc<Pki>) {
+async fn renew(serving: Arc<Serving>, members: Arc<Tls>, mut check_address: impl FnMut(), pki: Arc<Pki>) {
     let mut ca = pki.follow_ca();
     loop {
         check_address();
@@ -503,6 +490,7 @@ mod tests {
             new_address,
             listener,
             names: Vec::new(),
+            local_names: Box::new(|| Ok(Vec::new())),
             min_tls: MinTls::default(),
             cluster_cidr: "10.244.0.0/16".parse()?,
             node_cidr_mask_size: 24,

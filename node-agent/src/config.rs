@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use skiff_host_paths::HostPaths;
 use skiff_pod::cgroup;
-use skiff_pod_network::{DualRange, EgressMode};
+use skiff_pod_network::{DualRange, EgressMode, local_addresses};
 use skiff_pod_spec::{Capacity, NodeDirs};
 use skiff_traffic::{IngressConfig, LoopbackConfig, OwnPorts};
 
@@ -102,7 +102,12 @@ impl Config {
             node_ip: self.node_ip,
             is_dual_stack: self.cluster_cidr.v6.is_some(),
             forwarder_port: self.forwarder_port,
-            own_address: skiff_pod_network::virtual_ip::own_address,
+            lookups: skiff_node_client::AddressLookups {
+                has_own: local_addresses::has_own,
+                towards: local_addresses::towards,
+                default_v4: || Ok(local_addresses::default_address()?.ip),
+                default_v6: || local_addresses::towards(local_addresses::ELSEWHERE_V6),
+            },
         }
     }
 

@@ -165,7 +165,7 @@ fn local_port(url: &str) -> Option<u16> {
     let authority = server_url::authority(url).ok()?;
     let (name, port) = authority.rsplit_once(':')?;
     let is_local = match name.trim_matches(['[', ']']).parse::<IpAddr>() {
-        Ok(address) => host::is_assigned(address),
+        Ok(address) => skiff_node_agent::local_addresses::has(address).ok()?,
         Err(_) => host::host_name().is_ok_and(|own| own.eq_ignore_ascii_case(name)),
     };
     port.parse()

@@ -22,5 +22,20 @@ pub fn run(paths: &Paths, args: &KubeconfigArgs) -> Result<()> {
     } else {
         output::write(format_args!("{}", kubeconfig::export(paths, server)?));
     }
+    if let Some(url) = server {
+        warn_of_problems(paths, url);
+    }
     Ok(())
+}
+
+/// Says why the kubeconfig for `url` may not work. It never fails the command, because scripts ask for a file before its address works.
+fn warn_of_problems(paths: &Paths, url: &str) {
+    match kubeconfig::check::problems(paths, url) {
+        Ok(problems) => {
+            for problem in problems {
+                eprintln!("skiff: warning: {problem}");
+            }
+        }
+        Err(error) => eprintln!("skiff: warning: cannot check that the kubeconfig works: {error:#}"),
+    }
 }

@@ -15,7 +15,7 @@ use skiff_control::{
     members::identity::Identity,
     pki::{MinTls, Pki},
 };
-use skiff_node_agent::virtual_ip;
+use skiff_node_agent::{local_addresses, virtual_ip};
 use skiff_support::remedy;
 
 use crate::{
@@ -117,6 +117,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> 
         advertise,
         new_address: server_address::follow(paths.clone(), args.clone(), address),
         names,
+        local_names: server_address::local_names(args),
         min_tls: match args.tls_min_version {
             TlsVersion::V1_2 => MinTls::V1_2,
             TlsVersion::V1_3 => MinTls::V1_3,
@@ -215,23 +216,25 @@ pub fn advertised(args: &ServerArgs, join: Option<&str>, known: Option<&Identity
     if !args.listen.is_unspecified() {
         return Ok(args.listen);
     }
-    if let Some(known) = known
-        && let Some(other) = known.members.iter().find(|member| member.id != known.id)
-    {
-        return Ok(host::address_towards(other.address.ip()).unwrap_or_else(host::default_address));
+    let member = known.and_then(|known| known.members.iter().find(|member| member.id != known.id));
+    let other = match (member, join) {
+        (Some(member), _) => Some(member.address),
+        (None, Some(url)) => {
+            let authority = server_url::authority(url)?;
+            let found = authority.to_socket_addrs();
+            found.with_context(|| format!("look up {authority}"))?.next()
+        }
+        (None, None) => None,
+    };
+    match other.map(|other| local_addresses::towards(other.ip())) {
+        Some(Ok(address)) => Ok(address),
+        _ => Ok(host::default_address()?.ip),
     }
-    if let Some(url) = join {
-        let authority = server_url::authority(url)?;
-        let mut found = authority
-            .to_socket_addrs()
-            .with_context(|| format!("look up {authority}"))?;
-        let towards = found.next().and_then(|server| host::address_towards(server.ip()));
-        return Ok(towards.unwrap_or_else(host::default_address));
-    }
-    Ok(host::default_address())
 }
 
 fn listen(args: &ServerArgs) -> Result<TcpListener> {
+    host::require_bindable(args.listen)
+        .context("cannot use --listen; an address that a NAT maps here belongs in --advertise")?;
     let address = SocketAddr::new(args.listen, args.port);
     let listener = TcpListener::bind(address).with_context(|| {
         format!("listen on {address} (is another server running there? choose another with --port)")

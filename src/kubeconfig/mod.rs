@@ -5,6 +5,7 @@
 //! server that responds.
 
 mod additions;
+pub mod check;
 mod edit;
 mod merge;
 mod remove;

@@ -22,7 +22,7 @@ const SETTINGS: [(&str, &str); 28] = [
     ("advertise-address", "use `advertise`"),
     (
         "node-external-ip",
-        "use `node-ip`, or `load-balancer-pool` for the addresses of Services",
+        "use `advertise` on a server and `node-ip` on a worker; a node publishes such an address even if a NAT holds it",
     ),
     ("lb-server-port", "use `forwarder-port`"),
     ("default-local-storage-path", "use `volume-dir`"),

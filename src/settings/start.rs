@@ -1,7 +1,7 @@
 //! One start of a server or a node: resolves its settings, tells the user what they keep and drop, and
 //! records them.
 
-use std::{io::ErrorKind, net::TcpListener, path::Path};
+use std::path::Path;
 
 use anyhow::{Result, bail};
 use clap::error::ErrorKind as UsageKind;
@@ -350,9 +350,7 @@ fn check_available(key: &Key, entry: &Entry) -> Result<()> {
         }
     }
     for address in key.addresses(&entry.values) {
-        if TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
-            bail!("this machine does not have the address {address}");
-        }
+        crate::host::require_bindable(address)?;
     }
     Ok(())
 }

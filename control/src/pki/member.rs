@@ -25,6 +25,11 @@ pub fn member_name(id: u64) -> String {
     format!("member-{id}.skiff")
 }
 
+/// Whether `name` has the form of [`member_name`].
+pub(crate) fn is_member_name(name: &str) -> bool {
+    name.starts_with("member-") && name.ends_with(".skiff")
+}
+
 /// The id that a user claims as a member.
 pub fn member_of(user: &User) -> Option<u64> {
     if !user.is_in(GROUP) {

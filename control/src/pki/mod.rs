@@ -37,6 +37,7 @@ pub use files::write_private;
 pub use inspect::{Authorities, descends_from};
 pub use keyring::is_cluster_ca;
 pub use keys::{Keys, Stage, prepare_member_key};
+pub(crate) use member::is_member_name;
 pub use member::{Tls, member_name, member_of};
 pub use serving::{MinTls, Serving};
 

@@ -83,10 +83,12 @@ impl Serving {
         Ok((serving, Arc::new(config)))
     }
 
-    /// Sets the names of the certificate, which the next [`Self::renew_if_due`] replaces.
+    /// Sets the names of the certificate. If they have changed, the next [`Self::renew_if_due`] replaces it.
     pub fn set_names(&self, names: Vec<String>) {
-        *self.names.write() = names;
-        self.current.make_due();
+        if *self.names.read() != names {
+            *self.names.write() = names;
+            self.current.make_due();
+        }
     }
 
     /// Replaces the certificate when less than a third of its life is left, or the cluster's keys have changed. Returns
@@ -292,6 +294,9 @@ mod tests {
         let leaf = serving.leaf();
         let text = String::from_utf8_lossy(&leaf);
         assert!(text.contains("new.test") && !text.contains("old.test"));
+        serving.set_names(vec!["new.test".into()]);
+        serving.renew_if_due(&pki, now).unwrap();
+        assert_eq!(serving.leaf(), leaf, "the same names keep the certificate");
     }
 
     #[test]

@@ -25,11 +25,12 @@ use skiff_streaming::transfer::Transfers;
 use skiff_tasks::Tasks;
 use tokio::sync::{Notify, watch};
 
+pub use self::{address::AddressLookups, servers::FORWARDER_PORTS};
 use self::{
-    address::{host_and_port, host_ips},
+    address::{AddressFinder, host_and_port},
     events::Recorder,
     readiness::Readiness,
-    servers::{NodeIdentity, Servers, listen},
+    servers::{NodeIdentity, Servers, ThisMachine, listen},
 };
 
 /// Settings of the connection.
@@ -41,19 +42,15 @@ pub struct Config {
     pub kubeconfig: PathBuf,
     /// The fingerprint of the client certificate's key, by which the server knows this node.
     pub key: String,
-    /// The node's address; `None`: the source address of the route to the API server.
+    /// The address that the node publishes, which the machine need not have; `None`: the source address of the route to the API server.
     pub node_ip: Option<IpAddr>,
     /// Whether the node also needs an IPv6 address.
     pub is_dual_stack: bool,
     /// The loopback port that leads to a healthy API server; `None`: the previous one, or a free one.
     pub forwarder_port: Option<u16>,
-    /// Replaces the API's virtual IP with this machine's own address, which unlike the virtual IP never moves to another machine.
-    pub own_address: OwnAddressFn,
+    /// The lookups of this machine's addresses.
+    pub lookups: AddressLookups,
 }
-
-/// A function that maps a virtual IP held by this machine to the machine's own address in that subnet, if it has one. Any other address
-/// maps to itself.
-pub type OwnAddressFn = fn(IpAddr) -> Option<IpAddr>;
 
 /// This node as a client of the API.
 pub struct NodeContext {
@@ -80,7 +77,8 @@ pub struct NodeContext {
     /// The streams for bulk data to and from other nodes.
     pub transfers: Arc<Transfers>,
     config: Config,
-    /// The node's addresses; the first is on the route to the server.
+    address_finder: AddressFinder,
+    /// The node's local addresses; the first is the primary one.
     host_ips: watch::Sender<Vec<IpAddr>>,
     /// The API server that this node joined.
     server: http::Uri,
@@ -96,7 +94,8 @@ impl NodeContext {
     pub async fn connect(config: Config, tasks: &Tasks) -> anyhow::Result<Arc<Self>> {
         let (identity, api) = NodeIdentity::open(config.kubeconfig.clone(), config.node_name.clone()).await?;
         let server = api.cluster_url.clone();
-        let host_ips = host_ips(&config, &server)?;
+        let address_finder = AddressFinder::new(&config);
+        let host_ips = address_finder.at_start(&server)?;
         let (listener, port_file) = listen(
             config.forwarder_port,
             &config.kubeconfig.with_file_name("forwarder"),
@@ -108,7 +107,10 @@ impl NodeContext {
             authority(&server)?,
             cache,
             identity.tls(),
-            config.own_address,
+            ThisMachine {
+                lookups: config.lookups,
+                published: config.node_ip,
+            },
             tasks,
         )
         .context("listen for connections to the API servers")?;
@@ -126,6 +128,7 @@ impl NodeContext {
             unauthorized: Arc::clone(&transport.unauthorized),
             transfers: Arc::new(Transfers::new(uplink.clone())),
             uplink,
+            address_finder,
             host_ips: watch::Sender::new(host_ips),
             port_file,
             client,
@@ -152,7 +155,13 @@ impl NodeContext {
         &self.config.key
     }
 
-    /// Returns the node's current primary address.
+    /// Returns the address at which other machines reach the node. It is [`Self::host_ip`], except behind NAT: the machine then does
+    /// not have it, so it must be neither bound nor dialled here.
+    pub fn published_ip(&self) -> IpAddr {
+        self.config.node_ip.unwrap_or_else(|| self.host_ip())
+    }
+
+    /// Returns the node's current primary local address.
     pub fn host_ip(&self) -> IpAddr {
         self.host_ips()[0]
     }
@@ -167,10 +176,10 @@ impl NodeContext {
         self.host_ips.subscribe()
     }
 
-    /// Refreshes the host's addresses, and returns whether they changed. A configured address stays.
+    /// Refreshes the host's addresses, and returns whether they changed. A configured address that the machine has had stays.
     pub fn refresh_addresses(&self) -> bool {
         // Having no route to the server for the moment is not an address change.
-        let Ok(now) = host_ips(&self.config, &self.server) else {
+        let Ok(now) = self.address_finder.current(&self.server) else {
             return false;
         };
         self.host_ips.send_if_modified(|known| {

@@ -6,10 +6,10 @@
 
 use std::{fs::File, io, io::Write as _, net::Ipv4Addr, time::Duration};
 
-use ipnet::Ipv4Net;
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE, NLM_F_REQUEST};
+use ipnet::{IpNet, Ipv4Net};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::{
-    AddressFamily, RouteNetlinkMessage,
+    RouteNetlinkMessage,
     address::{AddressAttribute, AddressMessage, CacheInfo},
 };
 use rtnetlink::AddressMessageBuilder;
@@ -17,7 +17,8 @@ use rtnetlink::AddressMessageBuilder;
 use crate::{
     Error, PodNetwork,
     link::{self, Interface, LOOPBACK},
-    netlink::{Request, attribute},
+    local_addresses::LocalAddresses,
+    netlink::Request,
     run_in_host,
     tunnel::offload::HEADER_BYTES as OFFLOAD_BYTES,
 };
@@ -26,7 +27,7 @@ const ETHERNET_BYTES: usize = 14;
 const ARP_BYTES: usize = 28;
 
 /// The metric that marks an address as the API's virtual IP. A /32 has no prefix route, so the metric has no other effect.
-const API_METRIC: u32 = 6443;
+pub(crate) const API_METRIC: u32 = 6443;
 
 /// The user of a floating address: the LoadBalancer pool or the API's virtual IP. Neither touches the addresses of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,29 +140,18 @@ fn interface_for(address: Ipv4Addr, owner: Owner) -> io::Result<Option<Interface
 
 /// All IPv4 addresses of the calling thread's namespace.
 pub(crate) fn addresses() -> io::Result<Vec<InterfaceAddress>> {
-    // struct ifaddrmsg, then IFA_ADDRESS (the other end of a point-to-point link) and IFA_LOCAL.
-    const HEADER_BYTES: usize = 8;
-    const IFA_LOCAL: u16 = 2;
-    const IFA_RT_PRIORITY: u16 = 9;
-    const IFA_F_PERMANENT: u8 = 0x80;
-    const NLM_F_DUMP: u16 = 0x300;
-    let mut asked = AddressMessage::default();
-    asked.header.family = AddressFamily::Inet;
-    let mut request = Request::route("list addresses", 0, &RouteNetlinkMessage::GetAddress(asked));
-    request.flags = NLM_F_REQUEST | NLM_F_DUMP;
-    let replies = link::open()?.query(&request)?;
-    let known = replies.iter().filter_map(|reply| {
-        let (header, attributes) = reply.body.split_first_chunk::<HEADER_BYTES>()?;
-        let local: [u8; 4] = attribute(attributes, IFA_LOCAL)?.try_into().ok()?;
-        let is_floating = header[1] == 32 && header[2] & IFA_F_PERMANENT == 0;
-        let is_api = attribute(attributes, IFA_RT_PRIORITY) == Some(&API_METRIC.to_ne_bytes()[..]);
-        Some(InterfaceAddress {
-            interface: u32::from_ne_bytes([header[4], header[5], header[6], header[7]]),
-            net: Ipv4Net::new(local.into(), header[1]).ok()?,
-            owner: is_floating.then_some(if is_api { Owner::Api } else { Owner::Pool }),
-        })
-    });
-    Ok(known.collect())
+    let of_ipv4 = LocalAddresses::read()?
+        .0
+        .into_iter()
+        .filter_map(|entry| match entry.net {
+            IpNet::V4(net) => Some(InterfaceAddress {
+                interface: entry.interface,
+                net,
+                owner: entry.owner,
+            }),
+            IpNet::V6(_) => None,
+        });
+    Ok(of_ipv4.collect())
 }
 
 fn message(interface: u32, address: Ipv4Addr) -> AddressMessage {

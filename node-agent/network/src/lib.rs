@@ -19,6 +19,7 @@ mod hold;
 mod kept_clients;
 pub mod lan;
 mod link;
+pub mod local_addresses;
 mod log;
 mod netlink;
 mod nftables;

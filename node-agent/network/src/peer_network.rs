@@ -197,8 +197,9 @@ impl PodNetwork {
     async fn mtu_to(&self, ends: &[Ipv4Addr]) -> Result<u32, Error> {
         let ends = ends.to_vec();
         let found = self.host.run(move || {
-            let ways = ends.into_iter().filter_map(|end| tunnel::path(end).ok());
-            ways.map(|(_, mtu)| mtu).min()
+            ends.into_iter()
+                .filter_map(|end| tunnel::path_mtu(end).ok())
+                .min()
         });
         let found = found.await.map_err(Error::of("find the MTU"))?;
         // Without a route to any of the hosts, Ethernet's MTU is assumed.

@@ -76,15 +76,19 @@ pub fn withdraw(address: Ipv4Addr) -> Result<(), Error> {
     Ok(announce::withdraw(address, Owner::Api)?)
 }
 
-/// Returns `source`, unless it is a virtual IP that this machine holds: then the machine's own address in that subnet, if any.
+/// Returns `source`, unless it is a virtual IP that this machine holds: then the machine's own address in that subnet.
 ///
 /// The kernel picks the virtual IP as the source of the route to itself, and of all routes of an interface that has lost its address.
-pub fn own_address(source: IpAddr) -> Option<IpAddr> {
+///
+/// # Errors
+/// `AddrNotAvailable` if the machine has no such address of its own, or the kernel's error.
+pub fn own_address(source: IpAddr) -> io::Result<IpAddr> {
     match source {
         IpAddr::V4(ip) if !ip.is_loopback() => {
-            own_among(&announce::addresses().unwrap_or_default(), ip).map(IpAddr::V4)
+            let own = own_among(&announce::addresses()?, ip);
+            Ok(own.ok_or(io::ErrorKind::AddrNotAvailable)?.into())
         }
-        _ => Some(source),
+        _ => Ok(source),
     }
 }
 

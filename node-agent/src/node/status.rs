@@ -157,7 +157,11 @@ pub(super) fn status(
         })
         .collect();
     NodeStatus {
-        addresses: Some(addresses(&reporter.node.host_ips(), &reporter.node.name)),
+        addresses: Some(addresses(
+            &reporter.node.host_ips(),
+            reporter.node.published_ip(),
+            &reporter.node.name,
+        )),
         capacity: Some(resources),
         allocatable: Some(allocatable),
         conditions: Some(conditions),
@@ -221,9 +225,17 @@ pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_j
     body
 }
 
-fn addresses(ips: &[IpAddr], name: &str) -> Vec<NodeAddress> {
+/// Lists the node's local addresses as internal, and the published one as external if it is not among them.
+fn addresses(ips: &[IpAddr], published: IpAddr, name: &str) -> Vec<NodeAddress> {
     let internal = ips.iter().map(|ip| ("InternalIP", ip.to_string()));
+    // Load balancers show only external addresses once a node has one, so the local address of the other family is external too.
+    let other_family = ips.iter().filter(|ip| ip.is_ipv4() != published.is_ipv4());
+    let external = std::iter::once(&published)
+        .chain(other_family)
+        .filter(|_| !ips.contains(&published))
+        .map(|ip| ("ExternalIP", ip.to_string()));
     internal
+        .chain(external)
         .chain([("Hostname", name.to_owned())])
         .map(|(kind, address)| NodeAddress {
             type_: kind.into(),

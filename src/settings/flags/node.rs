@@ -60,7 +60,7 @@ settings! {
         /// Name of this node [default: the host name]
         #[arg(long, value_name = "NAME")]
         pub node_name: Option<String> => (Stored, No),
-        /// Address of this node [default: the one that the server on this machine advertises, or that of the route to the server]
+        /// Address at which other machines reach this node [default: the one that the server on this machine advertises, or that of the route to the server]
         #[arg(long, value_name = "ADDRESS")]
         pub node_ip: Option<IpAddr> => (OneStart, No),
         /// Label of this node, key=value

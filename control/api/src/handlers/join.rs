@@ -127,7 +127,7 @@ fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str, seen_as: IpAddr
     let has_address = |node: &&Arc<Value>| {
         let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
         addresses
-            .filter(|address| address["type"] == "InternalIP")
+            .filter(|address| address["type"] == "InternalIP" || address["type"] == "ExternalIP")
             .any(|address| address["address"] == request.address.as_str())
     };
     // A node without a recent heartbeat may have lost its address to this one.

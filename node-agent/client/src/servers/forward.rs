@@ -23,8 +23,8 @@ use tracing::warn;
 
 use super::Servers;
 
-/// The ports that are tried, in descending order, when none is requested. Each cluster on a machine has its own port.
-const PORTS: std::ops::RangeInclusive<u16> = 6421..=6440;
+/// The ports that the forwarder tries, in descending order, when none is requested. Each cluster on a machine has its own port.
+pub const PORTS: std::ops::RangeInclusive<u16> = 6421..=6440;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a server may take to accept before the next one is tried in parallel.
 const STAGGER_DELAY: Duration = Duration::from_millis(150);
@@ -156,7 +156,10 @@ mod tests {
             server.local_addr().unwrap().to_string(),
             dir.join("servers"),
             TlsSource::of(tls),
-            Some,
+            super::super::ThisMachine {
+                lookups: crate::address::tests::LOOKUPS,
+                published: None,
+            },
             tasks,
         )
         .unwrap();

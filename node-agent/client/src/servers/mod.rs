@@ -19,7 +19,7 @@ mod tls_source;
 use std::{
     collections::HashMap,
     io,
-    net::{SocketAddr, ToSocketAddrs as _, UdpSocket},
+    net::{IpAddr, SocketAddr, ToSocketAddrs as _},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -39,9 +39,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::OwnAddressFn;
+use crate::AddressLookups;
 
 pub(crate) use connector::Connector;
+pub use forward::PORTS as FORWARDER_PORTS;
 pub(crate) use forward::listen;
 pub(crate) use identity::NodeIdentity;
 pub(crate) use tls_source::TlsSource;
@@ -56,7 +57,7 @@ pub(crate) struct Servers {
     current: watch::Sender<String>,
     /// The server on this machine.
     local: Option<String>,
-    own_address: OwnAddressFn,
+    machine: ThisMachine,
     /// The forwarder's listening address, which the forwarder must not forward to.
     forwarder_address: String,
     /// One sender per server. Each forwarded connection holds a receiver, and is closed when the sender is dropped.
@@ -83,7 +84,7 @@ impl Servers {
         first: String,
         cache: PathBuf,
         tls: TlsSource,
-        own_address: OwnAddressFn,
+        machine: ThisMachine,
         tasks: &Tasks,
     ) -> io::Result<(Arc<Self>, Connector)> {
         listener.set_nonblocking(true)?;
@@ -93,8 +94,8 @@ impl Servers {
         known.extend(read(&cache).into_iter().filter(|server| *server != first));
         let servers = Arc::new(Self {
             known: Mutex::new(known),
-            local: is_on_this_host(&first, own_address).then(|| first.clone()),
-            own_address,
+            local: machine.runs(&first).then(|| first.clone()),
+            machine,
             current: watch::Sender::new(first),
             forwarder_address: address.to_string(),
             connections: Mutex::default(),
@@ -199,7 +200,8 @@ impl Servers {
     fn is_local_alias(&self, server: &str) -> bool {
         let port = |server: &str| server.rsplit_once(':').map(|(_, port)| port.to_owned());
         let local = self.local.as_deref();
-        local.is_some_and(|local| port(local) == port(server)) && is_on_this_host(server, self.own_address)
+        local.is_some_and(|local| port(local) == port(server))
+            && (self.machine.publishes(server) || self.machine.runs(server))
     }
 
     /// Returns all servers, the current one first.
@@ -251,13 +253,27 @@ impl Servers {
     }
 }
 
-/// Whether a server (`host:port`) is on this machine. A virtual IP does not count, because it moves.
-fn is_on_this_host(server: &str, own_address: OwnAddressFn) -> bool {
-    let addresses = server.to_socket_addrs().into_iter().flatten();
-    addresses
-        .map(|address| address.ip())
-        .filter(|ip| own_address(*ip) == Some(*ip))
-        .any(|ip| ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok())
+/// Recognises the addresses of this machine.
+pub(crate) struct ThisMachine {
+    pub lookups: AddressLookups,
+    /// The configured address, which a NAT may map to this machine.
+    pub published: Option<IpAddr>,
+}
+
+impl ThisMachine {
+    /// Whether a server (`host:port`) is on this machine. A virtual IP does not count, because it moves. A failed lookup only costs the
+    /// server its preference.
+    fn runs(&self, server: &str) -> bool {
+        let mut addresses = server.to_socket_addrs().into_iter().flatten();
+        addresses.any(|address| matches!((self.lookups.has_own)(address.ip()), Ok(true)))
+    }
+
+    /// Whether a server (`address:port`) has the address that this machine publishes.
+    fn publishes(&self, server: &str) -> bool {
+        server
+            .parse()
+            .is_ok_and(|address: SocketAddr| Some(address.ip()) == self.published)
+    }
 }
 
 /// Returns `host:port` of each endpoint of a slice; none if its port is out of range.

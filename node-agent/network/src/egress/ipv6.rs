@@ -1,11 +1,7 @@
 //! IPv6 egress. It goes through sockets while the host has an IPv6 default route, and is refused at once while it has none, so that clients
 //! fall back to IPv4.
 
-use std::{
-    io,
-    net::{Ipv6Addr, UdpSocket},
-    time::Duration,
-};
+use std::{net::Ipv6Addr, time::Duration};
 
 use ipnet::Ipv6Net;
 use skiff_netns_proxy::{netns::Namespace, succession::Task};
@@ -14,6 +10,7 @@ use tracing::{info, warn};
 use super::{Delivery, Listeners, Relay, to_sockets};
 use crate::{
     Error, LINK_LOCAL,
+    local_addresses::{self, ELSEWHERE_V6},
     nftables::{Family, Rule},
 };
 
@@ -75,12 +72,8 @@ impl Ipv6Egress {
 
 /// Whether the host has a route to the world.
 async fn has_way(host: &Namespace) -> bool {
-    let looked = host.run(|| -> io::Result<()> {
-        let socket = UdpSocket::bind(("::", 0))?;
-        // This address is reserved for documentation (RFC 3849). Connecting only looks up the route to it.
-        socket.connect(("2001:db8::1", 9))
-    });
-    matches!(looked.await, Ok(Ok(())))
+    let looked = host.run(|| local_addresses::towards(ELSEWHERE_V6));
+    matches!(looked.await, Ok(Ok(_)))
 }
 
 /// Returns the rules that send outbound traffic to our sockets. Without sockets TCP is reset, which a client notices sooner than

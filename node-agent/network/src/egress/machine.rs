@@ -14,7 +14,7 @@ use std::{
 use skiff_netns_proxy::{Predialer, Protocol, netns::Namespace};
 use tokio::sync::watch;
 
-use crate::nftables::Family;
+use crate::local_addresses::{self, ELSEWHERE_V4};
 
 /// The address that stands for the machine while it has none but loopback.
 pub const OFFLINE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 2);
@@ -69,7 +69,7 @@ impl Machine {
         match found {
             Some(Destination::Loopback) if to.ip() == OFFLINE_ADDRESS => Ok(Destination::Loopback),
             _ if to.ip() == OFFLINE_ADDRESS => Err(io::ErrorKind::ConnectionRefused.into()),
-            Some(found) if self.host.run(move || is_own(to)).await? => Ok(found),
+            Some(found) if self.host.run(move || local_addresses::has(to.ip())).await?? => Ok(found),
             _ => Ok(Destination::Named),
         }
     }
@@ -83,13 +83,6 @@ impl Machine {
         let listens = self.proxy.borrow().as_ref()?.listens(protocol, address);
         listens.then_some(address)
     }
-}
-
-/// Whether the calling thread's namespace has the address. The lookup of the route sends nothing.
-fn is_own(address: SocketAddr) -> bool {
-    let source = UdpSocket::bind((Family::of(address.ip()).unspecified(), 0))
-        .and_then(|socket| socket.connect(address).and_then(|()| socket.local_addr()));
-    source.is_ok_and(|source| source.ip() == address.ip())
 }
 
 /// Looks up the machine's address for a process that has since left the machine's network namespace.
@@ -108,10 +101,9 @@ impl MachineRoute {
 
     /// Returns the source address of the default route, or [`OFFLINE_ADDRESS`] if there is none. Sends nothing.
     pub fn address(&self) -> IpAddr {
-        // 192.0.2.1 is reserved for documentation (RFC 5737), so the lookup finds the default route.
         let source = self
             .0
-            .connect((Ipv4Addr::new(192, 0, 2, 1), 9))
+            .connect((ELSEWHERE_V4, 9))
             .and_then(|()| self.0.local_addr());
         // A connected socket would keep its first source address.
         let _ = rustix::net::connect_unspec(&self.0);

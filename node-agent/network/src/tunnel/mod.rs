@@ -541,14 +541,11 @@ fn is_authentic(packet: &[u8], outcome: &TunnResult<'_>) -> bool {
     }
 }
 
-/// Returns our source address and the MTU of the path to `to`. Call it in the host namespace; it sends nothing.
-pub(crate) fn path(to: Ipv4Addr) -> io::Result<(Ipv4Addr, u32)> {
+/// Returns the MTU of the path to `to`. Call it in the host namespace; it sends nothing.
+pub(crate) fn path_mtu(to: Ipv4Addr) -> io::Result<u32> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.connect((to, 9))?;
-    let SocketAddr::V4(own) = socket.local_addr()? else {
-        return Err(io::ErrorKind::InvalidData.into());
-    };
-    Ok((*own.ip(), skiff_sys::net::path_mtu(socket.as_fd())?))
+    skiff_sys::net::path_mtu(socket.as_fd())
 }
 
 #[cfg(test)]

@@ -115,7 +115,9 @@ impl Server {
         }
         let config = &self.node;
         let mut names = vec![config.name.clone()];
-        names.extend(self.node.host_ips().iter().map(IpAddr::to_string));
+        let mut addresses = std::collections::BTreeSet::from_iter(self.node.host_ips());
+        addresses.insert(self.node.published_ip());
+        names.extend(addresses.iter().map(IpAddr::to_string));
         let kubeconfig = config.kubeconfig().to_owned();
         let built = tokio::task::spawn_blocking(move || tls::server_config(&kubeconfig, names)).await??;
         let acceptor = TlsAcceptor::from(Arc::new(built));

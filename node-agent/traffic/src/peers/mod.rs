@@ -233,7 +233,7 @@ async fn configure_peers(
         Some(opened) => opened,
         None => open.insert(open_listeners(context, network, dialer).await?),
     };
-    let own = context.node.host_ip();
+    let own = context.node.published_ip();
     let wanted = [
         // A restored Node may name an earlier key, for which peers would refuse this node.
         (NODE_KEY, context.node.key().to_owned()),

@@ -1,14 +1,99 @@
-//! Workers that only dial out.
+//! Workers that only dial out, and a server whose public address belongs to its provider.
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 use skiff_tests::{Lan, User, eventually, web_service};
 
-use super::{address_of, inside, web};
+use super::{Pair, address_of, get, inside, web};
 use crate::{has, same};
 
 skiff_tests::cases! {
     ordinary:
-        workers_with_one_address_behind_two_nats_survive_lost_mappings;
+        workers_with_one_address_behind_two_nats_survive_lost_mappings,
+        a_rented_server_and_a_worker_at_home_form_a_cluster;
+}
+
+fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let (rented, home) = (lan.rented_host(user)?, lan.host_behind_router(user, 1500)?);
+    let (public, private) = (rented.link().public_address(), rented.address());
+    let pair = Pair::start_on(lan, rented, home, &format!("--advertise {public}"))?;
+    let (rented, home) = (&pair.server, &pair.far);
+    let ns = rented.namespace()?;
+    let addresses = "jsonpath={range .status.addresses[*]}{.type}={.address} {end}";
+    has(
+        &ns.kubectl(["get", "node", rented.name(), "-o", addresses]).ok()?,
+        &[&format!("InternalIP={private} ExternalIP={public} ")],
+    )?;
+
+    // The probe of a pod on the host's network needs an address that the machine has.
+    let mut on_host = pair.web("on-host", rented)?;
+    on_host["spec"]["hostNetwork"] = json!(true);
+    on_host["spec"]["containers"][0]["ports"] = json!([]);
+    on_host["spec"]["containers"][0]["command"] = json!(["httpd", "-f", "-p", "9000", "-h", "/"]);
+    on_host["spec"]["containers"][0]["readinessProbe"] =
+        json!({"tcpSocket": {"port": 9000}, "periodSeconds": 1});
+    ns.apply(&[on_host])?;
+    for (name, host) in [("rented", rented), ("home", home)] {
+        ns.apply(&[pair.web(name, host)?, web_service(name)])?;
+    }
+    same(address_of(&ns, "on-host")?, private.to_string())?;
+    for (from, to) in [("rented", "home"), ("home", "rented")] {
+        ns.wait_ready(from)?;
+        for target in [&format!("{}:8080", address_of(&ns, to)?), to] {
+            eventually(&format!("{from} to reach {target}"), || {
+                let answer = inside(&ns, from, &format!("timeout 3 wget -q -O - http://{target}/"))?;
+                has(&answer, &[&format!("Hello from {to}")])
+            })?;
+        }
+        // A pod's connection succeeds only once its real destination has accepted.
+        eventually(&format!("{from} to reach the API"), || {
+            inside(&ns, from, "timeout 3 nc $KUBERNETES_SERVICE_HOST 443 </dev/null")
+        })?;
+        ns.kubectl(["logs", from]).ok()?;
+    }
+    // The worker reaches the server's tunnel and relay directly.
+    rented.wait_node(home.name(), "to need no fallback", |node| {
+        let conditions = node
+            .status
+            .iter()
+            .flat_map(|status| status.conditions.iter().flatten());
+        let mut tunnel = conditions.filter(|condition| condition.type_ == "NodeTunnel");
+        tunnel.any(|condition| {
+            condition
+                .message
+                .as_ref()
+                .is_some_and(|text| !text.contains("does not get through"))
+        })
+    })?;
+    let endpoints = ns
+        .kubectl([
+            "get",
+            "node",
+            rented.name(),
+            "-o",
+            "jsonpath={.metadata.annotations}",
+        ])
+        .ok()?;
+    let [tunnel, relay] = ["tunnel", "relay"].map(|kind| format!(r#"{kind}-endpoint":"{public}:"#));
+    has(&endpoints, &[&tunnel, &relay])?;
+
+    ns.kubectl("create ingress home --rule /*=home:80").ok()?;
+    eventually("the Ingress at the public address", || {
+        let shown = ns.kubectl("get ingress home -o jsonpath={.status.loadBalancer.ingress[*].ip}");
+        has(&shown.ok()?, &[&public.to_string()])?;
+        has(
+            &get(pair.lan.switch(), &format!("{public}:8080"))?,
+            &["Hello from home"],
+        )
+    })?;
+
+    let exported = rented.skiff(["kubeconfig", "--server", &rented.url()]);
+    same(exported.stderr.as_str(), "")?;
+    let file = home.home().join("exported");
+    std::fs::write(&file, exported.ok()?)?;
+    let nodes = home.kubectl(format!("--kubeconfig {} get nodes", file.display()));
+    has(&nodes.ok()?, &[rented.name(), home.name()])
 }
 
 fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) -> Result<()> {

@@ -38,6 +38,8 @@ pub struct Link {
     netns: Netns,
     number: u8,
     address: Mutex<Ipv4Addr>,
+    /// The address of a router that forwards everything to this link.
+    public: Option<Ipv4Addr>,
 }
 
 impl Link {
@@ -68,6 +70,19 @@ impl Link {
         Ok(link)
     }
 
+    /// Adds a link behind this one, which maps its own address to that link, as a hosting provider does. It does not hairpin: the inner link
+    /// cannot reach itself at the public address.
+    pub(super) fn plug_mapped(&self, number: u8) -> Result<Self> {
+        let mut link = self.plug_behind(number, 1500)?;
+        let table = format!(
+            "table ip provider {{ chain in {{ type nat hook prerouting priority -100; iifname eth0 dnat to {}; }}; }}",
+            link.address()
+        );
+        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), table.as_bytes())?.ok()?;
+        link.public = Some(self.address());
+        Ok(link)
+    }
+
     fn connect(switch: &Netns, gateway: Ipv4Addr, number: u8) -> Result<Self> {
         let netns = Netns::create()?;
         switch.connect(&port(number), &netns, "eth0")?;
@@ -80,6 +95,7 @@ impl Link {
             netns,
             number,
             address: Mutex::new(Ipv4Addr::new(a, b, c, 10 + number)),
+            public: None,
         };
         link.configure()?;
         Ok(link)
@@ -98,6 +114,11 @@ impl Link {
     /// Returns the link's current address.
     pub fn address(&self) -> Ipv4Addr {
         *locked(&self.address)
+    }
+
+    /// Returns the address at which the other hosts reach the link: its own, unless a provider maps one to it.
+    pub fn public_address(&self) -> Ipv4Addr {
+        self.public.unwrap_or_else(|| self.address())
     }
 
     fn configure(&self) -> Result<()> {

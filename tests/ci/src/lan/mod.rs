@@ -115,6 +115,15 @@ impl Lan {
         self.host_at(link, user)
     }
 
+    /// Creates a host with a private address, to which its provider maps [`Link::public_address`].
+    ///
+    /// # Errors
+    /// As [`Self::host`].
+    pub fn rented_host(&self, user: User) -> Result<Host> {
+        let link = self.link()?.plug_mapped(self.next())?;
+        self.host_at(link, user)
+    }
+
     fn host_at(&self, link: Link, user: User) -> Result<Host> {
         Ok(Host {
             cluster: Cluster::in_network(user, link.netns().clone(), API_PORT, Arc::clone(self.registry()?))?,
@@ -162,7 +171,7 @@ impl Host {
 
     /// Returns the URL of the host's API server.
     pub fn url(&self) -> String {
-        format!("https://{}:{API_PORT}", self.address())
+        format!("https://{}:{API_PORT}", self.link.public_address())
     }
 
     /// Starts `skiff WORDS`, whose first word must be the command, and leaves it running. Its output goes to
