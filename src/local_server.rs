@@ -25,7 +25,7 @@ pub struct LocalServer {
     pub advertise: SocketAddr,
     /// The address of a node beside it; `None` if that is the default route's, which the agent follows by itself.
     pub node_ip: Option<IpAddr>,
-    /// The address at which this machine's clients find the server listening. Releases up to 0.4.0 did not record it.
+    /// The address that the API listens on in the machine's network. Releases up to 0.4.0 did not record it.
     #[serde(default)]
     pub listening: Option<SocketAddr>,
     /// The virtual IP, with the API's port.
@@ -58,9 +58,8 @@ impl LocalServer {
     pub fn load(paths: &Paths) -> Option<Self> {
         let found = FORMAT.read(&paths.run.join(names::SERVER_ADDRESS)).ok()?;
         let mut server: Self = found.filter(|_| paths.ca_key().exists())?;
-        if let Some(port) = crate::topology::machine_port(paths) {
-            let switch = (Ipv4Addr::LOCALHOST, port).into();
-            server.url = local_url(switch);
+        if let Some(switch) = crate::topology::machine_address(paths) {
+            server.url = local_url((Ipv4Addr::LOCALHOST, switch.port()).into());
             server.listening = Some(switch);
         }
         Some(server)

@@ -233,8 +233,11 @@ pub fn advertised(args: &ServerArgs, join: Option<&str>, known: Option<&Identity
 }
 
 fn listen(args: &ServerArgs) -> Result<TcpListener> {
-    host::require_bindable(args.listen)
-        .context("cannot use --listen; an address that a NAT maps here belongs in --advertise")?;
+    if let Err(missing) = host::require_bindable(args.listen) {
+        bail!(
+            "{missing}: give --listen another; an address that a NAT maps to this machine belongs in --advertise"
+        );
+    }
     let address = SocketAddr::new(args.listen, args.port);
     let listener = TcpListener::bind(address).with_context(|| {
         format!("listen on {address} (is another server running there? choose another with --port)")

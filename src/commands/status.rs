@@ -82,7 +82,7 @@ struct IngressListeners {
 }
 
 impl IngressListeners {
-    /// Reads the annotation, and replaces a wildcard address with the node's own.
+    /// Reads the annotation, and replaces a wildcard address with the one that the node publishes.
     fn of(node: &Node) -> Option<Self> {
         let json = node
             .metadata
@@ -90,11 +90,14 @@ impl IngressListeners {
             .as_ref()?
             .get(skiff_protocol::names::ingress::LISTENERS)?;
         let mut listeners: Self = serde_json::from_str(json).ok()?;
-        let mut addresses = node
+        let listed = node
             .status
             .iter()
             .flat_map(|status| status.addresses.iter().flatten());
-        let own = addresses.find_map(|address| address.address.parse().ok());
+        let external = listed.clone().filter(|address| address.type_ == "ExternalIP");
+        let own = external
+            .chain(listed)
+            .find_map(|address| address.address.parse().ok());
         for listener in listeners.http.iter_mut().chain(&mut listeners.https) {
             if let Some(ip) = own.filter(|_| listener.ip().is_unspecified()) {
                 listener.set_ip(ip);

@@ -16,11 +16,11 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, pem::PemObject as _},
     server::ParsedCertificate,
 };
-use skiff_node_agent::{FORWARDER_PORTS, local_addresses::LocalAddresses};
+use skiff_node_agent::{FORWARDER_PORTS, local_addresses};
 use skiff_support::remedy;
 
 use super::{AdminKubeconfig, CLUSTER, forwarder, read};
-use crate::{host, local_server::LocalServer, paths::Paths, server_url};
+use crate::{host, local_server::LocalServer, paths::Paths, server_url, topology};
 
 /// The port that kubectl uses for a URL without one.
 const HTTPS_PORT: u16 = 443;
@@ -54,7 +54,7 @@ struct Facts {
     listening: Option<SocketAddr>,
     /// The port of this machine's API forwarder, if one runs.
     forwarder: Option<u16>,
-    /// Whether the target's host is an address of this machine.
+    /// Whether the target's host is an address or the name of this machine.
     is_local: bool,
     coverage: Coverage,
 }
@@ -97,7 +97,7 @@ impl fmt::Display for Problem {
             Self::NotInCertificate { host } => write!(
                 f,
                 "the server's certificate does not cover {host}, so clients will refuse it: restart the server with \
-                 --tls-san {host}, or with that name under `tls-san` in its configuration file; this kubeconfig then works"
+                 --tls-san {host}, or with that name under `tls-san` in its configuration file; the kubeconfig stays valid"
             ),
             Self::Unchecked { host } => write!(
                 f,
@@ -113,15 +113,21 @@ pub fn problems(paths: &Paths, url: &str) -> Result<Vec<Problem>> {
     let target = Target::parse(url)?;
     let admin = AdminKubeconfig::parse(&read(paths)?)?;
     let listening = LocalServer::load(paths).and_then(|server| server.listening);
-    let local = LocalAddresses::read().context("list this machine's addresses")?;
-    let is_due = match listening {
-        Some(listening) => host::names_at(listening.ip(), |_| false)?.contains(&target.host),
+    // The server of one of several local nodes is in a network of its own, and does not see the machine's addresses.
+    let is_due = match listening.filter(|_| topology::attachment(paths).is_none()) {
+        Some(listening) => host::names_at(listening.ip(), |_| false)
+            .context("list this machine's names")?
+            .contains(&target.host),
         None => false,
+    };
+    let is_local = match target.address() {
+        Some(ip) => local_addresses::has(ip).context("list this machine's addresses")?,
+        None => host::host_name()?.eq_ignore_ascii_case(&target.host),
     };
     let facts = Facts {
         listening,
         forwarder: forwarder(paths),
-        is_local: target.address().is_some_and(|ip| local.contains(ip)),
+        is_local,
         coverage: find_coverage(&admin, &target.host, is_due)?,
     };
     Ok(judge(&target, &facts))
@@ -172,7 +178,7 @@ fn judge(target: &Target, facts: &Facts) -> Vec<Problem> {
         }
         _ => None,
     };
-    // A certificate has only the local addresses that its server listens on, so the remedy for the listener cures it too.
+    // A certificate has only the local names at which its server listens, so the remedy for the listener cures it too.
     let follows_listener = !problems.is_empty() && facts.is_local;
     if let Some(listening) = server_port.filter(|listening| *listening != port) {
         problems.push(match target.port {

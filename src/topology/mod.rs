@@ -13,7 +13,7 @@ use anyhow::Result;
 pub use self::{
     layout::{Layout, SizeArgs},
     node::{DIR, Node, NodeId, attachment, cluster_of},
-    state::{State, has_processes, is_running, lock, machine_port},
+    state::{State, has_processes, is_running, lock, machine_address, machine_port},
 };
 use crate::paths::Paths;
 

@@ -2,6 +2,7 @@
 
 use std::{
     fs::{DirBuilder, File},
+    net::SocketAddr,
     os::unix::fs::DirBuilderExt as _,
     path::Path,
 };
@@ -99,8 +100,14 @@ pub fn has_processes(cluster: &Paths) -> bool {
 
 /// Returns the machine's port of the API, if these are the directories of one of several nodes.
 pub fn machine_port(node: &Paths) -> Option<u16> {
+    machine_address(node).map(|address| address.port())
+}
+
+/// Returns the address at which the switch serves the API on the machine, if these are the directories of one of several nodes.
+pub fn machine_address(node: &Paths) -> Option<SocketAddr> {
     let state = State::read(super::attachment(node)?.socket.parent()?).ok()??;
-    Some(state.settings().ok()?.server.port)
+    let server = state.settings().ok()?.server;
+    Some(SocketAddr::new(server.listen, server.port))
 }
 
 /// Keeps other commands from changing the nodes until the result is dropped.

@@ -88,6 +88,11 @@ fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()>
         )
     })?;
 
+    has(
+        &rented.skiff("status").ok()?,
+        &[&format!("Ingress: http://{public}:8080")],
+    )?;
+
     let exported = rented.skiff(["kubeconfig", "--server", &rented.url()]);
     same(exported.stderr.as_str(), "")?;
     let file = home.home().join("exported");
