@@ -59,7 +59,8 @@ use locks::{Hold, Locks};
 pub use peers::Peers;
 pub use progress::Progress;
 pub use registry::{
-    Answers, Mirrors, Registries, RegistriesError, TlsSettings, check_mirror, check_registry,
+    Answers, ListenerCheck, Mirrors, Registries, RegistriesError, TlsSettings, check_mirror, check_registry,
+    unverified_addresses,
 };
 use scratch::Scratch;
 use tracing::Instrument as _;
@@ -216,6 +217,7 @@ impl Error {
 pub struct ImageStore {
     inner: Arc<Inner>,
     peers: Option<Arc<dyn Peers>>,
+    listeners: Option<Arc<dyn ListenerCheck>>,
     /// The namespace that pulls are made for; empty for a command.
     namespace: Arc<str>,
 }
@@ -267,6 +269,7 @@ impl ImageStore {
         Ok(Self {
             inner: Arc::new(inner),
             peers: None,
+            listeners: None,
             namespace: "".into(),
         })
     }
@@ -276,6 +279,15 @@ impl ImageStore {
     pub fn with_peers(self, peers: Arc<dyn Peers>) -> Self {
         Self {
             peers: Some(peers),
+            ..self
+        }
+    }
+
+    /// Makes pulls ask `listeners` about every server that no certificate vouches for.
+    #[must_use]
+    pub fn with_listener_check(self, listeners: Arc<dyn ListenerCheck>) -> Self {
+        Self {
+            listeners: Some(listeners),
             ..self
         }
     }

@@ -1,6 +1,6 @@
 //! The URLs at which a registry or a mirror is tried.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use anyhow::{Context, Result, ensure};
 use ipnet::IpNet;
@@ -68,6 +68,13 @@ impl Location {
         url.host_str()?.trim_matches(['[', ']']).parse().ok()
     }
 
+    /// Returns the address and the port, if the host states both. `localhost` counts as an address.
+    pub fn socket_address(&self) -> Option<SocketAddr> {
+        let port = self.host.rsplit_once(':')?.1.parse().ok()?;
+        let localhost = self.is_loopback().then_some(Ipv4Addr::LOCALHOST.into());
+        Some(SocketAddr::new(self.address().or(localhost)?, port))
+    }
+
     pub fn is_loopback(&self) -> bool {
         self.host.split(':').next() == Some("localhost") || self.address().is_some_and(|ip| ip.is_loopback())
     }
@@ -78,7 +85,7 @@ impl Location {
             Ok(range) => self.address().is_some_and(|address| range.contains(&address)),
             Err(_) => Self::parse(entry).is_ok_and(|entry| entry.host == self.host),
         };
-        // Loopback traffic cannot be intercepted.
+        // No other machine can intercept loopback traffic. A `ListenerCheck` keeps the cluster's own listeners out.
         let is_insecure = self.is_loopback() || insecure_registries.iter().any(is_listed);
         let schemes = match &self.scheme {
             Some(scheme) => vec![scheme.as_str()],

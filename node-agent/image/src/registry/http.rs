@@ -1,8 +1,12 @@
 //! HTTP requests to registries and token services: retries, and errors that name their cause.
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
 };
 
 use reqwest::{
@@ -12,7 +16,7 @@ use reqwest::{
 };
 use serde_json::Value;
 
-use super::{endpoint::Endpoint, tls};
+use super::{endpoint::Endpoint, listeners::ListenerCheck, tls};
 use crate::manifest::MAX_DOCUMENT_BYTES;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -179,10 +183,21 @@ pub struct Http {
     pub client: reqwest::Client,
     /// Until then a failure to connect is final, so that the next endpoint is tried without delay.
     has_answered: AtomicBool,
+    listeners: Option<Arc<dyn ListenerCheck>>,
+    /// Whether the certificates of HTTPS servers are verified.
+    verifies: bool,
+    /// No connection of the client is older than this.
+    created: Instant,
 }
 
 impl Http {
-    pub async fn new(endpoint: &Endpoint, files: tls::TlsFiles, use_proxy: bool) -> anyhow::Result<Self> {
+    pub async fn new(
+        endpoint: &Endpoint,
+        files: tls::TlsFiles,
+        use_proxy: bool,
+        listeners: Option<Arc<dyn ListenerCheck>>,
+    ) -> anyhow::Result<Self> {
+        let verifies = tls::verifies(endpoint, &files);
         let endpoint = endpoint.clone();
         let tls = tokio::task::spawn_blocking(move || tls::config(&endpoint, &files)).await??;
         let builder = reqwest::Client::builder()
@@ -194,6 +209,9 @@ impl Http {
         Ok(Self {
             client: if use_proxy { builder } else { builder.no_proxy() }.build()?,
             has_answered: AtomicBool::new(false),
+            listeners,
+            verifies,
+            created: Instant::now(),
         })
     }
 
@@ -237,14 +255,59 @@ impl Http {
         Err(anyhow::anyhow!("{server} redirects more than {MAX_REDIRECTS} times").into())
     }
 
+    /// Returns the check for the server of `url`, unless a certificate proves who that is.
+    fn listener_check(&self, url: &Url) -> Option<&dyn ListenerCheck> {
+        let is_proven = self.verifies && url.scheme() == "https";
+        self.listeners.as_deref().filter(|_| !is_proven)
+    }
+
+    /// Checks the addresses that a request may go to, so that its credentials reach no untrusted listener.
+    async fn check_destination(&self, url: &Url) -> Result<(), RequestError> {
+        if self.listener_check(url).is_none() {
+            return Ok(());
+        }
+        let (host, port) = (
+            url.host_str().unwrap_or_default(),
+            url.port_or_known_default().unwrap_or_default(),
+        );
+        // If the name does not resolve, the request either fails in the same way or goes to a proxy. Its response is checked too.
+        let resolved = tokio::net::lookup_host(format!("{host}:{port}")).await;
+        let addresses: Vec<_> = resolved.into_iter().flatten().collect();
+        self.check_listeners(url, addresses).await
+    }
+
+    /// Fails like an unreachable server if one of `addresses` is a listener that pulls do not trust.
+    async fn check_listeners(
+        &self,
+        url: &Url,
+        addresses: impl IntoIterator<Item = SocketAddr>,
+    ) -> Result<(), RequestError> {
+        let Some(listeners) = self.listener_check(url) else {
+            return Ok(());
+        };
+        for address in addresses {
+            let checked = listeners.check(url.host_str().unwrap_or_default(), address, self.created);
+            if let Err(cause) = checked.await {
+                return Err(RequestError::Transport(format!(
+                    "connect to {}: {cause}",
+                    authority(url)
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Sends the request that `build` makes, and again after transient failures.
     async fn execute(&self, build: impl Fn() -> Request) -> Result<Response, RequestError> {
         let mut backoff = Backoff::default();
         loop {
             let request = build();
             let url = request.url().clone();
+            self.check_destination(&url).await?;
             match self.client.execute(request).await {
                 Ok(response) => {
+                    // The name may have resolved differently, or a listener may have opened, since the check before the request.
+                    self.check_listeners(&url, response.remote_addr()).await?;
                     self.has_answered.store(true, Ordering::Relaxed);
                     if !is_transient(response.status()) || !backoff.wait(retry_after(&response)).await {
                         return Ok(response);

@@ -8,6 +8,7 @@ mod auth;
 mod endpoint;
 mod file;
 mod http;
+mod listeners;
 #[cfg(test)]
 mod mock;
 #[cfg(test)]
@@ -27,6 +28,7 @@ pub use self::{
     access::Answers,
     endpoint::{check_mirror, check_registry},
     file::RegistriesError,
+    listeners::{ListenerCheck, unverified_addresses},
     settings::{Mirrors, Registries, TlsSettings},
 };
 use self::{
@@ -295,7 +297,8 @@ impl Pull<'_> {
         tries: &mut Tries<'_>,
     ) -> Result<G::Output, Error> {
         let (location, access) = (tries.location, &mut tries.access);
-        let http = Http::new(endpoint, tries.tls.clone(), !location.is_loopback()).await;
+        let listeners = self.store.listeners.clone();
+        let http = Http::new(endpoint, tries.tls.clone(), !location.is_loopback(), listeners).await;
         let http = http.map_err(|error| self.broken("set up TLS", error))?;
         let mut first = None;
         for credentials in &tries.credentials {

@@ -584,3 +584,50 @@ async fn pull_and_import_give_the_same_names() {
         );
     }
 }
+
+/// Refuses one port, from the check with this number on.
+struct Tenant(u16, usize, parking_lot::Mutex<usize>);
+
+#[async_trait::async_trait]
+impl crate::ListenerCheck for Tenant {
+    async fn check(
+        &self,
+        _: &str,
+        address: std::net::SocketAddr,
+        _: std::time::Instant,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let mut checks = self.2.lock();
+        *checks += usize::from(address.port() == self.0);
+        if address.port() == self.0 && *checks >= self.1 {
+            Err("a tenant listens".into())
+        } else {
+            Ok(())
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_tenants_listener_is_no_registry_even_after_a_redirect_or_if_it_opens_during_the_request() {
+    let (tenant, honest) = (Server::start(registry()), Server::start(registry()));
+    let target = tenant.host.clone();
+    let redirecting = Server::start(move |request| {
+        Response::new(307, "").header("Location", format!("http://{target}{}", request.path))
+    });
+    let port = tenant.host.rsplit_once(':').unwrap().1.parse().unwrap();
+    let pull = async |server: &Server, first_refused| {
+        let (_dir, store) = testing::store(Config::default());
+        let store = store.with_listener_check(Arc::new(Tenant(port, first_refused, 0.into())));
+        let pulled = store
+            .pull_with(&server.image(), &Keyring::default(), &Progress::default())
+            .await;
+        pulled.map(drop).map_err(message)
+    };
+    assert_eq!(pull(&honest, 1).await, Ok(()));
+    assert_fails_with(pull(&tenant, 1).await, &["a tenant listens"]);
+    assert_fails_with(pull(&redirecting, 1).await, &["a tenant listens"]);
+    assert!(
+        tenant.take_requests().is_empty(),
+        "the tenant sees no request, and so no credentials"
+    );
+    assert_fails_with(pull(&tenant, 2).await, &["a tenant listens"]);
+}

@@ -40,9 +40,14 @@ impl TlsFiles {
     }
 }
 
+/// Whether the certificates of an endpoint's servers are verified.
+pub fn verifies(endpoint: &Endpoint, files: &TlsFiles) -> bool {
+    endpoint.verify && !files.skips_verification
+}
+
 /// Builds the TLS configuration for an endpoint from its files. Blocks.
 pub fn config(endpoint: &Endpoint, files: &TlsFiles) -> Result<ClientConfig> {
-    let verifies = endpoint.verify && !files.skips_verification;
+    let verifies = verifies(endpoint, files);
     let mut authorities = Vec::new();
     for file in &files.authorities {
         authorities.extend(certificates(file)?);
