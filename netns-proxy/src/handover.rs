@@ -7,7 +7,7 @@
 use std::{
     collections::{HashMap, HashSet},
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener},
+    net::{SocketAddr, TcpListener},
     os::{
         fd::{AsFd, OwnedFd},
         unix::net::UnixDatagram,
@@ -24,6 +24,7 @@ use tokio::{
 use tracing::info;
 
 use crate::{
+    guard::serving_addresses,
     netns::Namespace,
     succession::{self, Phase, sockets},
 };
@@ -161,14 +162,8 @@ impl Listeners {
         let found = self.found.lock();
         !found.is_empty()
             && namespace.id().is_ok_and(|id| {
-                let addresses = [
-                    to.ip(),
-                    Ipv4Addr::UNSPECIFIED.into(),
-                    Ipv6Addr::UNSPECIFIED.into(),
-                ];
-                addresses
-                    .into_iter()
-                    .any(|ip| found.contains_key(&(id, SocketAddr::new(ip, to.port()))))
+                let mut addresses = serving_addresses(to).into_iter();
+                addresses.any(|address| found.contains_key(&(id, address)))
             })
     }
 

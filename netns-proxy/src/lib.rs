@@ -48,13 +48,13 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     ops::RangeInclusive,
-    sync::Arc,
-    time::Duration,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
 };
 
 use exposition::Exposition;
 pub use fetch::Fetch;
-pub use guard::{Claimant, PortGuard, Reserved};
+pub use guard::{ClosedListeners, PortGuard, Reserved, Ruling};
 pub use handover::Handover;
 use handover::Listeners;
 use kernel::Carrier;
@@ -196,7 +196,8 @@ impl Proxy {
             host: config.host,
             dialer: config.dialer,
             carrier,
-            guard: RwLock::default(),
+            guard: OnceLock::new(),
+            closed: Arc::default(),
             listeners: Listeners::new(config.handover)?,
         };
         let proxy = Self {
@@ -214,21 +215,17 @@ impl Proxy {
         Predialer(Arc::downgrade(&self.environment))
     }
 
-    /// Replaces the guard of the host's ports, and closes the listeners that it refuses. Returns the names of their services.
-    pub async fn set_guard(&self, guard: Arc<dyn PortGuard>) -> Vec<String> {
+    /// Sets the guard of the host's ports. Call it once, before the first service is set.
+    pub fn set_guard(&self, guard: Arc<dyn PortGuard>) {
+        self.environment.guard.get_or_init(|| guard);
+    }
+
+    /// Closes the listeners that the guard no longer grants.
+    pub async fn close_revoked(&self) {
         let mut services = self.services.lock().await;
-        *self.environment.guard.write() = Some(guard);
-        let mut affected = Vec::new();
-        for (name, ports) in &mut *services {
-            let mut has_closed = false;
-            for port in ports.values_mut() {
-                has_closed |= port.close_reserved(&self.environment).await;
-            }
-            if has_closed {
-                affected.push(name.clone());
-            }
+        for port in services.values_mut().flat_map(HashMap::values_mut) {
+            port.close_revoked(&self.environment).await;
         }
-        affected
     }
 
     /// Adds or replaces a service. When this returns, the service's listeners are open (or gone, for ports without ready backends that
@@ -240,8 +237,7 @@ impl Proxy {
         self.set_weighted(service, &[]).await
     }
 
-    /// Sets a service like [`Self::set`], but splits the new UDP flows on the host's addresses among `groups`. A service with groups claims
-    /// its ports as a [`Claimant::Gateway`].
+    /// Sets a service like [`Self::set`], but splits the new UDP flows on the host's addresses among `groups`.
     ///
     /// # Errors
     /// As [`Self::set`].
@@ -286,7 +282,7 @@ impl Proxy {
         outcome
     }
 
-    /// Checks that one of the services `names` listens on an address of the host, or could.
+    /// Checks that one of the services `names` listens on an address of the host, or that the kernel would let it. The guard is not asked.
     ///
     /// # Errors
     /// As bind(2): `AddrInUse`, `PermissionDenied`.
@@ -302,10 +298,6 @@ impl Proxy {
             host,
             ..
         } = &*self.environment;
-        for name in names {
-            self.environment
-                .check(Claimant::External(name), protocol, address)?;
-        }
         let holder = listened.port_at(protocol, address, port::ListenerScope::Host);
         if holder.is_some_and(|port| names.contains(&port.service))
             || (protocol == Protocol::Tcp && listeners.is_unclaimed(host, address))
@@ -315,33 +307,43 @@ impl Proxy {
         host.try_bind(protocol, address).await
     }
 
-    /// Asks the guard about a listener on the host.
-    ///
-    /// # Errors
-    /// The port has another owner.
-    pub fn check_port(
-        &self,
-        claimant: Claimant<'_>,
-        protocol: Protocol,
-        address: SocketAddr,
-    ) -> Result<(), Reserved> {
-        self.environment.check(claimant, protocol, address)
+    /// Whether a TCP connection to the host's address `to`, begun at `since` or later, may have reached a listener of a service, an
+    /// inherited listener, or a closed one of [`Self::host_listener`].
+    pub fn may_have_accepted(&self, to: SocketAddr, since: Instant) -> bool {
+        let environment = &*self.environment;
+        // A listener moves from the inherited ones to the open ones and then to the closed ones, so they are checked in that order.
+        environment.listeners.is_unclaimed(&environment.host, to)
+            || (environment
+                .listened
+                .port_at(Protocol::Tcp, to, port::ListenerScope::Host))
+            .is_some()
+            || environment.closed.served(to, since)
     }
 
-    /// Listens on an address of the host for another server in this process. Like a node port, the socket survives an
-    /// agent restart. `siblings` are the server's other sockets with this port, whose
-    /// addresses may overlap with the new one: the more specific socket gets a connection.
+    /// Returns the record that a caller of [`Self::host_listener`] notes its closed listeners in.
+    pub fn closed_listeners(&self) -> Arc<ClosedListeners> {
+        Arc::clone(&self.environment.closed)
+    }
+
+    /// Listens on an address of the host for another server in this process. The guard knows that server as `name`. Like a node port,
+    /// the socket survives an agent restart. `siblings` are the server's other sockets with this port, whose addresses may overlap with
+    /// the new one: the more specific socket gets a connection.
     ///
     /// # Errors
     /// As bind(2): `AddrInUse`, `PermissionDenied`.
     pub async fn host_listener(
         &self,
+        name: &str,
         address: SocketAddr,
         locality: netns::Locality,
         siblings: &[&std::net::TcpListener],
     ) -> io::Result<std::net::TcpListener> {
         let Environment { listeners, host, .. } = &*self.environment;
-        self.environment.check(Claimant::Server, Protocol::Tcp, address)?;
+        match self.environment.rule(name, Protocol::Tcp, address) {
+            Ruling::Granted => {}
+            Ruling::Omitted => return Err(io::ErrorKind::AddrNotAvailable.into()),
+            Ruling::Refused(reserved) => return Err(reserved.into()),
+        }
         // SO_REUSEPORT is set only while binding. Otherwise another process of this user could take a share of the clients.
         for socket in siblings {
             set_socket_reuseport(socket, true)?;

@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4},
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{Arc, OnceLock, Weak, atomic::Ordering::Relaxed},
     time::Instant,
 };
 
@@ -14,7 +14,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    Backend, Claimant, Dialer, Port, PortGuard, Protocol, Reserved, Service,
+    Backend, ClosedListeners, Dialer, Port, PortGuard, Protocol, Ruling, Service,
     balance::{Balancer, Load},
     handover::Listeners,
     hold::{Gate, Gates, Via, Visit},
@@ -240,7 +240,8 @@ pub(crate) struct Environment {
     /// Programs the kernel's translation, if there is any.
     pub carrier: Option<Arc<Carrier>>,
     pub listeners: Listeners,
-    pub guard: RwLock<Option<Arc<dyn PortGuard>>>,
+    pub guard: OnceLock<Arc<dyn PortGuard>>,
+    pub closed: Arc<ClosedListeners>,
 }
 
 impl Environment {
@@ -252,16 +253,9 @@ impl Environment {
     }
 
     /// Asks the guard, if there is one, about a listener in the host namespace.
-    pub fn check(
-        &self,
-        claimant: Claimant<'_>,
-        protocol: Protocol,
-        address: SocketAddr,
-    ) -> Result<(), Reserved> {
-        match &*self.guard.read() {
-            Some(guard) => guard.check(claimant, protocol, address),
-            None => Ok(()),
-        }
+    pub fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> Ruling {
+        let guard = self.guard.get();
+        guard.map_or(Ruling::Granted, |guard| guard.rule(name, protocol, address))
     }
 }
 
@@ -337,47 +331,47 @@ impl RunningPort {
         wanted
     }
 
-    /// Closes the listeners that the guard refuses; returns whether there were any.
-    pub async fn close_reserved(&mut self, environment: &Environment) -> bool {
-        let keys = self.listeners.keys().copied();
-        let refused: Vec<_> = keys
-            .filter(|(place, address)| self.check(environment, *place, *address).is_err())
-            .collect();
-        for key in &refused {
-            self.close_listener(environment, *key).await;
+    /// Closes the listeners that the guard no longer grants.
+    pub async fn close_revoked(&mut self, environment: &Environment) {
+        let mut revoked: Vec<_> = self.listeners.keys().copied().collect();
+        revoked.retain(|(place, address)| self.rule(environment, *place, *address) != Ruling::Granted);
+        for key in revoked {
+            self.close_listener(environment, key).await;
         }
-        !refused.is_empty()
     }
 
-    fn check(
-        &self,
-        environment: &Environment,
-        place: ListenerScope,
-        address: SocketAddr,
-    ) -> Result<(), Reserved> {
-        let claimant = match place {
-            ListenerScope::Node => return Ok(()),
-            _ if !self.shared.balancer.lock().groups.is_empty() => Claimant::Gateway(&self.shared.service),
-            ListenerScope::Host => Claimant::HostPort,
-            ListenerScope::External => Claimant::External(&self.shared.service),
-        };
-        environment.check(claimant, self.shared.protocol, address)
+    fn rule(&self, environment: &Environment, place: ListenerScope, address: SocketAddr) -> Ruling {
+        match place {
+            ListenerScope::Node => Ruling::Granted,
+            ListenerScope::Host | ListenerScope::External => {
+                environment.rule(&self.shared.service, self.shared.protocol, address)
+            }
+        }
     }
 
-    /// Checks that a listener may be opened, and counts it against the service's namespace.
+    /// Checks that a listener may be opened, and counts it against the service's namespace. Returns `None` if the guard omits it.
     fn admit(
         &self,
         environment: &Environment,
         place: ListenerScope,
         address: SocketAddr,
-    ) -> io::Result<Permit> {
-        self.check(environment, place, address)?;
-        Ok(DESCRIPTORS.take(Pool::Listeners, Holder::namespace_of(&self.shared.service), 1)?)
+    ) -> io::Result<Option<Permit>> {
+        match self.rule(environment, place, address) {
+            Ruling::Granted => {
+                let holder = Holder::namespace_of(&self.shared.service);
+                Ok(Some(DESCRIPTORS.take(Pool::Listeners, holder, 1)?))
+            }
+            Ruling::Omitted => Ok(None),
+            Ruling::Refused(reserved) => Err(reserved.into()),
+        }
     }
 
     async fn close_listener(&mut self, environment: &Environment, key: (ListenerScope, SocketAddr)) {
         if let Some((listener, _permit)) = self.listeners.remove(&key) {
             listener.close(environment).await;
+            if self.shared.protocol == Protocol::Tcp && key.0 != ListenerScope::Node {
+                environment.closed.note(key.1);
+            }
             let mut listened = environment.listened.0.write();
             listened.remove(&(self.shared.protocol, key.0, key.1));
         }
@@ -411,7 +405,8 @@ impl RunningPort {
                 continue;
             }
             let permit = match self.admit(environment, place, address) {
-                Ok(permit) => permit,
+                Ok(Some(permit)) => permit,
+                Ok(None) => continue,
                 Err(error) => {
                     outcome = outcome.and(Err((address, error)));
                     continue;

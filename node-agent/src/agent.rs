@@ -29,6 +29,7 @@ use crate::{
     enter::Entered,
     fatal, host, host_command,
     node::{Reporter, eviction, images::ImageCollector, shutdown},
+    registry_check,
     restart::{self, Predecessor, Signals},
 };
 
@@ -79,8 +80,11 @@ pub(crate) async fn run(
 
     let node = NodeContext::connect(config.client(), &tasks).await?;
     let images = ImageStore::open(config.images(entered)).context("open the image store")?;
-    let images = images.with_peers(Arc::new(Cluster(Arc::clone(&node))));
     let kubelet = KubeletSocket::bind(&config.kubelet, config.node_ip, &config.node_port_addresses)?;
+    let (traffic, traffic_starter) = Traffic::new(traffic_config, Arc::clone(&node), kubelet.port(), &tasks);
+    let images = images
+        .with_peers(Arc::new(Cluster(Arc::clone(&node))))
+        .with_listener_check(Arc::new(registry_check::InAgent(traffic.clone())));
     let capacity = host::capacity(&config.data_dir, config.max_pods);
     info!(node = node.name, ip = %node.host_ip(), rootless = entered.rootless, "node agent starting");
     if let Some(warning) = cgroup::swap::warning(&cgroups, &capacity) {
@@ -95,7 +99,6 @@ pub(crate) async fn run(
         puller.clone(),
         &tasks,
     );
-    let (traffic, traffic_starter) = Traffic::new(traffic_config, Arc::clone(&node), kubelet.port(), &tasks);
     let owns_machine = config.lan.as_ref().is_none_or(|lan| lan.number == 1);
     let ledger = config.data_dir.join("devices.json");
     let devices = Devices::start(
@@ -136,8 +139,9 @@ pub(crate) async fn run(
         images: images.clone(),
     };
     let _holder = start_reclaiming(config, collector, &tasks);
-    let local_pods = pods.clone();
-    let running_traffic = traffic_starter.start(move || local_pods.list(), handover);
+    let (local_pods, listing) = (pods.clone(), pods.clone());
+    let running_traffic =
+        traffic_starter.start(move || local_pods.list(), move || listing.is_synced(), handover);
     let reporter = Reporter {
         config: config.registration(),
         node: Arc::clone(&node),

@@ -83,6 +83,8 @@ pub struct Config {
     pub mirrors: Vec<(String, String)>,
     /// Further mirrors, and the logins and TLS settings of single registries.
     pub registries: skiff_image::Registries,
+    /// The Services that may be registries without a verified certificate, as `NAMESPACE/NAME` or `NAMESPACE/*`.
+    pub registry_services: Vec<String>,
 }
 
 impl Config {
@@ -122,6 +124,18 @@ impl Config {
         }
     }
 
+    /// Returns the registries that no certificate vouches for, and the Services that may be such.
+    pub fn unverified_registries(&self) -> skiff_traffic::RegistryConfig {
+        skiff_traffic::RegistryConfig {
+            addresses: skiff_image::unverified_addresses(
+                &self.insecure_registries,
+                &self.mirrors,
+                &self.registries,
+            ),
+            services: skiff_traffic::RegistryServices(self.registry_services.clone()),
+        }
+    }
+
     pub(crate) fn traffic(&self, entered: Entered) -> skiff_traffic::Config {
         skiff_traffic::Config {
             data_dir: self.data_dir.clone(),
@@ -144,6 +158,7 @@ impl Config {
                 .and_then(crate::lan::router_of),
             machine: None,
             loopback: self.loopback.clone(),
+            registries: self.unverified_registries(),
             own_ports: OwnPorts {
                 servers: self.server_ports.clone(),
                 forwarder: self.forwarder_port,

@@ -22,6 +22,7 @@ pub mod host_command;
 pub mod lan;
 mod log;
 mod node;
+mod registry_check;
 mod restart;
 mod stats;
 
@@ -41,7 +42,7 @@ pub use skiff_pod_network::{
     DualRange, EgressMode, HostNetwork, HostRoutes, NftablesFeature, local_addresses, virtual_ip,
 };
 pub use skiff_socket::tls;
-pub use skiff_traffic::{IngressConfig, LoopbackConfig, lowest_unprivileged_port};
+pub use skiff_traffic::{IngressConfig, LoopbackConfig, RegistryConfig, lowest_unprivileged_port};
 use tracing::error;
 
 pub use self::{
@@ -185,10 +186,13 @@ fn end_child(pidfd: &impl std::os::fd::AsFd) {
     let _ = waitid(WaitId::PidFd(pidfd.as_fd()), WaitIdOptions::EXITED);
 }
 
+/// The file in the run directory that the agent keeps locked.
+const LOCK_FILE: &str = "lock";
+
 /// Locks the run directory, waiting for any other agent: two would fight over the pods. The lock is released by the last process
 /// that holds the file, which is the spawner if that outlives its agent.
 fn lock_run_dir(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
-    let path = run_dir.join("lock");
+    let path = run_dir.join(LOCK_FILE);
     let lock = std::fs::File::create(&path).with_context(|| format!("create {path:?}"))?;
     if lock.try_lock().is_err() {
         tracing::info!("waiting for this node's previous agent to exit");
@@ -201,7 +205,14 @@ fn lock_run_dir(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
 /// the owners of files in layers exist. Must be called before any thread is started.
 pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
     let entered = enter::enter(&config.run_dir).context("enter the agent's namespaces")?;
-    Ok(skiff_image::ImageStore::open(config.images(entered))?)
+    let check = registry_check::BesideAgent {
+        data_dir: config.data_dir.clone(),
+        lock: config.run_dir.join(LOCK_FILE),
+    };
+    Ok(
+        skiff_image::ImageStore::open(config.images(entered))?
+            .with_listener_check(std::sync::Arc::new(check)),
+    )
 }
 
 /// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have the owners that pods

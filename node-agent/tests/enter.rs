@@ -38,6 +38,7 @@ fn main() {
         devices: Default::default(),
         eviction: Default::default(),
         insecure_registries: Vec::new(),
+        registry_services: Vec::new(),
         mirrors: Vec::new(),
         registries: Default::default(),
     };

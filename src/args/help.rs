@@ -35,7 +35,10 @@ const HEADINGS: [(&str, &str); 10] = [
         "cluster-* service-cidr node-cidr-mask-size load-balancer-pool node-port-address egress proxy-mode on-demand-endpoints drain-timeout",
     ),
     ("Ingress and certificates", "ingress-* acme*"),
-    ("Images", "expose-registry insecure-registry registry-mirror"),
+    (
+        "Images",
+        "expose-registry insecure-registry registry-mirror registry-service",
+    ),
     (
         "Node",
         "node-* max-pods volume-dir kubelet-* eviction-* allowed-unsafe-sysctls seccomp-default swap-behavior",

@@ -62,7 +62,11 @@ pub fn run(cluster: &Paths) -> Result<()> {
     {
         (ingress.http_port, ingress.https_port) = (None, None);
     }
+    let mut agent = crate::node::agent_config(cluster, &settings.node, &fixed);
+    agent.registries = crate::private_registry::read(settings.node.private_registry.as_deref())?;
     let config = SwitchConfig {
+        holders_file: cluster.data.join(names::PUBLISHED_PORTS),
+        registries: agent.unverified_registries(),
         dir: cluster.run.join(process::SWITCH_DIR),
         socket: cluster.run.join(names::SWITCH_SOCKET),
         kubeconfig: cluster.admin_kubeconfig(),

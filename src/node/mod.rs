@@ -86,6 +86,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
                 .unwrap_or(skiff_node_agent::EvictionConfig::DEFAULT_TRANSITION_PERIOD),
         },
         insecure_registries: node.insecure_registry.clone(),
+        registry_services: node.registry_service.clone(),
         mirrors: node.registry_mirror.clone(),
         registries: skiff_image::Registries::default(),
     }

@@ -25,6 +25,7 @@ pub const IN_DATA: &[&str] = &[
     "node.kubeconfig",
     "pki",
     "pki.joining",
+    names::PUBLISHED_PORTS,
     run_dir::RECORD,
     "server.lock",
     names::RESET,

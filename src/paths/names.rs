@@ -9,6 +9,8 @@ pub const RECORD: &str = "up.json";
 pub const LAYOUT: &str = "local-nodes.json";
 /// The running nodes of such a cluster, in the run directory.
 pub const TOPOLOGY: &str = "topology.json";
+/// The holders of the ports that the switch publishes on the machine.
+pub const PUBLISHED_PORTS: &str = "published-ports.json";
 /// The socket of the switch that connects those nodes.
 pub const SWITCH_SOCKET: &str = "switch.sock";
 /// The notification socket of the switch's monitor, which shares its run directory with the first node's

@@ -175,7 +175,7 @@ fn samples() -> [&'static str; 2] {
          --host-loopback-port=5432 --node-port-address=127.0.0.2 --max-pods=1 --forwarder-port=2 --volume-dir=/v --egress=pasta \
          --proxy-mode=userspace --on-demand-endpoints=1 --allowed-unsafe-sysctls=kernel.msg* --seccomp-default=false \
          --swap-behavior=LimitedSwap --eviction-hard=memory.available<500Mi,nodefs.available<7.5% \
-         --eviction-pressure-transition-period=1500ms --drain-timeout=0s --insecure-registry=r.test --registry-mirror=*=m.test \
+         --eviction-pressure-transition-period=1500ms --drain-timeout=0s --insecure-registry=r.test --registry-service=ops/* --registry-mirror=*=m.test \
          --private-registry=/r --ingress-address=127.0.0.3 --ingress-http-port=3 --ingress-https-port=4 \
          --ingress-trusted-proxy=10.5.0.1 --ingress-response-timeout=24h --ingress-access-log --kubelet-port=off \
          --kubelet-address=127.0.0.4 --cdi-dir=/d --device-share=a.test/gpu=0",

@@ -93,6 +93,19 @@ pub fn registry(text: &str) -> anyhow::Result<String> {
     Ok(text.trim().to_owned())
 }
 
+pub fn registry_service(text: &str) -> Result<String, String> {
+    let is_label = |name: &str| {
+        let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+        (1..=63).contains(&name.len()) && name.bytes().all(is_allowed)
+    };
+    match text.trim().split_once('/') {
+        Some((namespace, name)) if is_label(namespace) && (name == "*" || is_label(name)) => {
+            Ok(text.trim().to_owned())
+        }
+        _ => Err("expected NAMESPACE/NAME of a Service, or NAMESPACE/*".to_owned()),
+    }
+}
+
 pub fn mirror(text: &str) -> Result<(String, String), String> {
     let (registry, mirror) = text.split_once('=').ok_or("expected REGISTRY=MIRROR")?;
     skiff_image::check_mirror(registry, mirror).map_err(|error| format!("{error:#}"))?;

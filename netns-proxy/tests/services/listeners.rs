@@ -6,7 +6,7 @@ use rustix::{
     event::{PollFd, PollFlags},
     net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags},
 };
-use skiff_netns_proxy::{Claimant, PortGuard, Reserved, netns::Locality};
+use skiff_netns_proxy::{PortGuard, Reserved, Ruling, netns::Locality};
 use tokio::{io::Interest, net::UnixDatagram};
 
 use super::*;
@@ -184,14 +184,12 @@ async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_th
     Ok(())
 }
 
-/// Reserves every port of the host.
-struct Everything;
+/// Gives every listener on the host the same ruling.
+struct Uniform(parking_lot::Mutex<Ruling>);
 
-impl PortGuard for Everything {
-    fn check(&self, _: Claimant<'_>, _: Protocol, _: SocketAddr) -> Result<(), Reserved> {
-        Err(Reserved {
-            owner: "the test".into(),
-        })
+impl PortGuard for Uniform {
+    fn rule(&self, _: &str, _: Protocol, _: SocketAddr) -> Ruling {
+        self.0.lock().clone()
     }
 }
 
@@ -200,15 +198,29 @@ async fn a_reserved_port_is_closed_and_stays_closed_while_the_cluster_address_wo
     let (proxy, to, external) = (proxy()?, service_address(), service_address());
     let mut web = service(to, Protocol::Tcp, ready(&[backend(1).await?.0]));
     web.external = vec![external.ip()];
+    let (guard, start) = (
+        Arc::new(Uniform(Ruling::Omitted.into())),
+        std::time::Instant::now(),
+    );
+    proxy.set_guard(guard.clone());
+    proxy.set(web.clone()).await?;
+    ensure!(!proxy.may_have_accepted(external, start));
+    *guard.0.lock() = Ruling::Granted;
     proxy.set(web.clone()).await?;
     ensure!(ask(external).await? == 1);
-    ensure!(proxy.set_guard(Arc::new(Everything)).await == ["default/web"]);
+    ensure!(proxy.may_have_accepted(external, std::time::Instant::now()));
+    *guard.0.lock() = Ruling::Refused(Reserved {
+        owner: "the test".into(),
+    });
+    proxy.close_revoked().await;
+    ensure!(proxy.may_have_accepted(external, start));
+    ensure!(!proxy.may_have_accepted(external, std::time::Instant::now()));
     let error = proxy.set(web).await.unwrap_err();
     ensure!(error.address == external && error.source.to_string() == "the port is reserved for the test");
     ensure!(ask(external).await.unwrap_err().kind() == io::ErrorKind::ConnectionRefused);
     ensure!(
         proxy
-            .host_listener(external, Locality::Assigned, &[])
+            .host_listener("server", external, Locality::Assigned, &[])
             .await
             .is_err()
     );

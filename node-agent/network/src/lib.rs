@@ -12,6 +12,7 @@
 
 mod added_ranges;
 mod address;
+mod address_changes;
 mod announce;
 mod egress;
 mod features;
@@ -67,6 +68,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 pub use address::{DualRange, PodAddress};
+pub use address_changes::AddressChanges;
 pub use egress::{
     MachineAccess, MachineRoute, OFFLINE_ADDRESS, Obstacle as EgressObstacle, Status as EgressStatus,
     Way as EgressMode,

@@ -60,13 +60,27 @@ impl LocalAddresses {
         self.0.iter().map(|entry| entry.net.addr())
     }
 
-    /// Whether the machine has `address`. An IPv4 address of the loopback interface stands for its whole subnet, such as 127.0.0.0/8.
-    pub fn contains(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        self.0.iter().any(|entry| {
-            let has_subnet = entry.interface == LOOPBACK && address.is_ipv4();
-            entry.net.addr() == address || has_subnet && entry.net.contains(&address)
+    /// Returns each address as a range. An IPv4 address of the loopback interface stands for its whole subnet, such as 127.0.0.0/8.
+    pub fn ranges(&self) -> impl Iterator<Item = IpNet> {
+        self.0.iter().map(|entry| {
+            let has_subnet = entry.interface == LOOPBACK && entry.net.addr().is_ipv4();
+            if has_subnet {
+                entry.net
+            } else {
+                entry.net.addr().into()
+            }
         })
+    }
+
+    /// Whether the machine has `address`.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        self.ranges().any(|range| range.contains(&address.to_canonical()))
+    }
+
+    /// Returns the [stable](Self::stable) addresses without the floating ones, which belong to the API or to a load balancer.
+    pub fn lasting(&self) -> impl Iterator<Item = IpAddr> {
+        let own = self.stable_entries().filter(|entry| entry.owner.is_none());
+        own.map(|entry| entry.net.addr())
     }
 
     /// Returns the addresses under which other machines may know this one, in the kernel's order. That leaves out loopback and

@@ -29,7 +29,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The objects that need ports on the machine.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Demand {
-    /// The Services of the types NodePort and LoadBalancer, oldest first.
+    /// The Services of the types NodePort and LoadBalancer, in the order of their names.
     pub exposed: Vec<Arc<Service>>,
     /// The Service that lists the ports of all Gateways.
     pub gateway_marker: Option<Arc<Service>>,
@@ -47,7 +47,7 @@ impl Demand {
             let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
             matches!(kind, Some("NodePort" | "LoadBalancer"))
         });
-        services.sort_by_key(|service| (service.creation_timestamp(), service.uid()));
+        services.sort_by_key(|service| (service.namespace(), service.name_any()));
         self.exposed = services;
     }
 }

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -16,7 +16,10 @@ use skiff_netns_proxy::{
     self as proxy, Backend, Dialer, Handover, Protocol, Proxy, netns::Namespace, succession::Loading,
 };
 use skiff_protocol::gateway::SERVICE_ANNOTATION;
-use skiff_traffic::{Finder, Problem, Problems, low_port_advice, set_on_free_ports};
+use skiff_traffic::{
+    Finder, Problem, Problems, low_port_advice, owner_of,
+    ports::{self, Claim, Greeting, Policy, Ports, Role},
+};
 use tokio::{sync::watch, time::sleep};
 
 use super::{
@@ -28,7 +31,7 @@ use super::{
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const FINDER: Finder = Finder::Shared("skiff-switch");
 
-type Ports = BTreeSet<(Protocol, u16)>;
+type Numbers = BTreeSet<(Protocol, u16)>;
 
 struct RouterDialer(Arc<Namespace>);
 
@@ -50,14 +53,13 @@ pub(super) struct Publisher {
 /// A service of the proxy, and the objects that lack something if it cannot listen.
 struct Publication<'a> {
     service: proxy::Service,
+    role: Role,
     owner: Owner<'a>,
 }
 
 enum Owner<'a> {
     /// A Service, with the type whose ports these are: `NodePort` or `LoadBalancer`.
     Service(&'static str, &'a Service),
-    /// A load balancer's second address, 127.0.0.1. Another cluster may have the port there, and the Service works without it.
-    Localhost,
     Ingresses,
 }
 
@@ -85,7 +87,14 @@ impl Publisher {
             handover,
         })?;
         let proxy = slot.get_or_init(|| Arc::new(proxy));
-        let (mut published, mut ceded) = (BTreeSet::new(), BTreeMap::new());
+        let policy = Policy {
+            is_local_only: false,
+            registry_services: self.config.registries.services.clone(),
+        };
+        let own = ports::of_programs(&self.config.loopback_ports, &self.config.registries.addresses);
+        let ports = Arc::new(Ports::open(self.config.holders_file.clone(), policy, own));
+        proxy.set_guard(Arc::clone(&ports) as _);
+        let mut published = BTreeSet::<String>::new();
         loop {
             let current = demand.borrow_and_update().clone();
             let nodes = self.nodes.borrow_and_update().clone();
@@ -94,10 +103,12 @@ impl Publisher {
             // Services are removed first, because a port may move from one to another.
             for name in published.difference(&names) {
                 proxy.remove(name).await;
-                ceded.remove(name);
             }
+            claim(&ports, &wanted, &published);
+            ports.commit(proxy).await;
             published = names;
-            let is_complete = self.publish(proxy, wanted, &current, &problems, &mut ceded).await;
+            let is_complete = self.publish(proxy, &ports, wanted, &current, &problems).await;
+            ports.commit(proxy).await;
             if loading.take().is_some() {
                 let proxy = Arc::clone(proxy);
                 tokio::spawn(async move { proxy.close_unwanted().await });
@@ -110,47 +121,34 @@ impl Publisher {
         }
     }
 
-    /// Opens the listeners, and reports those that fail. Returns whether all are open. `ceded` has the ports that each
-    /// [`Owner::Localhost`] has left to others.
+    /// Opens the listeners, and reports those that fail. Returns whether all are open.
     async fn publish(
         &self,
         proxy: &Proxy,
+        ports: &Ports,
         wanted: Vec<Publication<'_>>,
         demand: &Demand,
         problems: &Problems,
-        ceded: &mut BTreeMap<String, BTreeSet<u16>>,
     ) -> bool {
         let (mut errors, mut of_services, mut of_ingresses) = (Vec::new(), Vec::new(), Vec::new());
         let mut is_complete = true;
-        for Publication { mut service, owner } in wanted {
-            let shared = remove_shared_ports(&mut service, &self.config.loopback_ports);
-            if matches!(owner, Owner::Localhost) {
-                let ceded = ceded.entry(service.name.clone()).or_default();
-                set_on_free_ports(proxy, service, ceded).await;
+        for Publication { service, owner, .. } in wanted {
+            let Err(error) = ports.listen(proxy, service).await else {
                 continue;
-            }
-            let failure = match (proxy.set(service).await, shared) {
-                (Ok(()), None) => continue,
-                (Ok(()), Some(port)) => {
-                    format!("keeps port {port} for the program that --host-loopback-port names")
-                }
-                (Err(error), _) => {
-                    is_complete = false;
-                    let cause = low_port_advice(&error.source, error.address.port());
-                    format!(
-                        "cannot listen on {}: {}",
-                        error.address,
-                        cause.unwrap_or(error.source.to_string())
-                    )
-                }
             };
+            is_complete = false;
+            let cause = low_port_advice(&error.source, error.address.port());
+            let failure = format!(
+                "cannot listen on {}: {}",
+                error.address,
+                cause.unwrap_or(error.source.to_string())
+            );
             let message = format!("the machine {failure}");
             match owner {
                 Owner::Service(kind, service) => {
                     errors.push(format!("{kind}: {failure}"));
                     of_services.push(Problem::of(service, "FailedToListen", message));
                 }
-                Owner::Localhost => {}
                 Owner::Ingresses => {
                     errors.push(format!("Ingress: {failure}"));
                     let problem =
@@ -166,21 +164,27 @@ impl Publisher {
     }
 }
 
-/// Takes from a service the TCP ports on 127.0.0.1 at which pods expect a program of the machine, so that no tenant gets those connections.
-/// Returns one such port.
-fn remove_shared_ports(service: &mut proxy::Service, shared: &[u16]) -> Option<u16> {
-    let covers =
-        |ip: &IpAddr| ip.is_unspecified() || *ip == Ipv4Addr::LOCALHOST || *ip == Ipv6Addr::LOCALHOST;
-    let is_on_localhost = service.host_addresses.is_empty() || service.host_addresses.iter().any(covers);
-    let is_shared = |port: &mut proxy::Port| {
-        is_on_localhost && port.protocol == Protocol::Tcp && shared.contains(&port.port)
-    };
-    Vec::from_iter(service.ports.extract_if(.., is_shared))
-        .first()
-        .map(|port| port.port)
+/// Replaces the claims of the services `published` with those of `wanted`. A load balancer that shows no node only keeps what it holds.
+fn claim(ports: &Ports, wanted: &[Publication<'_>], published: &BTreeSet<String>) {
+    let mut claims: BTreeMap<&str, Vec<Claim>> = published
+        .iter()
+        .map(|name| (owner_of(name), Vec::new()))
+        .collect();
+    for Publication { service, role, .. } in wanted {
+        let (owner, mut own) = (owner_of(&service.name), Claim::of_host_ports(*role, service));
+        let has_nodes = service.ports.iter().any(|port| !port.backends.is_empty());
+        own.retain(|claim| has_nodes || ports.holds(owner, claim));
+        claims.entry(owner).or_default().extend(own);
+    }
+    ports.forget(|owner, _| !claims.contains_key(owner));
+    for (owner, claims) in claims {
+        ports.claim(owner, claims);
+    }
+    // Every service is set in each round, so the switch has no use for this list.
+    ports.take_affected();
 }
 
-/// Returns the proxy's services, in the order in which they get contested ports.
+/// Returns the proxy's services.
 fn publications<'a>(config: &SwitchConfig, demand: &'a Demand, nodes: &[Ipv4Addr]) -> Vec<Publication<'a>> {
     let ingress = [config.ingress.http_port, config.ingress.https_port]
         .into_iter()
@@ -199,6 +203,8 @@ fn publications<'a>(config: &SwitchConfig, demand: &'a Demand, nodes: &[Ipv4Addr
             ingress.chain(gateways).collect(),
             nodes,
         ),
+        // The switch passes these ports on as they are, whether they are the Ingress's or a Gateway's.
+        role: Role::Ingress(Greeting::Opaque),
         owner: Owner::Ingresses,
     }];
     let name = |object: &Service, suffix| {
@@ -217,36 +223,34 @@ fn publications<'a>(config: &SwitchConfig, demand: &'a Demand, nodes: &[Ipv4Addr
                 ports,
                 nodes,
             ),
+            role: Role::NodePort,
             owner: Owner::Service("NodePort", object),
         });
     }
-    for object in &demand.exposed {
+    for object in demand.exposed.iter().filter(|object| is_balancer(object)) {
         let shown = balancer_nodes(object, nodes);
-        if shown.is_empty() {
-            continue;
-        }
-        let mut add = |suffix, address: IpAddr, owner| {
+        let mut add = |suffix, address: IpAddr, role| {
             let ports = ports_of(object, |port| Some(port.port)).collect();
             let service = service(&name(object, suffix), &[address], ports, &shown);
-            all.push(Publication { service, owner });
+            let owner = Owner::Service("LoadBalancer", object);
+            all.push(Publication { service, role, owner });
         };
-        add(
-            "load-balancer",
-            config.balancer_address,
-            Owner::Service("LoadBalancer", object),
-        );
+        add("load-balancer", config.balancer_address, Role::Balancer);
         if config.balancer_address != Ipv4Addr::LOCALHOST {
-            add("localhost", Ipv4Addr::LOCALHOST.into(), Owner::Localhost);
+            add("localhost", Ipv4Addr::LOCALHOST.into(), Role::Spare);
         }
     }
     all
 }
 
-/// Returns those of `nodes` whose addresses a load balancer shows. The ports of a Gateway's Service are opened with the Ingress's.
+/// Whether a Service is a load balancer. The ports of a Gateway's Service are opened with the Ingress's.
+fn is_balancer(service: &Service) -> bool {
+    let kind = service.spec.as_ref().and_then(|spec| spec.type_.as_deref());
+    kind == Some("LoadBalancer") && !service.annotations().contains_key(SERVICE_ANNOTATION)
+}
+
+/// Returns those of `nodes` whose addresses a load balancer shows.
 fn balancer_nodes(service: &Service, nodes: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
-    if service.annotations().contains_key(SERVICE_ANNOTATION) {
-        return Vec::new();
-    }
     let balancer = service
         .status
         .as_ref()
@@ -258,7 +262,7 @@ fn balancer_nodes(service: &Service, nodes: &[Ipv4Addr]) -> Vec<Ipv4Addr> {
     shown.filter(|ip| nodes.contains(ip)).collect()
 }
 
-fn service(name: &str, addresses: &[IpAddr], ports: Ports, nodes: &[Ipv4Addr]) -> proxy::Service {
+fn service(name: &str, addresses: &[IpAddr], ports: Numbers, nodes: &[Ipv4Addr]) -> proxy::Service {
     let port = |(protocol, port)| {
         let backend = |node: &Ipv4Addr| Backend {
             address: (*node, port).into(),

@@ -28,7 +28,7 @@ use skiff_netns_proxy::{
 use skiff_pod::supervisors;
 use skiff_pod_network::{DualRange, EgressMode, MachineAccess, lan::Lan};
 use skiff_support::chain;
-use skiff_traffic::{DataPath, IngressConfig};
+use skiff_traffic::{DataPath, IngressConfig, RegistryConfig};
 use tokio::{io::AsyncWriteExt as _, net::UnixListener, sync::watch};
 use tracing::info;
 
@@ -72,6 +72,10 @@ pub struct SwitchConfig {
     pub balancer_address: IpAddr,
     /// The TCP ports of the machine's loopback that pods reach.
     pub loopback_ports: Vec<u16>,
+    /// The registries whose ports on the machine no Service gets.
+    pub registries: RegistryConfig,
+    /// The file in which the holders of the machine's ports outlast the switch.
+    pub holders_file: PathBuf,
     /// The servers and agents that run already, as node number and PID.
     pub processes: Vec<(u8, u32)>,
     /// The agents' run directories, where pods may run without an agent.

@@ -127,7 +127,7 @@ async fn try_bring_up(
             })
             .context("start the Service proxy")?;
             proxy.set_lock_file(context.config.run_dir.join("services.lock"));
-            services::reserved::guard(context, &proxy).await;
+            proxy.set_guard(Arc::clone(&context.ports) as _);
             context.proxy.get_or_init(|| Arc::new(proxy))
         }
     };

@@ -1,7 +1,7 @@
 //! Settings of a node's traffic.
 
 use std::{
-    net::{IpAddr, Ipv4Addr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -9,6 +9,8 @@ use std::{
 
 use ipnet::IpNet;
 use skiff_pod_network::{DualRange, EgressMode, MachineRoute};
+
+use crate::RegistryServices;
 
 /// Settings of the pod network, Services and the Ingress.
 #[derive(Clone, Debug)]
@@ -45,6 +47,17 @@ pub struct Config {
     pub own_ports: OwnPorts,
     /// How the cluster and the machine's loopback reach each other.
     pub loopback: LoopbackConfig,
+    /// The registries that no certificate vouches for.
+    pub registries: RegistryConfig,
+}
+
+/// The registries that a node pulls from over plain HTTP, or without verifying a certificate.
+#[derive(Clone, Debug, Default)]
+pub struct RegistryConfig {
+    /// The addresses and ports that the node's settings name.
+    pub addresses: Vec<SocketAddr>,
+    /// The objects of the cluster that may be such registries.
+    pub services: RegistryServices,
 }
 
 /// How the cluster and the machine's loopback reach each other. By default they do not.

@@ -17,6 +17,7 @@ use crate::{
     config::Config,
     events::Problems,
     http_ports::{HttpPorts, Place, Port},
+    ports::Ports,
 };
 
 pub(crate) struct Context {
@@ -25,8 +26,8 @@ pub(crate) struct Context {
     pub tasks: Tasks,
     /// The faults that have a Warning event while they last.
     pub problems: Problems,
-    /// The port that the kubelet endpoint has bound; 0 if it is off.
-    pub kubelet_port: u16,
+    /// The owners of the host's ports.
+    pub ports: Arc<Ports>,
     /// The pod network, which is set once when it is up.
     pub network: watch::Sender<Option<Arc<PodNetwork>>>,
     pub proxy: OnceLock<Arc<Proxy>>,
@@ -35,7 +36,7 @@ pub(crate) struct Context {
     pub lacks_policies: Arc<std::sync::atomic::AtomicBool>,
     /// The addresses in the status of all Nodes; `None` until those are listed.
     pub node_addresses: watch::Sender<Option<BTreeSet<IpAddr>>>,
-    /// The external and load balancer addresses of all Services; `None` until those are listed.
+    /// The load balancer addresses of all Services; `None` until those are listed.
     pub service_addresses: watch::Sender<Option<BTreeSet<IpAddr>>>,
 }
 
@@ -59,9 +60,10 @@ impl Context {
         self.network.borrow().clone()
     }
 
-    /// Makes the HTTP proxy serve a port of the host, unless it does already.
+    /// Makes the HTTP proxy serve a port of the host that `owner` holds, unless it does already.
     pub async fn open_http_port(
         &self,
+        owner: &str,
         http: &skiff_ingress::Proxy,
         place: Place,
         port: u16,
@@ -69,7 +71,14 @@ impl Context {
         let binder = self
             .proxy()
             .ok_or_else(|| io::Error::other("the Service proxy is not running"))?;
-        self.http_ports.open(binder, http, place, port).await
+        self.http_ports.open(binder, owner, http, place, port).await
+    }
+
+    /// Makes changed claims on ports take effect. Without a proxy nothing listens, and the first Services commit them.
+    pub async fn commit_ports(&self) {
+        if let Some(proxy) = self.proxy() {
+            self.ports.commit(proxy).await;
+        }
     }
 
     /// Returns the addresses at which pods reach the machine.

@@ -1,6 +1,7 @@
 //! The host ports of pods, which the Service proxy serves.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr},
     sync::Arc,
@@ -18,7 +19,11 @@ use tokio::task::AbortHandle;
 use crate::{
     context::Context,
     events::{Finder, Problem},
+    ports::{Claim, Role},
 };
+
+/// The interval at which the host ports that pods held under the previous agent are checked against the node's pods.
+const REMEMBERED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Listens on the host ports of a pod, if it has any. The task ends when it listens on all of them.
 pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Option<AbortHandle> {
@@ -26,9 +31,15 @@ pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Op
     if services.is_empty() {
         return None;
     }
+    for service in &services {
+        context
+            .ports
+            .claim(&service.name, Claim::of_host_ports(Role::HostPort, service));
+    }
     let (context, pod) = (Arc::clone(context), Arc::clone(pod));
     let task = tokio::spawn(async move {
         let Some(proxy) = context.proxy() else { return };
+        context.ports.commit(proxy).await;
         listen(proxy, services, |failures| report(&context, &pod, failures)).await;
     });
     Some(task.abort_handle())
@@ -131,10 +142,45 @@ fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<S
 /// Stops listening on the host ports of a pod.
 pub(crate) async fn close(context: &Context, pod: &Pod) {
     report(context, pod, Vec::new());
-    if let Some(proxy) = context.proxy() {
-        for service in host_ports(pod, Ipv4Addr::UNSPECIFIED, None) {
+    let services = host_ports(pod, Ipv4Addr::UNSPECIFIED, None);
+    for service in &services {
+        if let Some(proxy) = context.proxy() {
             proxy.remove(&service.name).await;
         }
+        context.ports.claim(&service.name, Vec::new());
+    }
+    if !services.is_empty() {
+        context.commit_ports().await;
+    }
+}
+
+/// Releases the host ports of the pods that have gone since the previous agent held them. A pod that is still to start keeps its own.
+/// Ends when no host port is only remembered.
+pub(crate) async fn release_remembered(
+    context: &Context,
+    are_pods_listed: impl Fn() -> bool,
+    local_pods: impl Fn() -> Vec<Arc<Pod>>,
+) {
+    while context.ports.remembers(Role::HostPort) {
+        tokio::time::sleep(REMEMBERED_INTERVAL).await;
+        if !are_pods_listed() {
+            continue;
+        }
+        let mut pods = local_pods();
+        pods.retain(|pod| {
+            !matches!(
+                pod.status.as_ref().and_then(|status| status.phase.as_deref()),
+                Some("Succeeded" | "Failed")
+            )
+        });
+        let services = pods
+            .iter()
+            .flat_map(|pod| host_ports(pod, Ipv4Addr::UNSPECIFIED, None));
+        let wanted: BTreeSet<_> = services.map(|service| service.name).collect();
+        context
+            .ports
+            .forget(|owner, role| role == Role::HostPort && !wanted.contains(owner));
+        context.commit_ports().await;
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use skiff_ingress::Server;
-use skiff_netns_proxy::{Proxy, netns::Locality};
+use skiff_netns_proxy::{ClosedListeners, Proxy, netns::Locality};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -31,14 +31,18 @@ pub(crate) struct Port {
     server: Server,
     /// A duplicate of the server's socket.
     socket: TcpListener,
+    closed: Arc<ClosedListeners>,
 }
 
 impl Port {
     /// Releases the port. After its last user it closes at once, and requests finish in the background.
     pub fn close(self: Arc<Self>) {
+        // The port is noted before it stops counting as open, and again once it accepts nothing more.
+        self.closed.note(self.address);
         if let Some(port) = Arc::into_inner(self) {
             tokio::spawn(port.server.stop(DRAIN_TIMEOUT));
             shut_down(&port.socket);
+            port.closed.note(port.address);
         }
     }
 }
@@ -57,10 +61,23 @@ pub(crate) struct HttpPorts {
 }
 
 impl HttpPorts {
-    /// Makes `http` serve a port, unless it does already.
+    /// Whether an open port gets the connections to the local address `to`.
+    pub async fn serves(&self, to: SocketAddr) -> bool {
+        let open = self.open.lock().await;
+        let mut places = open
+            .iter()
+            .filter(|((_, number), port)| *number == to.port() && port.strong_count() > 0);
+        places.any(|((place, _), _)| match place {
+            Place::Node(None) => true,
+            Place::Node(Some(ip)) | Place::Pool(ip) => ip.is_unspecified() || *ip == to.ip(),
+        })
+    }
+
+    /// Makes `http` serve a port that `owner` holds, unless it does already.
     pub async fn open(
         &self,
         binder: &Proxy,
+        owner: &str,
         http: &skiff_ingress::Proxy,
         place: Place,
         number: u16,
@@ -73,7 +90,7 @@ impl HttpPorts {
         let same_number = open.iter().filter(|((_, other), _)| *other == number);
         let siblings: Vec<_> = same_number.filter_map(|(_, port)| port.upgrade()).collect();
         let sockets: Vec<_> = siblings.iter().map(|port| &port.socket).collect();
-        let bound = bind(binder, place, number, &sockets).await;
+        let bound = bind(binder, owner, place, number, &sockets).await;
         // The other users of the siblings may have left meanwhile, so these may be the last references.
         siblings.into_iter().for_each(Port::close);
         let original = bound?;
@@ -92,18 +109,25 @@ impl HttpPorts {
             address,
             server,
             socket,
+            closed: binder.closed_listeners(),
         });
-        open.insert((place, number), Arc::downgrade(&port));
+        open.insert((place, address.port()), Arc::downgrade(&port));
         Ok(port)
     }
 }
 
-async fn bind(binder: &Proxy, place: Place, port: u16, siblings: &[&TcpListener]) -> io::Result<TcpListener> {
+async fn bind(
+    binder: &Proxy,
+    owner: &str,
+    place: Place,
+    port: u16,
+    siblings: &[&TcpListener],
+) -> io::Result<TcpListener> {
     let locality = match place {
         Place::Pool(_) => Locality::Foreign,
         _ => Locality::Assigned,
     };
-    let listen = |ip: IpAddr| binder.host_listener((ip, port).into(), locality, siblings);
+    let listen = |ip: IpAddr| binder.host_listener(owner, (ip, port).into(), locality, siblings);
     if let Place::Pool(ip) | Place::Node(Some(ip)) = place {
         return listen(ip).await;
     }

@@ -9,6 +9,7 @@
 //! API server ──resolved Gateways─────────► gateway ───► skiff-ingress, netns-proxy (UDP)
 //! API server ──Nodes─────────────────────► peers ─────► pod network (tunnel), relay (streams between agents)
 //! API server ──policies, pods────────────► policy ────► pod network (rules)
+//! claims of all listeners on the host────► ports ─────► netns-proxy (which of them may open), image pulls
 //! API server ◄─demands, activity────────── sleep ◄───── netns-proxy (held clients)
 //! ```
 
@@ -28,6 +29,7 @@ mod ingress;
 mod peers;
 mod pod_network;
 mod policy;
+pub mod ports;
 mod relay;
 mod services;
 mod sleep;
@@ -36,10 +38,11 @@ mod status;
 use std::{
     collections::BTreeMap,
     io,
+    net::SocketAddr,
     os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use k8s_openapi::api::core::v1::Pod;
@@ -57,13 +60,13 @@ use tokio::{
 use tracing::{Instrument as _, warn};
 
 pub use self::{
-    config::{Config, IngressConfig, LoopbackConfig, OwnPorts},
+    config::{Config, IngressConfig, LoopbackConfig, OwnPorts, RegistryConfig},
     data_path::DataPath,
     events::{Finder, Problem, Problems},
     host_ports::{low_port_advice, lowest_unprivileged_port},
     pod_network::destroy_network,
-    services::reserved::release_inherited,
-    services::set_on_free_ports,
+    ports::{RegistryServices, own::release_inherited},
+    services::owner_of,
     status::NetworkStatus,
 };
 use self::{context::Context, services::host_network};
@@ -113,11 +116,12 @@ pub struct Running {
 }
 
 impl Starter {
-    /// Starts the watches, and brings the network up in the background. `local_pods` returns the pods of this node, and `handover` has
-    /// the listeners of the previous agent.
+    /// Starts the watches, and brings the network up in the background. `local_pods` returns the pods of this node, which are all
+    /// of them once `are_pods_listed`. `handover` has the listeners of the previous agent.
     pub fn start(
         self,
         local_pods: impl Fn() -> Vec<Arc<Pod>> + Send + Sync + 'static,
+        are_pods_listed: impl Fn() -> bool + Send + Sync + 'static,
         handover: Handover,
     ) -> Running {
         let Traffic {
@@ -135,7 +139,12 @@ impl Starter {
                 .report(reporter.node.client.clone(), &file)
                 .await {}
         });
-        policy::start(Arc::clone(&context), local_pods, self.pod_events);
+        let local_pods = Arc::new(local_pods);
+        let (releasing, pods) = (Arc::clone(&context), Arc::clone(&local_pods));
+        context.tasks.spawn_until_stop(async move {
+            host_ports::release_remembered(&releasing, are_pods_listed, &*pods).await;
+        });
+        policy::start(Arc::clone(&context), move || local_pods(), self.pod_events);
         let (outputs, outputs_up) = watch::channel(None);
         let released = services::start(Arc::clone(&context), Arc::clone(&services), outputs_up);
         let bring_up = bring_up::run(Arc::clone(&context), status, outputs, handover, services, ingress);
@@ -161,11 +170,11 @@ impl Traffic {
         let (policies, pod_events) = mpsc::unbounded_channel();
         let traffic = Self {
             context: Arc::new(Context {
+                ports: Arc::new(ports::Ports::of_agent(&config, &node, kubelet_port)),
                 config,
                 problems: Problems::new(&node.name),
                 node,
                 tasks: tasks.clone(),
-                kubelet_port,
                 network: watch::Sender::new(None),
                 proxy: OnceLock::new(),
                 lacks_policies: Arc::default(),
@@ -259,6 +268,20 @@ impl Traffic {
     /// Listens on the host ports of a pod; `None` if it has none. The task retries ports that are taken, and ends when it has all.
     pub fn open_host_ports(&self, pod: &Arc<Pod>, address: PodAddress) -> Option<AbortHandle> {
         host_ports::open(&self.context, pod, address)
+    }
+
+    /// Checks that a pull may take the server at `address` for the registry `host`, although no certificate vouches for it. The check
+    /// covers connections that began at `since` or later.
+    ///
+    /// # Errors
+    /// The server may be an object of the cluster that the administrator has not allowed.
+    pub async fn check_registry(
+        &self,
+        host: &str,
+        address: SocketAddr,
+        since: Instant,
+    ) -> Result<(), ports::UntrustedRegistry> {
+        ports::check_registry(&self.context, &self.services, host, address, since).await
     }
 
     /// Returns whether the cluster may have a NetworkPolicy.

@@ -7,7 +7,7 @@ use skiff_node_agent::EgressMode;
 use super::{DeviceArgs, IngressArgs, KubeletArgs};
 use crate::settings::{
     key::settings,
-    values::{absolute, duration, item, label, mirror, registry, sysctls},
+    values::{absolute, duration, item, label, mirror, registry, registry_service, sysctls},
 };
 
 /// How pods reach the world.
@@ -123,6 +123,9 @@ settings! {
         /// Mirror of a registry (* for all), tried before it: a host, host:port or a URL, with or without a path
         #[arg(long, value_name = "REGISTRY=MIRROR", value_parser = mirror)]
         pub registry_mirror: Vec<(String, String)> => (OneStart, No),
+        /// Service of the cluster that pulls may use as a registry without a verified certificate; NAMESPACE/* for all of a namespace
+        #[arg(long, value_name = "NAMESPACE/NAME", value_delimiter = ',', value_parser = registry_service)]
+        pub registry_service: Vec<String> => (OneStart, No),
         /// Mirrors, logins and certificates of registries, as in k3s's registries.yaml
         #[arg(long, value_name = "FILE", value_parser = absolute)]
         pub private_registry: Option<PathBuf> => (Remembered, ByFile),

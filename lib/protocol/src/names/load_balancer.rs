@@ -2,6 +2,8 @@
 
 /// Label of a Node that load balancers leave out.
 pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// Annotation of a Service: the comma-separated ranges of its load balancer's clients, if `loadBalancerSourceRanges` is empty.
+pub const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// Condition of a Service: its address is from the pool, so agents may announce it.
 pub const FROM_POOL: &str = "skiff.dev/AddressFromPool";
 /// Annotation of a Node: the comma-separated UIDs of the Services that it can listen for at its own addresses.
@@ -12,3 +14,5 @@ pub const LOWEST_PORT: &str = "skiff.dev/lowest-port";
 pub const LOOPBACK_ADDRESS: &str = "skiff.dev/load-balancer-address";
 /// Name prefix of the Leases in `kube-system` by which nodes elect the one that announces an address. The address follows.
 pub const LEASE_PREFIX: &str = "load-balancer.";
+/// Annotation of a Node: the comma-separated addresses of the pool that Services show, and that its machine neither has nor can announce.
+pub const MISSING_ADDRESSES: &str = "skiff.dev/missing-pool-addresses";

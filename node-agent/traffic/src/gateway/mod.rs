@@ -83,6 +83,7 @@ impl Controller {
             .is_ok_and(|has| *has == Some(false))
         {
             loaded.cancel();
+            sockets::release_remembered(&self.context).await;
             self.publish(Report::default());
             let _ = has_gateways.wait_for(|has| *has == Some(true)).await;
         }
@@ -108,10 +109,11 @@ impl Controller {
             }
             loaded.cancel();
             // Clients of the Ingress may be queued on a shared port, so ports open only once the Ingress has its routes too.
-            let ingress = self.ingress.borrow().clone();
-            if let Some(ingress) = ingress.filter(|_| is_configured) {
-                let wanted = sockets::wanted(&self.tables, &self.backends, &ingress);
-                let report = self.sockets.reconcile(&self.context, &self.proxy, wanted).await;
+            if is_configured && self.ingress.borrow().is_some() {
+                let report = self
+                    .sockets
+                    .reconcile(&self.context, &self.proxy, &self.tables, &self.backends)
+                    .await;
                 self.publish(report);
             }
         }

@@ -1,14 +1,14 @@
 //! Opens the ports of Gateways: TCP for the HTTP proxy, and UDP as services of the Service proxy.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::Arc,
     time::Duration,
 };
 
-use skiff_netns_proxy::{self as proxy, Backend, Claimant, Reserved, WeightedGroup};
+use skiff_netns_proxy::{self as proxy, Backend, Reserved, WeightedGroup};
 use skiff_protocol::gateway::{Listener, Protocol, Report, Socket};
 use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use tokio::time::Instant;
@@ -18,35 +18,54 @@ use super::{backends::Backends, tables::Tables};
 use crate::{
     context::Context,
     http_ports::{Place, Port},
-    ingress,
+    ports::{Claim, Greeting, Role},
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Whether the Ingress has a listener's port for another protocol.
-fn is_blocked(ingress: &ingress::Status, listener: &Listener) -> bool {
+/// Returns the name under which a Gateway has a port in the table of ports and in the Service proxy.
+fn owner(gateway: &str, socket: &Socket) -> String {
+    format!("{gateway}:gateway-{}", socket.port)
+}
+
+fn claim(context: &Context, listener: &Listener) -> Claim {
     let Socket { address, port, udp } = listener.socket;
-    let [is_http, is_https] =
-        [ingress.http, ingress.https].map(|open| open.is_some_and(|open| open.port() == port));
-    let differs = is_http && listener.protocol != Protocol::Http || is_https && !listener.protocol.is_tls();
-    address.is_none() && !udp && differs
+    let role = match listener.protocol {
+        _ if address.is_some() => Role::PoolGateway,
+        Protocol::Http => Role::Gateway(Greeting::Http),
+        protocol if protocol.is_tls() => Role::Gateway(Greeting::Tls),
+        _ => Role::Gateway(Greeting::Opaque),
+    };
+    let protocol = if udp {
+        proxy::Protocol::Udp
+    } else {
+        proxy::Protocol::Tcp
+    };
+    Claim::new(role, protocol, address.or(context.config.ingress.address), port)
 }
 
 /// The purpose that a socket is wanted for.
 #[derive(PartialEq)]
-pub(super) enum Demand {
+enum Demand {
     Tcp,
     /// The weight and the endpoints of each backend.
     Udp(Vec<(u32, Vec<Backend>)>),
-    Blocked,
+    /// The table of ports has refused the socket.
+    Refused(Reserved),
 }
 
 /// The wanted sockets, each with the `namespace/name` of a Gateway that listens on it.
 type Demands<'a> = BTreeMap<Socket, (&'a str, Demand)>;
 
-pub(super) fn wanted<'a>(tables: &'a Tables, backends: &Backends, ingress: &ingress::Status) -> Demands<'a> {
+fn wanted<'a>(context: &Context, tables: &'a Tables, backends: &Backends) -> Demands<'a> {
     let demands = tables.listeners().map(|(listener, route)| {
-        let demand = if listener.socket.udp {
+        let verdict = context.ports.ask(
+            &owner(&listener.gateway, &listener.socket),
+            claim(context, listener),
+        );
+        let demand = if let Err(reserved) = verdict {
+            Demand::Refused(reserved)
+        } else if listener.socket.udp {
             let shares = route
                 .iter()
                 .flat_map(|route| route.rules.first())
@@ -59,8 +78,6 @@ pub(super) fn wanted<'a>(tables: &'a Tables, backends: &Backends, ingress: &ingr
                 (share.weight, endpoints.unwrap_or_default())
             });
             Demand::Udp(shares.collect())
-        } else if is_blocked(ingress, listener) {
-            Demand::Blocked
         } else {
             Demand::Tcp
         };
@@ -82,24 +99,53 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Sockets {
     entries: BTreeMap<Socket, Entry>,
+    /// The owners that have claims in the table of ports.
+    owners: BTreeSet<String>,
     /// The time of the next attempt to open the sockets that failed.
     pub retry: Option<Instant>,
 }
 
 impl Sockets {
+    /// Makes the claims of all Gateways equal to their listeners.
+    async fn claim(&mut self, context: &Context, tables: &Tables) {
+        let mut claims: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for (listener, _) in tables.listeners() {
+            let (own, new) = (
+                claims
+                    .entry(owner(&listener.gateway, &listener.socket))
+                    .or_default(),
+                claim(context, listener),
+            );
+            if !own.contains(&new) {
+                own.push(new);
+            }
+        }
+        let earlier = std::mem::replace(&mut self.owners, claims.keys().cloned().collect());
+        // New claims come first, so that a port which passes from one Gateway to another is never free.
+        for (owner, claims) in claims {
+            context.ports.claim(&owner, claims);
+        }
+        for owner in earlier.difference(&self.owners) {
+            context.ports.claim(owner, Vec::new());
+        }
+        release_remembered(context).await;
+    }
+
     pub async fn reconcile(
         &mut self,
         context: &Context,
         http: &skiff_ingress::Proxy,
-        wanted: Demands<'_>,
+        tables: &Tables,
+        backends: &Backends,
     ) -> Report {
         let mut report = Report::default();
         let Some(binder) = context.proxy() else {
             return report;
         };
-        let name = |gateway: &str, socket: &Socket| format!("{gateway}:gateway-{}", socket.port);
+        self.claim(context, tables).await;
+        let wanted = wanted(context, tables, backends);
         let stays = |socket: &Socket, entry: &Entry| match wanted.get(socket) {
-            Some((gateway, Demand::Udp(_))) => entry.name == name(gateway, socket),
+            Some((gateway, Demand::Udp(_))) => entry.name == owner(gateway, socket),
             Some((_, demand)) => entry.demand == *demand,
             None => false,
         };
@@ -120,7 +166,7 @@ impl Sockets {
                 Some(known) if known.demand == demand && !(is_retry && known.failure.is_some()) => known,
                 known => {
                     let mut entry = Entry {
-                        name: name(gateway, &socket),
+                        name: owner(gateway, &socket),
                         demand,
                         port: None,
                         failure: None,
@@ -150,6 +196,12 @@ impl Sockets {
     }
 }
 
+/// Releases the ports that Gateways held under the previous agent and have not claimed again, and commits all claims.
+pub(super) async fn release_remembered(context: &Context) {
+    context.ports.forget(|_, role| role.is_of_gateway());
+    context.commit_ports().await;
+}
+
 impl Entry {
     async fn open(
         &mut self,
@@ -159,26 +211,20 @@ impl Entry {
         socket: Socket,
     ) -> io::Result<()> {
         let own = context.config.ingress.address;
-        let ip = socket.address.or(own).unwrap_or(Ipv6Addr::UNSPECIFIED.into());
-        let address = (ip, socket.port).into();
-        let check = |protocol| binder.check_port(Claimant::Gateway(&self.name), protocol, address);
         match &self.demand {
-            Demand::Blocked => Err(Reserved {
-                owner: "the built-in Ingress, with another protocol".to_owned(),
-            }
-            .into()),
+            Demand::Refused(reserved) => Err(reserved.clone().into()),
             Demand::Tcp => {
-                check(proxy::Protocol::Tcp)?;
                 let permit = DESCRIPTORS.take(Pool::Listeners, Holder::namespace_of(&self.name), 2)?;
                 let place = socket.address.map_or(Place::Node(own), Place::Pool);
-                self.port = Some((context.open_http_port(http, place, socket.port).await?, permit));
+                self.port = Some((
+                    context
+                        .open_http_port(&self.name, http, place, socket.port)
+                        .await?,
+                    permit,
+                ));
                 Ok(())
             }
             Demand::Udp(shares) => {
-                if let Err(reserved) = check(proxy::Protocol::Udp) {
-                    binder.remove(&self.name).await;
-                    return Err(reserved.into());
-                }
                 let groups = shares.iter().map(|(weight, backends)| WeightedGroup {
                     weight: *weight,
                     members: backends.iter().map(|backend| backend.address).collect(),
@@ -195,8 +241,8 @@ impl Entry {
                     .set_weighted(service, &groups)
                     .await
                     .map_err(|error| error.source)?;
-                // Without endpoints nothing is bound, so the port is tested. A port that another program has must not be reported, and so
-                // reserved.
+                // Without endpoints nothing is bound, so the port is tested. A port that another program has must not be reported as
+                // open.
                 match ip.filter(|_| groups.iter().all(|group| group.members.is_empty())) {
                     Some(ip) => {
                         binder

@@ -4,12 +4,14 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use serde::Serialize;
 use skiff_ingress::{IngressPorts, Proxy};
+use skiff_netns_proxy::Protocol;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::{
     context::Context,
     http_ports::{Place, Port},
+    ports::{Claim, Greeting, Role, ingress_owner, own},
 };
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,6 +20,40 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 enum Scheme {
     Http,
     Https,
+}
+
+impl Scheme {
+    fn greeting(self) -> Greeting {
+        match self {
+            Self::Http => Greeting::Http,
+            Self::Https => Greeting::Tls,
+        }
+    }
+
+    /// Claims the port `number` for this scheme, or withdraws the claim on a default port. A configured port is always claimed.
+    async fn claim(self, context: &Context, number: Option<u16>) -> io::Result<()> {
+        let (greeting, address) = (self.greeting(), context.config.ingress.address);
+        let mut claims = Vec::from_iter(own::of_ingress(&context.config, greeting));
+        // The configured port 0 stands for any, so the port that was opened needs a claim of its own.
+        let other = number.filter(|number| claims.iter().all(|claim| claim.address.port() != *number));
+        claims
+            .extend(other.map(|number| Claim::new(Role::Ingress(greeting), Protocol::Tcp, address, number)));
+        let (owner, last) = (ingress_owner(greeting), claims.last().copied());
+        context.ports.claim(owner, claims);
+        context.commit_ports().await;
+        Ok(last.map_or(Ok(()), |claim| context.ports.ask(owner, claim))?)
+    }
+}
+
+/// Whether the kernel lets this process listen on a TCP port, whoever has it now.
+async fn is_permitted(context: &Context, port: u16) -> bool {
+    let Some(binder) = context.proxy() else {
+        return true;
+    };
+    let tried = binder
+        .can_listen(&[], Protocol::Tcp, ([0_u8; 4], port).into())
+        .await;
+    !tried.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
 }
 
 /// Where the node listens, and why it cannot.
@@ -78,13 +114,12 @@ impl Listeners {
             Scheme::Http => (config.http_port, 80, 8080, "--ingress-http-port"),
             Scheme::Https => (config.https_port, 443, 8443, "--ingress-https-port"),
         };
-        let is_denied = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-        let mut port = configured.unwrap_or(standard);
-        let mut opened = self.open_port(context, proxy, scheme, port).await;
-        if configured.is_none() && opened.as_ref().is_err_and(is_denied) {
-            port = unprivileged;
-            opened = self.open_port(context, proxy, scheme, port).await;
-        }
+        let port = match configured {
+            Some(port) => port,
+            None if is_permitted(context, standard).await => standard,
+            None => unprivileged,
+        };
+        let opened = self.open_port(context, proxy, scheme, port).await;
         opened.map_err(|error| {
             let remedy = match error.kind() {
                 io::ErrorKind::AddrInUse => format!("; free it, or choose another with {flag}"),
@@ -109,7 +144,8 @@ impl Listeners {
         if self.ports.iter().any(|port| port.address.port() == number) {
             return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
         }
-        let address = context.config.ingress.address;
+        scheme.claim(context, Some(number)).await?;
+        let (owner, address) = (ingress_owner(scheme.greeting()), context.config.ingress.address);
         let [http, https] = [self.status.http, self.status.https].map(|known| Some(known?.port()));
         let announce = |number| {
             let (http, https) = if tls { (http, number) } else { (number, https) };
@@ -121,7 +157,9 @@ impl Listeners {
         };
         // The proxy is told before the port opens, because an inherited socket has clients waiting.
         announce(Some(number));
-        let opened = context.open_http_port(proxy, Place::Node(address), number).await;
+        let opened = context
+            .open_http_port(owner, proxy, Place::Node(address), number)
+            .await;
         announce(opened.as_ref().ok().map(|port| port.address.port()));
         let port = opened?;
         info!(address = %port.address, tls, "the Ingress proxy listens");
@@ -129,17 +167,22 @@ impl Listeners {
             Scheme::Http => self.status.http = Some(port.address),
             Scheme::Https => self.status.https = Some(port.address),
         }
+        let opened_number = port.address.port();
         self.ports.push(port);
         self.proxy = Some(proxy.clone());
-        Ok(())
+        scheme.claim(context, Some(opened_number)).await
     }
 
     /// Closes the ports that no Gateway uses, and lets requests finish in the background.
-    pub fn close(&mut self) {
+    pub async fn close(&mut self, context: &Context) {
         let closed = std::mem::take(self);
         closed.ports.into_iter().for_each(Port::close);
         if let Some(proxy) = closed.proxy {
             proxy.set_ingress_ports(IngressPorts::default());
+        }
+        for scheme in [Scheme::Http, Scheme::Https] {
+            // The refusal of a configured port matters only when it is to be opened.
+            let _ = scheme.claim(context, None).await;
         }
     }
 }

@@ -290,6 +290,12 @@ impl Controller {
         self.groups.apply(&self.proxy, &self.dialer);
         let has_new_externals = self.externals.apply(&self.groups.services, &self.proxy);
         if let Some(table) = table {
+            let allowed = &self.context.config.registries.services;
+            let owners = self.shards.plans().flat_map(|plan| &plan.host_owners);
+            let trusted = owners.filter(|(_, namespace)| allowed.has_namespace(namespace));
+            self.context
+                .ports
+                .trust_ingress_hosts(trusted.map(|(host, _)| host.clone()).collect());
             block_in_place(|| self.proxy.set_table(table));
         }
         for name in &unused {
@@ -311,7 +317,7 @@ impl Controller {
         let known_errors = self.listeners.status.errors.clone();
         if self.shards.is_empty() {
             self.warm_up_deadline = None;
-            self.listeners.close();
+            self.listeners.close(&self.context).await;
         } else {
             let deadline = *self
                 .warm_up_deadline
@@ -326,6 +332,7 @@ impl Controller {
             }
         }
 
+        self.context.commit_ports().await;
         let status = &self.listeners.status;
         if self.shards.is_empty() || *status != Status::default() {
             self.state

@@ -15,7 +15,7 @@ use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use super::convert::{self, NodeLocation};
 
 #[derive(Default)]
-pub(super) struct ServiceCache {
+pub(crate) struct ServiceCache {
     pub services: BTreeMap<String, Arc<Service>>,
     pub services_listed: bool,
     /// The EndpointSlices by Service, then by slice name.
@@ -52,13 +52,13 @@ impl ServiceCache {
         self.covered.as_ref().is_some_and(|covered| covered.has(key))
     }
 
-    /// This host's addresses and the external addresses of all services.
-    pub fn host_addresses(&self) -> BTreeSet<IpAddr> {
-        let external = self
-            .services
-            .values()
-            .flat_map(|service| convert::external_addresses(service));
-        external.chain(self.location.addresses.iter().copied()).collect()
+    /// Returns the addresses that controllers have given to load balancers. `externalIPs` are not among them, because a tenant can
+    /// declare any address there.
+    pub fn balancer_addresses(&self) -> BTreeSet<IpAddr> {
+        let services = self.services.values();
+        services
+            .flat_map(|service| convert::balancer_addresses(service))
+            .collect()
     }
 
     pub fn record(&self, name: &str) -> Option<ServiceRecord> {

@@ -1,13 +1,15 @@
 //! Follows all Services and the EndpointSlices of a `selection`, and hands them to the proxy and to DNS as plain values.
 
 mod announce;
+mod apply;
 mod balancer;
-mod cache;
-mod convert;
+pub(crate) mod cache;
+pub(crate) mod claims;
+pub(crate) mod convert;
 mod health;
 pub(crate) mod host_network;
 mod links;
-pub(crate) mod reserved;
+pub(crate) mod machine;
 mod retry;
 mod selection;
 mod sleepers;
@@ -15,12 +17,12 @@ pub(crate) mod subscription;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
 
-use futures::StreamExt as _;
+use futures::{StreamExt as _, future::OptionFuture};
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kube::{
     Api, ResourceExt as _,
@@ -29,24 +31,27 @@ use kube::{
 use parking_lot::RwLock;
 use serde_json::json;
 use skiff_netns_proxy::{
-    Claimant, PortGuard as _, PortReport, Protocol, Proxy,
+    PortReport, Proxy,
     dns::Dns,
     succession::{self, Loading},
 };
 use skiff_node_client::readiness::Obstacle;
-use skiff_pod_network::HostAddresses;
+use skiff_pod_network::{AddressChanges, HostAddresses};
 use skiff_pod_spec::pod;
-use skiff_protocol::names::{load_balancer::EXCLUDED, topology::ZONE};
+use skiff_protocol::names::{
+    load_balancer::{EXCLUDED, SERVED},
+    topology::ZONE,
+};
 use tokio::sync::{oneshot, watch};
 use tracing::warn;
 
+pub use self::convert::owner_of;
 use self::{
-    announce::Announcer, balancer::Balancers, cache::ServiceCache, convert::NodeLocation,
-    health::HealthPorts, reserved::Reservations, retry::Retries, selection::Selection,
+    announce::Announcer, apply::Applied, cache::ServiceCache, convert::NodeLocation, machine::Machine,
+    retry::Retries, selection::Selection,
 };
 use crate::{
     context::Context,
-    events::{Finder, Problem},
     sleep::{self, Sleepers},
 };
 
@@ -87,10 +92,19 @@ impl Table {
         self.gateway_subscription.settled().await;
     }
 
+    /// Waits for the first list of Services.
+    pub async fn listed(&self) {
+        let _ = self.synced.subscribe().wait_for(|synced| *synced).await;
+    }
+
+    /// Returns the Services as last seen.
+    pub fn all(&self) -> Vec<Arc<Service>> {
+        self.services.read().values().cloned().collect()
+    }
+
     /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster address of the API server.
     async fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> BTreeMap<String, String> {
-        let mut synced = self.synced.subscribe();
-        let _ = synced.wait_for(|synced| *synced).await;
+        self.listed().await;
         let all = pod
             .spec
             .as_ref()
@@ -149,33 +163,19 @@ pub(crate) fn start(
     announcing
 }
 
-/// The state that has been applied for Services.
-struct AppliedState {
-    /// The names of the services in the proxy.
-    proxied: BTreeSet<String>,
-    health_ports: HealthPorts,
-    /// For each Service, the ports that it did not get on 127.0.0.1.
-    ceded: BTreeMap<String, BTreeSet<u16>>,
-    announcer: Announcer,
-    balancers: Balancers,
-    reservations: Reservations,
-}
-
 /// The state of the loop that applies Services.
 struct ServiceLoop {
     context: Arc<Context>,
     table: Arc<Table>,
     cache: ServiceCache,
     selection: Selection,
-    applied: AppliedState,
+    applied: Applied,
     names: host_network::Names,
     retries: Retries,
     /// The Services of a list that is not complete yet.
     listing: BTreeMap<String, Arc<Service>>,
     /// The Services to apply in the next pass.
     dirty: BTreeSet<String>,
-    /// Whether a Service object has changed since the last pass.
-    services_changed: bool,
     /// Whether the first pass is still to be finished.
     is_first: bool,
 }
@@ -205,18 +205,13 @@ async fn run(
         published_at: context.config.loopback.published_at,
         balances_localhost: context.config.loopback.balances_localhost,
         server: context.node.local_server(),
-        address: Some(context.node.host_ip()),
-        addresses: own_addresses(),
         ..NodeLocation::default()
     };
-    let applied = AppliedState {
-        proxied: BTreeSet::new(),
-        health_ports: HealthPorts::new(context.config.node_port_addresses.clone()),
-        ceded: BTreeMap::new(),
-        announcer,
-        balancers: Balancers::start(Arc::clone(&context)),
-        reservations: Reservations::load(&context),
-    };
+    let applied = Applied::new(&context, announcer);
+    let addresses = AddressChanges::subscribe()
+        .inspect_err(|error| warn!(%error, "this machine's addresses are read only when the Node changes"))
+        .ok();
+    let ports = Arc::clone(&context.ports);
     let mut state = ServiceLoop {
         context,
         table: Arc::clone(&table),
@@ -227,9 +222,9 @@ async fn run(
         retries: Retries::default(),
         listing: BTreeMap::new(),
         dirty: BTreeSet::new(),
-        services_changed: false,
         is_first: true,
     };
+    state.relocate(state.cache.location.clone());
     let mut waiting = true;
     loop {
         let due = state.retries.next();
@@ -247,6 +242,11 @@ async fn run(
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
                 state.dirty.extend(state.retries.due(tokio::time::Instant::now()));
             }
+            Some(()) = OptionFuture::from(addresses.as_ref().map(AddressChanges::changed)) => state.relocate(state.cache.location.clone()),
+            () = ports.changed.notified() => {
+                let affected = ports.take_affected().into_iter().map(|owner| owner.to_string());
+                state.dirty.extend(affected.filter(|name| state.cache.services.contains_key(name)));
+            }
             () = table.sleepers.outdated.notified() => state.dirty.extend(table.sleepers.stale()),
             () = table.host_pods.arrived.notified() => {}
             () = table.subscription.requested.notified() => {}
@@ -260,7 +260,7 @@ async fn run(
         if state.cache.services_listed && has_slices {
             drop(first_list.take());
         }
-        let ready = has_slices && state.applied.reservations.is_ready();
+        let ready = has_slices && state.learn_holders();
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;
         };
@@ -282,7 +282,6 @@ impl ServiceLoop {
                 self.cache.services = std::mem::take(&mut self.listing);
                 self.dirty.extend(self.cache.services.keys().cloned());
                 self.cache.services_listed = true;
-                self.services_changed = true;
                 self.table.services.write().clone_from(&self.cache.services);
                 self.table.synced.send_replace(true);
             }
@@ -294,33 +293,70 @@ impl ServiceLoop {
                     .write()
                     .insert(key.clone(), Arc::clone(&service));
                 self.cache.services.insert(key.clone(), service);
-                self.services_changed = true;
                 self.dirty.insert(key);
             }
             Event::Delete(service) => {
                 let key = key(&service);
                 self.table.services.write().remove(&key);
                 self.cache.services.remove(&key);
-                self.services_changed = true;
                 self.dirty.insert(key);
             }
         }
     }
 
-    /// Records a change of this node's Node. A new location makes all Services dirty.
+    /// Records a change of this node's Node.
     fn observe_node(&mut self, node: &Node) {
-        self.applied.reservations.note_node(node);
-        let location = NodeLocation {
+        let listed = node
+            .status
+            .iter()
+            .flat_map(|status| status.addresses.iter().flatten());
+        self.relocate(NodeLocation {
             zone: node.labels().get(ZONE).cloned(),
             is_excluded: node.labels().contains_key(EXCLUDED),
-            address: Some(self.context.node.host_ip()),
-            addresses: own_addresses(),
+            listed: listed.filter_map(|entry| entry.address.parse().ok()).collect(),
             ..self.cache.location.clone()
-        };
+        });
+    }
+
+    /// Sets the node's location, with the addresses that it has now. A new location makes all Services dirty.
+    fn relocate(&mut self, mut location: NodeLocation) {
+        location.host_ips = self.context.node.host_ips();
+        match Machine::read() {
+            Ok(machine) => location.machine = machine,
+            Err(error) => {
+                warn!(%error, "failed to list this machine's addresses; Services keep the previous ones")
+            }
+        }
         if self.cache.location != location {
             self.cache.location = location;
             self.dirty.extend(self.cache.services.keys().cloned());
         }
+    }
+
+    /// Returns whether the table of ports knows who held them under the previous agent. If that agent left no record, they are inferred
+    /// from the Node and the Services, once both are known.
+    fn learn_holders(&self) -> bool {
+        let (ports, cache) = (&self.context.ports, &self.cache);
+        if ports.knows_holders() {
+            return true;
+        }
+        let Some(node) = self
+            .context
+            .node
+            .object
+            .borrow()
+            .clone()
+            .filter(|_| cache.services_listed)
+        else {
+            return false;
+        };
+        let has_served = node.annotations().contains_key(SERVED);
+        let services = cache.services.iter().filter(|_| has_served);
+        ports.infer_holders(
+            &node,
+            services.map(|(name, service)| (name.as_str(), claims::presumed(service, &cache.location))),
+        );
+        true
     }
 
     /// Runs one pass, which applies the dirty Services to the proxy, to DNS and to the subscribers.
@@ -333,15 +369,9 @@ impl ServiceLoop {
                 .sleepers
                 .prepare(&outputs.proxy, name, service, &self.cache.slices_of(name));
         }
-        // The Ingress listens once it has its Services, so it gets them one pass later. A load balancer that had the Ingress's port before
-        // a restart then binds it first.
-        if self.is_first && self.applied.reservations.is_ingress_waiting() {
-            table.subscription.requested.notify_one();
-        } else {
-            table
-                .subscription
-                .publish(&self.cache, &self.dirty, &outputs.proxy);
-        }
+        table
+            .subscription
+            .publish(&self.cache, &self.dirty, &outputs.proxy);
         table
             .gateway_subscription
             .publish(&self.cache, &self.dirty, &outputs.proxy);
@@ -350,26 +380,25 @@ impl ServiceLoop {
             outputs.dns.replace(self.cache.records());
             outputs.dns.set_address_fetcher(self.selection.address_fetcher());
         }
-        let has_new_claims = std::mem::take(&mut self.services_changed);
-        let reservations = &mut self.applied.reservations;
-        let affected = reservations.update(context, &self.cache, has_new_claims, &outputs.proxy);
-        self.dirty.extend(affected.await);
         let changed = self.is_first || !self.dirty.is_empty();
         if let Some(network) = context.network_now().filter(|_| changed) {
-            let addresses = self.cache.host_addresses();
+            let mut addresses = self.cache.balancer_addresses();
             context.service_addresses.send_replace(Some(addresses.clone()));
+            addresses.extend(self.cache.location.machine.addresses());
             network
                 .set_host_addresses(HostAddresses::Services, addresses)
                 .await;
         }
-        for name in std::mem::take(&mut self.dirty) {
-            let listening = apply_service(context, &self.cache, &name, outputs, &mut self.applied).await;
-            table.sleepers.note_applied(&name, &self.cache.slices_of(&name));
-            self.retries.record(&name, listening, tokio::time::Instant::now());
+        if changed {
+            let dirty = std::mem::take(&mut self.dirty);
+            for (name, is_listening) in self.applied.apply(context, &self.cache, dirty, outputs).await {
+                table.sleepers.note_applied(&name, &self.cache.slices_of(&name));
+                self.retries
+                    .record(&name, is_listening, tokio::time::Instant::now());
+            }
         }
         self.selection.release(&self.cache);
         if changed {
-            self.applied.balancers.publish(context);
             let (namespace, name) = skiff_protocol::gateway::MARKER_SERVICE;
             let has_gateways = self.cache.services.contains_key(&format!("{namespace}/{name}"));
             table
@@ -388,120 +417,6 @@ impl ServiceLoop {
             }
         }
     }
-}
-
-/// Returns all addresses of this machine.
-pub(crate) fn own_addresses() -> Vec<IpAddr> {
-    let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let addresses = interfaces.filter_map(|interface| {
-        let address = interface.address?;
-        let v4 = address.as_sockaddr_in().map(|v4| v4.ip().into());
-        v4.or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
-    });
-    addresses.collect()
-}
-
-/// Applies a Service's current state to the proxy and to DNS. Returns false if one of its ports could not be bound.
-async fn apply_service(
-    context: &Context,
-    cache: &ServiceCache,
-    name: &str,
-    outputs: &Outputs,
-    applied: &mut AppliedState,
-) -> bool {
-    let service = cache.services.get(name);
-    let slices = cache.slices_of(name);
-    outputs.dns.set(name, cache.record(name));
-    let announced = service.and_then(|service| {
-        let address = convert::announced(service, &slices, &cache.location)?;
-        Some((address, Arc::clone(service)))
-    });
-    applied.announcer.set(name, announced);
-    let proxied = service
-        .map(|service| convert::service(name, service, &slices, &cache.location))
-        .unwrap_or_default();
-    // Removed services are closed first, because an address may move from one to another.
-    for name in convert::names(name) {
-        if proxied.services.iter().any(|service| service.name == name) {
-            continue;
-        }
-        if applied.proxied.remove(&name) {
-            outputs.proxy.remove(&name).await;
-        }
-    }
-    let mut failures = Vec::new();
-    let balanced = service.filter(|service| convert::wants_node_addresses(service));
-    let ports = proxied.services.iter().filter(|_| balanced.is_some());
-    let ports = balancer::merge(ports.flat_map(|service| &service.ports));
-    for service in proxied.services {
-        applied.proxied.insert(service.name.clone());
-        if service.name.ends_with(convert::LOCALHOST_SUFFIX) {
-            let ceded = applied.ceded.entry(name.to_owned()).or_default();
-            set_on_free_ports(&outputs.proxy, service, ceded).await;
-        } else if let Err(error) = outputs.proxy.set(service).await {
-            failures.push(skiff_support::chain(&error));
-        }
-    }
-    if balanced.is_none() {
-        applied.ceded.remove(name);
-    }
-    let obstacle = balancer::obstacle(context, &outputs.proxy, &cache.services, name, &ports).await;
-    let uid = balanced.and_then(|service| service.uid());
-    applied.balancers.set(name, uid.filter(|_| obstacle.is_none()));
-    failures.extend(obstacle);
-    let reserved = proxied.health.and_then(|(port, _)| {
-        let first = context.config.node_port_addresses.first();
-        let address = first.map_or(health::everywhere(port), |ip| SocketAddr::new(*ip, port));
-        let checked = applied
-            .reservations
-            .rules
-            .check(Claimant::HostPort, Protocol::Tcp, address);
-        Some((address, checked.err()?.into()))
-    });
-    let health = applied
-        .health_ports
-        .set(name, proxied.health.filter(|_| reserved.is_none()))
-        .await;
-    if let Some((address, error)) = reserved.or(health.err()) {
-        failures.push(format!(
-            "listen on {address} for health checks of service {name}: {error}"
-        ));
-    }
-    let problems = service.map(|service| problems(service, &failures));
-    context
-        .problems
-        .set::<Service>(name, Finder::Node, problems.unwrap_or_default());
-    failures.is_empty()
-}
-
-/// Sets a service that the cluster can do without, on those of its ports that are free. The others are added to `ceded` and not tried
-/// again, because the service would otherwise take the port of a program that restarts.
-pub async fn set_on_free_ports(
-    proxy: &Proxy,
-    mut service: skiff_netns_proxy::Service,
-    ceded: &mut BTreeSet<u16>,
-) {
-    loop {
-        service.ports.retain(|port| !ceded.contains(&port.port));
-        match proxy.set(service.clone()).await {
-            Err(error) if ceded.insert(error.address.port()) => {}
-            _ => return,
-        }
-    }
-}
-
-/// Returns the faults of a Service on this node, given the messages about the ports that could not be bound.
-fn problems(service: &Service, failures: &[String]) -> Vec<Problem> {
-    let mut problems = Vec::new();
-    if convert::has_unserved_ports(service) {
-        let message = "SCTP ports are not supported: skiff proxies only TCP and UDP".to_owned();
-        problems.push(Problem::of(service, "UnsupportedProtocol", message));
-    }
-    for message in failures {
-        warn!(error = message, "failed to listen on a Service port");
-        problems.push(Problem::of(service, "FailedToListen", message.clone()));
-    }
-    problems
 }
 
 /// Returns a port's traffic as `skiff services` reads it. Times are in microseconds.

@@ -103,7 +103,7 @@ fn load_balancers_show_only_addresses_that_listen(host: &Host, ns: &Namespace<'_
             &[
                 "ip_unprivileged_port_start=80",
                 ":8001: Address already in use",
-                "/first has this port",
+                &format!("reserved for the Service {}/first", ns.name()),
             ],
         )
     })?;

@@ -93,6 +93,17 @@ fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()>
         &[&format!("Ingress: http://{public}:8080")],
     )?;
 
+    ns.kubectl("expose service home --name outside --type LoadBalancer --port 9100 --target-port 8080")
+        .ok()?;
+    eventually("the load balancer at the public address", || {
+        let shown = ns.kubectl("get service outside -o jsonpath={.status.loadBalancer.ingress[*].ip}");
+        has(&shown.ok()?, &[&public.to_string()])?;
+        has(
+            &get(pair.lan.switch(), &format!("{public}:9100"))?,
+            &["Hello from home"],
+        )
+    })?;
+
     let exported = rented.skiff(["kubeconfig", "--server", &rented.url()]);
     same(exported.stderr.as_str(), "")?;
     let file = home.home().join("exported");

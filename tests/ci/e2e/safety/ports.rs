@@ -1,4 +1,4 @@
-//! No Service or pod takes a port of skiff's own.
+//! No Service or pod takes a port of skiff's own or of another namespace, or poses as a registry.
 
 use std::{
     io::{Read as _, Write as _},
@@ -16,7 +16,8 @@ use crate::has;
 skiff_tests::cases! {
     ordinary:
         services_and_host_ports_cannot_take_the_ports_of_skiff,
-        the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports;
+        the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports,
+        a_tenant_takes_neither_a_neighbours_port_nor_the_place_of_a_registry;
 }
 
 /// Returns the whole response to `GET /` for the host `shop.test`.
@@ -197,4 +198,83 @@ fn the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports(user: User) ->
 
     ns.kubectl("delete ingress shop").ok()?;
     wait_answer(&host, 8080, "Bye from web-")
+}
+
+fn a_tenant_takes_neither_a_neighbours_port_nor_the_place_of_a_registry(user: User) -> Result<()> {
+    const SECOND: [u8; 4] = [198, 18, 0, 1];
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    let mut options = host.node_options();
+    options.push("--registry-mirror=mirror.test=localhost:5000".to_owned());
+    host.up(options.clone()).ok()?;
+    // Red's name sorts first, and its Service is the older one.
+    let mut namespaces = [host.namespace()?, host.namespace()?];
+    namespaces.sort_by_key(|ns| ns.name().to_owned());
+    let [red, blue] = &namespaces;
+    let balancer = |name, port| service(name, &[("TCP", port)], json!({"type": "LoadBalancer"}));
+    red.apply(&[
+        web_deployment("web", &host.image("v2")?, 1),
+        balancer("outside", 7000),
+        balancer("mirror", 5000),
+    ])?;
+    wait_answer(&host, 7000, "Bye from web-")?;
+    blue.apply(&[
+        web_deployment("web", &host.image("v1")?, 1),
+        balancer("outside", 9000),
+    ])?;
+    wait_answer(&host, 9000, "Hello from web-")?;
+    red.kubectl([
+        "patch",
+        "service/outside",
+        "--type=json",
+        "-p",
+        r#"[{"op": "replace", "path": "/spec/ports/0/port", "value": 9000}]"#,
+    ])
+    .ok()?;
+    wait_refused(red, "outside", "a Service of another namespace")?;
+    wait_refused(red, "mirror", "a registry or mirror of the node")?;
+
+    // A load balancer follows the machine's addresses.
+    let second = SocketAddr::from((SECOND, 9000));
+    host.link()
+        .netns()
+        .ip(&format!("address add {}/32 dev lo", second.ip()))?;
+    eventually("the second address", || {
+        has(&get(host.link().netns(), second)?, &["Hello from web-"])
+    })?;
+
+    // Red's node port leads to a real registry.
+    let registry: SocketAddr = host.registry()?.address().parse()?;
+    red.apply(&[
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "registry"},
+            "spec": {"type": "NodePort", "ports": [{"port": 5000, "nodePort": 30500}]}}),
+        json!({"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+            "metadata": {"name": "registry", "labels": {"kubernetes.io/service-name": "registry"}},
+            "ports": [{"name": "", "port": registry.port()}], "endpoints": [{"addresses": [registry.ip()]}]}),
+    ])?;
+    wait_answer(&host, 30500, "HTTP/1.1 200")?;
+    let image = host
+        .image("v1")?
+        .replace(&registry.to_string(), "localhost:30500");
+    let spec = json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "web", "image": image}]});
+    blue.apply(&[pod("puller", spec)])?;
+    eventually("the refusal", || {
+        has(&events(blue, "puller")?, &["--registry-service"])
+    })?;
+    has(
+        &host.skiff(["image", "pull", &image]).fails(1)?,
+        &["--registry-service"],
+    )?;
+
+    host.down().ok()?;
+    options.push(format!("--registry-service={}/registry", red.name()));
+    host.up(options).ok()?;
+    blue.wait_ready("puller")?;
+    wait_answer(&host, 9000, "Hello from web-")?;
+    let shown = red
+        .kubectl("get service outside -o jsonpath={.status.loadBalancer.ingress}")
+        .ok()?;
+    ensure!(!shown.contains("ip"), "red shows {shown}");
+    blue.kubectl("delete service outside").ok()?;
+    wait_answer(&host, 9000, "Bye from web-")
 }

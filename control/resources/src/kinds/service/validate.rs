@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::collections::HashSet;
 
 use serde_json::Value;
+use skiff_protocol::names::load_balancer::SOURCE_RANGES;
 
 use super::{external, needs_cluster_ip, needs_health_port, warnings::TOPOLOGY};
 use crate::{
@@ -301,7 +302,6 @@ fn source_range(errors: &mut Errors, path: &Path<'_>, range: &str) {
 }
 
 fn annotations(errors: &mut Errors, object: &Value) {
-    const RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
     let path = Path::root("metadata.annotations");
     let annotation = |key: &str| object["metadata"]["annotations"][key].as_str();
     if let [Some(mode), Some(hints)] = TOPOLOGY.map(annotation)
@@ -310,10 +310,10 @@ fn annotations(errors: &mut Errors, object: &Value) {
         let detail = format!("must match annotations[{}] when both are specified", TOPOLOGY[1]);
         errors.invalid(&path.key(TOPOLOGY[0]), mode, &detail);
     }
-    if let Some(ranges) = annotation(RANGES)
+    if let Some(ranges) = annotation(SOURCE_RANGES)
         && !has(object, "spec.loadBalancerSourceRanges")
     {
-        let at = path.key(RANGES);
+        let at = path.key(SOURCE_RANGES);
         if text(object, "spec.type") != "LoadBalancer" {
             errors.forbidden(&at, "may only be used when `type` is 'LoadBalancer'");
         }

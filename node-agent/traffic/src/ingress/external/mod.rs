@@ -24,6 +24,7 @@ use std::{
 
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use skiff_ingress::{BackendProtocol, Proxy};
+use skiff_pod_network::local_addresses::LocalAddresses;
 use tokio::{
     sync::watch,
     time::{Interval, MissedTickBehavior, interval},
@@ -39,11 +40,7 @@ use super::{
     mirror::Mirror,
     translate::{MAX_PROBLEMS, Plan},
 };
-use crate::{
-    context::Context,
-    events::Problem,
-    services::{own_addresses, subscription::Services},
-};
+use crate::{context::Context, events::Problem, services::subscription::Services};
 
 /// The interval at which the addresses of this machine's interfaces are read.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -112,7 +109,7 @@ impl Watches {
         }
         let mut hosts = self.nodes.borrow().clone()?;
         hosts.extend(self.services.borrow().as_ref()?);
-        hosts.extend(own_addresses().into_iter().chain(context.config.router));
+        hosts.extend(LocalAddresses::read().ok()?.all().chain(context.config.router));
         let mut pod_ranges = context.network_now()?.added_ranges();
         pod_ranges.push(context.config.cluster_cidr);
         Some(Restrictions {

@@ -26,9 +26,7 @@ const MAX_ADDRESSES: usize = 64;
 pub(super) enum Fault {
     #[error("a node cannot resolve")]
     NotResolved,
-    #[error(
-        "is a loopback, link-local or metadata address, that of a node, or the external one of a Service"
-    )]
+    #[error("is a loopback, link-local or metadata address, that of a node, or that of a load balancer")]
     Host,
     #[error("is the address of a pod or a cluster IP; name a Service as NAME.NAMESPACE.svc")]
     Cluster,
@@ -49,7 +47,7 @@ pub(super) enum Fault {
 /// The facts about the cluster that verdicts depend on.
 #[derive(Debug, PartialEq)]
 pub(super) struct Restrictions {
-    /// The addresses that lead to a node: those of this machine, of all Nodes, and the external ones of Services.
+    /// The addresses that lead to a node: those of this machine, of all Nodes and of load balancers.
     pub hosts: BTreeSet<IpAddr>,
     pub pod_ranges: Vec<DualRange>,
     pub service_range: DualRange,

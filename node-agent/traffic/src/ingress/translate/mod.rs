@@ -60,6 +60,8 @@ pub(super) struct Plan {
     /// The Ingresses that use each of `externals`, as the problem to complete and report while the group is unusable.
     pub external_users: BTreeSet<(String, Problem)>,
     pub problems: BTreeSet<Problem>,
+    /// The exact host names, each with the namespace that owns it.
+    pub host_owners: BTreeMap<String, String>,
     /// The hosts whose Secret has not been read yet.
     awaited: BTreeSet<Host>,
     /// The hosts whose certificate is there only to hide that of another namespace.
@@ -120,6 +122,14 @@ pub(super) fn translate<'a>(ingresses: &[&'a Source], inputs: Inputs<'a>) -> Pla
     }
     translator.add_routes(ingresses);
     translator.add_certificates(ingresses);
+    for (host, owner) in translator.owners.iter() {
+        if let Host::Exact(name) = host {
+            translator
+                .plan
+                .host_owners
+                .insert(name.clone(), owner.ingress.namespace.clone());
+        }
+    }
     translator.plan
 }
 

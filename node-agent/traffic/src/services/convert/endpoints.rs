@@ -13,30 +13,7 @@ use kube::ResourceExt as _;
 use skiff_netns_proxy::{Backend, Protocol};
 use skiff_protocol::names::service::is_unproxied;
 
-use super::spec::protocol;
-
-/// The node's location, as traffic policies and hints see it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodeLocation {
-    /// Name of the node.
-    pub node: String,
-    /// Its zone, if it has one.
-    pub zone: Option<String>,
-    /// Addresses of the host that node ports listen on; empty: all.
-    pub node_port_addresses: Vec<IpAddr>,
-    /// The loopback address at which load balancers listen instead of the node's addresses.
-    pub published_at: Option<IpAddr>,
-    /// Whether load balancers also listen on 127.0.0.1.
-    pub balances_localhost: bool,
-    /// Whether the node is excluded from load balancers.
-    pub is_excluded: bool,
-    /// The node's current address.
-    pub address: Option<IpAddr>,
-    /// All current addresses of the node's machine.
-    pub addresses: Vec<IpAddr>,
-    /// The API server that it joined, at loopback, if that runs on the same machine.
-    pub server: Option<SocketAddr>,
-}
+use super::{NodeLocation, spec::protocol};
 
 fn is_of_family(slice: &EndpointSlice, address: IpAddr) -> bool {
     slice.address_type == if address.is_ipv4() { "IPv4" } else { "IPv6" }

@@ -8,6 +8,7 @@
 //! - its load balancer also listens on 127.0.0.1, which it need not get.
 
 mod endpoints;
+mod location;
 mod record;
 #[cfg(test)]
 mod rule_tests;
@@ -20,23 +21,25 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::{self as proxy, Backend, Port, Protocol};
 
-pub(super) use self::{
-    endpoints::{NodeLocation, Reach, backends, of_family},
+pub(crate) use self::{
+    endpoints::{Reach, backends, of_family},
+    location::NodeLocation,
     record::record,
     spec::{
-        balancer_addresses, external_addresses, has_unserved_ports, in_pool_since, is_for_another_proxy,
-        is_from_pool, is_headless, protocol, wants_node_addresses,
+        assigned_addresses, balancer_addresses, cluster_ips, external_ips, has_external_addresses,
+        has_unserved_ports, is_for_another_proxy, is_for_gateway, is_from_pool, is_headless, is_shown_here,
+        protocol, wants_node_addresses, without_repeats,
     },
 };
 use self::{
     endpoints::{local_endpoints, proxied_slices},
-    spec::{cluster_ips, source_ranges},
+    spec::{balancer_listeners, source_ranges},
 };
 use crate::sleep;
 
 /// A Service in the proxy's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Proxied {
+pub(crate) struct Proxied {
     /// The proxy's services. Empty for headless and ExternalName Services, which exist only in DNS, and for those of another proxy.
     pub services: Vec<proxy::Service>,
     /// The health-check node port, and the number of local endpoints.
@@ -60,21 +63,33 @@ const SECOND_FAMILY_SUFFIX: &str = ":second-family";
 const LOAD_BALANCER_SUFFIX: &str = ":load-balancer";
 
 /// The name suffix of the proxy service for a load balancer's listeners on 127.0.0.1.
-pub(super) const LOCALHOST_SUFFIX: &str = ":localhost";
+const LOCALHOST_SUFFIX: &str = ":localhost";
+
+const SUFFIXES: [&str; 4] = [
+    EXTERNAL_SUFFIX,
+    SECOND_FAMILY_SUFFIX,
+    LOAD_BALANCER_SUFFIX,
+    LOCALHOST_SUFFIX,
+];
 
 /// Returns all names that a Service may have in the proxy.
-pub(super) fn names(name: &str) -> [String; 5] {
-    [
-        name.to_owned(),
-        format!("{name}{EXTERNAL_SUFFIX}"),
-        format!("{name}{SECOND_FAMILY_SUFFIX}"),
-        format!("{name}{LOAD_BALANCER_SUFFIX}"),
-        format!("{name}{LOCALHOST_SUFFIX}"),
-    ]
+pub(super) fn names(name: &str) -> Vec<String> {
+    [""].into_iter()
+        .chain(SUFFIXES)
+        .map(|suffix| format!("{name}{suffix}"))
+        .collect()
+}
+
+/// Returns the owner in the table of ports of the proxy's service `name`. The parts of a Service have one owner.
+pub fn owner_of(name: &str) -> &str {
+    SUFFIXES
+        .iter()
+        .find_map(|suffix| name.strip_suffix(suffix))
+        .unwrap_or(name)
 }
 
 /// Converts a Service for the node at `location`.
-pub(super) fn service(
+pub(crate) fn service(
     name: &str,
     service: &Service,
     slices: &[&EndpointSlice],
@@ -137,11 +152,13 @@ pub(super) fn service(
     };
     let inside_local = local(&spec.internal_traffic_policy);
     let outside_local = local(&spec.external_traffic_policy);
-    let mut external = external_addresses(service);
+    let listeners = balancer_listeners(service, location);
+    let mut external = without_repeats(external_ips(service).chain(listeners.iter().copied()));
     let clients = source_ranges(service, location);
-    let balanced = match clients {
-        Some(_) => balancer_addresses(service).collect(),
-        None => Vec::new(),
+    let balanced = if clients.is_some() {
+        listeners.clone()
+    } else {
+        Vec::new()
     };
     external.retain(|address| !balanced.contains(address));
     // A Service that may sleep only prefers local endpoints: its pod may wake on any node, and a held client cannot move there.
@@ -180,10 +197,11 @@ pub(super) fn service(
             clients: None,
         });
     }
-    let localhost = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let shown: Vec<_> = balancer_addresses(service).collect();
-    let has_node_addresses = wants_node_addresses(service) && !shown.is_empty();
-    if location.balances_localhost && has_node_addresses && !shown.contains(&localhost) {
+    let has_node_addresses = wants_node_addresses(service) && !listeners.is_empty();
+    if let Some(localhost) = location
+        .localhost()
+        .filter(|ip| has_node_addresses && !listeners.contains(ip))
+    {
         services.push(proxy::Service {
             name: format!("{name}{LOCALHOST_SUFFIX}"),
             addresses: Vec::new(),
@@ -225,17 +243,9 @@ pub(super) fn service(
         });
     }
     for one in &mut services {
-        let is_host_network = one.ports.iter().any(|port| is_served_by_host(port, location));
-        // After a restart, the status may still have the addresses of a node that is now off the network.
-        let is_outdated =
-            |ip: &IpAddr| has_node_addresses && location.published_at.is_some() && shown.contains(ip);
-        one.external.retain(|ip| {
-            if ip.is_loopback() {
-                !is_host_network
-            } else {
-                !is_outdated(ip)
-            }
-        });
+        if one.ports.iter().any(|port| is_served_by_host(port, location)) {
+            one.external.retain(|ip| !ip.is_loopback());
+        }
     }
     // External addresses without backends are left unbound, because a host-network pod may be about to bind the same port. Such pods never
     // sleep.
@@ -267,7 +277,7 @@ pub(super) fn service(
 
 /// Whether a pod on this host's network has bound the port itself.
 fn is_served_by_host(port: &Port, location: &NodeLocation) -> bool {
-    let own = location.address.map(|ip| SocketAddr::new(ip, port.port));
+    let own = location.address().map(|ip| SocketAddr::new(ip, port.port));
     port.backends.iter().any(|backend| Some(backend.address) == own)
 }
 
@@ -281,11 +291,11 @@ fn own_server(name: &str, slices: &[&EndpointSlice], location: &NodeLocation) ->
         .filter_map(|address| address.parse().ok())
         .collect();
     let [published] = published[..] else { return None };
-    let is_current = location.addresses.contains(&published);
+    let is_current = location.machine.has(published);
     let address = if is_current {
         Some(published)
     } else {
-        location.address
+        location.address()
     };
     // Policies match the machine by its address. A server that listens only on loopback has published a loopback address.
     let address = address.filter(|_| !published.is_loopback());

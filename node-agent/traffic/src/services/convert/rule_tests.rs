@@ -5,6 +5,7 @@ use serde_json::{Value, from_value, json};
 use skiff_protocol::names::service::{HEADLESS, PROXY_NAME};
 
 use super::*;
+use crate::services::machine::Machine;
 
 /// Sets the fields of `changes` in `object`, and merges objects.
 fn merged(mut object: Value, changes: &Value) -> Value {
@@ -35,8 +36,14 @@ fn here() -> NodeLocation {
     NodeLocation {
         node: "here".into(),
         zone: Some("east".into()),
-        address: Some([198, 51, 100, 7].into()),
-        addresses: vec![[198, 51, 100, 7].into(), [192, 0, 2, 1].into()],
+        host_ips: vec![[198, 51, 100, 7].into()],
+        machine: Machine {
+            ranges: vec![
+                "198.51.100.7/32".parse().unwrap(),
+                "192.0.2.1/32".parse().unwrap(),
+            ],
+            ..Machine::default()
+        },
         ..NodeLocation::default()
     }
 }
@@ -165,6 +172,7 @@ fn services_are_exposed_as_by_kube_proxy() {
     let balancer = |ingress: Value, spec: Value| json!({"spec": spec, "status": {"loadBalancer": {"ingress": [ingress]}}});
     let vip = || json!({"ip": "192.0.2.1"});
     let ranges = |range: &str| json!({"loadBalancerSourceRanges": [range]});
+    let annotated = |list: &str| json!({"metadata": {"annotations": {skiff_protocol::names::load_balancer::SOURCE_RANGES: list}}});
     let exposed =
         json!({"ports": node_port(), "externalTrafficPolicy": "Local", "healthCheckNodePort": 30100});
     let with_label = |label, value| merged(balancer(vip(), exposed.clone()), &labelled(label, value));
@@ -187,6 +195,11 @@ fn services_are_exposed_as_by_kube_proxy() {
         ("the internal policy", spec(json!({"ports": node_port(), "internalTrafficPolicy": "Local"})), "10.96.0.5=1, :30080=1 2"),
         ("only Local has a health check", spec(json!({"healthCheckNodePort": 30100})), "10.96.0.5=1 2"),
         ("source ranges may be padded", balancer(vip(), ranges(" 203.0.113.0/24 ")), "10.96.0.5=1 2, 192.0.2.1=1 2 from 203.0.113.0"),
+        ("their annotation", merged(balancer(vip(), json!({})), &annotated(" 203.0.113.0/24, 10.0.0.0/8")),
+            "10.96.0.5=1 2, 192.0.2.1=1 2 from 203.0.113.0 from 10.0.0.0"),
+        ("a blank annotation is none", merged(balancer(vip(), json!({})), &annotated(" ")), "10.96.0.5=1 2, 192.0.2.1=1 2"),
+        ("the field beats the annotation", merged(balancer(vip(), ranges("203.0.113.0/24")), &annotated("10.0.0.0/8")),
+            "10.96.0.5=1 2, 192.0.2.1=1 2 from 203.0.113.0"),
         ("they spare the other entrances", balancer(vip(), merged(ranges("203.0.113.0/24"), &json!({"ports": node_port(), "externalIPs": ["192.0.2.7"]}))),
             "10.96.0.5=1 2, 192.0.2.7=1 2, :30080=1 2, 192.0.2.1=1 2 from 203.0.113.0"),
         ("a node within them may come from the balancer's address", balancer(vip(), ranges("198.51.100.0/24")),

@@ -3,46 +3,100 @@
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, time::Duration};
 
 use ipnet::IpNet;
-use k8s_openapi::{
-    api::core::v1::{Service, ServiceSpec},
-    apimachinery::pkg::apis::meta::v1::Time,
-};
+use k8s_openapi::api::core::v1::{Service, ServiceSpec};
 use kube::ResourceExt as _;
 use skiff_netns_proxy::Protocol;
-use skiff_protocol::names::{load_balancer::FROM_POOL, service::is_unproxied};
+use skiff_protocol::names::{
+    load_balancer::{FROM_POOL, SOURCE_RANGES},
+    service::is_unproxied,
+};
 
 use super::NodeLocation;
 
+/// Returns the ranges of `loadBalancerSourceRanges`, or of its annotation if the field is empty. Source: `GetLoadBalancerSourceRanges` in
+/// k8s.io/cloud-provider.
+fn written_ranges(service: &Service) -> Vec<&str> {
+    let field = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.load_balancer_source_ranges.iter().flatten());
+    let field: Vec<_> = field.map(String::as_str).collect();
+    match service.annotations().get(SOURCE_RANGES) {
+        Some(list) if field.is_empty() && !list.trim().is_empty() => list.split(',').collect(),
+        _ => field,
+    }
+}
+
 /// Returns the clients that may use the load balancer addresses; `None`: all. As with kube-proxy, this restricts no other address and
-/// no node port.
+/// no node port. A range that does not parse admits nobody.
 pub(super) fn source_ranges(
     service: &Service,
     location: &NodeLocation,
 ) -> Option<Vec<RangeInclusive<IpAddr>>> {
-    let ranges = service.spec.as_ref()?.load_balancer_source_ranges.as_ref()?;
+    let ranges = written_ranges(service);
     let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
     let mut clients = Vec::from_iter(parsed.map(|range: IpNet| range.network()..=range.broadcast()));
     // The node's own connections to a balancer's address on one of its interfaces come from that address.
     if location
-        .address
+        .address()
         .is_some_and(|node| clients.iter().any(|range| range.contains(&node)))
     {
-        let may_be_here = |ip: &IpAddr| is_from_pool(service) || location.addresses.contains(ip);
-        clients.extend(balancer_addresses(service).filter(may_be_here).map(|ip| ip..=ip));
+        let may_be_here = |ip: &IpAddr| is_from_pool(service) || location.machine.has(*ip);
+        let own = balancer_listeners(service, location)
+            .into_iter()
+            .filter(may_be_here);
+        clients.extend(own.map(|ip| ip..=ip));
     }
     (!ranges.is_empty()).then_some(clients)
 }
 
-/// Returns the external IPs and the load balancer addresses.
-pub(crate) fn external_addresses(service: &Service) -> Vec<IpAddr> {
-    let spec = service.spec.iter();
-    let declared = spec.flat_map(|spec| spec.external_ips.iter().flatten());
-    let mut seen = BTreeSet::new();
-    declared
-        .filter_map(|ip| ip.parse().ok())
+/// Returns the entries of `externalIPs`.
+pub(crate) fn external_ips(service: &Service) -> impl Iterator<Item = IpAddr> {
+    let declared = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.external_ips.iter().flatten());
+    declared.filter_map(|ip| ip.parse().ok())
+}
+
+/// Whether a Service has external IPs or load balancer addresses.
+pub(crate) fn has_external_addresses(service: &Service) -> bool {
+    external_ips(service)
         .chain(balancer_addresses(service))
-        .filter(|ip| seen.insert(*ip))
-        .collect()
+        .next()
+        .is_some()
+}
+
+/// Whether a load balancer shows an address of this node.
+pub(crate) fn is_shown_here(service: &Service, location: &NodeLocation) -> bool {
+    wants_node_addresses(service) && balancer_addresses(service).any(|ip| location.is_known_as(ip))
+}
+
+/// Returns the addresses in a load balancer's status, and the local addresses that stand for this node's among them. The table of ports
+/// decides which of them the node binds.
+pub(super) fn balancer_listeners(service: &Service, location: &NodeLocation) -> Vec<IpAddr> {
+    let mut addresses: Vec<_> = balancer_addresses(service).collect();
+    if is_shown_here(service, location) {
+        addresses.extend(location.balancer_addresses());
+        addresses.extend(location.spare_addresses());
+    }
+    without_repeats(addresses)
+}
+
+/// Returns each address once, in the order of the first mentions.
+pub(crate) fn without_repeats(addresses: impl IntoIterator<Item = IpAddr>) -> Vec<IpAddr> {
+    let mut seen = BTreeSet::new();
+    addresses.into_iter().filter(|ip| seen.insert(*ip)).collect()
+}
+
+/// Returns the addresses that a controller has given to this Service in particular, from the pool or for a `loadBalancerClass`.
+pub(crate) fn assigned_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
+    let has_class = service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.load_balancer_class.is_some());
+    let is_assigned = has_class || is_from_pool(service);
+    balancer_addresses(service).filter(move |_| is_assigned)
 }
 
 /// Returns the load balancer addresses that are not handled elsewhere.
@@ -62,25 +116,28 @@ pub(crate) fn wants_node_addresses(service: &Service) -> bool {
     let is_ours = service.spec.as_ref().is_some_and(|spec| {
         spec.type_.as_deref() == Some("LoadBalancer") && spec.load_balancer_class.is_none()
     });
-    let is_for_gateway = service
+    // With a pool, a Service that has been refused an address gets none of the nodes either.
+    is_ours && !is_for_gateway(service) && pool_condition(service).is_none()
+}
+
+/// Whether a Service only holds the address of a Gateway, whose listeners claim the ports.
+pub(crate) fn is_for_gateway(service: &Service) -> bool {
+    service
         .annotations()
-        .contains_key(skiff_protocol::gateway::SERVICE_ANNOTATION);
-    is_ours && !is_for_gateway && !is_from_pool(service)
+        .contains_key(skiff_protocol::gateway::SERVICE_ANNOTATION)
 }
 
 /// Whether a Service's address is from the cluster's pool. Only controllers write the status, so users cannot have an address announced.
 pub(crate) fn is_from_pool(service: &Service) -> bool {
-    in_pool_since(service).is_some()
+    pool_condition(service) == Some("True")
 }
 
-/// Returns the time at which a Service got its address from the pool.
-pub(crate) fn in_pool_since(service: &Service) -> Option<Time> {
+fn pool_condition(service: &Service) -> Option<&str> {
     let mut conditions = service
         .status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten());
-    let condition = conditions.find(|known| known.type_ == FROM_POOL && known.status == "True")?;
-    Some(condition.last_transition_time.clone())
+    Some(&conditions.find(|known| known.type_ == FROM_POOL)?.status)
 }
 
 /// Whether a Service's labels keep the proxy from it. DNS and routes still serve it, as CoreDNS and ingress controllers do.
@@ -121,14 +178,10 @@ pub(crate) fn is_headless(service: &Service) -> bool {
         .is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None"))
 }
 
-pub(super) fn cluster_ips(service: &Service) -> Vec<IpAddr> {
+pub(crate) fn cluster_ips(service: &Service) -> Vec<IpAddr> {
     let Some(spec) = &service.spec else {
         return Vec::new();
     };
     let listed = spec.cluster_ips.iter().flatten().chain(&spec.cluster_ip);
-    let mut seen = BTreeSet::new();
-    listed
-        .filter_map(|ip| ip.parse().ok())
-        .filter(|ip| seen.insert(*ip))
-        .collect()
+    without_repeats(listed.filter_map(|ip| ip.parse().ok()))
 }

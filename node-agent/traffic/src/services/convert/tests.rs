@@ -6,6 +6,7 @@ use skiff_netns_proxy::dns;
 use skiff_protocol::names::load_balancer::FROM_POOL;
 
 use super::{endpoints::usable, *};
+use crate::services::machine::Machine;
 
 fn parse<T: serde::de::DeserializeOwned>(value: serde_json::Value) -> T {
     serde_json::from_value(value).expect("object")
@@ -255,8 +256,11 @@ fn the_only_api_server_is_found_wherever_its_machine_is_now() {
         let slice: EndpointSlice =
             parse(json!({"addressType": "IPv4", "ports": [{"port": 6443}], "endpoints": endpoints}));
         let location = NodeLocation {
-            address: now.parse().ok(),
-            addresses: vec!["127.0.0.1".parse().unwrap(), "192.0.2.9".parse().unwrap()],
+            host_ips: vec![now.parse().unwrap()],
+            machine: Machine {
+                ranges: vec!["127.0.0.1/8".parse().unwrap(), "192.0.2.9/32".parse().unwrap()],
+                ..Machine::default()
+            },
             server: "127.0.0.1:6443".parse().ok(),
             ..here()
         };

@@ -234,7 +234,7 @@ fn is_always_needed(service: &Service) -> bool {
     };
     // The endpoints of an exposed Service decide which nodes bind, announce and report healthy.
     spec.type_.as_deref() == Some("LoadBalancer")
-        || !convert::external_addresses(service).is_empty()
+        || convert::has_external_addresses(service)
         // Every node must acknowledge the withdrawal of a sleeping Service's endpoints.
         || sleep::settings(service).is_some()
         // Slices that another controller writes may lack the node names and the label by which a server finds them.

@@ -1,0 +1,54 @@
+//! Lets image pulls ask the table of ports who listens at a registry's address.
+
+use std::{error::Error, fs::File, io, net::SocketAddr, path::PathBuf, time::Instant};
+
+use skiff_image::ListenerCheck;
+use skiff_traffic::{Traffic, ports::check_saved_registry};
+
+/// The check of the agent's own pulls.
+pub(crate) struct InAgent(pub Traffic);
+
+#[async_trait::async_trait]
+impl ListenerCheck for InAgent {
+    async fn check(
+        &self,
+        host: &str,
+        address: SocketAddr,
+        since: Instant,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        Ok(self.0.check_registry(host, address, since).await?)
+    }
+}
+
+/// The check of a command's pulls, which goes by the holders that the agent has saved.
+pub(crate) struct BesideAgent {
+    pub data_dir: PathBuf,
+    /// The file that a running agent keeps locked.
+    pub lock: PathBuf,
+}
+
+impl BesideAgent {
+    fn is_agent_running(&self) -> io::Result<bool> {
+        match File::open(&self.lock) {
+            Ok(file) => Ok(file.try_lock_shared().is_err()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+#[async_trait::async_trait]
+impl ListenerCheck for BesideAgent {
+    async fn check(
+        &self,
+        host: &str,
+        address: SocketAddr,
+        _since: Instant,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        // Without an agent, nothing of the cluster answers on this machine.
+        if self.is_agent_running()? {
+            check_saved_registry(&self.data_dir, host, address)?;
+        }
+        Ok(())
+    }
+}

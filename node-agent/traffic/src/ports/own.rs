@@ -1,0 +1,145 @@
+//! The claims that follow from the node's configuration. A bound socket protects a port only while its process runs, so these claims hold
+//! whether or not anything listens.
+
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    os::unix::fs::MetadataExt as _,
+};
+
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use skiff_netns_proxy::{Handover, Protocol};
+use skiff_node_client::NodeContext;
+use skiff_pod_network::local_addresses;
+
+use super::{
+    OWN, Policy,
+    claim::{Claim, Greeting, Purpose, Role},
+    table::Table,
+};
+use crate::{config::Config, peers};
+
+/// The API's default port, which is reserved on every node because a server may be started beside it at any time.
+const DEFAULT_API_PORT: u16 = 6443;
+
+/// Returns a claim on a TCP port of skiff's own.
+pub(super) fn tcp(ip: Option<IpAddr>, port: u16, purpose: Purpose) -> Claim {
+    Claim::new(Role::Own(purpose), Protocol::Tcp, ip, port)
+}
+
+/// Returns the claims for the ports of a machine's programs: those that pods reach on loopback, and the `registries` that are on this
+/// machine. A registry usually listens on all addresses, so it could not start beside a listener on any of them.
+pub fn of_programs(shared_ports: &[u16], registries: &[SocketAddr]) -> Vec<Claim> {
+    let shared = shared_ports
+        .iter()
+        .map(|port| tcp(None, *port, Purpose::SharedWithPods));
+    // If the addresses cannot be read, the port is reserved.
+    let is_here = |registry: &&SocketAddr| local_addresses::has(registry.ip()).unwrap_or(true);
+    let registries = registries.iter().filter(is_here);
+    let registries =
+        registries.map(|registry| Claim::new(Role::Registry, Protocol::Tcp, None, registry.port()));
+    shared.chain(registries).collect()
+}
+
+/// Returns the claims for skiff's listeners and the machine's programs that the configuration names.
+fn configured(config: &Config) -> Vec<Claim> {
+    let (tunnel, own) = (peers::port(&config.data_dir), &config.own_ports);
+    let mut claims = vec![
+        Claim::new(Role::Own(Purpose::Tunnel), Protocol::Udp, None, tunnel),
+        tcp(None, tunnel, Purpose::Relay),
+    ];
+    let servers = own.servers.iter().chain([&DEFAULT_API_PORT]);
+    claims.extend(servers.map(|port| tcp(None, *port, Purpose::Api)));
+    claims.extend(
+        own.kubelet
+            .map(|port| tcp(own.kubelet_address, port, Purpose::Kubelet)),
+    );
+    claims.extend(
+        own.forwarder
+            .map(|port| tcp(Some(Ipv4Addr::LOCALHOST.into()), port, Purpose::Forwarder)),
+    );
+    claims.extend(of_programs(
+        &config.loopback.shared_ports,
+        &config.registries.addresses,
+    ));
+    claims
+}
+
+/// Returns the configured claims, and those for the ports that the running agent has chosen.
+pub(super) fn of_agent(config: &Config, node: &NodeContext, kubelet_port: u16) -> Vec<Claim> {
+    let mut claims = configured(config);
+    claims.push(tcp(
+        Some(node.forwarder.ip()),
+        node.forwarder.port(),
+        Purpose::Forwarder,
+    ));
+    if kubelet_port != 0 {
+        claims.push(tcp(
+            config.own_ports.kubelet_address,
+            kubelet_port,
+            Purpose::Kubelet,
+        ));
+    }
+    claims.extend(
+        node.local_server()
+            .map(|server| tcp(None, server.port(), Purpose::Api)),
+    );
+    claims
+}
+
+/// Returns the claim for a port of the Ingress, if a flag names it.
+pub(crate) fn of_ingress(config: &Config, greeting: Greeting) -> Option<Claim> {
+    let ingress = &config.ingress;
+    let port = if greeting == Greeting::Tls {
+        ingress.https_port
+    } else {
+        ingress.http_port
+    };
+    Some(Claim::new(
+        Role::ConfiguredIngress(greeting),
+        Protocol::Tcp,
+        ingress.address,
+        port?,
+    ))
+}
+
+pub(super) fn policy(config: &Config) -> Policy {
+    Policy {
+        is_local_only: config.loopback.is_local_only,
+        registry_services: config.registries.services.clone(),
+    }
+}
+
+/// Closes inherited listeners on skiff's own ports, which an older agent or one with other flags may have given to a Service.
+pub fn release_inherited(config: &Config, handover: &mut Handover) {
+    let Ok(host) = std::fs::metadata("/proc/self/ns/net") else {
+        return;
+    };
+    let mut table = Table::new(policy(config));
+    let mut claims = configured(config);
+    // A listener that was there before a registry was configured keeps its port.
+    claims.retain(|claim| claim.role != Role::Registry);
+    table.set(OWN, claims);
+    handover.release(host.ino(), |address| {
+        let claim = Claim::new(Role::HostPort, Protocol::Tcp, Some(address.ip()), address.port());
+        table.ask("inherited", claim).is_err()
+    });
+}
+
+/// Returns the ports of the API servers among `slices` that run at one of `own_addresses`.
+pub(super) fn server_ports(slices: &[&EndpointSlice], own_addresses: &[IpAddr]) -> BTreeSet<u16> {
+    let is_here = |slice: &&&EndpointSlice| {
+        let addresses = slice
+            .endpoints
+            .iter()
+            .flatten()
+            .flat_map(|endpoint| &endpoint.addresses);
+        let mut addresses = addresses.filter_map(|address| address.parse().ok());
+        addresses.any(|address| own_addresses.contains(&address))
+    };
+    let ports = slices
+        .iter()
+        .filter(is_here)
+        .flat_map(|slice| slice.ports.iter().flatten());
+    ports.filter_map(|port| port.port?.try_into().ok()).collect()
+}

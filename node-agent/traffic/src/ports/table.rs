@@ -1,0 +1,267 @@
+//! The claims on a node, each with its verdict. No I/O.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    net::SocketAddr,
+    sync::Arc,
+};
+
+use skiff_netns_proxy::{Protocol, Reserved, Ruling};
+
+use super::{
+    claim::{Claim, Role},
+    rules::{Policy, Request, Verdict, decide},
+};
+
+type Port = (Protocol, u16);
+
+fn port_of(claim: &Claim) -> Port {
+    (claim.protocol, claim.address.port())
+}
+
+#[derive(Debug)]
+struct Entry {
+    request: Request,
+    /// `None` for a spare address that was left to another program of the machine. Such an entry takes no part in decisions.
+    verdict: Option<Verdict>,
+}
+
+impl Entry {
+    fn is_granted(&self) -> bool {
+        self.verdict == Some(Ok(()))
+    }
+}
+
+/// The consequences of the changes since they were last taken.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// The owners whose verdicts another owner's claims have changed.
+    pub affected: BTreeSet<Arc<str>>,
+    /// Whether a grant has ended, so that a listener may have to close.
+    pub has_revoked: bool,
+}
+
+/// All claims, by port and in the order in which they were made.
+#[derive(Debug)]
+pub(super) struct Table {
+    pub policy: Policy,
+    ports: HashMap<Port, Vec<Entry>>,
+    owners: HashMap<Arc<str>, Vec<Claim>>,
+    /// The owners whose claims are an earlier process's, and have not been made again.
+    remembered: BTreeSet<Arc<str>>,
+    pub changes: Changes,
+    /// Counts the changes of [`Self::holdings`].
+    pub revision: u64,
+}
+
+impl Table {
+    pub fn new(policy: Policy) -> Self {
+        Self {
+            policy,
+            ports: HashMap::new(),
+            owners: HashMap::new(),
+            remembered: BTreeSet::new(),
+            changes: Changes::default(),
+            revision: 0,
+        }
+    }
+
+    /// Replaces the claims of `owner`. It goes on holding the addresses and ports that it claims again.
+    pub fn set(&mut self, owner: &str, claims: Vec<Claim>) {
+        self.remembered.remove(owner);
+        self.replace(owner, claims, false);
+    }
+
+    /// Records that `owner` held `claims` under an earlier process. It keeps them until it sets its claims, or is forgotten.
+    pub fn remember(&mut self, owner: &str, claims: Vec<Claim>) {
+        if !claims.is_empty() && !self.owners.contains_key(owner) {
+            self.remembered.insert(owner.into());
+            self.replace(owner, claims, true);
+        }
+    }
+
+    /// Removes the remembered claims of each owner that `is_gone`, which gets its name and one of its roles.
+    pub fn forget(&mut self, is_gone: impl Fn(&str, Role) -> bool) {
+        let gone = self.remembered().filter(|(owner, role)| is_gone(owner, *role));
+        let gone: Vec<_> = gone.map(|(owner, _)| Arc::clone(owner)).collect();
+        for owner in gone {
+            self.set(&owner, Vec::new());
+        }
+    }
+
+    /// Returns the owners of remembered claims, each with one of its roles.
+    pub fn remembered(&self) -> impl Iterator<Item = (&Arc<str>, Role)> {
+        let with_role = |owner| Some((owner, self.owners.get(owner)?.first()?.role));
+        self.remembered.iter().filter_map(with_role)
+    }
+
+    fn replace(&mut self, owner: &str, claims: Vec<Claim>, is_assumed_held: bool) {
+        if self.claims_of(owner) == claims {
+            return;
+        }
+        let owner: Arc<str> = owner.into();
+        let mut by_port: HashMap<Port, Vec<Claim>> = HashMap::new();
+        for old in self.owners.remove(&owner).into_iter().flatten() {
+            by_port.entry(port_of(&old)).or_default();
+        }
+        for claim in &claims {
+            by_port.entry(port_of(claim)).or_default().push(*claim);
+        }
+        for (port, wanted) in by_port {
+            let entries = self.ports.entry(port).or_default();
+            let is_dropped =
+                |entry: &mut Entry| entry.request.owner == owner && !wanted.contains(&entry.request.claim);
+            let mut dropped: Vec<_> = entries.extract_if(.., is_dropped).collect();
+            dropped.retain(Entry::is_granted);
+            for claim in wanted {
+                if entries
+                    .iter()
+                    .any(|entry| entry.request.owner == owner && entry.request.claim == claim)
+                {
+                    continue;
+                }
+                // A changed claim comes last among the holders, so that a change never displaces one of them.
+                let is_held =
+                    is_assumed_held || dropped.iter().any(|old| old.request.claim.is_same_place(&claim));
+                let request = Request {
+                    owner: Arc::clone(&owner),
+                    claim,
+                    is_held,
+                };
+                entries.push(Entry {
+                    request,
+                    verdict: Some(Ok(())),
+                });
+            }
+            if !dropped.is_empty() {
+                self.changes.has_revoked = true;
+                self.revision += 1;
+            }
+            self.decide_port(port, &owner);
+        }
+        if !claims.is_empty() {
+            self.owners.insert(owner, claims);
+        }
+    }
+
+    /// Updates the verdicts on a port after a change of the claims of `cause`.
+    fn decide_port(&mut self, port: Port, cause: &str) {
+        let Some(entries) = self.ports.get_mut(&port).filter(|entries| !entries.is_empty()) else {
+            self.ports.remove(&port);
+            return;
+        };
+        let mut deciding: Vec<_> = entries
+            .iter_mut()
+            .filter(|entry| entry.verdict.is_some())
+            .collect();
+        let requests: Vec<_> = deciding.iter().map(|entry| entry.request.clone()).collect();
+        for (entry, verdict) in deciding.iter_mut().zip(decide(&requests, &self.policy)) {
+            let is_of_cause = *entry.request.owner == *cause;
+            if !is_of_cause && entry.verdict.as_ref() != Some(&verdict) {
+                self.changes.affected.insert(Arc::clone(&entry.request.owner));
+            }
+            if is_of_cause || entry.request.is_held != verdict.is_ok() {
+                self.revision += 1;
+            }
+            self.changes.has_revoked |= entry.request.is_held && verdict.is_err();
+            entry.request.is_held = verdict.is_ok();
+            entry.verdict = Some(verdict);
+        }
+    }
+
+    /// Leaves the spare claims of `owner` on `address` to another program, until they are withdrawn. Returns whether there were any.
+    pub fn cede(&mut self, owner: &str, address: SocketAddr) -> bool {
+        let mut has_ceded = false;
+        for port in [Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, address.port())) {
+            for entry in self.ports.get_mut(&port).into_iter().flatten() {
+                let Request {
+                    owner: holder, claim, ..
+                } = &entry.request;
+                if **holder == *owner
+                    && claim.role == Role::Spare
+                    && claim.covers(address.ip())
+                    && entry.is_granted()
+                {
+                    (entry.verdict, entry.request.is_held) = (None, false);
+                    has_ceded = true;
+                }
+            }
+            self.decide_port(port, owner);
+        }
+        self.changes.has_revoked |= has_ceded;
+        self.revision += u64::from(has_ceded);
+        has_ceded
+    }
+
+    fn entries(&self, port: Port) -> impl Iterator<Item = &Entry> {
+        self.ports.get(&port).into_iter().flatten()
+    }
+
+    /// Whether `owner` has the place that `claim` asks for.
+    pub fn holds(&self, owner: &str, claim: &Claim) -> bool {
+        let mut own = self
+            .entries(port_of(claim))
+            .filter(|entry| *entry.request.owner == *owner);
+        own.any(|entry| entry.is_granted() && entry.request.claim.is_same_place(claim))
+    }
+
+    /// Returns the claims of `owner`.
+    pub fn claims_of(&self, owner: &str) -> &[Claim] {
+        self.owners.get(owner).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the verdict that `claim` would get if `owner` made it now.
+    pub fn ask(&self, owner: &str, claim: Claim) -> Result<(), Reserved> {
+        let others = self
+            .entries(port_of(&claim))
+            .filter(|entry| entry.verdict.is_some());
+        let mut requests: Vec<_> = others.map(|entry| entry.request.clone()).collect();
+        let known = requests
+            .iter()
+            .position(|known| *known.owner == *owner && known.claim == claim);
+        let index = known.unwrap_or_else(|| {
+            requests.push(Request {
+                owner: owner.into(),
+                claim,
+                is_held: self.holds(owner, &claim),
+            });
+            requests.len() - 1
+        });
+        let verdict = decide(&requests, &self.policy).swap_remove(index);
+        verdict.map_err(|refusal| refusal.explain(owner))
+    }
+
+    /// Rules on a listener of `owner`. One that nothing claims stays closed, and so does a spare one that is refused.
+    pub fn rule(&self, owner: &str, protocol: Protocol, address: SocketAddr) -> Ruling {
+        let mut ruling = Ruling::Omitted;
+        for Entry { request, verdict } in self.entries((protocol, address.port())) {
+            if *request.owner != *owner || !request.claim.covers(address.ip()) {
+                continue;
+            }
+            match verdict {
+                Some(Ok(())) => return Ruling::Granted,
+                Some(Err(refusal)) if request.claim.role != Role::Spare => {
+                    ruling = Ruling::Refused(refusal.explain(owner))
+                }
+                _ => {}
+            }
+        }
+        ruling
+    }
+
+    /// Returns the granted claims on a TCP port.
+    pub fn granted_on(&self, port: u16) -> impl Iterator<Item = &Request> {
+        let entries = self.entries((Protocol::Tcp, port));
+        entries
+            .filter(|entry| entry.is_granted())
+            .map(|entry| &entry.request)
+    }
+
+    /// Returns the granted claims.
+    pub fn holdings(&self) -> impl Iterator<Item = &Request> {
+        let entries = self.ports.values().flatten();
+        entries
+            .filter(|entry| entry.is_granted())
+            .map(|entry| &entry.request)
+    }
+}

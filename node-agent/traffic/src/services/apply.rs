@@ -1,0 +1,156 @@
+//! Applies changed Services: their claims to the table of ports, and then their listeners, names and events.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use k8s_openapi::api::core::v1::Service;
+use kube::ResourceExt as _;
+use skiff_netns_proxy::{PortGuard as _, Protocol, Ruling};
+use tracing::warn;
+
+use super::{
+    API_SERVICE, Outputs,
+    announce::Announcer,
+    balancer::Balancers,
+    cache::ServiceCache,
+    claims::{self, Outcome},
+    convert,
+    health::{self, HealthPorts},
+};
+use crate::{
+    context::Context,
+    events::{Finder, Problem},
+};
+
+/// The state that has been applied for Services.
+pub(super) struct Applied {
+    /// The names of the services in the proxy.
+    proxied: BTreeSet<String>,
+    health_ports: HealthPorts,
+    announcer: Announcer,
+    balancers: Balancers,
+}
+
+impl Applied {
+    pub fn new(context: &Arc<Context>, announcer: Announcer) -> Self {
+        Self {
+            proxied: BTreeSet::new(),
+            health_ports: HealthPorts::new(context.config.node_port_addresses.clone()),
+            announcer,
+            balancers: Balancers::start(Arc::clone(context)),
+        }
+    }
+
+    /// Applies the current state of the Services `names`. Returns each name, and whether all its ports could be bound.
+    pub async fn apply(
+        &mut self,
+        context: &Context,
+        cache: &ServiceCache,
+        names: BTreeSet<String>,
+        outputs: &Outputs,
+    ) -> Vec<(String, bool)> {
+        let (ports, proxy) = (&context.ports, &*outputs.proxy);
+        ports.note_servers(
+            &cache.slices_of(API_SERVICE),
+            &Vec::from_iter(cache.location.machine.addresses()),
+        );
+        let outcomes = claims::update(cache, names, ports, proxy).await;
+        ports.commit(proxy).await;
+        let mut applied = Vec::new();
+        for outcome in outcomes {
+            let name = &outcome.name;
+            let failures = self.apply_one(context, cache, &outcome, outputs).await;
+            let problems = cache
+                .services
+                .get(name)
+                .map(|service| problems(service, &failures));
+            context
+                .problems
+                .set::<Service>(name, Finder::Node, problems.unwrap_or_default());
+            applied.push((outcome.name, failures.is_empty()));
+        }
+        // The spare addresses that turned out to be other programs' have been released.
+        ports.commit(proxy).await;
+        self.balancers.publish(context);
+        applied
+    }
+
+    /// Applies a Service to the proxy and to DNS. Returns messages about the ports that could not be bound.
+    async fn apply_one(
+        &mut self,
+        context: &Context,
+        cache: &ServiceCache,
+        outcome: &Outcome,
+        outputs: &Outputs,
+    ) -> Vec<String> {
+        let (name, proxied) = (outcome.name.as_str(), &outcome.proxied);
+        let service = cache.services.get(name);
+        outputs.dns.set(name, cache.record(name));
+        let announced = service.and_then(|service| {
+            let address = convert::announced(service, &cache.slices_of(name), &cache.location)?;
+            Some((address, Arc::clone(service)))
+        });
+        self.announcer.set(name, announced);
+        // Removed services are closed first, because an address may move from one to another.
+        for part in convert::names(name) {
+            let stays = proxied.services.iter().any(|service| service.name == part);
+            if !stays && self.proxied.remove(&part) {
+                outputs.proxy.remove(&part).await;
+            }
+        }
+        let mut failures = Vec::new();
+        for part in &proxied.services {
+            self.proxied.insert(part.name.clone());
+            if let Err(error) = context.ports.listen(&outputs.proxy, part.clone()).await {
+                failures.push(skiff_support::chain(&error));
+            }
+        }
+        let obstacle = outcome.obstacle(cache, &context.ports, &*outputs.proxy).await;
+        let served = service.filter(|service| convert::wants_node_addresses(service) && obstacle.is_none());
+        self.balancers.set(name, served.and_then(|service| service.uid()));
+        self.balancers
+            .check_pool_address(context, name, service.map(Arc::as_ref), &cache.location)
+            .await;
+        failures.extend(obstacle);
+        failures.extend(self.answer_health_checks(context, name, proxied.health).await);
+        failures
+    }
+
+    /// Opens or closes a Service's health-check port. Returns a message if it cannot be opened.
+    async fn answer_health_checks(
+        &mut self,
+        context: &Context,
+        name: &str,
+        wanted: Option<(u16, usize)>,
+    ) -> Option<String> {
+        let refusal = wanted.and_then(|(port, _)| {
+            let first = context.config.node_port_addresses.first();
+            let address = first.map_or(health::everywhere(port), |ip| (*ip, port).into());
+            match context.ports.rule(name, Protocol::Tcp, address) {
+                Ruling::Refused(reserved) => Some((address, reserved.into())),
+                Ruling::Granted | Ruling::Omitted => None,
+            }
+        });
+        let opened = self
+            .health_ports
+            .set(name, wanted.filter(|_| refusal.is_none()))
+            .await;
+        let (address, error) = refusal.or(opened.err())?;
+        Some(format!(
+            "listen on {address} for health checks of service {name}: {error}"
+        ))
+    }
+}
+
+/// Returns the faults of a Service on this node, given the messages about the ports that could not be bound.
+fn problems(service: &Service, failures: &[String]) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if convert::has_unserved_ports(service) {
+        let message = "SCTP ports are not supported: skiff proxies only TCP and UDP".to_owned();
+        problems.push(Problem::of(service, "UnsupportedProtocol", message));
+    }
+    for message in failures {
+        warn!(error = message, "failed to listen on a Service port");
+        problems.push(Problem::of(service, "FailedToListen", message.clone()));
+    }
+    problems
+}

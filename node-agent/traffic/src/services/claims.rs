@@ -1,0 +1,306 @@
+//! The claims that a Service makes on the host's ports, and the addresses at which other nodes serve it.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{IpAddr, SocketAddr},
+};
+
+use k8s_openapi::api::core::v1::{Service, ServicePort};
+use skiff_netns_proxy::{Backend, Protocol, Proxy};
+
+use super::{
+    cache::ServiceCache,
+    convert::{self, NodeLocation, Proxied},
+};
+use crate::{
+    low_port_advice,
+    ports::{Claim, Ports, Role},
+    sleep,
+};
+
+/// Asks the kernel about ports that the table does not know to be in use.
+#[async_trait::async_trait]
+pub(crate) trait Probe: Sync {
+    /// Checks that the Service `name` listens at `address`, or could.
+    async fn can_listen(&self, name: &str, protocol: Protocol, address: SocketAddr) -> io::Result<()>;
+}
+
+#[async_trait::async_trait]
+impl Probe for Proxy {
+    async fn can_listen(&self, name: &str, protocol: Protocol, address: SocketAddr) -> io::Result<()> {
+        Self::can_listen(self, &convert::names(name), protocol, address).await
+    }
+}
+
+/// A changed Service whose claims have been made.
+pub(crate) struct Outcome {
+    pub name: String,
+    pub proxied: Proxied,
+    /// The reason why a LoadBalancer has not claimed all its ports at the node's address.
+    refusal: Option<String>,
+}
+
+/// Replaces the claims of the Services `names`, which need not exist any more.
+pub(crate) async fn update(
+    cache: &ServiceCache,
+    names: BTreeSet<String>,
+    ports: &Ports,
+    probe: &impl Probe,
+) -> Vec<Outcome> {
+    if cache.services_listed {
+        ports.forget(|owner, role| role.is_of_service() && !cache.services.contains_key(owner));
+    }
+    // Deleted Services release their ports first. A load balancer that other nodes serve comes before one that none does, so that on a
+    // new node a port goes to the Service that has it elsewhere.
+    let mut names = Vec::from_iter(names);
+    names.sort_by_key(|name| {
+        let service = cache.services.get(name);
+        service.map(|service| convert::balancer_addresses(service).next().is_none())
+    });
+    let mut outcomes = Vec::new();
+    for name in names {
+        let (mut proxied, mut refusal) = (Proxied::default(), None);
+        if let Some(service) = cache.services.get(&name) {
+            proxied = convert::service(&name, service, &cache.slices_of(&name), &cache.location);
+            let claimant = Claimant {
+                name: &name,
+                service,
+                proxied: &proxied,
+                location: &cache.location,
+            };
+            refusal = claimant.claim(ports, probe).await;
+        } else {
+            ports.claim(&name, Vec::new());
+        }
+        outcomes.push(Outcome {
+            name,
+            proxied,
+            refusal,
+        });
+    }
+    outcomes
+}
+
+impl Outcome {
+    /// Returns why a LoadBalancer cannot have this node's address. Call it after the Service's listeners have been opened, because until
+    /// then the previous agent may have them. The result depends neither on the status nor on whether there are endpoints, so the
+    /// controller's reaction to it does not change it.
+    pub async fn obstacle(&self, cache: &ServiceCache, ports: &Ports, probe: &impl Probe) -> Option<String> {
+        if self.refusal.is_some() {
+            return self.refusal.clone();
+        }
+        let claimant = Claimant {
+            name: &self.name,
+            service: cache.services.get(&self.name)?,
+            proxied: &self.proxied,
+            location: &cache.location,
+        };
+        claimant.first_obstacle(&claimant.balancer(), ports, probe).await
+    }
+}
+
+/// A Service as this node sees it.
+struct Claimant<'a> {
+    name: &'a str,
+    service: &'a Service,
+    proxied: &'a Proxied,
+    location: &'a NodeLocation,
+}
+
+/// Returns the protocols and numbers of a Service's ports that `number` selects.
+fn numbered(
+    service: &Service,
+    number: fn(&ServicePort) -> Option<i32>,
+) -> impl Iterator<Item = (Protocol, u16)> {
+    let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+    ports.filter_map(move |port| {
+        let number = u16::try_from(number(port)?).ok().filter(|number| *number != 0)?;
+        Some((convert::protocol(port.protocol.as_deref())?, number))
+    })
+}
+
+/// Returns the claims for a Service's node ports, which it makes with or without endpoints.
+fn node_ports(service: &Service, location: &NodeLocation) -> Vec<Claim> {
+    let health = service
+        .spec
+        .as_ref()
+        .and_then(|spec| u16::try_from(spec.health_check_node_port?).ok());
+    let health = health.filter(|port| *port != 0).map(|port| (Protocol::Tcp, port));
+    let ports = numbered(service, |port| port.node_port).chain(health);
+    ports
+        .flat_map(|(protocol, port)| {
+            Claim::at_each(Role::NodePort, protocol, &location.node_port_addresses, port)
+        })
+        .collect()
+}
+
+/// Returns a claim for each of a Service's ports at each of `addresses`.
+fn at(role: Role, service: &Service, addresses: impl IntoIterator<Item = IpAddr>) -> Vec<Claim> {
+    // A controller may write any address into the status, and an unspecified one would claim all.
+    let addresses = convert::without_repeats(addresses.into_iter().map(|ip| ip.to_canonical()));
+    let addresses = addresses.into_iter().filter(|ip| !ip.is_unspecified());
+    let claims = |ip| {
+        numbered(service, |port| Some(port.port))
+            .map(move |(protocol, port)| Claim::new(role, protocol, Some(ip), port))
+    };
+    addresses.flat_map(claims).collect()
+}
+
+/// Returns the claims that a Service is taken to have held under an agent that has left no record of them.
+pub(crate) fn presumed(service: &Service, location: &NodeLocation) -> Vec<Claim> {
+    let mut claims = node_ports(service, location);
+    if convert::is_shown_here(service, location) {
+        claims.extend(at(Role::Balancer, service, location.balancer_addresses()));
+    }
+    let local = convert::external_ips(service).filter(|ip| location.machine.has(*ip));
+    claims.extend(at(Role::ExternalIp, service, local));
+    claims
+}
+
+impl Claimant<'_> {
+    /// Returns the protocols and numbers of the ports that have a backend for which `is_wanted`, which also gets the port's number.
+    fn ports_with_backend(&self, is_wanted: impl Fn(&Backend, u16) -> bool) -> BTreeSet<(Protocol, u16)> {
+        let ports = self.proxied.services.iter().flat_map(|service| &service.ports);
+        let ports = ports.filter(|port| port.backends.iter().any(|backend| is_wanted(backend, port.port)));
+        ports.map(|port| (port.protocol, port.port)).collect()
+    }
+
+    /// Returns the claims that a LoadBalancer needs to get this node's address.
+    fn balancer(&self) -> Vec<Claim> {
+        if !convert::wants_node_addresses(self.service) || self.proxied.services.is_empty() {
+            return Vec::new();
+        }
+        at(Role::Balancer, self.service, self.location.balancer_addresses())
+    }
+
+    /// Returns the claims for `externalIPs`. An address that is only declared claims nothing: the machine must have it, and the Service
+    /// must have something to serve there. A port that the Service holds stays its own when either ends.
+    fn external_ips(&self, ports: &Ports) -> Vec<Claim> {
+        let (machine, claimed) = (&self.location.machine, ports.claimed_addresses(self.name));
+        // The addresses are sifted first, because a Service may list thousands of them and thousands of ports.
+        let is_relevant = |ip: &IpAddr| machine.has(*ip) || claimed.contains(&ip.to_canonical());
+        let mut claims = at(
+            Role::ExternalIp,
+            self.service,
+            convert::external_ips(self.service).filter(is_relevant),
+        );
+        if claims.is_empty() {
+            return claims;
+        }
+        let served = self.ports_with_backend(|_, _| true);
+        let may_sleep = sleep::settings(self.service).is_some();
+        claims.retain(|claim| {
+            let can_serve = may_sleep || served.contains(&(claim.protocol, claim.address.port()));
+            can_serve && machine.has(claim.address.ip()) || ports.holds(self.name, claim)
+        });
+        claims
+    }
+
+    /// Replaces the Service's claims. A LoadBalancer that cannot have all its ports at the node's address takes no further one there, so
+    /// that it does not block others while it waits. Returns the reason in that case.
+    async fn claim(&self, ports: &Ports, probe: &impl Probe) -> Option<String> {
+        let mut balancer = self.balancer();
+        let new: Vec<_> = balancer
+            .iter()
+            .copied()
+            .filter(|claim| !ports.holds(self.name, claim))
+            .collect();
+        let obstacle = self.first_obstacle(&new, ports, probe).await;
+        if !balancer.is_empty() {
+            let spare = self
+                .location
+                .spare_addresses()
+                .into_iter()
+                .chain(self.location.localhost());
+            balancer.extend(at(Role::Spare, self.service, spare));
+        }
+        if obstacle.is_some() {
+            balancer.retain(|claim| ports.holds(self.name, claim));
+        }
+        let mut claims = node_ports(self.service, self.location);
+        claims.extend(balancer);
+        if !convert::is_for_gateway(self.service) {
+            claims.extend(at(
+                Role::Assigned,
+                self.service,
+                convert::assigned_addresses(self.service),
+            ));
+        }
+        claims.extend(self.external_ips(ports));
+        ports.claim(self.name, claims);
+        obstacle
+    }
+
+    async fn first_obstacle(&self, claims: &[Claim], ports: &Ports, probe: &impl Probe) -> Option<String> {
+        if claims.is_empty() {
+            return None;
+        }
+        // A pod on the host's network answers on such a port itself.
+        let on_host = self.ports_with_backend(|backend, port| {
+            backend.address.port() == port && self.location.host_ips.contains(&backend.address.ip())
+        });
+        for claim in claims {
+            let (address, port) = (claim.address, claim.address.port());
+            if on_host.contains(&(claim.protocol, port)) {
+                continue;
+            }
+            let cause = match ports.ask(self.name, *claim) {
+                Err(reserved) => reserved.to_string(),
+                Ok(()) => match probe.can_listen(self.name, claim.protocol, address).await {
+                    Ok(()) => continue,
+                    Err(error) => low_port_advice(&error, port).unwrap_or_else(|| error.to_string()),
+                },
+            };
+            let node = &self.location.node;
+            return Some(format!(
+                "the load balancer does not get the address of node {node}: listen on {address}: {cause}"
+            ));
+        }
+        None
+    }
+}
+
+/// The kind of an address that is not this machine's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// An address of another node.
+    Node,
+    /// An address of another node, with a port that the configuration of the nodes reserves for a registry.
+    RegistryOnNode,
+    /// An address of the machine around the nodes of `skiff up --nodes`, where the switch publishes the cluster's ports.
+    Switch,
+    /// An address of the Service range, which a root node has a route to.
+    ClusterIp,
+    /// An address of the pod range, which a root node has a route to.
+    Pod,
+    /// Any other address, which may be that of a load balancer.
+    Other,
+}
+
+impl Place {
+    /// Whether node ports, the Ingress and Gateways answer there.
+    pub fn has_node_ports(self) -> bool {
+        matches!(self, Self::Node | Self::RegistryOnNode | Self::Switch)
+    }
+}
+
+/// Whether a TCP connection to `to`, which is not on this machine, may reach a Service.
+pub(crate) fn is_exposed_at(service: &Service, to: SocketAddr, place: Place) -> bool {
+    let has = |number| numbered(service, number).any(|port| port == (Protocol::Tcp, to.port()));
+    if place.has_node_ports() && has(|port| port.node_port) {
+        return true;
+    }
+    if !has(|port| Some(port.port)) || convert::is_for_gateway(service) {
+        return false;
+    }
+    let mut shown = convert::balancer_addresses(service);
+    match place {
+        Place::Switch => shown.next().is_some(),
+        Place::ClusterIp => convert::cluster_ips(service).contains(&to.ip()),
+        Place::Node => shown
+            .chain(convert::external_ips(service))
+            .any(|ip| ip == to.ip()),
+        Place::RegistryOnNode | Place::Pod | Place::Other => shown.any(|ip| ip == to.ip()),
+    }
+}
