@@ -308,6 +308,32 @@ fn a_canary_joins_only_a_route_of_its_namespace_and_inherits_its_rules() {
 }
 
 #[test]
+fn a_shared_host_gives_no_requests_to_the_canary_of_another_namespace() {
+    for (main_shares, canary_shares, year) in [
+        ("b", "", 2021),
+        ("*", "*", 2021),
+        ("", "a", 2019),
+        ("b", "a", 2019),
+    ] {
+        let main = json!({"skiff.dev/shared-with": main_shares});
+        let canary = json!({"skiff.dev/shared-with": canary_shares,
+            format!("{}canary", nginx::PREFIX): "true", format!("{}canary-weight", nginx::PREFIX): "100"});
+        let mut all = [
+            annotated("a/site", 2020, main, site("a.test", "/")),
+            annotated("b/new", year, canary, site("a.test", "/")),
+        ];
+        all.sort_by_key(|ingress| ingress.created);
+        let plan = plan(&all, &[]);
+        let backends = plan.table.routes.iter().flat_map(|route| &route.rule.backends);
+        assert_eq!(
+            Vec::from_iter(backends.map(|backend| &backend.service)),
+            ["a/web"]
+        );
+        assert_eq!(problems(&plan), ["b/new RouteConflict"]);
+    }
+}
+
+#[test]
 fn a_literal_pattern_does_not_hide_a_protected_prefix() {
     let paths = [("ImplementationSpecific", "/admin", backend("web", json!(80)))];
     let all = [

@@ -6,7 +6,6 @@
 use std::collections::{HashMap, HashSet};
 
 use skiff_ingress::{Host, PathMatch, Rule, Upstream};
-use skiff_protocol::ingress::claims::Claim;
 
 use super::{
     Translator, describe,
@@ -208,13 +207,8 @@ impl<'a> Translator<'a> {
         let main = table
             .same(ingress, &route.host, condition)
             .map(|index| &mut table.routes[index]);
-        // A canary inherits the access rules of the main route, so a namespace that comes later must not be able to provide that route.
-        let host = route.host.to_string();
-        let order = |one: &'a Source| one.standing(Claim::Host(&host)).order();
-        let admits = |main: &'a Source| {
-            main.namespace == ingress.namespace || main.shares_with(ingress) && order(main) < order(ingress)
-        };
-        let Some(main) = main.filter(|main| admits(main.ingress)) else {
+        // Sharing a host lets another namespace add paths. It never gives away the requests of an existing route.
+        let Some(main) = main.filter(|main| main.ingress.namespace == ingress.namespace) else {
             return Some("is a canary, but no other Ingress of the namespace serves it".to_owned());
         };
         if main.rule.backends.len() > 1 {
