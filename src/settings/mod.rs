@@ -84,6 +84,12 @@ impl Settings {
         })
     }
 
+    /// Refuses settings that contradict each other.
+    fn check(&self) -> anyhow::Result<()> {
+        self.node.ingress.check()?;
+        self.check_loopback()
+    }
+
     /// Returns the settings of a start without any flag.
     pub fn defaults() -> Self {
         Self::from_arguments([""; 0]).expect("no setting is required")

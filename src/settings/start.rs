@@ -61,7 +61,7 @@ impl Start {
         start.check_remembered()?;
         // The notice comes first, because a remembered setting may be the reason for any later refusal.
         start.kept().iter().for_each(|line| report(line));
-        start.settings.check_loopback()?;
+        start.settings.check()?;
         Ok(start)
     }
 
@@ -72,7 +72,7 @@ impl Start {
             return Self::resolve(paths, given, Starter::Service, forget_flags);
         }
         let start = Self::from_record(given, Record::default(), Recall::Nothing, Assignment::default())?;
-        start.settings.check_loopback()?;
+        start.settings.check()?;
         Ok(Self {
             previous: None,
             ..start

@@ -54,6 +54,8 @@ pub trait Challenges: Send + Sync + 'static {
 pub struct Config {
     /// Peers whose `Forwarded` and `X-Forwarded-*` headers are kept. Default: none.
     pub trusted_proxies: Vec<IpNet>,
+    /// Whether each connection from a trusted proxy begins with a PROXY protocol header, which names its client. Default: no.
+    pub proxy_protocol: bool,
     /// An address that hides those of many clients. It passes address rules only if they allow exactly it, or all. Default: none.
     pub shared_address: Option<IpAddr>,
     /// Worker threads. Default: one per core, up to eight.
@@ -77,6 +79,7 @@ impl Default for Config {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             trusted_proxies: Vec::new(),
+            proxy_protocol: false,
             shared_address: None,
             threads: cores.min(MAX_DEFAULT_THREADS),
             timeouts: Timeouts::default(),
@@ -92,6 +95,8 @@ impl Default for Config {
 /// Timeouts. None limits a response body or an upgraded connection that is merely quiet.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
+    /// For the PROXY protocol header of a trusted proxy. Default: 5 s.
+    pub proxy_header: Duration,
     /// For a client's TLS handshake. Default: 10 s.
     pub tls_handshake: Duration,
     /// For a request's headers, from their first byte or from the start of the connection. Default: 30 s.
@@ -111,6 +116,7 @@ pub struct Timeouts {
 impl Default for Timeouts {
     fn default() -> Self {
         Self {
+            proxy_header: Duration::from_secs(5),
             tls_handshake: Duration::from_secs(10),
             request_header: Duration::from_secs(30),
             idle: Duration::from_secs(75),

@@ -97,6 +97,8 @@ pub struct IngressConfig {
     pub https_port: Option<u16>,
     /// The clients whose forwarded headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
+    /// Whether the trusted proxies name their clients with the PROXY protocol.
+    pub proxy_protocol: bool,
     /// The default wait for response headers; `None`: the proxy's.
     pub response_timeout: Option<Duration>,
     /// Whether to log each request.

@@ -25,6 +25,9 @@ settings! {
         /// Clients whose X-Forwarded-* headers the built-in Ingress keeps; may be repeated
         #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
         ingress_trusted_proxy: Vec<IpNet> => (OneStart, No),
+        /// Expect a PROXY protocol header, version 1 or 2, on each connection from a trusted proxy to the Ingress or a Gateway
+        #[arg(long)]
+        ingress_proxy_protocol: bool => (OneStart, No),
         /// How long the built-in Ingress waits for a response, unless the route says otherwise; 0s is forever [default: 60s]
         #[arg(long, value_name = "DURATION", value_parser = timeout)]
         ingress_response_timeout: Option<Duration> => (OneStart, No),
@@ -51,6 +54,16 @@ fn network(text: &str) -> Result<IpNet, &'static str> {
 }
 
 impl IngressArgs {
+    /// Refuses the PROXY protocol without a proxy that may use it.
+    pub(in crate::settings) fn check(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(
+            !self.ingress_proxy_protocol || !self.ingress_trusted_proxy.is_empty(),
+            "--ingress-proxy-protocol needs --ingress-trusted-proxy with the addresses of your load balancer, \
+             because whoever sends that header can claim any address"
+        );
+        Ok(())
+    }
+
     /// Returns the agent's settings.
     pub fn config(&self) -> skiff_node_agent::IngressConfig {
         skiff_node_agent::IngressConfig {
@@ -58,6 +71,7 @@ impl IngressArgs {
             http_port: self.ingress_http_port,
             https_port: self.ingress_https_port,
             trusted_proxies: self.ingress_trusted_proxy.clone(),
+            proxy_protocol: self.ingress_proxy_protocol,
             response_timeout: self.ingress_response_timeout,
             access_log: self.ingress_access_log,
         }

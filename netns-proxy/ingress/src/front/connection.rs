@@ -13,10 +13,10 @@ use tokio::{
 use tokio_rustls::server::StartHandshake;
 use tracing::debug;
 
-use super::{Client, OpenRequest, Worker, http, server::Membership, socket::ClientSocket};
+use super::{Client, OpenRequest, Worker, http, proxy_protocol, server::Membership, socket::ClientSocket};
 use crate::{
     config::MAX_HEADER_BYTES,
-    peer::Peer,
+    peer::{Peer, is_in},
     request::stream,
     routing::{Handshake, Transport},
 };
@@ -27,7 +27,7 @@ const HELLO_READ_BYTES: usize = 4096;
 /// Serves an accepted connection on the current thread, which must be `worker`'s.
 pub(super) async fn serve(
     worker: Arc<Worker>,
-    stream: TcpStream,
+    mut stream: TcpStream,
     remote: SocketAddr,
     membership: Membership,
     permit: Permit,
@@ -39,8 +39,23 @@ pub(super) async fn serve(
             abort(&stream);
             return Ok(());
         };
+        let (proxy, sender) = (&worker.proxy, remote.ip().to_canonical());
+        let (address, permit) = if proxy.config.proxy_protocol && is_in(&proxy.config.trusted_proxies, sender)
+        {
+            // The future is boxed, so that no connection keeps the header's buffer.
+            Box::pin(proxy_protocol::accept(
+                proxy,
+                &membership.signals,
+                &mut stream,
+                sender,
+                permit,
+            ))
+            .await?
+        } else {
+            (sender, permit)
+        };
         let peer = Peer::new(
-            remote.ip().to_canonical(),
+            address,
             local,
             transport == Transport::Tls,
             &worker.proxy.config.trusted_proxies,

@@ -5,6 +5,7 @@ mod client;
 mod connection;
 mod http;
 mod memory;
+mod proxy_protocol;
 mod request_line;
 mod server;
 mod socket;

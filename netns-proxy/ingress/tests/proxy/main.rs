@@ -13,6 +13,7 @@ mod headers;
 mod limits;
 mod memory;
 mod protocols;
+mod proxy_protocol;
 mod routing;
 mod sites;
 mod sleep;

@@ -43,6 +43,16 @@ pub async fn connect(
     trusted: &Issued,
     alpn: &str,
 ) -> io::Result<TlsStream<TcpStream>> {
+    handshake(TcpStream::connect(fixture.https).await?, name, trusted, alpn).await
+}
+
+/// Does as [`connect`] does, on an open connection.
+pub async fn handshake(
+    stream: TcpStream,
+    name: &str,
+    trusted: &Issued,
+    alpn: &str,
+) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.cert.der().clone()).unwrap();
     let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -51,7 +61,6 @@ pub async fn connect(
         .with_root_certificates(roots)
         .with_no_client_auth();
     config.alpn_protocols = vec![alpn.into()];
-    let stream = TcpStream::connect(fixture.https).await?;
     let name = ServerName::try_from(name.to_owned()).unwrap();
     soon(TlsConnector::from(Arc::new(config)).connect(name, stream)).await
 }

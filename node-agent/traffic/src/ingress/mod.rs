@@ -106,6 +106,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         buffer_dir: context.config.data_dir.clone(),
         shared_address: context.config.router,
         trusted_proxies: settings.trusted_proxies.clone(),
+        proxy_protocol: settings.proxy_protocol,
         ..Default::default()
     };
     if let Some(timeout) = settings.response_timeout {
