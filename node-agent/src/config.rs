@@ -41,6 +41,8 @@ pub struct Config {
     pub cluster_domain: String,
     /// Address of the cluster DNS service.
     pub cluster_dns: std::net::Ipv4Addr,
+    /// The resolver file of pods and of cluster DNS.
+    pub resolv_conf: crate::ResolvConf,
     /// The address range of all pods of the cluster.
     pub cluster_cidr: DualRange,
     /// Service addresses.
@@ -144,6 +146,7 @@ impl Config {
             rootless: entered.rootless && self.lan.is_none(),
             cluster_domain: self.cluster_domain.clone(),
             cluster_dns: self.cluster_dns,
+            resolv_conf: self.resolv_conf.clone(),
             cluster_cidr: self.cluster_cidr,
             service_cidr: self.service_cidr,
             node_port_addresses: self.node_port_addresses.clone(),
@@ -198,6 +201,7 @@ impl Config {
             capacity,
             cluster_domain: self.cluster_domain.clone(),
             cluster_dns: self.cluster_dns,
+            resolv_conf: self.resolv_conf.clone(),
             allowed_unsafe_sysctls: self.allowed_unsafe_sysctls.clone(),
             seccomp_default: self.seccomp_default,
         }

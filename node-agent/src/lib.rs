@@ -35,14 +35,14 @@ use std::path::PathBuf;
 
 use anyhow::Context as _;
 pub use skiff_devices::{DeviceConfig, is_resource_name};
-pub use skiff_netns_proxy::{Handover, dns::name_servers, succession::sockets};
+pub use skiff_netns_proxy::{Handover, succession::sockets};
 pub use skiff_node_client::FORWARDER_PORTS;
 pub use skiff_pod::{is_namespaced, quiesce};
 pub use skiff_pod_network::{
     DualRange, EgressMode, HostNetwork, HostRoutes, NftablesFeature, local_addresses, virtual_ip,
 };
 pub use skiff_socket::tls;
-pub use skiff_traffic::{IngressConfig, LoopbackConfig, RegistryConfig, lowest_unprivileged_port};
+pub use skiff_traffic::{IngressConfig, LoopbackConfig, RegistryConfig, ResolvConf, lowest_unprivileged_port};
 use tracing::error;
 
 pub use self::{

@@ -23,6 +23,7 @@ fn main() {
         service_cidr: range("10.96.0.0/16"),
         node_port_addresses: Vec::new(),
         loopback: Default::default(),
+        resolv_conf: Default::default(),
         max_pods: 1,
         forwarder_port: None,
         server_ports: Vec::new(),

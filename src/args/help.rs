@@ -32,7 +32,7 @@ const HEADINGS: [(&str, &str); 10] = [
     ),
     (
         "Network",
-        "cluster-* service-cidr node-cidr-mask-size load-balancer-pool node-port-address egress proxy-mode on-demand-endpoints drain-timeout",
+        "cluster-* service-cidr node-cidr-mask-size load-balancer-pool node-port-address resolv-conf egress proxy-mode on-demand-endpoints drain-timeout",
     ),
     ("Ingress and certificates", "ingress-* acme*"),
     (

@@ -72,6 +72,7 @@ pub fn install(
     }
     if let Some(node) = plan.node {
         crate::private_registry::read(node.private_registry.as_deref())?;
+        node.resolv_conf().read()?;
     }
     let units = unit_files(paths, &plan, &start, selectors, file)?;
     check_conflicts(paths, &plan, &units)?;

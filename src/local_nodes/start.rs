@@ -41,7 +41,7 @@ pub fn up(
         // The layout may have changed before the lock was taken.
         layout = Layout::load(cluster)?;
     } else {
-        layout.choose_range(fixed);
+        layout.choose_range(fixed, &settings.node.resolv_conf());
         layout.api_port = settings.server.port;
         layout.save(cluster)?;
     }

@@ -75,6 +75,7 @@ pub fn run(cluster: &Paths) -> Result<()> {
         cluster_cidr: fixed.cluster_cidr.v4,
         service_cidr: fixed.service_cidr.v4,
         egress: settings.node.egress.mode(),
+        resolv_conf: settings.node.resolv_conf(),
         api_port: layout.api_port,
         api_addresses: options::api_addresses(&settings),
         ingress,

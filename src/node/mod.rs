@@ -62,6 +62,7 @@ pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> sk
         taints: node.node_taint.clone(),
         cluster_domain: fixed.cluster_domain.clone(),
         cluster_dns: dns_address(fixed.service_cidr.v4),
+        resolv_conf: node.resolv_conf(),
         cluster_cidr: agent_range(fixed.cluster_cidr),
         service_cidr: agent_range(fixed.service_cidr),
         node_port_addresses: node.node_port_address.clone(),

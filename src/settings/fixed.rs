@@ -88,7 +88,7 @@ impl FixedSettings {
             return Self::default();
         }
         let host = HostRoutes::read().unwrap_or_default();
-        let servers = skiff_node_agent::name_servers(Path::new("/etc/resolv.conf"));
+        let servers = skiff_node_agent::ResolvConf::Host.name_servers();
         let pick = |candidates: [Ipv4Net; 4], other: Option<DualRange>| {
             // A given range that overlaps the default is reported as an error, not worked around.
             let other = other.map(|other| IpNet::from(other.v4));

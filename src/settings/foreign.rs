@@ -53,7 +53,7 @@ const SETTINGS: [(&str, &str); 28] = [
     ),
     (
         "kubelet-arg kube-apiserver-arg kube-controller-manager-arg kube-scheduler-arg kube-proxy-arg kubeadmConfigPatches featureGates runtimeConfig",
-        "skiff has its own keys instead, such as `max-pods`, `eviction-hard`, `oidc-issuer-url` and `audit-policy-file`",
+        "skiff has its own keys instead, such as `max-pods`, `eviction-hard`, `resolv-conf`, `oidc-issuer-url` and `audit-policy-file`",
     ),
     ("debug", "set the environment variable SKIFF_LOG=debug"),
     (

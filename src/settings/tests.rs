@@ -85,6 +85,33 @@ fn flags_win_and_the_file_fills_the_rest() {
 }
 
 #[test]
+fn the_resolver_file_is_the_hosts_unless_another_or_none_is_named() {
+    use skiff_node_agent::ResolvConf;
+    let machine = Machine::new(None);
+    let beside = ResolvConf::File(machine.dir.path().join("pods.conf"));
+    for (file, line, expected) in [
+        ("", "", ResolvConf::Host),
+        ("resolv-conf: pods.conf", "", beside),
+        ("resolv-conf: ''", "", ResolvConf::Disabled),
+        ("resolv-conf: pods.conf", "--resolv-conf=", ResolvConf::Disabled),
+    ] {
+        machine.configure(file);
+        let node = machine.start(line).unwrap().settings.node;
+        assert_eq!(node.resolv_conf(), expected, "{file} {line}");
+    }
+}
+
+#[test]
+fn the_proxy_protocol_needs_a_trusted_proxy_from_any_source() {
+    let machine = Machine::new(None);
+    let refusal = machine.start("--ingress-proxy-protocol").err().unwrap();
+    assert!(refusal.to_string().contains("needs --ingress-trusted-proxy"));
+    machine.configure("ingress-trusted-proxy: [192.0.2.10]");
+    let node = machine.start("--ingress-proxy-protocol").unwrap().settings.node;
+    assert!(node.ingress.config().proxy_protocol);
+}
+
+#[test]
 fn the_file_is_read_as_people_type_it() {
     let machine = Machine::new(None);
     machine.configure(
@@ -175,13 +202,13 @@ fn samples() -> [&'static str; 2] {
          --host-loopback-port=5432 --node-port-address=127.0.0.2 --max-pods=1 --forwarder-port=2 --volume-dir=/v --egress=pasta \
          --proxy-mode=userspace --on-demand-endpoints=1 --allowed-unsafe-sysctls=kernel.msg* --seccomp-default=false \
          --swap-behavior=LimitedSwap --eviction-hard=memory.available<500Mi,nodefs.available<7.5% \
-         --eviction-pressure-transition-period=1500ms --drain-timeout=0s --insecure-registry=r.test --registry-service=ops/* --registry-mirror=*=m.test \
-         --private-registry=/r --ingress-address=127.0.0.3 --ingress-http-port=3 --ingress-https-port=4 \
-         --ingress-trusted-proxy=10.5.0.1 --ingress-response-timeout=24h --ingress-access-log --kubelet-port=off \
+         --eviction-pressure-transition-period=1500ms --drain-timeout=0s --insecure-registry=r.test --registry-mirror=*=m.test \
+         --registry-service=ops/* --private-registry=/r --resolv-conf=/n --ingress-address=127.0.0.3 --ingress-http-port=3 --ingress-https-port=4 \
+         --ingress-trusted-proxy=10.5.0.1 --ingress-proxy-protocol --ingress-response-timeout=24h --ingress-access-log --kubelet-port=off \
          --kubelet-address=127.0.0.4 --cdi-dir=/d --device-share=a.test/gpu=0",
         "--oidc-issuer-url=https://id.test --oidc-client-id=c --oidc-username-claim=email --oidc-username-prefix=- \
          --oidc-groups-claim=g --oidc-groups-prefix=p: --oidc-required-claim=a=b,c --oidc-ca-file=/c --oidc-signing-algs=ES256 \
-         --backup-s3-url=https://s3.test/b --backup-s3-region=r --backup-s3-credentials-file=/s --eviction-hard=",
+         --backup-s3-url=https://s3.test/b --backup-s3-region=r --backup-s3-credentials-file=/s --resolv-conf= --eviction-hard=",
     ]
 }
 

@@ -18,6 +18,14 @@ pub fn absolute(path: &str) -> anyhow::Result<PathBuf> {
     )?)?)
 }
 
+/// Resolves a path as [`absolute`] does, but keeps the empty value, which stands for no file.
+pub fn absolute_or_empty(path: &str) -> anyhow::Result<PathBuf> {
+    if path.is_empty() {
+        return Ok(PathBuf::new());
+    }
+    absolute(path)
+}
+
 /// Parses an item of a list, which may have a space after each comma.
 pub fn item<T: std::str::FromStr>(text: &str) -> Result<T, T::Err> {
     text.trim().parse()

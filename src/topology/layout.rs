@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, path::Path};
 use anyhow::{Context as _, Result, ensure};
 use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
-use skiff_node_agent::{HostRoutes, lan};
+use skiff_node_agent::{HostRoutes, ResolvConf, lan};
 use skiff_support::remedy;
 use skiff_support::versioned::Format;
 
@@ -149,8 +149,8 @@ impl Layout {
     }
 
     /// Gives a new cluster a range that hides neither its pods and Services nor a network of the machine.
-    pub fn choose_range(&mut self, fixed: &FixedSettings) {
-        let name_servers = skiff_node_agent::name_servers(Path::new("/etc/resolv.conf"));
+    pub fn choose_range(&mut self, fixed: &FixedSettings, resolv_conf: &ResolvConf) {
+        let name_servers = [ResolvConf::Host.name_servers(), resolv_conf.name_servers()].concat();
         let mut taken: Vec<IpNet> = vec![fixed.cluster_cidr.v4.into(), fixed.service_cidr.v4.into()];
         taken.extend(name_servers.iter().map(|server| IpNet::from(server.ip())));
         self.range = ranges::choose(RANGES, &HostRoutes::read().unwrap_or_default(), &taken);

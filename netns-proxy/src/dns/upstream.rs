@@ -241,6 +241,10 @@ impl Upstream {
             .and_then(|meta| Ok((meta.len(), meta.modified()?)))
             .ok();
         let mut servers = self.servers.lock();
+        // The servers of a file that has disappeared stay in use until it is back.
+        if version.is_none() && servers.version.is_some() {
+            return Arc::clone(&servers.addresses);
+        }
         // An interface that is recreated, as a VPN's is, keeps its name and gets another index.
         let has_zone =
             |server: &Target| matches!(server.address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local());

@@ -14,7 +14,7 @@ use skiff_node_client::NodeContext;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::{Capacity, NodeDirs, PodDirs, downward::Facts};
 use skiff_runtime::spawner::Spawner;
-use skiff_traffic::Traffic;
+use skiff_traffic::{ResolvConf, Traffic};
 use skiff_volume::Volumes;
 use tokio::sync::watch;
 
@@ -37,6 +37,8 @@ pub struct Config {
     pub cluster_domain: String,
     /// The address of the cluster DNS Service.
     pub cluster_dns: Ipv4Addr,
+    /// The resolver file that pods start from.
+    pub resolv_conf: ResolvConf,
     /// The sysctls that pods may set beside the safe ones; a trailing `*` matches any suffix.
     pub allowed_unsafe_sysctls: Vec<String>,
     /// Whether containers without a seccomp profile get `RuntimeDefault`.
@@ -108,10 +110,11 @@ impl Context {
 
     /// Writes a pod's `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`.
     pub fn write_etc(&self, dirs: &PodDirs, pod: &Pod, ip: Option<PodAddress>) -> io::Result<()> {
+        let resolv_conf = self.config.resolv_conf.read().map_err(io::Error::other)?;
         let cluster = etc::Cluster {
             domain: &self.config.cluster_domain,
             dns: self.config.cluster_dns,
-            host_resolv_conf: &etc::read_host_file("/etc/resolv.conf"),
+            host_resolv_conf: resolv_conf.as_deref(),
             host_hosts: &etc::read_host_file("/etc/hosts"),
             node_name: &self.node.name,
         };

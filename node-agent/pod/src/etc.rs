@@ -12,6 +12,9 @@ use k8s_openapi::api::core::v1::Pod;
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, host_network, namespace};
 
+/// The kubelet's resolver for the policy `Default` on a node without a resolver file.
+const WITHOUT_FILE: &str = "search .\nnameserver 127.0.0.1\n";
+
 /// The cluster and host settings that these files depend on.
 #[derive(Debug)]
 pub(crate) struct Cluster<'a> {
@@ -19,8 +22,8 @@ pub(crate) struct Cluster<'a> {
     pub domain: &'a str,
     /// Cluster DNS.
     pub dns: std::net::Ipv4Addr,
-    /// The host's `/etc/resolv.conf`.
-    pub host_resolv_conf: &'a str,
+    /// The text of the node's resolver file; `None` if the node has none.
+    pub host_resolv_conf: Option<&'a str>,
     /// The host's `/etc/hosts`.
     pub host_hosts: &'a str,
     /// The host's name.
@@ -218,13 +221,15 @@ pub fn default_resolv_conf(of_host: &str, namespace: &str, domain: &str, dns: st
 }
 
 fn resolv_conf(pod: &Pod, cluster: &Cluster<'_>) -> String {
-    let host = Resolver::parse(cluster.host_resolv_conf);
+    let host = Resolver::parse(cluster.host_resolv_conf.unwrap_or_default());
     let spec = pod.spec.clone().unwrap_or_default();
     let policy = spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
+    let inherits = policy == "Default" || policy == "ClusterFirst" && host_network(pod);
     let mut resolver = match policy {
         "None" => Resolver::default(),
-        "Default" | "ClusterFirst" if host_network(pod) => host,
-        "Default" => host.seen_from_a_pod(cluster.dns),
+        _ if inherits && cluster.host_resolv_conf.is_none() => Resolver::parse(WITHOUT_FILE),
+        _ if inherits && host_network(pod) => host,
+        _ if inherits => host.seen_from_a_pod(cluster.dns),
         _ => host.cluster_first(namespace(pod), cluster.domain, cluster.dns),
     };
     if let Some(own) = &spec.dns_config {
@@ -265,9 +270,28 @@ mod tests {
         Cluster {
             domain: "cluster.local",
             dns: std::net::Ipv4Addr::new(10, 96, 0, 10),
-            host_resolv_conf: "domain lan\nnameserver 192.0.2.53\noptions edns0\n",
+            host_resolv_conf: Some("domain lan\nnameserver 192.0.2.53\noptions edns0\n"),
             host_hosts: "127.0.0.1 localhost\n",
             node_name: "node",
+        }
+    }
+
+    #[test]
+    fn a_node_without_a_resolver_file_passes_nothing_on() {
+        let node = Cluster {
+            host_resolv_conf: None,
+            ..cluster()
+        };
+        let of_cluster = "search n.svc.cluster.local svc.cluster.local cluster.local\nnameserver 10.96.0.10\noptions ndots:5\n";
+        let own = "search .\nnameserver 127.0.0.1\n";
+        for (policy, is_on_host, expected) in [
+            ("ClusterFirst", false, of_cluster),
+            ("ClusterFirstWithHostNet", true, of_cluster),
+            ("ClusterFirst", true, own),
+            ("Default", false, own),
+        ] {
+            let pod = pod(json!({"containers": [], "dnsPolicy": policy, "hostNetwork": is_on_host}));
+            assert_eq!(resolv_conf(&pod, &node), expected, "{policy}");
         }
     }
 
@@ -306,7 +330,9 @@ mod tests {
     #[test]
     fn a_name_server_on_the_hosts_loopback_is_asked_by_the_clusters() {
         let host = Cluster {
-            host_resolv_conf: "search lan\nnameserver 127.0.0.53\nnameserver ::1\nnameserver 192.0.2.53\n",
+            host_resolv_conf: Some(
+                "search lan\nnameserver 127.0.0.53\nnameserver ::1\nnameserver 192.0.2.53\n",
+            ),
             ..cluster()
         };
         let of = |host_network: bool| {
@@ -317,10 +343,10 @@ mod tests {
             of(false),
             "search lan\nnameserver 10.96.0.10\nnameserver 192.0.2.53\n"
         );
-        assert_eq!(of(true), host.host_resolv_conf);
+        assert_eq!(Some(&*of(true)), host.host_resolv_conf);
         for host_resolv_conf in ["nameserver fe80::1%eth0\n", ""] {
             let host = Cluster {
-                host_resolv_conf,
+                host_resolv_conf: Some(host_resolv_conf),
                 ..cluster()
             };
             let spec = json!({"containers": [], "dnsPolicy": "Default"});
@@ -340,7 +366,7 @@ mod tests {
         for text in texts {
             fs::write(&file, text).unwrap();
             let host = Cluster {
-                host_resolv_conf: &read_host_file(&file),
+                host_resolv_conf: Some(&read_host_file(&file)),
                 ..cluster()
             };
             let written = resolv_conf(&pod(json!({"containers": [], "dnsPolicy": "Default"})), &host);

@@ -2,8 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::Write as _,
-    os::unix::{fs::PermissionsExt as _, net::UnixStream},
+    os::unix::net::UnixStream,
     path::Path,
     time::Duration,
 };
@@ -15,13 +14,12 @@ use nix::{
     unistd::{getegid, geteuid},
 };
 
-use super::{Answer, Grant, SOCKET};
+use super::{Answer, Grant, SOCKET, etc};
 use crate::enter::detach_mounts;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const RESOLV_CONF: &str = "/etc/resolv.conf";
 const NSSWITCH_CONF: &str = "/etc/nsswitch.conf";
-const NSCD_SOCKET: &str = "/var/run/nscd/socket";
+const NSCD_DIR: &str = "/var/run/nscd";
 
 /// Moves the calling process, which must have one thread, into the pod network of the agent with this run directory. It keeps its user
 /// and its view of files. Short names resolve in the Kubernetes namespace `namespace`.
@@ -62,27 +60,18 @@ pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
 }
 
 fn use_cluster_dns(grant: &Grant, namespace: &str) -> Result<()> {
-    let read = |path| fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-    let of_host = read(RESOLV_CONF).unwrap_or_default();
-    cover(RESOLV_CONF, &resolv_conf(&of_host, grant, namespace))?;
-    if let Ok(text) = read(NSSWITCH_CONF) {
-        cover(NSSWITCH_CONF, &nsswitch_conf(&text))?;
+    let of_node = grant.resolv_conf.read()?.unwrap_or_default();
+    let mut files = vec![("resolv.conf", resolv_conf(&of_node, grant, namespace))];
+    if let Ok(bytes) = fs::read(NSSWITCH_CONF) {
+        files.push(("nsswitch.conf", nsswitch_conf(&String::from_utf8_lossy(&bytes))));
     }
-    // nscd would resolve names in the host's network.
-    if Path::new(NSCD_SOCKET).exists() {
-        cover(NSCD_SOCKET, "")?;
+    etc::cover(&files)?;
+    // nscd would resolve names in the host's network. It replaces its socket at each start.
+    let nscd = Path::new(NSCD_DIR);
+    if nscd.is_dir() {
+        etc::mount_tmpfs(nscd)?;
     }
     Ok(())
-}
-
-/// Mounts a file with `text` over `path`.
-fn cover(path: &str, text: &str) -> Result<()> {
-    let mut file = tempfile::NamedTempFile::new().context("create a temporary file")?;
-    file.write_all(text.as_bytes())
-        .context("write a temporary file")?;
-    file.as_file()
-        .set_permissions(fs::Permissions::from_mode(0o644))?;
-    rustix::mount::mount_bind(file.path(), path).with_context(|| format!("mount over {path}"))
 }
 
 fn resolv_conf(of_host: &str, Grant { dns, domain, .. }: &Grant, namespace: &str) -> String {
@@ -110,6 +99,7 @@ mod tests {
             namespace: 0,
             dns: [10, 96, 0, 10].into(),
             domain: "c".into(),
+            resolv_conf: Default::default(),
         };
         assert_eq!(
             resolv_conf(

@@ -7,6 +7,7 @@
 //! ```
 
 mod client;
+mod etc;
 mod server;
 
 use std::{net::Ipv4Addr, os::fd::RawFd};
@@ -27,4 +28,7 @@ struct Grant {
     namespace: RawFd,
     dns: Ipv4Addr,
     domain: String,
+    /// The file that has the search domains. The agent of an earlier release names none.
+    #[serde(default)]
+    resolv_conf: crate::ResolvConf,
 }

@@ -113,6 +113,7 @@ impl Server {
                 namespace: namespace.as_fd().as_raw_fd(),
                 dns: self.config.cluster_dns,
                 domain: self.config.cluster_domain.clone(),
+                resolv_conf: self.config.resolv_conf.clone(),
             };
             answer(stream, Ok(grant)).await?;
             Ok(process.readable().await.map(drop)?)

@@ -28,7 +28,7 @@ use skiff_netns_proxy::{
 use skiff_pod::supervisors;
 use skiff_pod_network::{DualRange, EgressMode, MachineAccess, lan::Lan};
 use skiff_support::chain;
-use skiff_traffic::{DataPath, IngressConfig, RegistryConfig};
+use skiff_traffic::{DataPath, IngressConfig, RegistryConfig, ResolvConf};
 use tokio::{io::AsyncWriteExt as _, net::UnixListener, sync::watch};
 use tracing::info;
 
@@ -60,6 +60,8 @@ pub struct SwitchConfig {
     pub service_cidr: Ipv4Net,
     /// The way in which nodes reach external networks; `None`: sockets, or else pasta.
     pub egress: Option<EgressMode>,
+    /// The resolver file of the nodes.
+    pub resolv_conf: ResolvConf,
     /// The port of every server.
     pub api_port: u16,
     /// The machine's addresses that lead to a server.
@@ -266,7 +268,7 @@ impl Switch {
             let (mut stream, _) = tokio::select! {
                 accepted = listener.accept() => accepted.context("accept a command")?,
                 _ = polls.tick() => {
-                    let wanted = Resolvers::wanted();
+                    let wanted = Resolvers::wanted(&self.config.resolv_conf);
                     for link in self.links.values_mut() {
                         link.resolvers.follow(&wanted).await;
                     }
@@ -337,7 +339,9 @@ impl Switch {
             .collect();
         let loopback = self.lan.share_loopback(&namespace, own_ports).await;
         let mut resolvers = Resolvers::new(Arc::clone(&namespace), self.lan.machine());
-        resolvers.follow(&Resolvers::wanted()).await;
+        resolvers
+            .follow(&Resolvers::wanted(&self.config.resolv_conf))
+            .await;
         Ok(Link {
             namespace,
             loopback: loopback

@@ -18,6 +18,10 @@ pub(crate) fn render(config: &Config, port: u16) -> String {
         "authorization": {"mode": "Webhook"},
         "clusterDomain": config.cluster_domain,
         "clusterDNS": [config.cluster_dns],
+        "resolvConf": match &config.resolv_conf {
+            crate::ResolvConf::Disabled => "".into(),
+            file => file.path().to_string_lossy(),
+        },
         "maxPods": config.max_pods,
         "podLogsDir": config.data_dir.join("logs").to_string_lossy(),
         "seccompDefault": config.seccomp_default,

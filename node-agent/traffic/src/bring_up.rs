@@ -138,7 +138,7 @@ async fn try_bring_up(
         listen,
         node: network.node(),
         upstream: network.host(),
-        resolv_conf: "/etc/resolv.conf".into(),
+        resolv_conf: context.config.resolv_conf.path().to_owned(),
     })
     .await
     .with_context(|| format!("cluster DNS on {listen}"))?;

@@ -10,7 +10,7 @@ use std::{
 use ipnet::IpNet;
 use skiff_pod_network::{DualRange, EgressMode, MachineRoute};
 
-use crate::RegistryServices;
+use crate::{RegistryServices, ResolvConf};
 
 /// Settings of the pod network, Services and the Ingress.
 #[derive(Clone, Debug)]
@@ -25,6 +25,8 @@ pub struct Config {
     pub cluster_domain: String,
     /// The address of the cluster DNS Service.
     pub cluster_dns: Ipv4Addr,
+    /// The resolver file whose name servers cluster DNS forwards to.
+    pub resolv_conf: ResolvConf,
     /// The addresses of all pods of the cluster.
     pub cluster_cidr: DualRange,
     /// The addresses of Services.

@@ -31,6 +31,7 @@ mod pod_network;
 mod policy;
 pub mod ports;
 mod relay;
+mod resolv_conf;
 mod services;
 mod sleep;
 mod status;
@@ -67,6 +68,7 @@ pub use self::{
     pod_network::destroy_network,
     ports::{RegistryServices, own::release_inherited},
     services::owner_of,
+    resolv_conf::{ResolvConf, ResolvConfError},
     status::NetworkStatus,
 };
 use self::{context::Context, services::host_network};

@@ -2,12 +2,12 @@
 
 use std::{net::IpAddr, path::PathBuf};
 
-use skiff_node_agent::EgressMode;
+use skiff_node_agent::{EgressMode, ResolvConf};
 
 use super::{DeviceArgs, IngressArgs, KubeletArgs};
 use crate::settings::{
     key::settings,
-    values::{absolute, duration, item, label, mirror, registry, registry_service, sysctls},
+    values::{absolute, absolute_or_empty, duration, item, label, mirror, registry, registry_service, sysctls},
 };
 
 /// How pods reach the world.
@@ -89,6 +89,9 @@ settings! {
         /// the data directory]
         #[arg(long, value_name = "DIR", value_parser = absolute)]
         pub volume_dir: Option<PathBuf> => (Stored, No),
+        /// Resolver file that pods get their search domains from, and cluster DNS its name servers; '' for none [default: /etc/resolv.conf]
+        #[arg(long, value_name = "FILE", value_parser = absolute_or_empty)]
+        resolv_conf: Option<PathBuf> => (OneStart, No),
         /// How pod traffic leaves the cluster
         #[arg(long, value_name = "WAY", default_value = "auto")]
         pub egress: Egress => (OneStart, No),
@@ -134,5 +137,12 @@ settings! {
         pub ingress: IngressArgs,
         pub kubelet: KubeletArgs,
         pub devices: DeviceArgs,
+    }
+}
+
+impl NodeArgs {
+    /// Returns the resolver file of the node.
+    pub fn resolv_conf(&self) -> ResolvConf {
+        ResolvConf::new(self.resolv_conf.as_deref())
     }
 }

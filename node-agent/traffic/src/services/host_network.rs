@@ -17,7 +17,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use skiff_netns_proxy::dns::{self, Dns, ServiceRecord};
+use skiff_netns_proxy::dns::{Dns, ServiceRecord};
 use skiff_pod_spec::pod;
 use skiff_support::chain;
 use skiff_tasks::offload::{Lane, in_place};
@@ -121,7 +121,7 @@ async fn adapt_names(context: &Context, requests: &Requests, pod: &Pod, dir: &Pa
     requests.waiting.lock().push(Request { path, file, reply });
     requests.arrived.notify_one();
     let server = server.await.map_err(io::Error::other)?;
-    let host = dns::name_servers(Path::new("/etc/resolv.conf"));
+    let host = context.config.resolv_conf.name_servers();
     in_place(|| fs::write(resolv_conf, redirect(&text, cluster_dns, server, &host)))
 }
 
@@ -382,7 +382,7 @@ mod tests {
             addresses: vec![[10, 96, 0, 1].into()],
             ..ServiceRecord::default()
         };
-        let member = dns::Endpoint {
+        let member = skiff_netns_proxy::dns::Endpoint {
             host: Some("db-0".into()),
             address: [10, 244, 0, 2].into(),
             ports: Vec::new(),

@@ -1,10 +1,10 @@
 //! `skiff exec`.
 
-use std::fs;
+use std::{fs, process::Command};
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use skiff_tests::{Background, Lan, Role, User, eventually, run, web_deployment, web_service};
+use skiff_tests::{Background, Host, Lan, Role, User, eventually, run, web_deployment, web_service};
 
 use crate::{has, same};
 
@@ -33,6 +33,8 @@ fn a_host_command_reaches_services_and_the_api_as_its_own_user(user: User) -> Re
     host.skiff("exec -- /nowhere").fails(127)?;
     same(fs::read("/etc/resolv.conf")?, resolver)?;
 
+    keeps_cluster_dns_when_the_host_replaces_files(&host, ns.name())?;
+
     let go = host.home().join("go");
     let script = format!(
         "echo started; until [ -e {} ] && {request}; do sleep 0.1; done",
@@ -56,4 +58,31 @@ fn a_host_command_reaches_services_and_the_api_as_its_own_user(user: User) -> Re
         ensure!(!fs::read_to_string(host.run_dir().join("agent/network/addresses.json"))?.contains("exec-"));
         Ok(())
     })
+}
+
+/// Runs a command in a mount namespace whose `/etc` stands for the host's, and which replaces its files after the command has started.
+fn keeps_cluster_dns_when_the_host_replaces_files(host: &Host, namespace: &str) -> Result<()> {
+    let inner = "echo started; read _; getent hosts web; cat /etc/plain /etc/dir/link";
+    let outer = r#"mount -t tmpfs -o mode=755 tmpfs /etc
+        cd /etc; umask 022; mkdir dir; ln -s ../plain dir/link; echo old >plain
+        echo 'hosts: files' >nsswitch.conf; echo 'nameserver 192.0.2.53' >dir/stub; ln -s dir/stub resolv.conf
+        mkfifo -m 666 dir/go; cd /
+        "$@" <>/etc/dir/go | {
+            read _; cd /etc
+            for file in dir/stub resolv.conf nsswitch.conf plain; do echo replaced >new; mv new $file; done
+            echo >dir/go; cat
+        }"#;
+    let exec = host.skiff_command(["exec", "-n", namespace, "--", "sh", "-c", inner])?;
+    let mut command = Command::new("unshare");
+    command
+        .args(["--mount", "sh", "-ec", outer, "sh"])
+        .arg(exec.get_program())
+        .args(exec.get_args())
+        .env_clear()
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+        .envs(exec.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    has(
+        &run(&mut command)?.ok()?,
+        &[".svc.cluster.local\nreplaced\nreplaced"],
+    )
 }

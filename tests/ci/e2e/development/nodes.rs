@@ -198,8 +198,12 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
     let resolv_conf = tempfile::NamedTempFile::new()?;
     fs::write(&resolv_conf, "nameserver 127.0.0.53\n")?;
     user.own(resolv_conf.path())?;
+    let of_pods = host.home().join("resolv.conf");
+    fs::write(&of_pods, "search pods.test\nnameserver 127.0.0.55\n")?;
+    user.own(&of_pods)?;
     let up = host.skiff_command(format!(
-        "up --nodes 2 --insecure-registry {}",
+        "up --nodes 2 --resolv-conf {} --insecure-registry {}",
+        of_pods.display(),
         at(registry.address(), "r.test")
     ))?;
     let mut covered = Command::new("unshare");
@@ -224,8 +228,16 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
     ns.apply(&[web_pod("node-2", &image)])?;
     ns.wait_ready("node-2")?;
     stop_resolver(resolver, "127.0.0.53:53")?;
+    has(
+        &ns.kubectl("exec node-2 -- cat /etc/resolv.conf").ok()?,
+        &["cluster.local pods.test"],
+    )?;
+    let resolver = start_resolver("127.0.0.55:53")?;
+    ns.kubectl("exec node-2 -- nslookup -type=a own.test.").ok()?;
+    stop_resolver(resolver, "127.0.0.55:53")?;
+    // The pods' name server is now in the machine's file too, so their queries follow that file.
     let resolver = start_resolver("127.0.0.54:53")?;
-    fs::write(&resolv_conf, "nameserver 127.0.0.54\n")?;
+    fs::write(&resolv_conf, "nameserver 127.0.0.54\nnameserver 127.0.0.55\n")?;
     eventually("the new resolver", || {
         ns.kubectl("exec node-2 -- nslookup -type=a -timeout=1 new.test.")
             .ok()
