@@ -123,6 +123,8 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
         }
         ("networking.k8s.io", "networkpolicies" | "ingresses" | "ingressclasses", "")
         | ("", "namespaces", "") => read,
+        // A node must see that a Middleware of an Ingress only redirects.
+        ("traefik.io" | "traefik.containo.us", "middlewares", "") => read,
         // This watch tells a node when to read the Secrets of Ingresses again. It names no Secret.
         ("internal.skiff.dev", "secretchanges", "") => verb == "watch",
         ("certificates.k8s.io", "podcertificaterequests", "") => match verb {

@@ -5,16 +5,16 @@ use std::cmp::Reverse;
 use serde_json::Value;
 use skiff_protocol::ingress::{
     annotations::{self, Effect},
-    nginx,
+    nginx, traefik,
 };
 use skiff_protocol::names::class_alias;
 use skiff_resources::{
     Resource,
     kinds::ingress::{BUILT_IN_CLASS, BUILT_IN_CONTROLLER, Class, class_name, is_built_in, is_default_class},
-    value::{has, set},
+    value::{has, set, text},
 };
 
-use super::{default_class, ingress_claims::route_warnings};
+use super::{default_class, ingress_claims::route_warnings, middlewares};
 use crate::{status::Status, storage::Storage};
 
 pub(super) const GROUP: &str = "networking.k8s.io";
@@ -84,7 +84,17 @@ pub(super) fn warnings(
     if !is_served(storage, class_name(object))? {
         return Ok(Vec::from_iter(missing_class_warning(storage, object)));
     }
-    Ok(annotation_warnings(object))
+    let mut warnings = Vec::new();
+    let named = object["metadata"]["annotations"][traefik::ANNOTATION].as_str();
+    if let Some(named) = named.filter(|named| !named.trim().is_empty()) {
+        warnings.extend(middlewares::warning(
+            storage,
+            text(object, "metadata.namespace"),
+            named,
+        )?);
+    }
+    warnings.extend(annotation_warnings(object));
+    Ok(warnings)
 }
 
 /// Warns of an Ingress whose class does not exist. Some controllers need no class, so this is no error.
@@ -111,7 +121,7 @@ fn annotation_warnings(ingress: &Value) -> Vec<String> {
         .map(|(key, value)| (key.as_str(), value.as_str().unwrap_or_default()))
         .collect();
     let mut found = annotations::review(all.into_iter());
-    found.retain(|(key, _)| !nginx::is_implemented(key));
+    found.retain(|(key, _)| !nginx::is_implemented(key) && *key != traefik::ANNOTATION);
     found.sort_by_key(|(_, effect)| Reverse(*effect));
     let describe = |(key, effect): &(&str, Effect)| {
         let scope = match effect {

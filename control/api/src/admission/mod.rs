@@ -14,6 +14,7 @@ mod ingress_claims;
 pub mod keys;
 mod limits;
 mod matching;
+mod middlewares;
 pub(crate) mod namespace;
 pub(crate) mod node;
 mod node_features;

@@ -8,6 +8,7 @@ pub mod claims;
 pub mod class;
 pub mod nginx;
 pub mod secret_changes;
+pub mod traefik;
 
 /// Bounds the Secrets that one Ingress makes every node read.
 const MAX_TLS_ENTRIES: usize = 100;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use http::{HeaderName, HeaderValue, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 
 use super::{Pattern, Template, Upstream};
 
@@ -27,14 +27,44 @@ pub enum Filter {
     RedirectRoot(Arc<str>),
     /// Answers a request for the route's [prefix](super::PathMatch::Prefix) itself with a redirect that appends a slash.
     RedirectToSlash,
-    /// Answers plain HTTP with a redirect to the Ingress's HTTPS port, except for ACME challenges.
-    RequireHttps,
+    /// Answers plain HTTP with a redirect to HTTPS, except for ACME challenges.
+    RequireHttps(HttpsRedirect),
     /// Answers preflight requests, and adds the CORS headers to responses.
     Cors(Arc<Cors>),
     /// Sends a copy to another backend, and ignores its response.
     Mirror(Mirror),
     /// Answers with this status. A connection without HTTP is closed.
     Respond(StatusCode),
+}
+
+/// The status and the port of a redirect to HTTPS. Unless a port is given, it leads to the Ingress's HTTPS port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpsRedirect {
+    /// The status is 308.
+    Nginx,
+    /// The status is 302 for `GET`, and 307 for other methods.
+    Traefik {
+        /// Whether the statuses are 301 and 308 instead.
+        is_permanent: bool,
+        /// The port.
+        port: Option<u16>,
+    },
+}
+
+impl HttpsRedirect {
+    /// Returns the status for a request with this method, and the port if one is given.
+    pub(crate) fn status_and_port(self, method: &Method) -> (StatusCode, Option<u16>) {
+        let Self::Traefik { is_permanent, port } = self else {
+            return (StatusCode::PERMANENT_REDIRECT, None);
+        };
+        let status = match (is_permanent, method == Method::GET) {
+            (true, true) => StatusCode::MOVED_PERMANENTLY,
+            (true, false) => StatusCode::PERMANENT_REDIRECT,
+            (false, true) => StatusCode::FOUND,
+            (false, false) => StatusCode::TEMPORARY_REDIRECT,
+        };
+        (status, port)
+    }
 }
 
 /// Edits of headers, applied in the order of the fields. Edits of [reserved](Self::is_reserved) names are ignored.

@@ -47,14 +47,12 @@ pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Re
             Filter::RewritePath(rewrite) if url::is_redirect(rewrite) => {
                 (StatusCode::FOUND, url::rewrite(rewrite, route, facts)?)
             }
-            Filter::RequireHttps if !facts.origin.is_https && !is_challenge(facts.uri.path()) => {
+            Filter::RequireHttps(redirect) if !facts.origin.is_https && !is_challenge(facts.uri.path()) => {
+                let (status, given_port) = redirect.status_and_port(&facts.method);
                 // A client that named another port came through a forwarded one.
                 let https_port = client.proxy().ports.ingress_ports.load().https;
-                let port = https_port.filter(|_| facts.named_port() == Some(facts.port));
-                (
-                    StatusCode::PERMANENT_REDIRECT,
-                    url::absolute(true, &facts.host(), port, facts.target()),
-                )
+                let port = given_port.or(https_port.filter(|_| facts.named_port() == Some(facts.port)));
+                (status, url::absolute(true, &facts.host(), port, facts.target()))
             }
             _ => continue,
         };

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use skiff_ingress::{
-    Affinity, Cors, Field, Filter, HeaderEdits, Mirror, Override, PathMatch, PathRewrite, Pattern, Redirect,
-    Upstream, ValueMatch,
+    Affinity, Cors, Field, Filter, HeaderEdits, HttpsRedirect, Mirror, Override, PathMatch, PathRewrite,
+    Pattern, Redirect, Upstream, ValueMatch,
 };
 use tokio::io::AsyncReadExt as _;
 
@@ -54,7 +54,18 @@ async fn a_rewrite_keeps_the_clients_text_inside_its_place() {
 async fn redirects_name_the_port_that_the_client_can_reach() {
     let fixture = Fixture::new(&[]);
     let (http, https) = (fixture.http.port(), fixture.https.port());
-    fixture.set_rule(|rule| rule.filters.push(Filter::RequireHttps));
+    for (is_permanent, statuses) in [(true, ["301", "308"]), (false, ["302", "307"])] {
+        let port = Some(444);
+        let redirect = HttpsRedirect::Traefik { is_permanent, port };
+        fixture.set_rule(|rule| rule.filters.push(Filter::RequireHttps(redirect)));
+        for (request, status) in ["GET /a", "POST /a"].into_iter().zip(statuses) {
+            assert_has(
+                &fixture.ask(request).await,
+                &[&format!("1.1 {status}"), "https://app.test:444/a\r"],
+            );
+        }
+    }
+    fixture.set_rule(|rule| rule.filters.push(Filter::RequireHttps(HttpsRedirect::Nginx)));
     assert_has(
         &fixture.ask("POST /a?b").await,
         &["308", "Location: https://app.test/a?b\r"],

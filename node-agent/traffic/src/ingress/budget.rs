@@ -9,7 +9,7 @@ use std::{
 
 use k8s_openapi::api::networking::v1::IngressSpec;
 use skiff_ingress::Pattern;
-use skiff_protocol::ingress::nginx;
+use skiff_protocol::ingress::{nginx, traefik};
 
 use super::{
     annotations::{MAX_VALUE_BYTES, Settings},
@@ -37,7 +37,7 @@ impl Cost {
     pub fn of(spec: &IngressSpec, annotations: &BTreeMap<String, String>, settings: &Settings) -> Self {
         let values = annotations
             .iter()
-            .filter(|(key, _)| key.starts_with(nginx::PREFIX));
+            .filter(|(key, _)| key.starts_with(nginx::PREFIX) || *key == traefik::ANNOTATION);
         let lengths = values.map(|(_, value)| value.len());
         // Each route may hold a copy of each value. Longer values are lists of addresses, which the routes share.
         let copied: usize = lengths.clone().map(|length| length.min(MAX_VALUE_BYTES)).sum();

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! IngressClasses, Ingresses (mirror) ─┐                ┌─► skiff-ingress ─► connector ─► pods
+//! Middlewares (middlewares) ──────────┤                │
 //! Services (services::subscription) ──┼─► translate ───┼─► listeners ─► annotation of the Node
 //! Secrets (secrets) ──────────────────┘                └─► events
 //! ```
@@ -16,6 +17,7 @@ mod external;
 mod faults;
 mod groups;
 mod listeners;
+mod middlewares;
 mod mirror;
 mod patterns;
 mod secrets;
@@ -42,7 +44,8 @@ use tokio::{sync::watch, task::block_in_place, time::Instant};
 pub(crate) use self::listeners::Status;
 use self::{
     compiler::Compiler, connector::Connector, external::Externals, groups::Groups, listeners::Listeners,
-    mirror::Mirror, secrets::Secrets, shards::Shards, source::Source, translate::Inputs,
+    middlewares::Middlewares, mirror::Mirror, secrets::Secrets, shards::Shards, source::Source,
+    translate::Inputs,
 };
 use crate::{
     annotation,
@@ -130,6 +133,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         ingresses: Mirror::new(context.node.client.clone(), |ingress| {
             Arc::new(Source::of(ingress))
         }),
+        middlewares: Middlewares::new(context.node.client.clone()),
         secrets: Secrets::new(context.node.client.clone(), &context.tasks),
         services: table.subscription.subscribe(),
         services_version: 0,
@@ -167,6 +171,7 @@ struct Controller {
     proxy: Proxy,
     classes: Mirror<IngressClass, class::Summary>,
     ingresses: Mirror<Ingress, Arc<Source>>,
+    middlewares: Middlewares,
     secrets: Secrets,
     services: watch::Receiver<Services>,
     /// The version of the Services in `groups`.
@@ -218,6 +223,7 @@ impl Controller {
         tokio::select! {
             () = self.classes.changed(), if needs_classes => self.changes.classes = true,
             () = self.ingresses.changed() => self.changes.ingresses = true,
+            () = self.middlewares.changed() => self.changes.ingresses = true,
             () = self.secrets.changed() => self.changes.secrets = true,
             Ok(()) = self.services.changed() => self.changes.services = true,
             () = self.externals.changed() => {}
@@ -232,19 +238,20 @@ impl Controller {
             None if ingresses.is_empty() => &none,
             None => return None,
         };
-        let changes = std::mem::take(&mut self.changes);
         let cluster_domain = &self.context.config.cluster_domain;
-        if changes.ingresses || changes.classes || self.compiler.is_busy() {
+        if self.changes.ingresses || self.changes.classes || self.compiler.is_busy() {
             let mut is_served = class::served_filter(classes);
             let served = ingresses
                 .values()
                 .filter(|ingress| is_served(ingress.class.as_deref()));
-            let ready = block_in_place(|| self.compiler.advance(&Vec::from_iter(served)));
+            let served = self.middlewares.update(served.collect())?;
+            let ready = block_in_place(|| self.compiler.advance(&served));
             if self.shards.assign(&Vec::from_iter(ready), cluster_domain) {
                 self.secrets.request(self.shards.secrets().cloned().collect());
                 self.request_services();
             }
         }
+        let changes = std::mem::take(&mut self.changes);
         if changes.classes {
             self.shards.invalidate(None);
         }

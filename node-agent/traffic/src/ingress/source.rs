@@ -8,11 +8,12 @@ use std::{
 use jiff::Timestamp;
 use k8s_openapi::api::networking::v1::{HTTPIngressPath, Ingress, IngressBackend, IngressSpec};
 use kube::ResourceExt as _;
-use skiff_ingress::{Host, Namespaces, PathMatch};
+use skiff_ingress::{Host, HttpsRedirect, Namespaces, PathMatch};
 use skiff_protocol::ingress::{
     Size,
     claims::{self, Claim, Record},
     nginx,
+    traefik::{self, Fault, Redirect},
 };
 
 use super::{
@@ -41,6 +42,10 @@ pub(super) struct Source {
     /// The access rule that cannot be honoured, for messages. It closes the routes.
     pub closure: Option<String>,
     pub settings: Arc<Settings>,
+    /// The Traefik Middlewares that the Ingress names. They close its routes until [`Self::with_middlewares`] knows better.
+    pub middlewares: Option<Box<NamedMiddlewares>>,
+    /// The redirect that those Middlewares ask for.
+    pub https_redirect: Option<HttpsRedirect>,
     pub patterns: Patterns,
     /// The Services of an Ingress that is too large and has a restriction. Other routes to them must not be open.
     pub unserved_services: BTreeSet<String>,
@@ -48,6 +53,14 @@ pub(super) struct Source {
     pub cost: Cost,
     pub substitute: Substitute,
     late_claims: Record,
+}
+
+/// The annotation that names Middlewares, and the other access rules of its Ingress.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct NamedMiddlewares {
+    pub annotation: String,
+    other_restriction: Option<Restriction>,
+    other_closure: Option<String>,
 }
 
 /// A path or a default backend of an Ingress.
@@ -91,20 +104,26 @@ impl Source {
     pub fn of(ingress: Ingress) -> Self {
         let exceeded = ingress.spec.as_ref().and_then(exceeded_limit);
         let settings = settings(&ingress);
-        let unsupported = Restriction::of(&ingress.metadata, |key| !nginx::is_implemented(key));
-        let closure = unsupported
-            .map(|rule| format!("{}, which is not supported", rule.annotations))
-            .or_else(|| settings.closure.clone());
-        let restriction = Restriction::of(&ingress.metadata, |_| {
-            closure.is_some() || settings.access.restricts()
-        });
         let annotation = |key| ingress.annotations().get(key).map_or("", String::as_str);
+        let (restriction, closure) = access_rules(&ingress, &settings, |_| true);
+        let named = Some(annotation(traefik::ANNOTATION)).filter(|named| !named.trim().is_empty());
+        let middlewares = named.map(|named| {
+            let (other_restriction, other_closure) =
+                access_rules(&ingress, &settings, |key| key != traefik::ANNOTATION);
+            Box::new(NamedMiddlewares {
+                annotation: named.to_owned(),
+                other_restriction,
+                other_closure,
+            })
+        });
         let shared_with = annotation(claims::SHARED_WITH_ANNOTATION)
             .split(',')
             .map(str::trim);
         let source = Self {
             restriction,
             closure,
+            middlewares,
+            https_redirect: None,
             patterns: Patterns::default(),
             unserved_services: BTreeSet::new(),
             late_claims: Record::parse(annotation(claims::ANNOTATION)),
@@ -129,6 +148,30 @@ impl Source {
         }
     }
 
+    /// Returns the same Ingress with the effect of its Middlewares.
+    pub fn with_middlewares(&self, effect: &Result<Redirect, Fault>) -> Self {
+        let mut source = Self {
+            substitute: Substitute::default(),
+            ..self.clone()
+        };
+        let Some(named) = source.middlewares.take() else {
+            return source;
+        };
+        match effect {
+            Ok(Redirect { is_permanent, port }) => {
+                source.restriction = named.other_restriction;
+                source.closure = named.other_closure;
+                source.https_redirect = Some(HttpsRedirect::Traefik {
+                    is_permanent: *is_permanent,
+                    port: *port,
+                });
+            }
+            Err(_) if named.other_closure.is_some() => {}
+            Err(fault) => source.closure = Some(format!("{:?}: {fault}", traefik::ANNOTATION)),
+        }
+        source
+    }
+
     /// Returns the same Ingress without its routes, claims and Secrets. `excess` says why it is too large.
     pub fn unserved(&self, excess: String) -> Self {
         Self {
@@ -141,6 +184,8 @@ impl Source {
             exceeded: Some(excess),
             restriction: self.restriction.clone(),
             closure: None,
+            middlewares: None,
+            https_redirect: None,
             settings: Arc::clone(&NO_SETTINGS),
             patterns: Patterns::default(),
             unserved_services: match self.restriction {
@@ -310,6 +355,25 @@ fn settings(ingress: &Ingress) -> Arc<Settings> {
     }
     let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
     Arc::new(Settings::parse(annotations, namespace))
+}
+
+/// Returns the [`Source::restriction`] and the [`Source::closure`] that follow from the annotations whose key `counts` accepts.
+fn access_rules(
+    ingress: &Ingress,
+    settings: &Settings,
+    counts: fn(&str) -> bool,
+) -> (Option<Restriction>, Option<String>) {
+    let unsupported = Restriction::of(&ingress.metadata, |key| {
+        counts(key) && !nginx::is_implemented(key)
+    });
+    let closure = unsupported
+        .map(|rule| format!("{}, which is not supported", rule.annotations))
+        .or_else(|| settings.closure.clone());
+    let restricts = closure.is_some() || settings.access.restricts();
+    (
+        Restriction::of(&ingress.metadata, |key| restricts && counts(key)),
+        closure,
+    )
 }
 
 fn exceeded_limit(spec: &IngressSpec) -> Option<String> {

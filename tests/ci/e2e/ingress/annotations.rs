@@ -7,6 +7,8 @@ use skiff_tests::{Lan, User, eventually};
 use super::{curl, events, web};
 use crate::{has, same};
 
+const MIDDLEWARE_CRDS: &str = include_str!("../../../../examples/traefik-middleware-crds.yaml");
+
 skiff_tests::cases! {
     ordinary:
         a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects;
@@ -106,6 +108,33 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
     sso.kubectl("delete networkpolicy deny").ok()?;
     expect("http://external.test/", &[], &["Hello from web-"])?;
     expect("http://alias.test/", &[], &["Hello from sso-"])?;
+
+    let annotate = |id: &str| {
+        let annotation = format!("traefik.ingress.kubernetes.io/router.middlewares={id}@kubernetescrd");
+        sso.kubectl(format!("annotate --overwrite ingress sso {annotation}"))
+            .stderr
+    };
+    has(
+        &annotate("default-https"),
+        &["403", "traefik-middleware-crds.yaml"],
+    )?;
+    expect("http://sso.test/", &[], &["HTTP/1.1 403"])?;
+    ns.kubectl_with_input("create -f -", MIDDLEWARE_CRDS).ok()?;
+    ns.kubectl("wait --for condition=Established crd/middlewares.traefik.io")
+        .ok()?;
+    let middleware = |spec| {
+        ns.apply(&[json!({"apiVersion": "traefik.io/v1alpha1", "kind": "Middleware", "metadata": {"name": "https"}, "spec": spec})])
+    };
+    middleware(json!({"redirectScheme": {"scheme": "https", "permanent": true}}))?;
+    same(&*annotate(&format!("{}-https", ns.name())), "")?;
+    expect(
+        "http://sso.test:8080/a",
+        &[],
+        &["301", "Location: https://sso.test:8443/a"],
+    )?;
+    expect("https://sso.test/", &["--insecure"], &["Hello from sso-"])?;
+    middleware(json!({"basicAuth": {"secret": "users"}}))?;
+    expect("https://sso.test/", &["--insecure"], &["HTTP/2 403"])?;
 
     eventually("the access log", || {
         let log = std::fs::read_to_string(host.data_dir().join("agent/access.log"))?;

@@ -1,6 +1,6 @@
 //! Tests of the annotations of ingress-nginx.
 
-use skiff_ingress::{AuthServer, Filter, PathMatch, Route};
+use skiff_ingress::{AuthServer, Filter, HttpsRedirect, PathMatch, Route};
 use skiff_protocol::ingress::nginx;
 
 use super::*;
@@ -119,7 +119,10 @@ fn only_a_class_that_asks_gets_the_defaults_of_ingress_nginx() {
         let plan = plan(&[with("a/site", 2020, words, spec)], &[]);
         let rule = &plan.table.routes[0].rule;
         assert_eq!(
-            (rule.filters == [Filter::RequireHttps], rule.limits.body_size),
+            (
+                rule.filters == [Filter::RequireHttps(HttpsRedirect::Nginx)],
+                rule.limits.body_size
+            ),
             expected,
             "{class} {words}"
         );
@@ -379,7 +382,10 @@ fn only_a_route_that_is_declared_for_challenges_and_not_rewritten_admits_them() 
 fn a_redirect_to_another_site_comes_before_that_to_https() {
     let plan = alone("force-ssl-redirect=true permanent-redirect=https://b.test/");
     let filters = &plan.table.routes[0].rule.filters[..];
-    assert!(matches!(filters, [Filter::RedirectTo(..), Filter::RequireHttps]));
+    assert!(matches!(
+        filters,
+        [Filter::RedirectTo(..), Filter::RequireHttps(_)]
+    ));
 }
 
 #[test]

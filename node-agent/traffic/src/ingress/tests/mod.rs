@@ -6,6 +6,7 @@ mod budget;
 mod claims;
 mod compiler;
 mod isolation;
+mod middlewares;
 mod shards;
 
 use std::collections::BTreeMap;

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::networking::v1::ServiceBackendPort;
 use skiff_ingress::{
-    AuthServer, BackendRef, BackendTls, BackendTlsOptions, BasicAuth, Filter, Guards, Host, Limits,
-    PathRewrite, Roots, Rule, SubjectName, Upstream,
+    AuthServer, BackendRef, BackendTls, BackendTlsOptions, BasicAuth, Filter, Guards, Host, HttpsRedirect,
+    Limits, PathRewrite, Roots, Rule, SubjectName, Upstream,
 };
 
 use super::{Translator, backends::Unresolved, owners::wildcard_of, table::Condition};
@@ -37,7 +37,7 @@ impl<'a> Translator<'a> {
         let ingress = route.standing.ingress;
         let (settings, shared) = (&ingress.settings, self.shared(ingress));
         let (backend, failure) = self.backend(route, ingress);
-        let mut filters = Vec::new();
+        let mut filters = Vec::from_iter(ingress.https_redirect.map(Filter::RequireHttps));
         if let Some(path) = self.hosts.get(ingress, &route.host).app_root {
             filters.push(Filter::RedirectRoot(Arc::clone(path)));
         }
@@ -52,7 +52,7 @@ impl<'a> Translator<'a> {
         }
         // As in ingress-nginx, other redirects and preflight requests are answered over plain HTTP too.
         if self.redirects_to_https(ingress, &route.host) {
-            filters.push(Filter::RequireHttps);
+            filters.push(Filter::RequireHttps(HttpsRedirect::Nginx));
         }
         // A rewrite would turn the token into any path of the backend.
         let admits_challenges = settings.access.has_login()

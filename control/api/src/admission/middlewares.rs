@@ -1,0 +1,65 @@
+//! Tells the writer of an Ingress why the Traefik Middlewares that it names close its routes.
+
+use skiff_protocol::ingress::traefik::{
+    self, ANNOTATION, Fault, GROUPS, Lookup, Middleware, PLURAL, VERSION,
+};
+use skiff_store::Entry;
+
+use crate::{status::Status, storage::Storage};
+
+/// The stored Middlewares. Only those that are looked up get parsed.
+struct Stored<'a> {
+    storage: &'a Storage,
+    /// The id, the namespace and the entry of each Middleware.
+    entries: Vec<(String, String, Entry)>,
+}
+
+impl<'a> Stored<'a> {
+    fn scan(storage: &'a Storage) -> Result<Self, Status> {
+        let mut entries = Vec::new();
+        for group in GROUPS {
+            let prefix = skiff_store::key::prefix(group, PLURAL, None);
+            for entry in storage.scan(prefix.clone())?.entries {
+                let key = String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned();
+                if let Some((namespace, name)) = key.split_once('/') {
+                    entries.push((traefik::id(namespace, name), namespace.to_owned(), entry));
+                }
+            }
+        }
+        Ok(Self { storage, entries })
+    }
+}
+
+impl Lookup for Stored<'_> {
+    fn find(&self, wanted: &str, scope: Option<&str>) -> impl Iterator<Item = (&str, Middleware)> {
+        self.entries
+            .iter()
+            .filter(move |(id, namespace, _)| id == wanted && scope.is_none_or(|scope| scope == namespace))
+            .map(|(_, namespace, entry)| match self.storage.parse(entry) {
+                Ok(object) => (namespace.as_str(), Middleware::of(namespace, &object["spec"])),
+                Err(_) => (namespace.as_str(), Middleware::Unsupported),
+            })
+    }
+}
+
+/// Returns the warning for an Ingress in `namespace` with this value of the annotation, unless its Middlewares only redirect.
+pub(super) fn warning(
+    storage: &Storage,
+    namespace: &str,
+    annotation: &str,
+) -> Result<Option<String>, Status> {
+    let Err(fault) = traefik::resolve(&Stored::scan(storage)?, namespace, annotation) else {
+        return Ok(None);
+    };
+    let catalog = storage.catalog();
+    let is_defined = |group: &&str| catalog.find(group, VERSION, PLURAL).is_some();
+    let remedy = match fault {
+        Fault::Missing(_) if !GROUPS.iter().any(is_defined) => {
+            "; the kind Middleware is not installed: apply skiff's examples/traefik-middleware-crds.yaml or Traefik's CRDs, then the Middleware"
+        }
+        _ => "",
+    };
+    Ok(Some(format!(
+        "the routes of this Ingress answer 403 because of the annotation {ANNOTATION:?}: {fault}{remedy}"
+    )))
+}

@@ -1,0 +1,303 @@
+//! Applies Traefik's Middlewares to the Ingresses that name them. `skiff_protocol::ingress::traefik` decides their effect.
+//!
+//! The watches start when the first served Ingress names a Middleware. The kind is a custom resource, so it may not be installed.
+
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream::BoxStream};
+use k8s_openapi::{NamespaceResourceScope, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use kube::{
+    Api, Client, Resource,
+    runtime::watcher::{self, Event},
+};
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use skiff_node_client::{items, retry};
+use skiff_protocol::ingress::traefik::{self, Fault, GROUPS, Lookup, Middleware, PLURAL, Redirect, VERSION};
+use skiff_support::Backoff;
+use tokio::time::{Instant, sleep_until};
+use tracing::warn;
+
+use super::source::Source;
+
+/// How long routes wait for the first lists, so that a restart of the agent does not close them for a moment.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The wait before asking again for a kind that the server does not offer, while an Ingress lacks a Middleware.
+const MISSING_DELAY: Duration = Duration::from_secs(5);
+/// The same wait while no Ingress lacks one. Few clusters have both groups.
+const UNUSED_DELAY: Duration = Duration::from_secs(600);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// A Middleware of the group with this index in [`GROUPS`].
+#[derive(Clone, Debug)]
+struct Object<const GROUP: usize> {
+    metadata: ObjectMeta,
+    spec: Value,
+}
+
+impl<'de, const GROUP: usize> Deserialize<'de> for Object<GROUP> {
+    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Fields {
+            metadata: ObjectMeta,
+            spec: Value,
+        }
+        let Fields { metadata, spec } = Fields::deserialize(source)?;
+        Ok(Self { metadata, spec })
+    }
+}
+
+impl<const GROUP: usize> Resource for Object<GROUP> {
+    type DynamicType = ();
+    type Scope = NamespaceResourceScope;
+
+    fn kind((): &()) -> Cow<'_, str> {
+        "Middleware".into()
+    }
+
+    fn group((): &()) -> Cow<'_, str> {
+        GROUPS[GROUP].into()
+    }
+
+    fn version((): &()) -> Cow<'_, str> {
+        VERSION.into()
+    }
+
+    fn plural((): &()) -> Cow<'_, str> {
+        PLURAL.into()
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
+
+/// The id, the namespace and the name of a Middleware.
+type Key = (String, String, String);
+
+impl<const GROUP: usize> Object<GROUP> {
+    fn summary(self) -> (Key, Middleware) {
+        let namespace = self.metadata.namespace.unwrap_or_default();
+        let name = self.metadata.name.unwrap_or_default();
+        let middleware = Middleware::of(&namespace, &self.spec);
+        ((traefik::id(&namespace, &name), namespace, name), middleware)
+    }
+}
+
+/// The Middlewares of one API group.
+struct Group<const GROUP: usize> {
+    events: BoxStream<'static, watcher::Result<Event<Object<GROUP>>>>,
+    listing: BTreeMap<Key, Middleware>,
+    /// `None` until the server has listed the objects, or has said that it does not offer them.
+    objects: Option<BTreeMap<Key, Middleware>>,
+    state: State,
+    backoff: Backoff,
+}
+
+#[derive(Clone, Copy)]
+enum State {
+    Watching,
+    /// The server has answered 404, or 403 as earlier releases do.
+    NotOffered {
+        since: Instant,
+    },
+    Failed {
+        retry: Instant,
+    },
+}
+
+impl<const GROUP: usize> Group<GROUP> {
+    fn new(client: Client) -> Self {
+        Self {
+            events: items::watch(Api::all(client), watcher::Config::default()).boxed(),
+            listing: BTreeMap::new(),
+            objects: None,
+            state: State::Watching,
+            backoff: retry::backoff(MAX_RETRY_DELAY),
+        }
+    }
+
+    /// Returns when the objects have changed. Asks for a kind that is not offered every `delay`. Cancel-safe.
+    async fn changed(&mut self, delay: Duration) {
+        loop {
+            match self.state {
+                State::Watching => {}
+                State::NotOffered { since } => sleep_until(since + delay).await,
+                State::Failed { retry } => sleep_until(retry).await,
+            }
+            self.state = State::Watching;
+            let has_changed = match self.events.next().await {
+                Some(Ok(event)) => self.apply(event),
+                Some(Err(error)) => self.fail(&error),
+                None => std::future::pending().await,
+            };
+            if has_changed {
+                return;
+            }
+        }
+    }
+
+    /// Applies an event, and returns whether the objects have changed.
+    fn apply(&mut self, event: Event<Object<GROUP>>) -> bool {
+        match event {
+            Event::Init => self.listing.clear(),
+            Event::InitApply(object) => self.listing.extend([object.summary()]),
+            Event::InitDone => {
+                self.backoff.reset();
+                self.objects = Some(std::mem::take(&mut self.listing));
+                return true;
+            }
+            Event::Apply(object) => {
+                let (key, new) = object.summary();
+                return self.objects.get_or_insert_default().insert(key, new.clone()) != Some(new);
+            }
+            Event::Delete(object) => {
+                let (key, _) = object.summary();
+                return self.objects.get_or_insert_default().remove(&key).is_some();
+            }
+        }
+        false
+    }
+
+    /// Plans the next attempt, and returns whether the error is the first answer. Known objects stay: those of a deleted kind have
+    /// been deleted one by one.
+    fn fail(&mut self, error: &watcher::Error) -> bool {
+        use watcher::Error::{InitialListFailed, WatchStartFailed};
+        if let InitialListFailed(kube::Error::Api(status)) | WatchStartFailed(kube::Error::Api(status)) =
+            error
+            && matches!(status.code, 403 | 404)
+        {
+            self.state = State::NotOffered {
+                since: Instant::now(),
+            };
+            let is_first = self.objects.is_none();
+            self.objects.get_or_insert_default();
+            return is_first;
+        }
+        warn!(%error, group = GROUPS[GROUP], "watch of Middlewares failed; retrying");
+        self.state = State::Failed {
+            retry: Instant::now() + self.backoff.next_jittered(),
+        };
+        false
+    }
+}
+
+struct Watches {
+    current: Group<0>,
+    earlier: Group<1>,
+    /// Set until the first lists are overdue.
+    deadline: Option<Instant>,
+}
+
+impl Watches {
+    fn is_loading(&self) -> bool {
+        self.deadline.is_some() && (self.current.objects.is_none() || self.earlier.objects.is_none())
+    }
+}
+
+impl Lookup for Watches {
+    fn find(&self, wanted: &str, scope: Option<&str>) -> impl Iterator<Item = (&str, Middleware)> {
+        let groups = self.current.objects.iter().chain(&self.earlier.objects);
+        groups.flat_map(move |objects| {
+            let start = (
+                wanted.to_owned(),
+                scope.unwrap_or_default().to_owned(),
+                String::new(),
+            );
+            objects
+                .range(start..)
+                .take_while(move |((id, namespace, _), _)| {
+                    id == wanted && scope.is_none_or(|scope| scope == namespace)
+                })
+                .map(|((_, namespace, _), middleware)| (namespace.as_str(), middleware.clone()))
+        })
+    }
+}
+
+/// An Ingress with the effect of its Middlewares. It is kept, because readers detect changes by pointer.
+struct Applied {
+    input: Arc<Source>,
+    effect: Result<Redirect, Fault>,
+    output: Arc<Source>,
+}
+
+pub(super) struct Middlewares {
+    client: Client,
+    watches: Option<Box<Watches>>,
+    /// The Ingresses that name Middlewares, by their uid.
+    applied: BTreeMap<String, Applied>,
+    /// Whether any of those names a Middleware that does not exist.
+    is_any_missing: bool,
+}
+
+impl Middlewares {
+    pub fn new(client: Client) -> Self {
+        Self {
+            client,
+            watches: None,
+            applied: BTreeMap::new(),
+            is_any_missing: false,
+        }
+    }
+
+    /// Returns when [`Self::update`] may have another result. Cancel-safe.
+    pub async fn changed(&mut self) {
+        let Some(watches) = self.watches.as_deref_mut() else {
+            return std::future::pending().await;
+        };
+        let delay = if self.is_any_missing {
+            MISSING_DELAY
+        } else {
+            UNUSED_DELAY
+        };
+        let deadline = watches.deadline.filter(|_| watches.is_loading());
+        tokio::select! {
+            () = watches.current.changed(delay) => {}
+            () = watches.earlier.changed(delay) => {}
+            () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => watches.deadline = None,
+        }
+    }
+
+    /// Replaces each Ingress that names Middlewares by one that has their effect. Returns `None` while the first lists are awaited.
+    pub fn update<'a>(&'a mut self, mut ingresses: Vec<&'a Arc<Source>>) -> Option<Vec<&'a Arc<Source>>> {
+        let mut previous = std::mem::take(&mut self.applied);
+        self.is_any_missing = false;
+        for &input in &ingresses {
+            let Some(named) = &input.middlewares else { continue };
+            let watches = self.watches.get_or_insert_with(|| {
+                Box::new(Watches {
+                    current: Group::new(self.client.clone()),
+                    earlier: Group::new(self.client.clone()),
+                    deadline: Some(Instant::now() + LIST_TIMEOUT),
+                })
+            });
+            if watches.is_loading() {
+                return None;
+            }
+            let effect = traefik::resolve(&**watches, &input.namespace, &named.annotation);
+            self.is_any_missing |= matches!(effect, Err(Fault::Missing(_)));
+            let applied = match previous.remove(&input.uid) {
+                Some(known) if Arc::ptr_eq(&known.input, input) && known.effect == effect => known,
+                _ => Applied {
+                    input: Arc::clone(input),
+                    output: Arc::new(input.with_middlewares(&effect)),
+                    effect,
+                },
+            };
+            self.applied.insert(input.uid.clone(), applied);
+        }
+        if !self.applied.is_empty() {
+            for ingress in &mut ingresses {
+                if let Some(applied) = self.applied.get(&ingress.uid) {
+                    *ingress = &applied.output;
+                }
+            }
+        }
+        Some(ingresses)
+    }
+}
