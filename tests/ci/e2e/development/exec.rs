@@ -63,14 +63,16 @@ fn a_host_command_reaches_services_and_the_api_as_its_own_user(user: User) -> Re
 /// Runs a command in a mount namespace whose `/etc` stands for the host's, and which replaces its files after the command has started.
 fn keeps_cluster_dns_when_the_host_replaces_files(host: &Host, namespace: &str) -> Result<()> {
     let inner = "echo started; read _; getent hosts web; cat /etc/plain /etc/dir/link";
-    let outer = r#"mount -t tmpfs -o mode=755 tmpfs /etc
-        cd /etc; umask 022; mkdir dir; ln -s ../plain dir/link; echo old >plain
+    let outer = r#"users=$(cat /etc/passwd) groups=$(cat /etc/group)
+        mount -t tmpfs -o mode=755 tmpfs /etc
+        cd /etc; umask 022; echo "$users" >passwd; echo "$groups" >group
+        mkdir dir; ln -s ../plain dir/link; echo old >plain
         echo 'hosts: files' >nsswitch.conf; echo 'nameserver 192.0.2.53' >dir/stub; ln -s dir/stub resolv.conf
         mkfifo -m 666 dir/go; cd /
         "$@" <>/etc/dir/go | {
             read _; cd /etc
             for file in dir/stub resolv.conf nsswitch.conf plain; do echo replaced >new; mv new $file; done
-            echo >dir/go; cat
+            echo 1<>dir/go; cat
         }"#;
     let exec = host.skiff_command(["exec", "-n", namespace, "--", "sh", "-c", inner])?;
     let mut command = Command::new("unshare");
