@@ -42,7 +42,9 @@ pub use skiff_pod_network::{
     DualRange, EgressMode, HostNetwork, HostRoutes, NftablesFeature, local_addresses, virtual_ip,
 };
 pub use skiff_socket::tls;
-pub use skiff_traffic::{IngressConfig, LoopbackConfig, RegistryConfig, ResolvConf, lowest_unprivileged_port};
+pub use skiff_traffic::{
+    IngressConfig, LoopbackConfig, RegistryConfig, ResolvConf, lowest_unprivileged_port,
+};
 use tracing::error;
 
 pub use self::{

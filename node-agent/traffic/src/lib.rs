@@ -67,8 +67,8 @@ pub use self::{
     host_ports::{low_port_advice, lowest_unprivileged_port},
     pod_network::destroy_network,
     ports::{RegistryServices, own::release_inherited},
-    services::owner_of,
     resolv_conf::{ResolvConf, ResolvConfError},
+    services::owner_of,
     status::NetworkStatus,
 };
 use self::{context::Context, services::host_network};

@@ -7,7 +7,9 @@ use skiff_node_agent::{EgressMode, ResolvConf};
 use super::{DeviceArgs, IngressArgs, KubeletArgs};
 use crate::settings::{
     key::settings,
-    values::{absolute, absolute_or_empty, duration, item, label, mirror, registry, registry_service, sysctls},
+    values::{
+        absolute, absolute_or_empty, duration, item, label, mirror, registry, registry_service, sysctls,
+    },
 };
 
 /// How pods reach the world.

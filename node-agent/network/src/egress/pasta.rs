@@ -8,10 +8,11 @@ use std::{
     io,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use skiff_netns_proxy::netns::Namespace;
 use tokio::io::unix::AsyncFd;
@@ -33,6 +34,25 @@ const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
 /// A running pasta; it ends when this is dropped.
 pub(crate) struct Pasta {
     _keeper: AbortOnDropHandle<()>,
+    current: Arc<CurrentChild>,
+}
+
+/// The process that the keeper has started last.
+type CurrentChild = Mutex<Weak<Mutex<Child>>>;
+
+impl Drop for Pasta {
+    fn drop(&mut self) {
+        // An aborted task is dropped only later, on a thread of the runtime, and pasta must be gone before its network is set up anew.
+        if let Some(child) = self.current.lock().upgrade() {
+            end(&mut child.lock());
+        }
+    }
+}
+
+/// Kills and reaps a process. Both calls do nothing for one that is already reaped.
+fn end(child: &mut Child) {
+    let _ = child.kill();
+    let _ = child.wait();
 }
 
 impl Pasta {
@@ -54,10 +74,15 @@ impl Pasta {
             node: Arc::clone(node),
             host: Arc::clone(host),
             hold,
+            current: Arc::default(),
         };
         let first = launcher.launch().await?;
+        let current = Arc::clone(&launcher.current);
         let keeper = AbortOnDropHandle::new(tokio::spawn(async move { launcher.keep(first).await }));
-        Ok(Self { _keeper: keeper })
+        Ok(Self {
+            _keeper: keeper,
+            current,
+        })
     }
 
     /// Stops pasta and removes its setup.
@@ -85,6 +110,7 @@ struct Launcher {
     node: Arc<Namespace>,
     host: Arc<Namespace>,
     hold: Option<Groups>,
+    current: Arc<CurrentChild>,
 }
 
 impl Launcher {
@@ -99,7 +125,8 @@ impl Launcher {
             .await
             .and_then(|spawned| spawned);
         let running = spawned.and_then(PastaProcess::new);
-        let mut running = running.map_err(Error::of("start pasta"))?;
+        let running = running.map_err(Error::of("start pasta"))?;
+        *self.current.lock() = Arc::downgrade(&running.child);
         let connected = tokio::select! {
             connected = self.connect() => connected,
             () = running.ended() => Err(Error::new("start pasta", io::Error::other(self.last_output_line()))),
@@ -219,7 +246,7 @@ impl Launcher {
 
 /// The process. It is killed when this is dropped.
 struct PastaProcess {
-    child: Child,
+    child: Arc<Mutex<Child>>,
     pidfd: AsyncFd<std::os::fd::OwnedFd>,
 }
 
@@ -231,26 +258,27 @@ impl PastaProcess {
             .and_then(|pid| Ok(pidfd_open(pid, PidfdFlags::empty())?));
         let watched = watched.and_then(skiff_tasks::watch_readable);
         match watched {
-            Ok(pidfd) => Ok(Self { child, pidfd }),
+            Ok(pidfd) => Ok(Self {
+                child: Arc::new(Mutex::new(child)),
+                pidfd,
+            }),
             Err(error) => {
-                let _ = child.kill().and_then(|()| child.wait());
+                end(&mut child);
                 Err(error)
             }
         }
     }
 
     /// Waits for the process to exit. May be cancelled.
-    async fn ended(&mut self) {
+    async fn ended(&self) {
         let _ = self.pidfd.readable().await;
-        let _ = self.child.wait();
+        let _ = self.child.lock().wait();
     }
 }
 
 impl Drop for PastaProcess {
     fn drop(&mut self) {
-        // Both calls do nothing for a process that is already reaped.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        end(&mut self.child.lock());
     }
 }
 
