@@ -1,4 +1,5 @@
-//! Evaluates NetworkPolicies for one TCP connection, as the server must before it lets a client wake a Service.
+//! Evaluates NetworkPolicies for one connection, as the server must before it lets a client wake a Service, and to warn of a
+//! policy that would block DNS.
 //!
 //! Nodes instead compile the same policies into rules for the addresses of running pods (`node-agent/traffic/src/policy`). A test
 //! there compares the two evaluators on generated policies.
@@ -6,8 +7,9 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skiff_formats::json::{get, int, list, text};
+use skiff_protocol::names::cluster_dns;
 
 use crate::selector::LabelSelector;
 
@@ -34,12 +36,96 @@ const EGRESS: Direction = ["Egress", "spec.egress", "to"];
 
 /// Returns whether the policies of both ends allow a connection to a TCP port. `named_ports` are the TCP ports of the target.
 pub fn allows(source: &End<'_>, target: &End<'_>, port: i64, named_ports: &BTreeMap<String, i64>) -> bool {
-    let covers_port = |entry: &Value| {
-        let is_in_range = |first| (first..=int(entry, "endPort").unwrap_or(first)).contains(&port);
-        matches!(text(entry, "protocol"), "" | "TCP")
-            && get(entry, "port").is_none_or(|first| port_number(first, named_ports).is_some_and(is_in_range))
-    };
+    let covers_port = |entry: &Value| covers(entry, "TCP", port, named_ports);
     source.allows(EGRESS, target, covers_port) && target.allows(INGRESS, source, covers_port)
+}
+
+/// Returns whether an entry of a rule's `ports` covers a port. `named_ports` are the target's ports of that protocol.
+fn covers(entry: &Value, protocol: &str, port: i64, named_ports: &BTreeMap<String, i64>) -> bool {
+    let is_in_range = |first| (first..=int(entry, "endPort").unwrap_or(first)).contains(&port);
+    let listed = Some(text(entry, "protocol")).filter(|listed| !listed.is_empty());
+    listed.unwrap_or("TCP") == protocol
+        && get(entry, "port").is_none_or(|first| port_number(first, named_ports).is_some_and(is_in_range))
+}
+
+/// Returns whether `policy` keeps pods from querying cluster DNS over UDP, although the other `stored` policies of its namespace apply
+/// too. `system` is the namespace of cluster DNS, and an `ipBlock` names cluster DNS by any of `addresses`,
+/// the last of which is in the pod range.
+pub fn blocks_dns(policy: &Value, stored: &Scope, system: &Arc<Value>, addresses: &[IpAddr]) -> bool {
+    let port = i64::from(cluster_dns::PORT);
+    let named = cluster_dns::PORTS
+        .into_iter()
+        .filter(|(_, protocol)| *protocol == "UDP");
+    let named = named.map(|(name, _)| (name.to_owned(), port)).collect();
+    let is_query = |entry: &Value| covers(entry, "UDP", port, &named);
+    let (key, value) = cluster_dns::LABEL;
+    let (resolver_labels, no_labels) = (json!({key: value}), json!({}));
+    let scope = |namespace: &Arc<Value>, policies: Vec<Arc<Value>>| Scope {
+        namespace: Arc::clone(namespace),
+        policies,
+    };
+    let others = stored
+        .policies
+        .iter()
+        .filter(|other| text(other, "metadata.name") != text(policy, "metadata.name"))
+        .cloned();
+
+    // The pods of the policy are not known, so only a policy that selects all of them can make up for it.
+    let selector = &policy["spec"]["podSelector"];
+    let wider = others
+        .clone()
+        .filter(|other| other["spec"]["podSelector"] == *selector || selects_all(other));
+    let blocks_egress = |policies| {
+        let (own, system) = (scope(&stored.namespace, policies), scope(system, Vec::new()));
+        let client = End {
+            address: None,
+            pod: Some((&own, &no_labels)),
+        };
+        let mut addresses = addresses.iter().copied().map(Some).chain([None]);
+        !addresses.any(|address| {
+            let pod = Some((&system, &resolver_labels));
+            client.allows(EGRESS, &End { address, pod }, is_query)
+        })
+    };
+    let alone = for_all_pods(policy);
+    let together = wider
+        .map(|other| for_all_pods(&other))
+        .chain([Arc::clone(&alone)]);
+    if blocks_egress(vec![Arc::clone(&alone)]) && blocks_egress(together.collect()) {
+        return true;
+    }
+
+    // A policy beside cluster DNS must admit any pod of another namespace.
+    let blocks_ingress = |policies| {
+        let (own, elsewhere) = (scope(system, policies), scope(&Arc::default(), Vec::new()));
+        let resolver = End {
+            address: None,
+            pod: Some((&own, &resolver_labels)),
+        };
+        let client = End {
+            address: addresses.last().copied(),
+            pod: Some((&elsewhere, &no_labels)),
+        };
+        !resolver.allows(INGRESS, &client, is_query)
+    };
+    let written = Arc::new(policy.clone());
+    text(&stored.namespace, "metadata.name") == cluster_dns::NAMESPACE
+        && blocks_ingress(vec![Arc::clone(&written)])
+        && blocks_ingress(others.chain([written]).collect())
+}
+
+fn selects_all(policy: &Value) -> bool {
+    let selector = &policy["spec"]["podSelector"];
+    list(selector, "matchExpressions").is_empty()
+        && selector["matchLabels"]
+            .as_object()
+            .is_none_or(serde_json::Map::is_empty)
+}
+
+/// Returns a policy with the same egress rules that selects every pod.
+fn for_all_pods(policy: &Value) -> Arc<Value> {
+    let spec = &policy["spec"];
+    Arc::new(json!({"spec": {"policyTypes": spec["policyTypes"], "egress": spec["egress"]}}))
 }
 
 /// Returns the number of a port that is given by its number or its name.

@@ -175,6 +175,7 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
     super::virtual_ip::check(attributes, object)?;
     // A write of the status can change annotations too.
     super::keys::check(attributes, object)?;
+    super::cluster_dns::check_switch(attributes, object)?;
     let sleep_warnings = super::sleep::check(attributes, object)?;
     let mut warnings = Vec::new();
     if writes_spec(attributes.operation) {
@@ -182,6 +183,7 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
         warnings.extend(super::volumes::alias_warning(storage, resource, object));
         warnings.extend(super::volume_settings::check(attributes, object)?);
         warnings.extend(super::rootless::warnings(attributes, object));
+        warnings.extend(super::cluster_dns::warning(attributes, object));
         warnings.extend(sleep_warnings);
     }
     Ok(warnings)

@@ -123,7 +123,10 @@ pub const KEYS: &[(Writer, &[&str])] = &[
     (OutOfReach("ingressclasses"), &["skiff.dev/defaults"]),
     // This key is also read from StorageClasses, which no tenant may write either.
     (OutOfReach("ingressclasses"), &["skiff.dev/class-aliases"]),
-    (OutOfReach("namespaces"), &["skiff.dev/pod-ranges"]),
+    (
+        OutOfReach("namespaces"),
+        &["skiff.dev/pod-ranges", "skiff.dev/policies-cover-dns"],
+    ),
     (
         OutOfReach("nodes"),
         &[

@@ -5,6 +5,7 @@ mod account_token;
 mod attributes;
 mod builtin;
 pub(crate) mod certificate;
+mod cluster_dns;
 mod default_class;
 mod device;
 mod escalation;

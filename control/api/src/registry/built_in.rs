@@ -6,7 +6,7 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use futures::future::join_all;
 use serde_json::{Value, json};
-use skiff_protocol::names::class_alias;
+use skiff_protocol::names::{class_alias, cluster_dns};
 use skiff_resources::{
     Part,
     kinds::{flow_control, ingress},
@@ -191,10 +191,11 @@ async fn mark_range_ready(registry: &Registry) -> Result<(), Status> {
 /// It has no selector and no endpoints: every node answers at this address itself.
 fn dns_service(ranges: DualRange) -> Value {
     let address = Ipv4Addr::from_bits(ranges.v4.network().to_bits().saturating_add(DNS_OFFSET));
-    let labels = json!({"k8s-app": "kube-dns", "kubernetes.io/cluster-service": "true"});
+    let (key, value) = cluster_dns::LABEL;
+    let labels = json!({key: value, "kubernetes.io/cluster-service": "true"});
+    let ports = cluster_dns::PORTS
+        .map(|(name, protocol)| json!({"name": name, "port": cluster_dns::PORT, "protocol": protocol}));
     json!({"apiVersion": "v1", "kind": "Service",
-        "metadata": {"name": "kube-dns", "namespace": "kube-system", "labels": labels},
-        "spec": {"clusterIP": address.to_string(), "ports": [
-            {"name": "dns", "port": 53, "protocol": "UDP"},
-            {"name": "dns-tcp", "port": 53, "protocol": "TCP"}]}})
+        "metadata": {"name": cluster_dns::SERVICE, "namespace": cluster_dns::NAMESPACE, "labels": labels},
+        "spec": {"clusterIP": address.to_string(), "ports": ports}})
 }

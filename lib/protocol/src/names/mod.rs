@@ -2,6 +2,7 @@
 //! module per subject. A name that only one side uses stays in that side's crate.
 
 pub mod class_alias;
+pub mod cluster_dns;
 pub mod custom_dns;
 pub mod endpoint_slice;
 pub mod ingress;
@@ -49,6 +50,7 @@ mod tests {
             (pki::NODE_KEY, "skiff.dev/key"),
             (pki::AUTHORITIES, "skiff.dev/authorities"),
             (pki::AUTHORITY, "skiff.dev/authority"),
+            (cluster_dns::POLICY_ANNOTATION, "skiff.dev/policies-cover-dns"),
             (pod_ranges::NAMESPACE, "kube-system"),
             (pod_ranges::ANNOTATION, "skiff.dev/pod-ranges"),
             (topology::ZONE, "topology.kubernetes.io/zone"),

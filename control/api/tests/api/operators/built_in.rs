@@ -189,3 +189,41 @@ async fn the_root_ca_is_restored_and_service_accounts_can_discover_the_issuer() 
     );
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_that_would_block_dns_gets_a_warning_while_dns_is_exempt() -> anyhow::Result<()> {
+    const SYSTEM: &str = "/api/v1/namespaces/kube-system";
+    const SWITCH: &str = "skiff.dev/policies-cover-dns";
+    let cluster = Cluster::start().await?;
+    let admin = cluster.admin()?;
+    assert_eq!(
+        admin.get(SYSTEM).await?.json()["metadata"]["annotations"][SWITCH],
+        "true"
+    );
+    let switch = async |value: Value| {
+        let patch = json!({"metadata": {"annotations": {SWITCH: value}}});
+        admin.patch(SYSTEM, MERGE, &patch).await
+    };
+    let warnings = async |egress: Value| {
+        let policy =
+            json!({"metadata": {"generateName": "p"}, "spec": {"policyTypes": ["Egress"], "egress": egress}});
+        let path = format!("{NETWORKING}/namespaces/default/networkpolicies");
+        anyhow::Ok(admin.post(&path, &policy).await?.warnings())
+    };
+    assert_eq!(warnings(json!([])).await?, "");
+    assert_eq!(switch(json!("yes")).await?.json()["reason"], "Invalid");
+
+    // An earlier release created the namespace without the annotation.
+    switch(Value::Null).await?;
+    let warning = warnings(json!([])).await?;
+    assert!(
+        warning.contains("DNS") && warning.contains(&format!("{SWITCH}=true")),
+        "{warning}"
+    );
+    assert_eq!(
+        warnings(json!([{"ports": [{"port": 53, "protocol": "UDP"}]}])).await?,
+        ""
+    );
+    assert_eq!(warnings(json!([])).await?, "", "the second policy allows DNS");
+    Ok(())
+}
