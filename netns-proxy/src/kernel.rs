@@ -51,6 +51,8 @@ pub enum FailureKind {
     Silent,
     /// The backend accepted the connection and reset it without an answer.
     Reset,
+    /// A policy on the backend's node denied the flow.
+    Denied,
 }
 
 /// A connection that a backend did not accept.
@@ -88,10 +90,12 @@ pub struct Counts {
     pub sent: u64,
     /// Total connections (or UDP flows).
     pub connections: u64,
-    /// UDP flows that were dropped because their client had too many.
+    /// Connections that a policy of this node denied, and UDP flows that were dropped because their client had too many.
     pub failures: u64,
     /// Total connections of each backend that currently has turns.
     pub given: HashMap<SocketAddrV4, u64>,
+    /// Those of `given` that a policy of this node denied.
+    pub denied: HashMap<SocketAddrV4, u64>,
     /// Open connections of each backend that has any.
     pub in_flight: HashMap<SocketAddrV4, u64>,
 }
@@ -363,6 +367,13 @@ impl Carrier {
             debug!(service = %port.service, %backend, trouble = ?failure.trouble, "backend failed what the kernel gave it");
             match failure.trouble {
                 FailureKind::Reset => self.reset(&port, &failure).await,
+                FailureKind::Denied => {
+                    let balancer = port.balancer.lock();
+                    if let Some(load) = balancer.loads().find(|load| load.address == backend) {
+                        port.denied(load);
+                    }
+                    return;
+                }
                 FailureKind::Refused | FailureKind::Silent => {
                     let metrics = &port.metrics;
                     let counter = if failure.waits {

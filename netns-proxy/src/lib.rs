@@ -143,6 +143,11 @@ pub trait Dialer: Send + Sync + 'static {
         None
     }
 
+    /// Classifies a client of a listener in the host namespace.
+    fn origin(&self, _client: IpAddr) -> source::Origin {
+        source::Origin::Outside
+    }
+
     /// Whether `client` may reach `backend`. A denied connection is reset, a denied datagram dropped.
     fn allows(&self, _protocol: Protocol, _client: SocketAddr, _backend: SocketAddr) -> bool {
         true

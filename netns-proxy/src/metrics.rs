@@ -120,6 +120,8 @@ pub struct BackendReport {
     pub connections: u64,
     /// The backend's connections and UDP flows that are still open.
     pub in_flight: u64,
+    /// Those of `connections` that a policy denied.
+    pub failures: u64,
     /// Whether its last connection failed.
     pub failing: bool,
 }
@@ -161,13 +163,15 @@ pub(crate) fn collect(ports: &[PortReport], shed: u64) -> Exposition {
             buckets: port.histogram.0.clone(),
             sum: port.histogram.1,
         });
-    let by_backend = ports.iter().flat_map(|port| {
-        port.backends.iter().map(move |backend| {
-            let mut labels = labels(port);
-            labels.push(("backend", backend.address.to_string()));
-            (labels, backend.connections)
+    let by_backend = |value: fn(&BackendReport) -> u64| {
+        ports.iter().flat_map(move |port| {
+            port.backends.iter().map(move |backend| {
+                let mut labels = labels(port);
+                labels.push(("backend", backend.address.to_string()));
+                (labels, value(backend))
+            })
         })
-    });
+    };
     let mut metrics = Exposition::default();
     metrics.counters(
         "skiff_service_connections_total",
@@ -207,7 +211,12 @@ pub(crate) fn collect(ports: &[PortReport], shed: u64) -> Exposition {
     metrics.counters(
         "skiff_service_backend_connections_total",
         "Connections and UDP flows given to a backend",
-        by_backend,
+        by_backend(|backend| backend.connections),
+    );
+    metrics.counters(
+        "skiff_service_backend_denials_total",
+        "Connections and UDP flows that were given to a backend, and that a NetworkPolicy denied",
+        by_backend(|backend| backend.failures).filter(|(_, count)| *count > 0),
     );
     metrics.counter(
         "skiff_service_connections_shed_total",

@@ -19,7 +19,7 @@ use crate::{
     handover::Listeners,
     hold::{Gate, Gates, Via, Visit},
     kernel::{Carrier, Counts, Front},
-    metrics::{BackendReport, PortMetrics, PortReport},
+    metrics::{BackendReport, PortMetrics, PortReport, add},
     netns::{Bind, Locality, Namespace},
     parking::Parking,
     predial::ClientKey,
@@ -102,13 +102,22 @@ impl Shared {
         self.protocol == Protocol::Tcp && self.gate.holds()
     }
 
-    /// Counts a client, unless it is outside the allowed ranges.
-    pub fn visit(&self, client: IpAddr, via: Via) -> Option<Visit> {
+    /// Returns the address by which the dialer and the gate know a client; `None` if the client's own is forged.
+    pub fn identify(&self, client: SocketAddr, via: Via) -> Option<SocketAddr> {
+        match via {
+            Via::HostAddress => self.dialer.origin(client.ip()).known_as(client),
+            // The node namespace lets no pod forge its address, and the HTTP proxy has checked its clients.
+            Via::ClusterAddress | Via::OwnRoute | Via::ForeignRoute => Some(client),
+        }
+    }
+
+    /// Counts a client by the address that it is `known_as`, unless it is outside the allowed ranges.
+    pub fn visit(&self, client: IpAddr, known_as: IpAddr, via: Via) -> Option<Visit> {
         let is_admitted = self.balancer.lock().admits(client.to_canonical());
         if !is_admitted {
             return None;
         }
-        Some(self.gate.enter(self.port, client, via))
+        Some(self.gate.enter(self.port, known_as, via))
     }
 
     /// Returns the port's counters, including the kernel's.
@@ -135,6 +144,7 @@ impl Shared {
             connections: load.connections.load(Relaxed) + of_backend(load.address, |counts| &counts.given),
             in_flight: u64::from(load.in_flight.load(Relaxed))
                 + of_backend(load.address, |counts| &counts.in_flight),
+            failures: load.denials.load(Relaxed) + of_backend(load.address, |counts| &counts.denied),
             failing: load.has_failed() || load.resets(),
         });
         let own = self.metrics.report();
@@ -159,6 +169,12 @@ impl Shared {
     pub fn failed(self: &Arc<Self>, backend: SocketAddr) {
         self.balancer.lock().failed(backend, Instant::now());
         self.notify_changed();
+    }
+
+    /// Records that a policy denied a UDP flow to its backend, which is not to blame.
+    pub fn denied(&self, backend: &Load) {
+        add(&self.metrics.failures, 1);
+        add(&backend.denials, 1);
     }
 
     /// Records that a failed backend accepted a connection.

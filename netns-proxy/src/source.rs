@@ -1,11 +1,11 @@
-//! Keeps a client's source address on the proxy's connection to a pod.
+//! The meaning of a client's source address, and how the proxy keeps it on its connection to a pod.
 //!
 //! The proxy's socket is in the node namespace, so its packets enter the pod by its interface, like all others. The socket is bound to
 //! the client's address and a free port, and has a mark by which the pod network returns the pod's replies to it.
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
 use nix::sys::socket::{setsockopt, sockopt};
@@ -13,6 +13,37 @@ use socket2::{Socket, Type};
 
 /// The mark of sockets that have a client's address.
 pub const KEPT_CLIENT: u32 = 0x5c1e;
+
+/// The addresses by which pods and their policies know an [overlapping](Origin::Overlapping) client: the IPv4 dummy address (RFC 7600),
+/// and one of the IPv6 discard prefix (RFC 6666). Nodes of different releases exchange them.
+pub const STRANGERS: [IpAddr; 2] = [
+    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
+    IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 8)),
+];
+
+/// The meaning of the source address of a client on the host's network.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// The address is outside the cluster's ranges.
+    Outside,
+    /// The address is in the cluster's ranges, and also on a network of the host. The client is served, but not as the pod or node that
+    /// has the same address.
+    Overlapping,
+    /// The address is in the cluster's ranges, and on no network of the host. The client is refused.
+    Forged,
+}
+
+impl Origin {
+    /// Returns the address by which pods and their policies know `client`; `None` if it is refused.
+    pub fn known_as(self, client: SocketAddr) -> Option<SocketAddr> {
+        let stranger = STRANGERS[usize::from(client.ip().to_canonical().is_ipv6())];
+        match self {
+            Self::Outside => Some(client),
+            Self::Overlapping => Some(SocketAddr::new(stranger, client.port())),
+            Self::Forged => None,
+        }
+    }
+}
 
 /// Returns the address of `client` if it can be the source of a packet to `backend`, and would mean the client there.
 pub fn usable(client: IpAddr, backend: IpAddr) -> Option<IpAddr> {

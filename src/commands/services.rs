@@ -50,6 +50,8 @@ struct Backend {
     address: String,
     connections: u64,
     in_flight: u64,
+    /// The connections that a policy denied.
+    failures: u64,
     failing: bool,
 }
 
@@ -130,6 +132,7 @@ impl Port {
                 Some(known) => {
                     known.connections += backend.connections;
                     known.in_flight += backend.in_flight;
+                    known.failures += backend.failures;
                     known.failing |= backend.failing;
                 }
                 None => self.backends.push(backend),
@@ -196,6 +199,9 @@ fn backend_row(port: &Port, backend: &Backend) -> Row {
     row[2] = backend.connections.to_string();
     row[3] = format!("{share:.0} %");
     row[4] = backend.in_flight.to_string();
+    if backend.failures > 0 {
+        row[5] = backend.failures.to_string();
+    }
     row
 }
 

@@ -40,7 +40,7 @@ pub fn egress_limit(case: &Case, pod: &Value) -> Option<String> {
     let isolating = isolating(case, pod, "Egress");
     (!isolating.is_empty()).then(|| {
         format!(
-            "{} restricts where it may connect. Add an egress rule for what it needs.",
+            "{} restricts where it may connect. Add an egress rule for what it needs, including DNS.",
             names(&isolating)
         )
     })

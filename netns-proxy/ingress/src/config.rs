@@ -26,6 +26,11 @@ pub trait Connector: Send + Sync + 'static {
     /// # Errors
     /// After an error the request goes to another backend, and `backend` is ejected for a while, unless the error is a shortage on a node.
     async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection>;
+
+    /// Whether the source address of a client is forged. Its connection is then reset before any access rule sees that address.
+    fn is_forged(&self, _client: IpAddr) -> bool {
+        false
+    }
 }
 
 /// The right by which a route uses a backend.

@@ -19,6 +19,8 @@ pub(crate) struct Load {
     pub(super) given: AtomicU64,
     /// The connections assigned since the address became a backend.
     pub connections: AtomicU64,
+    /// Those of `connections` that a policy denied.
+    pub denials: AtomicU64,
     /// Consecutive failures.
     pub(super) failures: AtomicU32,
     /// The consecutive connections that the backend accepted and reset without an answer.
@@ -36,6 +38,7 @@ impl Load {
             in_flight: AtomicU32::new(0),
             given: AtomicU64::new(given),
             connections: AtomicU64::new(0),
+            denials: AtomicU64::new(0),
             failures: AtomicU32::new(0),
             resets: AtomicU32::new(0),
             given_at_reset: AtomicU64::new(0),

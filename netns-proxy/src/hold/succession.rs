@@ -26,7 +26,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{FOREIGN_CLIENT, Gates, INGRESS_CLIENT, Via, Visit, locks::Locks};
+use super::{Gates, Via, Visit, locks::Locks};
 use crate::{
     Proxy,
     port::Environment,
@@ -173,13 +173,7 @@ fn adopt(environment: &Environment, text: &str, socket: OwnedFd) {
         abort(&socket);
         return;
     };
-    let visit = port.visit(from.ip(), via);
-    let from = match via {
-        Via::OwnRoute => INGRESS_CLIENT,
-        Via::ForeignRoute => FOREIGN_CLIENT,
-        Via::ClusterAddress | Via::HostAddress => from,
-    };
-    environment.workers.adopt(port, socket, from, visit);
+    environment.workers.adopt(port, socket, from, via);
 }
 
 /// Keeps the locks equal to the Services that have clients, from the start of the drain, when new clients are

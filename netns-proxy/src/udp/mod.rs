@@ -33,6 +33,7 @@ use tracing::debug;
 use crate::{
     accept::is_local_failure,
     balance::Requester,
+    hold::Via,
     metrics::add,
     netns::{Locality, Namespace},
     port::{ConnectionGuard, Shared},
@@ -386,6 +387,18 @@ async fn begin(
     share: Share,
     data: &[u8],
 ) {
+    add(&port.metrics.connections, 1);
+    let via = if socket.inside {
+        Via::ClusterAddress
+    } else {
+        Via::HostAddress
+    };
+    // The IPv6 sockets take no IPv4, so a mapped address was written into an IPv6 header. The kernel refuses that only for TCP.
+    let is_mapped = key.client.ip() != key.client.ip().to_canonical();
+    let Some(known_as) = port.identify(key.client, via).filter(|_| !is_mapped) else {
+        add(&port.metrics.failures, 1);
+        return;
+    };
     let asking = Requester {
         client: key.client.ip().to_canonical(),
         inside: socket.inside,
@@ -396,15 +409,18 @@ async fn begin(
         let excluded = crate::weights::excluded(&balancer.groups, backends, &mut random);
         balancer.pick(asking, &excluded, Clock::now(), &mut random)
     };
-    let Some(load) = picked else { return };
+    let Some(load) = picked else {
+        add(&port.metrics.failures, 1);
+        return;
+    };
     let backend = load.address;
     // The guard owns the backend's count from here on, even if the flow is denied.
     let held = ConnectionGuard::new(port, load);
-    if !port.dialer.allows(crate::Protocol::Udp, key.client, backend) {
+    if !port.dialer.allows(crate::Protocol::Udp, known_as, backend) {
+        port.denied(&held.load);
         return;
     }
-    add(&port.metrics.connections, 1);
-    let client = key.client.ip().to_canonical();
+    let client = known_as.ip();
     let relay = port.dialer.datagram_relay(client, backend.ip()).await;
     let to_backend = match connect(port, client, backend, relay).await {
         Ok(socket) => Arc::new(socket),
@@ -464,6 +480,15 @@ async fn connect(
     UdpSocket::from_std(socket)
 }
 
+/// Whether a flow's error says that it is prohibited. In IPv4 that is `EHOSTUNREACH`, because a UDP socket does not get the error of a host
+/// that is merely unreachable.
+fn is_prohibited(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::PermissionDenied | io::ErrorKind::HostUnreachable
+    )
+}
+
 /// The direction of a flow from its backend to its client.
 struct Answers {
     socket: Arc<ServiceSocket>,
@@ -480,10 +505,14 @@ impl Answers {
     async fn forward(self, flows: Arc<Flows>) {
         while let Some(ready) = readable_until_idle(&self.from_backend, &self.used).await {
             if let Err(error) = ready.and_then(|()| with_scratch(|scratch| self.forward_one(scratch))) {
-                // An ICMP error, or the relay, says that nothing listens at the backend's address.
+                // An ICMP error, or the relay, says that a policy denies the flow, or that nothing listens at the backend's address.
                 let backend = self.held.load.address;
                 debug!(service = %self.port.service, %backend, %error, "UDP backend refused");
-                self.port.failed(backend);
+                if is_prohibited(&error) && self.port.dialer.remote(backend.ip()).is_some() {
+                    self.port.denied(&self.held.load);
+                } else {
+                    self.port.failed(backend);
+                }
                 break;
             }
             tokio::task::consume_budget().await;

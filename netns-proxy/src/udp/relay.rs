@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The tunnel carries only addresses of the cluster, so each datagram to the backend has a header that names the client and the backend.
-//! Each datagram back begins with one byte, which says whether it is a reply or a refusal. A flow is one socket of the sending proxy.
+//! Each datagram back begins with one byte, which says whether it is a reply, a refusal or a denial. A flow is one socket of the sending proxy.
 //!
 //! A tenant must not be able to write a header. Yet its endpoints can make a proxy of any release send its payload here, from the node's
 //! address. So a relayed datagram must also arrive with the highest TTL, which no other socket of a node sets and every forwarding lowers,
@@ -46,9 +46,11 @@ pub const PORT: u16 = 790;
 /// The TTL that marks a datagram as relayed.
 pub(super) const TTL: u8 = 255;
 
-/// The first byte of a datagram from the backend's node: the backend's reply follows, or the backend's port is closed.
+/// The first byte of a datagram from the backend's node: the backend's reply follows, the backend's port is closed, or the flow is
+/// not admitted. Releases up to 0.4.0 take the last for a closed port.
 const REPLY: u8 = 0;
 const REFUSED: u8 = 1;
+const DENIED: u8 = 2;
 
 /// The client's address, the backend's address and the backend's port. IPv4 addresses are mapped.
 const HEADER_BYTES: usize = 16 + 16 + 2;
@@ -92,10 +94,11 @@ impl Ends {
 /// Returns the backend's reply in a datagram from its node.
 ///
 /// # Errors
-/// `ConnectionRefused` if the datagram is a refusal.
+/// `PermissionDenied` if the datagram is a denial, and `ConnectionRefused` if it is a refusal.
 pub(super) fn reply_in(datagram: &[u8]) -> io::Result<&[u8]> {
     match datagram {
         [REPLY, reply @ ..] => Ok(reply),
+        [DENIED, ..] => Err(io::ErrorKind::PermissionDenied.into()),
         _ => Err(io::ErrorKind::ConnectionRefused.into()),
     }
 }
@@ -170,11 +173,12 @@ impl Relay {
                 () = &mut draining => break,
                 Ok(()) = self.socket.socket.readable() => {}
             }
-            if let Some((proxy, ends, payload)) = with_scratch(|scratch| self.receive(scratch))
-                && admits(proxy, ends)
-                && let Err(error) = self.begin(proxy, ends, &payload).await
-            {
-                debug!(%proxy, ?ends, %error, "failed to begin a relayed UDP flow");
+            if let Some((proxy, ends, payload)) = with_scratch(|scratch| self.receive(scratch)) {
+                if !admits(proxy, ends) {
+                    send_back(&self.socket, proxy, DENIED, &[]);
+                } else if let Err(error) = self.begin(proxy, ends, &payload).await {
+                    debug!(%proxy, ?ends, %error, "failed to begin a relayed UDP flow");
+                }
             }
             tokio::task::consume_budget().await;
         }
@@ -321,6 +325,8 @@ mod tests {
         let expected = [&mapped[..], &[192, 0, 2, 7], &mapped, &[10, 42, 4, 2], &[2, 2]].concat();
         assert_eq!(*ends.header(), expected);
         assert_eq!(reply_in(b"\0pong").unwrap(), b"pong");
-        assert!(reply_in(&[1]).is_err());
+        let kind = |byte| reply_in(&[byte]).unwrap_err().kind();
+        assert_eq!(kind(1), io::ErrorKind::ConnectionRefused);
+        assert_eq!(kind(2), io::ErrorKind::PermissionDenied);
     }
 }

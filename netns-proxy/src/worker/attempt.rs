@@ -9,7 +9,7 @@ use tracing::debug;
 use crate::{
     accept::is_local_failure,
     balance::Requester,
-    hold::{Via, Visit},
+    hold::{FOREIGN_CLIENT, INGRESS_CLIENT, Via, Visit},
     metrics::add,
     port::{ConnectionGuard, Shared},
     predial::ClientKey,
@@ -55,13 +55,15 @@ pub(super) struct Attempt {
     pub port: Arc<Shared>,
     pub client: Client,
     pub from: SocketAddr,
+    /// The address by which policies and the backend know the client.
+    pub known_as: SocketAddr,
     /// It connects to a cluster address.
     pub inside: bool,
     begun: Instant,
     tried: Vec<SocketAddr>,
     /// The number of tried backends that policies denied.
     denials: usize,
-    /// The client's visit; `None` for a client outside the allowed ranges.
+    /// The client's visit; `None` for a client outside the allowed ranges, or with a forged address.
     pub visit: Option<Visit>,
     /// The backend being tried.
     pub held: Option<ConnectionGuard>,
@@ -75,15 +77,22 @@ impl Attempt {
         } else {
             Via::HostAddress
         };
-        let visit = port.visit(from.ip(), via);
-        Self::of_visit(port, client, from, visit)
+        Self::via(port, client, from, via)
     }
 
-    pub fn of_visit(port: Arc<Shared>, client: Client, from: SocketAddr, visit: Option<Visit>) -> Self {
+    pub fn via(port: Arc<Shared>, client: Client, from: SocketAddr, via: Via) -> Self {
+        let known_as = port.identify(from, via);
+        let visit = known_as.and_then(|known_as| port.visit(from.ip(), known_as.ip(), via));
+        let (from, known_as) = match via {
+            Via::OwnRoute => (INGRESS_CLIENT, INGRESS_CLIENT),
+            Via::ForeignRoute => (FOREIGN_CLIENT, FOREIGN_CLIENT),
+            Via::ClusterAddress | Via::HostAddress => (from, known_as.unwrap_or(from)),
+        };
         Self {
             port,
             client,
             from,
+            known_as,
             inside: visit
                 .as_ref()
                 .is_some_and(|visit| visit.via == Via::ClusterAddress),
@@ -135,6 +144,7 @@ impl Attempt {
         // A held client's many dials would eject a starting backend for seconds.
         if error.kind() == io::ErrorKind::PermissionDenied {
             self.denials += 1;
+            add(&held.load.denials, 1);
         } else if !is_local_failure(error) && !self.visit.as_ref().is_some_and(Visit::is_held) {
             self.port.failed(backend);
         }
@@ -187,12 +197,13 @@ impl Attempt {
             }
             let held = ConnectionGuard::new(port, load);
             let backend = held.load.address;
-            if port.dialer.allows(crate::Protocol::Tcp, self.from, backend) {
+            if port.dialer.allows(crate::Protocol::Tcp, self.known_as, backend) {
                 self.held = Some(held);
                 return Some(backend);
             }
             // A policy is no fault of the backend's: the balancer learns nothing.
             self.denials += 1;
+            add(&held.load.denials, 1);
             self.tried.push(backend);
         }
         None

@@ -70,7 +70,7 @@ impl Worker {
                 return;
             }
             let namespace = attempt.port.dialer.namespace(backend.ip());
-            let client = attempt.port.dialer.source(attempt.from.ip(), backend.ip());
+            let client = attempt.port.dialer.source(attempt.known_as.ip(), backend.ip());
             let is_home = |home| Arc::ptr_eq(home, namespace.descriptor());
             if !self.home.as_ref().is_some_and(is_home) {
                 let (mailbox, port) = (Arc::clone(self.mailbox()), Arc::clone(&attempt.port));

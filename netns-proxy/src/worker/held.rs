@@ -14,12 +14,15 @@ use super::{
     Command, Mailbox, Worker, Workers,
     attempt::{Attempt, Client},
 };
-use crate::{hold::Visit, port::Shared};
+use crate::{
+    hold::{Via, Visit},
+    port::Shared,
+};
 
 impl Workers {
     /// Serves a client that another process has accepted.
-    pub fn adopt(&self, port: Arc<Shared>, socket: OwnedFd, from: SocketAddr, visit: Option<Visit>) {
-        let attempt = Attempt::of_visit(port, Client::Accepted(socket), from, visit);
+    pub fn adopt(&self, port: Arc<Shared>, socket: OwnedFd, from: SocketAddr, via: Via) {
+        let attempt = Attempt::via(port, Client::Accepted(socket), from, via);
         self.mailboxes[0].post(Command::Take(Box::new(attempt)));
     }
 }

@@ -56,7 +56,7 @@ pub(super) async fn carry(mut attempt: Box<Attempt>, opener: Arc<dyn Opener>, wo
 
 /// Waits for the connection until the backend's timeout; `None` if the client has left meanwhile.
 async fn open(attempt: &Attempt, opener: &dyn Opener, backend: SocketAddr) -> Option<io::Result<Connection>> {
-    let mut opening = opener.open(backend, attempt.from);
+    let mut opening = opener.open(backend, attempt.known_as);
     loop {
         match timeout(CONNECT_TIMEOUT, &mut opening).await {
             Ok(opened) => return Some(opened),

@@ -25,6 +25,7 @@ mod log;
 mod netlink;
 mod nftables;
 mod node;
+mod origin;
 mod peer_network;
 mod pod;
 pub mod policy;
@@ -216,6 +217,7 @@ pub struct PodNetwork {
     addresses: tokio::sync::Mutex<Addresses>,
     pods: Pods,
     stand_in: stand_in::StandIn,
+    neighbours: origin::HostNeighbours,
     /// Is notified when a pod has been attached or detached.
     pods_changed: tokio::sync::Notify,
     egress: tokio::sync::Mutex<Option<Egress>>,
@@ -299,6 +301,7 @@ impl PodNetwork {
         let hopper = |name| SharedThread::start(name, &node).map_err(Error::of("start a thread for pods"));
         let (dialers, builders) = (hopper("pods")?, hopper("attach")?);
         let is_world_routed = egress.status().borrow().way != EgressMode::Sockets;
+        let neighbours = run_in_host(&host, origin::HostNeighbours::open).await?;
         let network = Self {
             added,
             node,
@@ -309,6 +312,7 @@ impl PodNetwork {
             addresses: tokio::sync::Mutex::new(addresses),
             pods,
             stand_in: stand_in::StandIn::default(),
+            neighbours,
             pods_changed: tokio::sync::Notify::new(),
             egress_status: egress.status(),
             peer_network: peer_network::PeerNetwork::new(is_world_routed),
@@ -525,8 +529,17 @@ impl PodNetwork {
 
     /// Installs these rules in the kernel.
     async fn enforce(&self, rules: &Arc<policy::Rules>) -> Result<(), Error> {
-        let (new, families) = (Arc::clone(rules), self.config.families());
-        run_in_node(&self.node, move || policy::apply(&new, families)).await
+        let (new, config) = (Arc::clone(rules), self.config.clone());
+        let denials = self.translation.as_deref().map(Translation::denials);
+        run_in_node(&self.node, move || -> Result<(), Refused> {
+            let Some(denials) = denials else {
+                return policy::apply(&new, &config, false).map(drop);
+            };
+            denials.collect();
+            denials.start_over(policy::apply(&new, &config, true)?);
+            Ok(())
+        })
+        .await
     }
 
     /// Whether a connection is allowed by the rules of either end that is a pod of this node. This node itself may
@@ -634,6 +647,10 @@ impl Dialer for PodNetwork {
             None => self.has(client) && is_pod(backend) && !self.has(backend),
         };
         returns.then_some(client)
+    }
+
+    fn origin(&self, client: IpAddr) -> source::Origin {
+        Self::origin(self, client)
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {

@@ -373,7 +373,7 @@ impl Route {
         )
     }
 
-    fn message(&self) -> RouteMessage {
+    pub fn message(&self) -> RouteMessage {
         let scope = match (self.kind, self.via) {
             (RouteType::Local, _) => RouteScope::Host,
             (RouteType::Unicast, None) => RouteScope::Link,

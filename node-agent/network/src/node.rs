@@ -122,6 +122,10 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
         }
     }
     let _ = link::sysctl("ipv4/ip_unprivileged_port_start", "0");
+    // Other nodes count a denied UDP flow by its ICMP error. The kernel's limit on all errors together stays.
+    for name in ["ipv4/icmp_ratelimit", "ipv6/icmp/ratelimit"] {
+        let _ = link::sysctl(name, "0");
+    }
     link::set_congestion_control();
     let mut requests = vec![
         link::set_up(LOOPBACK),

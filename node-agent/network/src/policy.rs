@@ -10,15 +10,22 @@ use std::{
 use ipnet::IpNet;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use skiff_netns_proxy::Protocol;
+use skiff_netns_proxy::{Protocol, source::STRANGERS};
 
 use crate::{
+    Config,
     address::{after, before},
+    link::LOOPBACK,
     nftables::{self, Chain, Family, Hook, Rule, Set, Table},
 };
 
 /// Name of the nftables table in the node namespace.
 pub(crate) const TABLE: &str = "skiff-policy";
+/// The table's set that counts the denied connections which the kernel has translated.
+pub(crate) const DENIALS: &str = "denials";
+/// The chain that leads to the rules of each pod, and the one for denied packets.
+const PODS: &str = "pods";
+const DENY: &str = "deny";
 
 /// Addresses from the first to the last, both included, of one family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -72,6 +79,9 @@ pub struct PodRules {
 }
 
 /// The rules of the pods of this node that have any, by address; by both where a pod has two.
+///
+/// An entry with an address of the Service range stands for cluster DNS. Without it, as in the rules that 0.4.0 saved, no rule applies to
+/// queries.
 pub type Rules = BTreeMap<IpAddr, PodRules>;
 
 /// Rules that can be replaced while others read them.
@@ -127,6 +137,10 @@ enum Direction {
 impl Allow {
     fn covers(&self, other: IpAddr, protocol: u8, port: u16) -> bool {
         let is_other = self.others.as_ref().is_none_or(|ranges| {
+            // The real address of a stranger is unknown here, and any range could have excepted it.
+            if STRANGERS.contains(&other) {
+                return ranges.contains(&Family::of(other).everything().into());
+            }
             let after = ranges.partition_point(|range| range.first <= other);
             after > 0 && other <= ranges[after - 1].last
         });
@@ -203,79 +217,117 @@ pub fn without(whole: IpNet, parts: &[IpNet]) -> Vec<AddressRange> {
     left
 }
 
-/// Replaces the rules in the calling thread's namespace, with a table for each of `families`. Without rules there is no table, and
-/// no connection tracking for it.
-pub(crate) fn apply(rules: &Rules, families: &[Family]) -> Result<(), crate::netlink::Refused> {
+/// The optional parts of the tables.
+#[derive(Clone, Copy)]
+struct Extras<'a> {
+    /// The families in which a denied client gets an error.
+    rejecting: &'a [Family],
+    /// Whether the set [`DENIALS`] counts denied connections to Services.
+    counts: bool,
+}
+
+/// Replaces the rules in the calling thread's namespace, with a table for each family. Without rules there is no table, and no
+/// connection tracking for it. Returns whether the set [`DENIALS`] exists, which `counts` asks for.
+pub(crate) fn apply(rules: &Rules, config: &Config, counts: bool) -> Result<bool, crate::netlink::Refused> {
+    let families = config.families();
     let (with, without): (Vec<Family>, Vec<Family>) = families
         .iter()
         .partition(|family| rules.keys().any(|address| Family::of(*address) == **family));
     for family in without {
         nftables::remove(TABLE, family)?;
     }
-    let replace = |resetting: &[Family]| {
-        let tables = with
-            .iter()
-            .map(|family| table(rules, *family, resetting.contains(family)));
-        nftables::replace(&tables.collect::<Vec<_>>())
+    let replace = |rejecting: &[Family], counts: bool| {
+        let extras = Extras { rejecting, counts };
+        let tables = with.iter().map(|family| table(rules, config, *family, extras));
+        nftables::replace_tallying(&tables.collect::<Vec<_>>(), counts.then_some(DENIALS))
+            .map(|()| counts && with.contains(&Family::V4))
     };
     // Each family's `reject` expression is a kernel module that may be missing. The rules must be enforced without it too.
-    replace(families)
-        .or_else(|_| replace(&[Family::V4]))
-        .or_else(|_| replace(&[]))
+    replace(families, counts)
+        .or_else(|_| replace(&[Family::V4], counts))
+        .or_else(|_| replace(&[], false))
 }
 
-/// Builds the policy table of a family. With `resets`, a denied TCP connection is refused instead of ignored.
-fn table(rules: &Rules, family: Family, resets: bool) -> Table<'static> {
-    let mut chains = Vec::new();
+/// Builds the policy table of a family.
+fn table(rules: &Rules, config: &Config, family: Family, extras: Extras<'_>) -> Table<'static> {
+    let chain = |name: String, rules| Chain {
+        name,
+        hook: None,
+        rules,
+    };
+    let mut chains = vec![chain(DENY.into(), denying(config, family, extras))];
     let mut sets = Vec::new();
     // Pods with equal rules share a chain. Most pods have the same rules as others, and a starting pod waits for the whole table.
     let mut shared: BTreeMap<(Direction, &[Allow]), String> = BTreeMap::new();
-    // Answers belong to connections that were allowed.
-    let mut forward = vec![Rule::new().answers().accept()];
+    let (mut pods, mut input) = (Vec::new(), Vec::new());
     for (address, pod) in rules {
         if Family::of(*address) != family {
             continue;
+        }
+        let own = IpNet::from(*address);
+        if config.service_cidr.contains(*address) {
+            // Queries are delivered here instead of forwarded. The node's own queries, and released SYNs, come by loopback.
+            let query = Rule::new().to(own).not_in_by(LOOPBACK);
+            input.extend([query.clone().answers().accept(), query.goto(PODS)]);
         }
         for (direction, allowed) in [
             (Direction::Egress, &pod.egress),
             (Direction::Ingress, &pod.ingress),
         ] {
             let Some(allowed) = allowed else { continue };
-            let own = IpNet::from(*address);
             let (prefix, own_packets) = match direction {
                 Direction::Egress => ("out", Rule::new().from(own)),
                 Direction::Ingress => ("in", Rule::new().to(own)),
             };
             if let Some(name) = shared.get(&(direction, allowed)) {
-                forward.push(own_packets.jump(name));
+                pods.push(own_packets.jump(name));
                 continue;
             }
             let name = chain_name(prefix, *address);
-            forward.push(own_packets.jump(&name));
+            pods.push(own_packets.jump(&name));
             shared.insert((direction, allowed), name.clone());
-            // Only SYNs are reset: a stray packet of an allowed connection gets here too, if connection tracking finds it invalid.
-            let reset = resets.then(|| Rule::new().opens_connection().reset());
             let rules = allowed
                 .iter()
                 .flat_map(|allow| allowing(allow, family, direction, &mut sets))
-                .chain(reset)
-                .chain([Rule::new().drop()])
+                .chain([Rule::new().goto(DENY)])
                 .collect();
-            chains.push(Chain {
-                name,
-                hook: None,
-                rules,
-            });
+            chains.push(chain(name, rules));
         }
     }
-    // Last, since it refers to the others.
+    // These chains come last, since they refer to the others. Answers belong to connections that were allowed.
+    chains.push(chain(PODS.into(), pods));
+    let forward = vec![Rule::new().answers().accept(), Rule::new().goto(PODS)];
     chains.push(Chain::at(Hook::Forward, "forward", forward));
+    if !input.is_empty() {
+        chains.push(Chain::at(Hook::EarlyInput, "input", input));
+    }
     Table {
         name: TABLE,
         family,
         sets,
         chains,
     }
+}
+
+/// Returns the rules for a packet that no policy allows.
+fn denying(config: &Config, family: Family, extras: Extras<'_>) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    if extras.counts && family == Family::V4 {
+        rules.push(Rule::new().tally_translated(DENIALS));
+    }
+    if extras.rejecting.contains(&family) {
+        // Only SYNs are reset: a stray packet of an allowed connection gets here too, if connection tracking finds it invalid.
+        rules.push(Rule::new().opens_connection().reset());
+        // Only another node needs an error to count a denied datagram.
+        let local = config
+            .pod_cidr
+            .all()
+            .filter(|range| Family::of(range.addr()) == family);
+        rules.extend(local.map(|range| Rule::new().from(range).drop()));
+        rules.push(Rule::new().protocol(libc::IPPROTO_UDP as u8).prohibit(family));
+    }
+    rules.push(Rule::new().drop());
+    rules
 }
 
 /// Returns the rules that accept the traffic of `allow`; the addresses go into their own set.
@@ -407,14 +459,37 @@ mod tests {
             (pod(3), open_to(81)),
             (pod(4), open_to(80)),
         ];
-        let table = table(&rules.into(), Family::V4, false);
+        let table = table_of(&rules.into());
         let names: Vec<&str> = table.chains.iter().map(|chain| chain.name.as_str()).collect();
-        assert_eq!(names, ["in-10.0.0.2", "in-10.0.0.3", "forward"]);
-        assert_eq!(
-            table.chains[2].rules.len(),
-            4,
-            "answers, and each pod's way to its chain"
-        );
+        assert_eq!(names, ["deny", "in-10.0.0.2", "in-10.0.0.3", "pods", "forward"]);
+        assert_eq!(table.chains[3].rules.len(), 3, "each pod's way to its chain");
+    }
+
+    fn table_of(rules: &Rules) -> Table<'static> {
+        let config = Config {
+            dir: "".into(),
+            cluster_cidr: "10.0.0.0/16".parse().unwrap(),
+            pod_cidr: "10.0.0.0/24".parse().unwrap(),
+            service_cidr: "10.1.0.0/16".parse().unwrap(),
+            rootless: true,
+            egress: None,
+            machine: crate::MachineAccess::default(),
+        };
+        let extras = Extras {
+            rejecting: &[],
+            counts: false,
+        };
+        table(rules, &config, Family::V4, extras)
+    }
+
+    #[test]
+    fn only_a_rule_for_every_address_admits_a_stranger() {
+        for (stranger, all, part) in [(0, "0.0.0.0/0", "10.0.0.0/8"), (1, "::/0", "fc00::/7")] {
+            let covers = |others| Allow { others, ports: None }.covers(STRANGERS[stranger], 6, 80);
+            assert!(covers(None) && covers(Some(without(net(all), &[]))));
+            assert!(!covers(Some(without(net(all), &[net(part)]))));
+            assert!(!covers(Some(vec![net(part).into()])));
+        }
     }
 
     #[test]

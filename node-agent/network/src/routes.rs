@@ -8,11 +8,14 @@ use std::{
 
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST};
-use netlink_packet_route::{RouteNetlinkMessage, route::RouteMessage};
+use netlink_packet_route::{
+    RouteNetlinkMessage,
+    route::{RouteFlags, RouteMessage},
+};
 
 use crate::{
     DualRange, egress, link,
-    netlink::{Request, attribute},
+    netlink::{Netlink, Request, attribute},
 };
 
 /// Size of `struct rtmsg`.
@@ -20,6 +23,31 @@ const HEADER_BYTES: usize = 12;
 
 /// Shorter prefixes stand in for the default route, as the two /1 routes of a VPN do.
 const MIN_PREFIX_LEN: u8 = 8;
+
+/// Whether `address` is the host's own, or on a network to which it has a route. Default routes and skiff's routes do not count. `netlink`
+/// is a socket of the host namespace.
+pub(crate) fn is_on_host_network(netlink: &mut Netlink, address: IpAddr) -> io::Result<bool> {
+    let mut message = link::Route::new(address).message();
+    message.header.flags = RouteFlags::FibMatch;
+    let request = Request::route("find a route", 0, &RouteNetlinkMessage::GetRoute(message));
+    let replies = match netlink.query(&request) {
+        Err(error) if error.raw_os_error() == Some(libc::ENETUNREACH) => return Ok(false),
+        other => other?,
+    };
+    let route = replies
+        .first()
+        .and_then(|reply| reply.body.split_first_chunk::<HEADER_BYTES>());
+    let (&[_, prefix, _, _, _, _, _, kind, ..], attributes) = route.ok_or(io::ErrorKind::InvalidData)?;
+    if kind != libc::RTN_UNICAST || prefix < MIN_PREFIX_LEN {
+        return Ok(kind == libc::RTN_LOCAL);
+    }
+    // A route with several next hops names no interface, and is never skiff's.
+    let Some(index) = attribute(attributes, libc::RTA_OIF).and_then(|bytes| bytes.first_chunk()) else {
+        return Ok(true);
+    };
+    let name = rustix::net::netdevice::index_to_name(&*netlink, u32::from_ne_bytes(*index))?;
+    Ok(!egress::is_own_name(&name))
+}
 
 /// A destination, address or gateway in the host's routing tables.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -264,7 +264,12 @@ impl Map<'_> {
                 .collect()
         };
         let all: Vec<_> = pods.values().flat_map(|endpoints| measures(endpoints)).collect();
-        let rate: f64 = all.iter().map(|measure| measure.count).sum();
+        // The errors of a backend are the connections that a policy denied, which never reached it.
+        let denied: f64 = all.iter().map(|measure| measure.errors).sum();
+        let rate: f64 = all
+            .iter()
+            .map(|measure| (measure.count - measure.errors).max(0.0))
+            .sum();
         let chip = |name: &str, endpoints: &[&Value]| {
             let namespace = endpoints[0].text("targetRef.namespace");
             let pod = self.pods.get(namespace, name);
@@ -294,6 +299,7 @@ impl Map<'_> {
                 span.muted {
                     (pods.values().filter(|pod| is_ready(pod)).count()) "/" (pods.len()) " ready"
                     @if rate > 0.0 { " · " (format::rate(rate, "conn")) }
+                    @if denied > 0.0 { " · " span.bad { (format::rate(denied, "conn")) " denied" } }
                 }
             }
             div.pods {
@@ -305,7 +311,7 @@ impl Map<'_> {
         let is_busy = serves_requests || rate > 0.0 || all.iter().any(|measure| measure.open > 0);
         (
             markup,
-            edge_class(is_busy, all.iter().any(|measure| measure.failing)),
+            edge_class(is_busy, denied > 0.0 || all.iter().any(|measure| measure.failing)),
         )
     }
 }

@@ -170,6 +170,10 @@ fn dispatch(
     let least = (0..workers.len()).min_by_key(|index| workers[*index].0.connections.len());
     let index = least.unwrap_or(0);
     let (worker, runtime) = &workers[index];
+    if worker.proxy.connector.is_forged(remote.ip()) {
+        abort(&stream);
+        return;
+    }
     let holder = Holder::outside(remote.ip());
     let Ok(permit) = worker.proxy.admission.admit(holder, PER_CONNECTION) else {
         worker.proxy.shed.add();

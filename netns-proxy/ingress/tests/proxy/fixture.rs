@@ -38,6 +38,9 @@ pub const UNRESPONSIVE: SocketAddr = LOOPBACK;
 pub const DENIED: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1));
 pub const UNROUTABLE: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 2));
 
+/// A client address that [`Loopback`] takes for forged.
+pub const FORGED: Ipv4Addr = Ipv4Addr::new(127, 66, 0, 1);
+
 /// A timeout that a test waits out.
 pub const SHORT: Duration = Duration::from_millis(200);
 
@@ -66,6 +69,10 @@ impl Connector for Loopback {
             true => Connection::Stream(Box::new(stream)),
             false => Connection::Socket(stream),
         })
+    }
+
+    fn is_forged(&self, client: std::net::IpAddr) -> bool {
+        client == FORGED
     }
 }
 

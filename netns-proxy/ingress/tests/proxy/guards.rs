@@ -308,3 +308,23 @@ async fn an_address_that_hides_its_clients_passes_only_a_rule_that_names_it() {
         assert_eq!(fixture.get("a", "/").await.0, status, "{allow} {deny}");
     }
 }
+
+#[tokio::test]
+async fn a_forged_address_is_neither_allowed_nor_trusted() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    let backend = Backend::echoing().await;
+    let loopback = || vec!["127.0.0.0/8".parse().unwrap()];
+    let fixture = Fixture::with(&[backend.address], |config| config.trusted_proxies = loopback());
+    fixture
+        .proxy
+        .set_table(table([guarded("/", |guards| guards.allow = Some(loopback()))]));
+    assert_eq!(fixture.get("a", "/").await.0, 200);
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind((FORGED, 0).into()).unwrap();
+    let ask = async {
+        let mut stream = socket.connect(fixture.http).await?;
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await?;
+        stream.read_u8().await
+    };
+    soon(ask).await.unwrap_err();
+}

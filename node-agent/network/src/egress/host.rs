@@ -54,6 +54,9 @@ pub(super) async fn grant_access(
     run_in_host(host, move || -> Result<(), Refused> {
         let index = link::index_of(&name)?;
         for (own, (pods, services)) in families {
+            if own.is_ipv6() {
+                nftables::replace(&[no_forwarding(&name)])?;
+            }
             route_to_node(index, own, [pods.trunc(), services.trunc()])?;
         }
         Ok(())
@@ -106,6 +109,18 @@ pub(crate) fn one_way(own: IpAddr) -> Table<'static> {
         family: Family::of(own),
         sets: Vec::new(),
         chains: vec![Chain::at(Hook::DestinationNat, "prerouting", vec![to_host])],
+    }
+}
+
+/// Keeps the host from forwarding IPv6 into its interface `name`. Unlike in IPv4, the kernel would forward a packet from outside that has
+/// the host's own address, which every policy admits.
+fn no_forwarding(name: &str) -> Table<'_> {
+    let inwards = Rule::new().out_by(name).drop();
+    Table {
+        name,
+        family: Family::V6,
+        sets: Vec::new(),
+        chains: vec![Chain::at(Hook::Forward, "forward", vec![inwards])],
     }
 }
 

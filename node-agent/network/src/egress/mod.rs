@@ -43,7 +43,7 @@ use crate::{
     link::{self, LOOPBACK, Route},
     netlink::Refused,
     nftables::{self, Chain, Family, Hook, Rule, Table},
-    policy, run_in_node,
+    policy, run_in_host, run_in_node,
     syn::Groups,
 };
 
@@ -231,7 +231,12 @@ impl Egress {
             outcome = outcome.and(forget(node, Family::V6).await);
         }
         if let Some(names) = self.way_in {
+            let table = names.host.clone();
             outcome = outcome.and(names.disconnect(host).await);
+            if self.families.contains(&Family::V6) {
+                let removed = run_in_host(host, move || nftables::remove(&table, Family::V6));
+                outcome = outcome.and(removed.await);
+            }
         }
         outcome
     }

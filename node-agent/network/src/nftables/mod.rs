@@ -4,6 +4,7 @@
 
 mod ageing;
 mod chains;
+mod denials;
 mod holding;
 mod translation;
 
@@ -14,6 +15,7 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 
 pub(crate) use ageing::ages;
 pub(crate) use chains::{BaseChain, base_chains};
+pub(crate) use denials::{ICMP_PROHIBITED, Translated, tallies};
 pub(crate) use holding::{replace_owned, try_out};
 pub(crate) use translation::{
     ASSURED, CONFIRMED, Changes, Counter, Direction, Key, SEEN_REPLY, counters, take_spans,
@@ -177,6 +179,8 @@ pub(crate) enum Hook {
     EarlyForward,
     /// Routed packets, after [`Hook::Forward`].
     LateForward,
+    /// Packets for sockets of the namespace, before [`Hook::Input`].
+    EarlyInput,
     /// Packets for sockets of the namespace: priority and type of `filter`.
     Input,
     /// Packets from sockets of the namespace: priority and type of `filter`.
@@ -194,7 +198,7 @@ impl Hook {
     fn number(self) -> u32 {
         match self {
             Self::Raw | Self::EarlyPrerouting | Self::Prerouting | Self::DestinationNat => 0,
-            Self::Input => 1,
+            Self::EarlyInput | Self::Input => 1,
             Self::Forward | Self::EarlyForward | Self::LateForward => 2,
             Self::Output => 3,
             Self::SourceNat => 4,
@@ -207,7 +211,7 @@ impl Hook {
             Self::EarlyPrerouting => -160,
             Self::Prerouting => -150,
             Self::DestinationNat => -100,
-            Self::EarlyForward => -5,
+            Self::EarlyForward | Self::EarlyInput => -5,
             Self::Forward | Self::Input | Self::Output => 0,
             Self::LateForward => 5,
             Self::SourceNat => 100,
@@ -539,7 +543,18 @@ fn remove_requests(name: &str, family: Family) -> [Request; 2] {
 
 /// Atomically replaces the tables of the same names and families in the calling thread's namespace.
 pub(crate) fn replace(tables: &[Table<'_>]) -> Result<(), Refused> {
-    let requests = |table: &Table<'_>| fill(Changes::recreate_in(table.family, table.name), table);
+    replace_tallying(tables, None)
+}
+
+/// Replaces tables like [`replace`], and gives those of IPv4 a [`Changes::tally_set`] of this name.
+pub(crate) fn replace_tallying(tables: &[Table<'_>], tally: Option<&str>) -> Result<(), Refused> {
+    let requests = |table: &Table<'_>| {
+        let mut changes = Changes::recreate_in(table.family, table.name);
+        if let Some(tally) = tally.filter(|_| table.family == Family::V4) {
+            changes = changes.tally_set(tally);
+        }
+        fill(changes, table)
+    };
     transact(tables.iter().flat_map(requests).collect())
 }
 

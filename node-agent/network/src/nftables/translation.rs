@@ -33,7 +33,7 @@ pub(crate) const CONFIRMED: u32 = 1 << 3;
 const GOTO: u32 = -4_i32 as u32;
 
 /// Consecutive four-byte registers, for concatenated keys.
-const PARTS: [u32; 3] = [8, 9, 10];
+pub(super) const PARTS: [u32; 3] = [8, 9, 10];
 
 /// The same for a client's address and port, mark and direction of its connection, and the time, which takes two.
 const CLIENT: [u32; 5] = [8, 9, 10, 11, 12];
@@ -45,7 +45,7 @@ pub(super) const SET_IS_DYNAMIC: u32 = 0x20;
 const TYPE_VERDICT: u32 = 0xffff_ff00;
 
 /// Operations of rules on set elements.
-const ADD: u32 = 0;
+pub(super) const ADD: u32 = 0;
 const DELETE: u32 = 2;
 
 /// Nanoseconds of the kernel's clock.
@@ -68,7 +68,7 @@ pub(crate) enum Key {
 /// The key types of maps, which only programs that list the maps use.
 const TYPE_OF_DESTINATION: u32 = (12 << 12) | (7 << 6) | 13;
 pub(super) const TYPE_OF_MARK: u32 = 19;
-const TYPE_OF_CLIENT: u32 = (7 << 6) | 13;
+pub(super) const TYPE_OF_CLIENT: u32 = (7 << 6) | 13;
 const TYPE_OF_TIMES: u32 = (TYPE_OF_CLIENT << 18) | (TYPE_OF_MARK << 12) | (27 << 6) | 43;
 
 impl Key {

@@ -23,6 +23,7 @@
 
 mod activity;
 mod conntrack;
+mod denials;
 mod packet;
 mod table;
 
@@ -52,6 +53,7 @@ use crate::{
     nftables::{self, Family},
     policy::{self, Flow},
 };
+use denials::Denials;
 pub(crate) use table::set_up;
 use table::{ChainCounters, TCP_HEADERS, UDP_HEADERS, changes, group, number, without};
 
@@ -64,6 +66,9 @@ struct FrontState {
     turns: Turns,
     /// Connections of backends that have no turns any more.
     earlier: u64,
+    /// The connections that policies denied, in total and for each backend that has turns.
+    denied: u64,
+    denied_by_backend: HashMap<SocketAddrV4, u64>,
 }
 
 /// Fronts by their numbers.
@@ -78,6 +83,7 @@ pub struct Translation {
     all_pods: Ipv4Net,
     added: AddedRanges,
     rules: policy::Shared,
+    denials: Denials,
     /// The nflog socket, or `None` once its groups are left to a successor.
     log: parking_lot::Mutex<Option<Arc<Log>>>,
     /// The pod namespaces, from which connections are restarted.
@@ -120,6 +126,7 @@ impl Translation {
             all_pods,
             added: added.clone(),
             rules: Arc::clone(rules),
+            denials: Denials::default(),
             log: parking_lot::Mutex::new(Some(Arc::new(
                 log.watched().map_err(Refused::of("watch logged packets"))?,
             ))),
@@ -129,6 +136,24 @@ impl Translation {
             times: Mutex::default(),
             watched: Mutex::default(),
         })
+    }
+
+    /// Returns the collector of denials, for the code that replaces the policy table.
+    pub(crate) fn denials(&self) -> Denials {
+        self.denials.clone()
+    }
+
+    /// Charges the fronts with the denials that have been collected.
+    fn charge_denials(&self, fronts: &mut Fronts) {
+        for ((number, backend), count) in self.denials.take() {
+            let Some((_, translated)) = fronts.get_mut(&number) else {
+                continue;
+            };
+            translated.denied += count;
+            if translated.turns.backends.contains(&backend) {
+                *translated.denied_by_backend.entry(backend).or_default() += count;
+            }
+        }
     }
 
     /// Frees the nflog groups, which only one process can have.
@@ -174,6 +199,7 @@ impl Translation {
         let packet::Ends { client, backend } = packet::ends(&seen.bytes)?;
         let (trouble, waits) = match seen.group {
             group::SWALLOWED => (FailureKind::Refused, true),
+            group::REFUSED if packet::is_denial(&seen.bytes, backend) => (FailureKind::Denied, false),
             group::REFUSED => (FailureKind::Refused, false),
             // A policy has dropped the first one, and drops this one.
             group::SILENT if !self.allows(client, backend) => return None,
@@ -201,6 +227,7 @@ impl Translation {
 
     async fn change(&self, fronts: &mut Fronts, front: Front, turns: &Turns) -> io::Result<()> {
         let number = number(front);
+        self.charge_denials(fronts);
         let before = match fronts.get(&number) {
             // Two fronts have the same hash, which happens for one in four billion pairs.
             Some((known, _)) if *known != front => {
@@ -232,12 +259,16 @@ impl Translation {
         } else {
             made.await?
         };
-        let earlier = before.earlier + given;
         if turns.backends.is_empty() {
             fronts.remove(&number);
         } else {
-            let turns = turns.clone();
-            fronts.insert(number, (front, FrontState { turns, earlier }));
+            let mut after = before;
+            after.turns = turns.clone();
+            after.earlier += given;
+            after
+                .denied_by_backend
+                .retain(|backend, _| turns.backends.contains(backend));
+            fronts.insert(number, (front, after));
         }
         Ok(())
     }
@@ -306,6 +337,7 @@ impl Translator for Translation {
                 packet::redirected(&failure.packet, front.address)
             }
             FailureKind::Refused | FailureKind::Reset => packet::first(&failure.packet, front.address),
+            FailureKind::Denied => None,
         };
         // From the client's own namespace, as its first packet came.
         let pod = self
@@ -335,11 +367,16 @@ impl Translator for Translation {
     }
 
     async fn counts(&self) -> io::Result<HashMap<Front, Counts>> {
-        let (counted, entries) = self
-            .in_node(|| Ok((ChainCounters::read()?, conntrack::open()?)))
-            .await?;
+        let denials = self.denials();
+        let read = self.in_node(move || {
+            // Denials are read first, so that each of them is among the connections.
+            denials.collect();
+            Ok((ChainCounters::read()?, conntrack::open()?))
+        });
+        let (counted, entries) = read.await?;
         let mut counts: HashMap<Front, Counts> = HashMap::new();
-        let fronts = self.fronts.lock().await;
+        let mut fronts = self.fronts.lock().await;
+        self.charge_denials(&mut fronts);
         for (number, (front, translated)) in fronts.iter() {
             let headers = match front.protocol {
                 Protocol::Tcp => TCP_HEADERS,
@@ -357,8 +394,9 @@ impl Translator for Translation {
                 received,
                 sent,
                 connections,
-                failures: counted.lost(*number),
+                failures: counted.lost(*number) + translated.denied,
                 given,
+                denied: translated.denied_by_backend.clone(),
                 in_flight: HashMap::new(),
             };
             counts.insert(*front, entry);

@@ -2,7 +2,10 @@
 
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use crate::tunnel::offload::{fold, ip_header, pseudo_sum, sum};
+use crate::{
+    nftables::ICMP_PROHIBITED,
+    tunnel::offload::{fold, ip_header, pseudo_sum, sum},
+};
 
 const ICMP: u8 = libc::IPPROTO_ICMP as u8;
 const TCP: u8 = libc::IPPROTO_TCP as u8;
@@ -67,6 +70,11 @@ pub(super) fn ends(packet: &[u8]) -> Option<Ends> {
         }
         _ => None,
     }
+}
+
+/// Whether a packet is the error with which another node's policy denies a flow to `backend`. The backend's own firewall is no policy.
+pub(super) fn is_denial(packet: &[u8], backend: SocketAddrV4) -> bool {
+    matches!(parse(packet), Some((ICMP, from, _, [ICMP_UNREACHABLE, ICMP_PROHIBITED, ..])) if from.ip() != backend.ip())
 }
 
 /// Derives the client's initial sequence number from the refusal.

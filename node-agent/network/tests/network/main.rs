@@ -1,5 +1,6 @@
 //! The pod network with real namespaces: pods are network namespaces without processes.
 
+mod denials;
 mod dual;
 mod egress;
 mod firewall;
@@ -110,6 +111,13 @@ fn main() -> ExitCode {
             a_burst_of_connects_needs_no_retransmission,
             a_connection_that_its_client_never_completes_is_closed,
             an_inherited_listener_accepts_no_pod_before_its_service_is_known;
+        denials:
+            policies_apply_to_cluster_dns_once_it_is_among_the_rules,
+            a_denied_connection_counts_as_failed_on_every_path,
+            a_flow_that_another_node_denies_counts_as_failed,
+            an_outside_client_is_not_the_pod_or_node_whose_address_it_has,
+            as_root_an_outside_client_is_not_the_pod_or_node_whose_address_it_has needs Root,
+            as_root_the_host_forwards_no_ipv6_packet_that_has_its_own_address needs RootAndNft;
         sleep:
             a_syn_is_held_until_a_backend_listens,
             a_draining_agent_can_pass_a_request_on,

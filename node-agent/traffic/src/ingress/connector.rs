@@ -1,9 +1,13 @@
 //! Connects the HTTP proxy to backends.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use skiff_ingress::Reach;
-use skiff_netns_proxy::{Dialer as _, remote::Connection};
+use skiff_netns_proxy::{Dialer as _, remote::Connection, source::Origin};
 use skiff_pod_network::DualRange;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
@@ -51,5 +55,9 @@ impl skiff_ingress::Connector for Connector {
             .tcp_connect(backend, None)
             .await?;
         Ok(Connection::Socket(socket))
+    }
+
+    fn is_forged(&self, client: IpAddr) -> bool {
+        self.dialer.origin(client) == Origin::Forged
     }
 }

@@ -103,6 +103,7 @@ fn the_server_and_the_nodes_allow_the_same_connections() {
             namespaces: &typed(scopes.values().map(|scope| &scope.namespace)),
             own: &own,
             others: &[],
+            resolver: None,
         };
         let rules = inputs.rules().all();
         let pod_end = |index: usize| End {

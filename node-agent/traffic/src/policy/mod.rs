@@ -4,6 +4,9 @@
 #[cfg(test)]
 mod agreement_tests;
 mod cache;
+#[cfg(test)]
+mod dns_tests;
+mod resolver;
 mod scope;
 mod select;
 #[cfg(test)]
@@ -29,13 +32,14 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Pod},
     networking::v1::NetworkPolicy,
 };
-use kube::{Api, Client, runtime::watcher::Config};
+use kube::{Api, Client, ResourceExt as _, runtime::watcher::Config};
 use skiff_node_client::{
     readiness::{Obstacle, Readiness},
     retry,
 };
 use skiff_pod_network::{PodAddress, policy::Rules};
 use skiff_pod_spec::pod::{namespace, uid};
+use skiff_protocol::names::cluster_dns;
 use skiff_support::chain;
 use skiff_tasks::offload::in_place;
 use tokio::{
@@ -47,8 +51,9 @@ use tracing::warn;
 pub(crate) use self::select::block;
 use self::{
     cache::WatchCache,
+    resolver::Resolver,
     scope::{PeerNeeds, Scope},
-    select::{PodFacts, RuleInputs},
+    select::{PodFacts, RuleInputs, restricts},
     shares::Shares,
 };
 use crate::{
@@ -78,6 +83,9 @@ struct Watches {
     policies: WatchCache<NetworkPolicy, NetworkPolicy>,
     namespaces: Option<WatchCache<Namespace, Namespace>>,
     pods: BTreeMap<Scope, WatchCache<Pod, PodFacts>>,
+    resolver: Resolver,
+    /// Whether policies apply to cluster DNS. It is watched only while some policy could deny a query.
+    covers_dns: Option<WatchCache<Namespace, bool>>,
     /// The number of updates that have started a watch since all watches were last listed.
     unsettled: u32,
     /// The time until which all pods and namespaces are watched.
@@ -85,7 +93,7 @@ struct Watches {
 }
 
 impl Watches {
-    fn new(client: Client, node: &str, readiness: Readiness) -> Self {
+    fn new(client: Client, node: &str, resolver: Resolver, readiness: Readiness) -> Self {
         let policies = retry::watch_needed(Api::all(client.clone()), Config::default(), readiness);
         let keep = |policy: &NetworkPolicy| Some(policy.clone());
         Self {
@@ -94,6 +102,8 @@ impl Watches {
             node: node.to_owned(),
             namespaces: None,
             pods: BTreeMap::new(),
+            resolver,
+            covers_dns: None,
             unsettled: 0,
             wide_until: Instant::now(),
         }
@@ -102,6 +112,7 @@ impl Watches {
     fn are_listed(&self) -> bool {
         self.policies.is_listed
             && self.namespaces.iter().all(|cache| cache.is_listed)
+            && self.covers_dns.iter().all(|cache| cache.is_listed)
             && self.pods.values().all(|cache| cache.is_listed)
     }
 
@@ -109,10 +120,32 @@ impl Watches {
     async fn next(&mut self) -> bool {
         let mut all: Vec<BoxFuture<'_, bool>> = vec![self.policies.next().boxed()];
         all.extend(self.namespaces.as_mut().map(|cache| cache.next().boxed()));
+        all.extend(self.covers_dns.as_mut().map(|cache| cache.next().boxed()));
         for cache in self.pods.values_mut() {
             all.push(cache.next().boxed());
         }
         select_all(all).await.0
+    }
+
+    /// Starts or ends the watch of the switch that makes policies apply to cluster DNS, and returns whether it is known to be on.
+    fn follow_dns_switch(&mut self, is_wide: bool) -> bool {
+        let may_deny_queries = |policy: &NetworkPolicy| {
+            policy.metadata.namespace.as_deref() == Some(cluster_dns::NAMESPACE)
+                || policy.spec.as_ref().is_some_and(|spec| restricts(spec, "Egress"))
+        };
+        if !is_wide && !self.policies.objects.values().any(may_deny_queries) {
+            self.covers_dns = None;
+        } else if self.covers_dns.is_none() {
+            self.unsettled += 1;
+            let config = Config::default().fields(&format!("metadata.name={}", cluster_dns::NAMESPACE));
+            let is_on = |namespace: &Namespace| {
+                let value = namespace.annotations().get(cluster_dns::POLICY_ANNOTATION);
+                Some(cluster_dns::is_covered(value.map(String::as_str)))
+            };
+            self.covers_dns = Some(WatchCache::watch(Api::all(self.client.clone()), config, is_on));
+        }
+        let switch = self.covers_dns.as_ref();
+        switch.is_some_and(|cache| cache.objects.get(cluster_dns::NAMESPACE) == Some(&true))
     }
 
     /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new watches have listed,
@@ -122,8 +155,21 @@ impl Watches {
             (self.unsettled, self.wide_until) = (0, Instant::now() + WIDE_PERIOD);
         }
         let is_wide = Instant::now() < self.wide_until;
+        let covers_dns = self.follow_dns_switch(is_wide);
+        let resolver = covers_dns.then_some(&self.resolver);
         let needs = PeerNeeds::of(self.policies.objects.values(), own);
-        if !is_wide && !needs.has_namespace_selectors() {
+        // The resolver's clients are all local, so its policies need no pods of other nodes.
+        let of_resolver = resolver.map(|resolver| {
+            PeerNeeds::of(
+                self.policies.objects.values(),
+                std::slice::from_ref(&resolver.pod),
+            )
+        });
+        let needs_namespaces = of_resolver
+            .iter()
+            .chain([&needs])
+            .any(PeerNeeds::has_namespace_selectors);
+        if !is_wide && !needs_namespaces {
             self.namespaces = None;
         } else if self.namespaces.is_none() {
             self.unsettled += 1;
@@ -166,6 +212,7 @@ impl Watches {
             own,
             others: &others,
             namespaces,
+            resolver,
         };
         Some(inputs.rules())
     }
@@ -222,6 +269,10 @@ pub(crate) fn start(
     let watches = Watches::new(
         context.node.client.clone(),
         &context.node.name,
+        Resolver::new(
+            context.config.cluster_dns,
+            context.config.cluster_cidr.v4.network(),
+        ),
         context.node.readiness.clone(),
     );
     let lacks_policies = Arc::clone(&context.lacks_policies);

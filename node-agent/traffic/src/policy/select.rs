@@ -21,7 +21,10 @@ use k8s_openapi::{
 use kube::ResourceExt as _;
 use skiff_pod_network::policy::{self, AddressRange, Allow, PodRules, PortRange};
 
-use super::shares::{Budget, OverBudget, Share, Shares};
+use super::{
+    resolver::Resolver,
+    shares::{Budget, OverBudget, Share, Shares},
+};
 
 /// The fields of a pod that policies depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,13 +111,17 @@ pub(super) struct RuleInputs<'w> {
     /// The pods of other nodes that may be peers of the local pods.
     pub others: &'w [&'w PodFacts],
     pub namespaces: &'w BTreeMap<String, Namespace>,
+    /// Cluster DNS, if policies apply to it.
+    pub resolver: Option<&'w Resolver>,
 }
 
 impl RuleInputs<'_> {
     /// Returns the rules of this node's pods.
     pub fn rules(&self) -> Shares {
-        let all = || self.own.iter().chain(self.others.iter().copied());
-        let (own, pods) = (by_namespace(self.own.iter()), by_namespace(all()));
+        let resolver = self.resolver.map(|resolver| &resolver.pod);
+        let local = || self.own.iter().chain(resolver);
+        let all = || local().chain(self.others.iter().copied());
+        let (own, pods) = (by_namespace(local()), by_namespace(all()));
         let mut policies: BTreeMap<&str, Vec<&NetworkPolicySpec>> = BTreeMap::new();
         for policy in self.policies.values() {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
@@ -126,11 +133,15 @@ impl RuleInputs<'_> {
                 namespace,
                 namespaces: self.namespaces,
                 pods: &pods,
+                resolver: self.resolver,
                 budget: Budget::new(own.len(), known),
             };
             Some(evaluation.share(own, policies.get(namespace)?))
         });
-        Shares(shares.collect())
+        Shares {
+            namespaces: shares.collect(),
+            resolver: resolver.and_then(|pod| pod.addresses.first().copied()),
+        }
     }
 }
 
@@ -143,7 +154,7 @@ fn by_namespace<'w>(pods: impl Iterator<Item = &'w PodFacts>) -> BTreeMap<&'w st
 }
 
 /// Whether a policy has this type, `Ingress` or `Egress`.
-fn restricts(policy: &NetworkPolicySpec, direction: &str) -> bool {
+pub(super) fn restricts(policy: &NetworkPolicySpec, direction: &str) -> bool {
     policy.policy_types.iter().flatten().any(|kind| kind == direction)
 }
 
@@ -163,6 +174,7 @@ struct Evaluation<'w> {
     namespaces: &'w BTreeMap<String, Namespace>,
     /// The pods of this node and of others, by namespace.
     pods: &'w BTreeMap<&'w str, Vec<&'w PodFacts>>,
+    resolver: Option<&'w Resolver>,
     budget: Budget,
 }
 
@@ -339,7 +351,15 @@ impl<'w> Evaluation<'w> {
             if let Some(ip_block) = &peer.ip_block {
                 self.budget
                     .keep(1 + ip_block.except.as_ref().map_or(0, Vec::len))?;
-                ranges.extend(block(ip_block));
+                let named = block(ip_block);
+                if let Some(Resolver { pod, in_pod_range }) = self.resolver
+                    && named
+                        .iter()
+                        .any(|range| (range.first..=range.last).contains(in_pod_range))
+                {
+                    ranges.extend(pod.ranges());
+                }
+                ranges.extend(named);
                 continue;
             }
             for namespace in self.namespaces_of(peer)? {

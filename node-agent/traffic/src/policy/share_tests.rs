@@ -45,6 +45,7 @@ fn shares(policies: &BTreeMap<String, NetworkPolicy>, own: &[PodFacts], others: 
         own,
         others: &others,
         namespaces: &namespaces,
+        resolver: None,
     }
     .rules()
 }
@@ -153,6 +154,7 @@ async fn peers_that_change_faster_than_they_are_listed_stop_restarting_the_watch
     let mut watches = Watches::new(
         Client::new(tower::service_fn(silent), "default"),
         "n",
+        super::tests::resolver(),
         Default::default(),
     );
     let own = pods("red", 1, 1);
@@ -167,6 +169,10 @@ async fn peers_that_change_faster_than_they_are_listed_stop_restarting_the_watch
                 .iter_mut()
                 .for_each(|cache| cache.is_listed = true);
             watches.pods.values_mut().for_each(|cache| cache.is_listed = true);
+            watches
+                .covers_dns
+                .iter_mut()
+                .for_each(|cache| cache.is_listed = true);
         }
         let has_rules = watches.rules(&own).is_some();
         assert_eq!(has_rules, number >= MAX_UNSETTLED_UPDATES + 2, "update {number}");

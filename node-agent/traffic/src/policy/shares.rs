@@ -136,25 +136,45 @@ impl Share {
 }
 
 /// The rules of all namespaces that have policies and pods on this node.
-pub(super) struct Shares(pub Vec<Share>);
+pub(super) struct Shares {
+    pub namespaces: Vec<Share>,
+    /// The address of cluster DNS, if policies apply to it.
+    pub resolver: Option<IpAddr>,
+}
 
 impl Shares {
     /// Returns the rules by address.
     pub fn all(&self) -> Rules {
-        let pods = self.0.iter().flat_map(|share| &share.pods);
-        pods.flat_map(|(addresses, rules)| addresses.iter().map(|address| (*address, rules.clone())))
-            .collect()
+        let pods = self.namespaces.iter().flat_map(|share| &share.pods);
+        let mut all: Rules = pods
+            .flat_map(|(addresses, rules)| addresses.iter().map(|address| (*address, rules.clone())))
+            .collect();
+        if let Some(resolver) = self.resolver {
+            // The resolver's own queries leave from the node, so no egress rule applies to them.
+            let ingress = all.remove(&resolver).and_then(|rules| rules.ingress);
+            // Its entry makes the kernel check queries, which is needless while no rule can deny one.
+            if ingress.is_some() || all.values().any(|rules| rules.egress.is_some()) {
+                all.insert(
+                    resolver,
+                    PodRules {
+                        ingress,
+                        egress: None,
+                    },
+                );
+            }
+        }
+        all
     }
 
     /// Returns the names of the closed namespaces.
     pub fn closed(&self) -> Vec<String> {
-        let closed = self.0.iter().filter(|share| share.is_closed);
+        let closed = self.namespaces.iter().filter(|share| share.is_closed);
         closed.map(|share| share.namespace.clone()).collect()
     }
 
     /// Closes the namespace whose rules take the most room in the kernel. Returns false if none takes any.
     pub fn close_largest(&mut self) -> bool {
-        let open = self.0.iter_mut().filter(|share| share.weight > 0);
+        let open = self.namespaces.iter_mut().filter(|share| share.weight > 0);
         let Some(largest) = open.max_by_key(|share| share.weight) else {
             return false;
         };

@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     PodEvent, Update, follow,
+    resolver::Resolver,
     select::{PodFacts, RuleInputs},
 };
 
@@ -36,6 +37,12 @@ pub(super) fn pod(namespace: &str, name: &str, address: &str, port: u16) -> PodF
     });
     let pod: Pod = serde_json::from_value(object).unwrap();
     PodFacts::at(&pod, [address.parse().unwrap()])
+}
+
+pub(super) const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
+
+pub(super) fn resolver() -> Resolver {
+    Resolver::new(DNS, Ipv4Addr::new(10, 0, 0, 0))
 }
 
 /// Returns the rules under one policy in the namespace `a`. Each of two namespaces has a local and a remote pod.
@@ -62,6 +69,7 @@ fn rules(spec: Value) -> Rules {
         own: &own,
         others: &others.each_ref(),
         namespaces: &namespaces,
+        resolver: None,
     };
     inputs.rules().all()
 }
@@ -208,6 +216,7 @@ fn a_pod_of_two_families_has_its_rules_in_both_and_is_meant_with_both() {
         own: &pods,
         others: &[],
         namespaces: &BTreeMap::new(),
+        resolver: None,
     }
     .rules()
     .all();
@@ -274,7 +283,7 @@ async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<
     });
     let [first, second] = answers;
     let answers = tokio::select! {
-        () = follow(super::Watches::new(api, "n", Default::default()), own, set, pod_events, Default::default(), None) => panic!("it ends"),
+        () = follow(super::Watches::new(api, "n", resolver(), Default::default()), own, set, pod_events, Default::default(), None) => panic!("it ends"),
         answers = async { [first.await.unwrap(), second.await.unwrap()] } => answers,
     };
     taken.close();

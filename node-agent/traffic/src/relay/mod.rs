@@ -35,6 +35,7 @@ use skiff_netns_proxy::{
     netns::Namespace,
     relay::{ByteCounts, MAX_CONNECT_TIME, abort},
     remote::{self, Opener},
+    source::Origin,
     succession::{self, Phase, Task, sockets},
 };
 use skiff_pod_network::{DualRange, PodNetwork, policy::Flow};
@@ -372,6 +373,10 @@ impl Dialer for ClusterDialer {
 
     fn source(&self, client: IpAddr, backend: IpAddr) -> Option<IpAddr> {
         self.network.source(client, backend)
+    }
+
+    fn origin(&self, client: IpAddr) -> Origin {
+        self.network.origin(client)
     }
 
     async fn datagram_relay(&self, client: IpAddr, backend: IpAddr) -> Option<SocketAddr> {

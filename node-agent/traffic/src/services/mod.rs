@@ -426,7 +426,7 @@ pub(crate) fn report(table: &Table, port: &PortReport) -> serde_json::Value {
     let backends = port.backends.iter().map(|backend| {
         json!({
             "address": backend.address, "connections": backend.connections, "inFlight": backend.in_flight,
-            "failing": backend.failing,
+            "failures": backend.failures, "failing": backend.failing,
         })
     });
     json!({

@@ -71,9 +71,11 @@ fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) 
     closed.push(format!("{} 9", Lan::GATEWAY));
     expect(&ns, &closed, false)?;
 
-    for policy in [deny_all("here", "Egress"), deny_all("there", "Ingress")] {
-        ns.apply(&[policy])?;
+    for (app, direction) in [("here", "Egress"), ("there", "Ingress")] {
+        ns.apply(&[deny_all(app, direction)])?;
         eventually("the policy", || expect(&ns, &open, false))?;
+        // In a new cluster, an egress policy covers cluster DNS.
+        expect(&ns, &["10.43.0.10 53".to_owned()], direction == "Ingress")?;
         for address in ns
             .kubectl("get pod there -o jsonpath={.status.podIPs[*].ip}")
             .ok()?

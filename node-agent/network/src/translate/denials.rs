@@ -1,0 +1,60 @@
+//! Collects the translated connections that policies have denied.
+//!
+//! The policy table counts them, so that nothing is added to the path of an allowed packet. Each change of the policies replaces that
+//! table, and so its counters are read before.
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use tracing::debug;
+
+use crate::{
+    nftables::{self, Translated},
+    policy,
+};
+
+/// The denials that no front has been charged with yet. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Denials(Arc<Mutex<Ledger>>);
+
+#[derive(Default)]
+struct Ledger {
+    /// The counters at their last reading; `None` unless this process has installed a table that counts.
+    read: Option<HashMap<Translated, u64>>,
+    pending: HashMap<Translated, u64>,
+}
+
+impl Denials {
+    /// Reads the counters in the calling thread's namespace, the node's. A failed reading loses nothing while the table stays.
+    pub fn collect(&self) {
+        if self.0.lock().read.is_none() {
+            return;
+        }
+        let counted = match nftables::tallies(policy::TABLE, policy::DENIALS) {
+            Ok(counted) => counted,
+            Err(error) => {
+                debug!(%error, "failed to read the counters of denied connections");
+                return;
+            }
+        };
+        let mut ledger = self.0.lock();
+        let before = ledger.read.take().unwrap_or_default();
+        for (key, count) in &counted {
+            let added = count.saturating_sub(before.get(key).copied().unwrap_or(0));
+            if added > 0 {
+                *ledger.pending.entry(*key).or_default() += added;
+            }
+        }
+        ledger.read = Some(counted);
+    }
+
+    /// Records that the policy table has been replaced, by one that counts or not.
+    pub fn start_over(&self, is_counting: bool) {
+        self.0.lock().read = is_counting.then(HashMap::new);
+    }
+
+    /// Returns the denials that were collected since the last call.
+    pub fn take(&self) -> HashMap<Translated, u64> {
+        std::mem::take(&mut self.0.lock().pending)
+    }
+}
