@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 use skiff_formats::quantity::Quantity;
+use skiff_protocol::gateway::SERVICE_ANNOTATION;
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_protocol::sleep::{CONDITION, Reason, SAVED_REPLICAS};
 
@@ -217,9 +218,10 @@ pub fn is_built_in_dns(service: &Value) -> bool {
         && service.at("spec.selector").is_null()
 }
 
-/// Whether a Service works only if it has endpoints.
+/// Whether a Service works only if it has endpoints. Those that skiff keeps for Gateways never have any.
 pub fn needs_endpoints(service: &Value) -> bool {
-    service.at("spec.type") != "ExternalName" && !is_built_in_dns(service)
+    let is_for_gateways = service.at("metadata.annotations")[SERVICE_ANNOTATION].is_string();
+    service.at("spec.type") != "ExternalName" && !is_built_in_dns(service) && !is_for_gateways
 }
 
 /// Counts the ready endpoints of an EndpointSlice.

@@ -91,6 +91,8 @@ pub(crate) const TABLE: &[(&str, Lasts, &str)] = &[
     ("FailedToListen", Followed(Bad), "Choose a port from 1024 that is free, or do what the message says."),
     ("UnsupportedProtocol", Followed(Warn), "Use TCP or UDP."),
     ("AddressNotAllocated NoAddress", Unhealthy, "Give the Service ports that a ready node can open, or an address of --load-balancer-pool, and no loadBalancerClass."),
+    ("PortNotAllocated", Restated, "Give the Service another port, or an address of its own. It gets this port when the other Service gives it up."),
+    ("AddressUnreachable", Restated, "Add the address to a node's machine and route it there, or run a node as root in its subnet (docs/reference/networking.md)."),
     ("AddressNotAnnounced", Retried, "Run a node as root in the address's subnet, or route the address to a node yourself."),
     ("WakeFailed CannotWake", Restated, "Fix the pods behind the Service, or raise its wake timeout (docs/reference/scale-to-zero.md)."),
     ("CannotSleep", Restated, "Remove the obstacle that the message names, or the Service's sleep annotation."),

@@ -174,6 +174,8 @@ fn dependencies(
         .concat(),
         JOB | ("", "ReplicationController") => owned(POD),
         CRON_JOB => owned(JOB),
+        // With a pool, a Service holds the Gateway's address.
+        GATEWAY => owned(SERVICE),
         AUTOSCALER => named(scale_target(object).0, namespace, scale_target(object).1),
         POD => {
             let claims = object

@@ -1,7 +1,10 @@
-//! Checks for Services that have no endpoints, or cannot sleep or wake.
+//! Checks for Services that have no endpoints, cannot sleep or wake, or cannot be reached at their address of the pool.
 
 use serde_json::Value;
-use skiff_protocol::sleep::Reason;
+use skiff_protocol::{
+    names::load_balancer::{PORTS_REFUSED, UNREACHABLE},
+    sleep::Reason,
+};
 
 use super::{Case, Report, Subject, scope};
 use crate::{
@@ -16,6 +19,11 @@ use crate::{
 
 pub fn check(case: &Case, report: &mut Report) {
     for subject in case.of(&SERVICES) {
+        for kind in [UNREACHABLE, PORTS_REFUSED] {
+            if let Some(fault) = subject.object.condition(kind, "True") {
+                report.add(subject, Tone::Bad, fault.text("reason"), fault.text("message"));
+            }
+        }
         match sleep_state(&subject.object) {
             Some((Reason::Asleep, _)) if case.root.is_some() => {
                 report.notes.push(format!(

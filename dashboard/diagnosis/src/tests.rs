@@ -245,3 +245,36 @@ async fn unused_ports_are_tolerated_and_bounded() {
         "{lines:?}"
     );
 }
+
+#[tokio::test]
+async fn a_fault_of_a_pool_address_is_shown_for_as_long_as_its_condition_and_needs_no_event() {
+    use skiff_protocol::names::load_balancer::{PORTS_REFUSED, UNREACHABLE};
+
+    for (kind, reason) in [
+        (UNREACHABLE, "AddressUnreachable"),
+        (PORTS_REFUSED, "PortNotAllocated"),
+    ] {
+        let fault = json!({"type": kind, "status": "True", "reason": reason, "message": "the cause"});
+        let mut service = json!({"metadata": {"name": "a", "uid": "u"}, "spec": {"type": "LoadBalancer"},
+            "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}, "conditions": [fault]}});
+        let slice = json!({"metadata": {"labels": {"kubernetes.io/service-name": "a"}}, "endpoints": [{}]});
+        let event = json!({"reason": reason, "message": "the cause", "lastTimestamp": ago(1), "involvedObject": {"kind": "Service", "uid": "u"}});
+        for events in [json!([]), json!([event])] {
+            let lines =
+                diagnose(json!({"services": [service], "endpointslices": [slice], "events": events})).await;
+            assert_eq!(lines, [&format!("Service a: {reason}"), "  the cause"]);
+        }
+        service["status"]["conditions"] = json!([]);
+        let lines =
+            diagnose(json!({"services": [service], "endpointslices": [slice], "events": [event]})).await;
+        assert!(lines[0].starts_with("No problems"), "{lines:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_service_of_a_gateway_needs_no_endpoints() {
+    let service =
+        json!({"metadata": {"name": "a", "annotations": {skiff_protocol::gateway::SERVICE_ANNOTATION: "1"}}});
+    let lines = diagnose(json!({"services": [service]})).await;
+    assert!(lines[0].starts_with("No problems"), "{lines:?}");
+}

@@ -6,6 +6,10 @@ pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balanc
 pub const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// Condition of a Service: its address is from the pool, so agents may announce it.
 pub const FROM_POOL: &str = "skiff.dev/AddressFromPool";
+/// Condition of a Service, present only while another Service holds one of its ports on their shared address.
+pub const PORTS_REFUSED: &str = "skiff.dev/PortsRefused";
+/// Condition of a Service, present only while every ready node lists its address in [`MISSING_ADDRESSES`].
+pub const UNREACHABLE: &str = "skiff.dev/AddressUnreachable";
 /// Annotation of a Node: the comma-separated UIDs of the Services that it can listen for at its own addresses.
 pub const SERVED: &str = "skiff.dev/load-balancers";
 /// Annotation of a Node: the lowest port that it may listen on.

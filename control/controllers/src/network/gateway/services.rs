@@ -17,7 +17,7 @@ use skiff_support::chain;
 use crate::{
     DeleteOptions, Pool,
     machinery::{Client, Error, Object},
-    network::loadbalancer::Refusal,
+    network::loadbalancer::{Refusal, pool_address},
 };
 
 const NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
@@ -160,6 +160,8 @@ fn request(
             .filter(|other| owner(other).is_some())
             .flat_map(|other| &other.spec);
         let problem = match pool.choose(&asking, all) {
+            // Another Service's request counts only for an address that this one does not hold yet.
+            Ok(chosen) if pool_address(service) == Some(chosen) => None,
             Ok(_) if others.all(|other| other.load_balancer_ip != address) => None,
             Ok(_) | Err(Refusal::Taken(..) | Refusal::NotShared(..)) => Some(format!("{ip} is in use")),
             Err(_) => Some(format!("{ip} is not in the pool {pool}")),

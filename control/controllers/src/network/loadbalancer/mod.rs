@@ -5,8 +5,12 @@
 //! nodes would not forward to one: with `externalTrafficPolicy: Local`, and for host-network pods that use the Service's port. Agents
 //! annotate their Nodes with what they can listen on; a Node without the annotations (release 0.1.0) is assumed to serve everything.
 
+#[cfg(test)]
+mod histories;
+mod missing;
 mod pool;
 mod sharing;
+mod status;
 #[cfg(test)]
 mod tests;
 
@@ -15,22 +19,20 @@ use std::{
     sync::Arc,
 };
 
-use k8s_openapi::{
-    api::{
-        core::v1::{LoadBalancerIngress, Node, NodeAddress, Service, ServiceStatus},
-        discovery::v1::EndpointSlice,
-    },
-    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+use k8s_openapi::api::{
+    core::v1::{Node, NodeAddress, Service},
+    discovery::v1::EndpointSlice,
 };
 use parking_lot::Mutex;
 use skiff_protocol::names::{
     endpoint_slice::SERVICE_NAME,
-    load_balancer::{EXCLUDED, FROM_POOL, LOOPBACK_ADDRESS, LOWEST_PORT, SERVED},
+    load_balancer::{EXCLUDED, LOOPBACK_ADDRESS, LOWEST_PORT, SERVED},
 };
 
-use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker};
-pub use pool::{Pool, PoolError, Refusal};
+use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker};
+pub use pool::{Pool, PoolError, Refusal, address as pool_address};
 use sharing::Tenure;
+use status::{has_condition, set_conditions, set_ingress};
 
 pub struct Controller {
     client: Client,
@@ -43,7 +45,7 @@ pub struct Controller {
 #[derive(Default)]
 struct Choices {
     addresses: BTreeMap<Key, Tenure>,
-    /// The Services that were refused while `addresses` had entries. They try again if one of those addresses is not written.
+    /// The Services that may have been refused an address or a port because of `addresses`. They try again if one of those is not written.
     refused: BTreeSet<Key>,
 }
 
@@ -91,11 +93,12 @@ impl Controller {
                 .into_iter()
                 .flatten()
                 .any(|s| sharing::key(s).is_some());
-            let has_new_terms = shares && old.map(|s| terms(s)) != new.map(|s| terms(s));
-            if has_pool && (is_freed || has_new_terms) {
-                keys.lock().iter().for_each(|key| q.add(key.clone()));
+            let has_new_terms = shares && old.map(terms) != new.map(terms);
+            if !has_pool || !(is_freed || has_new_terms) {
+                return;
             }
-            if let Some(shared) = address(old).filter(|_| has_pool && has_new_terms) {
+            keys.lock().iter().for_each(|key| q.add(key.clone()));
+            if let Some(shared) = address(old) {
                 let all = caches.services.all();
                 let sharers = all.iter().filter(|other| address(Some(other)) == Some(shared));
                 sharers.for_each(|other| q.add(other.key()));
@@ -107,6 +110,20 @@ impl Controller {
                 dependents.lock().iter().for_each(|key| q.add(key.clone()));
             }
         });
+        if has_pool {
+            let q = queue.clone();
+            caches.listen::<Node>(move |caches, old, new| {
+                let affected = missing::affected(old, new, || caches.nodes.all());
+                if affected.is_empty() {
+                    return;
+                }
+                for service in caches.services.all() {
+                    if pool::address(&service).is_some_and(|address| affected.contains(&address)) {
+                        q.add(service.key());
+                    }
+                }
+            });
+        }
         let q = queue.clone();
         caches.listen::<EndpointSlice>(move |caches, old, new| {
             for slice in [old, new].into_iter().flatten() {
@@ -132,22 +149,32 @@ impl Controller {
         let Some(service) = caches.services.get_key(key) else {
             return Ok(None);
         };
-        if service.is_terminating() || !(is_ours(&service) || has_condition(&service)) {
+        let holds_pool_address = self.pool.is_some() && pool::address(&service).is_some();
+        if service.is_terminating() && !holds_pool_address || !(is_ours(&service) || has_condition(&service))
+        {
             return Ok(None);
         }
         let mut status = service.status.clone().unwrap_or_default();
         match &self.pool {
             // The Service is no longer a LoadBalancer. The API server cleared its address when the type changed.
-            _ if !is_ours(&service) => set_condition(&mut status, None),
+            _ if !is_ours(&service) => set_conditions(&mut status, Vec::new()),
             Some(pool) => {
-                let choice = match privileged_port(&service, &caches.nodes.all()) {
+                let nodes = caches.nodes.all();
+                let choice = match privileged_port(&service, &nodes) {
                     Some(port) if pool::address(&service).is_none() => Err(Refusal::PrivilegedPort(port)),
                     _ => self.choose(pool, &service),
                 };
-                let condition = from_pool(&service, &choice, self.client.time());
-                self.record_event(&service, &status, &condition);
-                set_ingress(&mut status, choice.ok().map(|tenure| tenure.address).iter());
-                set_condition(&mut status, Some(condition));
+                let is_unreachable = choice
+                    .as_ref()
+                    .is_ok_and(|tenure| missing::is_unreachable(tenure.address, &nodes));
+                let findings = status::findings(&service, &choice, is_unreachable, &self.client.time());
+                for finding in findings.iter().filter(|finding| finding.is_new(&service)) {
+                    let message = finding.condition.message.clone();
+                    self.client
+                        .event(&*service, finding.severity, finding.event_reason, message);
+                }
+                set_ingress(&mut status, choice.iter().map(status::pool_ingress).collect());
+                set_conditions(&mut status, findings);
             }
             None => {
                 let mut slices = caches.endpoint_slices.in_namespace(service.namespace());
@@ -156,11 +183,9 @@ impl Controller {
                         .get(SERVICE_NAME)
                         .is_some_and(|name| name == service.name())
                 });
-                set_ingress(
-                    &mut status,
-                    addresses_of_nodes(&service, &caches.nodes.all(), &slices).iter(),
-                );
-                set_condition(&mut status, None);
+                let addresses = addresses_of_nodes(&service, &caches.nodes.all(), &slices);
+                set_ingress(&mut status, addresses.into_iter().map(status::ingress).collect());
+                set_conditions(&mut status, Vec::new());
             }
         }
         if service.status.as_ref() == Some(&status) {
@@ -178,10 +203,15 @@ impl Controller {
         let mut choices = self.choices.lock();
         let (all, now) = (self.client.caches.services.all(), self.client.time().0);
         let choice = pool.choose_beside(service, &all, &choices.addresses, now);
+        let may_be_in_the_way = |other: &Tenure| match &choice {
+            Ok(own) => own.address == other.address && own.refused_ports().any(|port| other.holds(&port)),
+            Err(_) => true,
+        };
+        if choices.addresses.values().any(may_be_in_the_way) {
+            choices.refused.insert(service.key());
+        }
         if let Ok(tenure) = &choice {
             choices.addresses.insert(service.key(), tenure.clone());
-        } else if !choices.addresses.is_empty() {
-            choices.refused.insert(service.key());
         }
         choice
     }
@@ -189,11 +219,16 @@ impl Controller {
     /// Forgets the address that a reconcile has chosen, once its write has succeeded or failed.
     fn end_choice(&self, key: &Key) {
         let mut choices = self.choices.lock();
-        let Some(Tenure { address, .. }) = choices.addresses.remove(key) else {
+        let Some(chosen) = choices.addresses.remove(key) else {
             return;
         };
         let service = self.client.caches.services.get_key(key);
-        if service.and_then(|service| pool::address(&service)) != Some(address) {
+        let written = service.and_then(|service| Tenure::of(&service, chosen.since));
+        let is_written = |written: Tenure| {
+            written.address == chosen.address
+                && written.ports.unwrap_or_default() == chosen.ports.unwrap_or_default()
+        };
+        if !written.is_some_and(is_written) {
             for refused in std::mem::take(&mut choices.refused) {
                 self.queue.add(refused);
             }
@@ -201,77 +236,13 @@ impl Controller {
             choices.refused.clear();
         }
     }
-
-    /// Records an event when a Service gets its address, or when the reason why it has none changes.
-    fn record_event(&self, service: &Service, before: &ServiceStatus, now: &Condition) {
-        let mut known = before.conditions.iter().flatten();
-        if known.any(|known| {
-            (&known.type_, &known.status, &known.message) == (&now.type_, &now.status, &now.message)
-        }) {
-            return;
-        }
-        let (kind, reason) = match now.status.as_str() {
-            "True" => (Severity::Normal, "AddressAllocated"),
-            _ => (Severity::Warning, "AddressNotAllocated"),
-        };
-        self.client.event(service, kind, reason, now.message.clone());
-    }
 }
 
-/// Builds the condition for an allocation result. Its transition time is the start of the tenure, or `now` for a new refusal.
-fn from_pool(service: &Service, choice: &Result<Tenure, Refusal>, now: Time) -> Condition {
-    let (status, reason, message) = match choice {
-        Ok(Tenure { address, .. }) => ("True", "Allocated", format!("Assigned address {address}")),
-        Err(refusal) => ("False", refusal.reason(), refusal.to_string()),
-    };
-    let conditions = service.status.iter().flat_map(|s| s.conditions.iter().flatten());
-    let before = conditions
-        .filter(|known| known.type_ == FROM_POOL && known.status == status)
-        .map(|known| known.last_transition_time.clone())
-        .next();
-    Condition {
-        type_: FROM_POOL.to_owned(),
-        status: status.to_owned(),
-        reason: reason.to_owned(),
-        message,
-        last_transition_time: choice
-            .as_ref()
-            .map_or(before.unwrap_or(now), |tenure| Time(tenure.since)),
-        observed_generation: None,
-    }
-}
-
-/// Everything about a Service that decides who may share its address.
-fn terms(service: &Service) -> impl PartialEq + '_ {
-    (&service.spec, service.annotations(), pool::address(service))
-}
-
-fn has_condition(service: &Service) -> bool {
-    let mut conditions = service.status.iter().flat_map(|s| s.conditions.iter().flatten());
-    conditions.any(|known| known.type_ == FROM_POOL)
-}
-
-/// Sets or removes the [`FROM_POOL`] condition.
-fn set_condition(status: &mut ServiceStatus, condition: Option<Condition>) {
-    let mut conditions = status.conditions.take().unwrap_or_default();
-    conditions.retain(|known| known.type_ != FROM_POOL);
-    conditions.extend(condition);
-    status.conditions = (!conditions.is_empty()).then_some(conditions);
-}
-
-/// Sets the addresses in the status, unless they are unchanged.
-fn set_ingress<T: ToString>(status: &mut ServiceStatus, addresses: impl Iterator<Item = T>) {
-    let wanted: Vec<LoadBalancerIngress> = addresses
-        .map(|ip| LoadBalancerIngress {
-            ip: Some(ip.to_string()),
-            ip_mode: Some("VIP".into()),
-            ..LoadBalancerIngress::default()
-        })
-        .collect();
-    let balancer = status.load_balancer.get_or_insert_default();
-    if balancer.ingress.as_deref().unwrap_or_default() != wanted {
-        balancer.ingress = Some(wanted);
-    }
+/// Everything about a Service that decides who may share its address, and with which ports.
+fn terms(service: &Arc<Service>) -> impl PartialEq + '_ {
+    let tenure = Tenure::of(service, jiff::Timestamp::UNIX_EPOCH);
+    let held = tenure.map(|tenure| (tenure.address, tenure.is_guest, tenure.ports));
+    (&service.spec, service.annotations(), held)
 }
 
 fn is_ours(service: &Service) -> bool {
@@ -306,6 +277,11 @@ fn is_on_hosts(service: &Service, nodes: &[Arc<Node>], slices: &[Arc<EndpointSli
     })
 }
 
+fn is_ready(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|s| s.conditions.iter().flatten());
+    conditions.any(|c| c.type_ == "Ready" && c.status == "True")
+}
+
 /// All addresses of a node.
 fn listed(node: &Node) -> &[NodeAddress] {
     let status = node.status.as_ref();
@@ -314,12 +290,7 @@ fn listed(node: &Node) -> &[NodeAddress] {
 
 /// Returns a node's addresses for external clients; empty for an excluded node. External addresses take precedence over internal ones.
 pub(crate) fn addresses(node: &Node) -> Vec<&str> {
-    let status = node.status.as_ref();
-    let conditions = status.and_then(|s| s.conditions.as_deref()).unwrap_or_default();
-    let ready = conditions
-        .iter()
-        .any(|c| c.type_ == "Ready" && c.status == "True");
-    if !ready || node.is_terminating() || node.labels().contains_key(EXCLUDED) {
+    if !is_ready(node) || node.is_terminating() || node.labels().contains_key(EXCLUDED) {
         return Vec::new();
     }
     let of = |kind: &str| -> Vec<&str> {

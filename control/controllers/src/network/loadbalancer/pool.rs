@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, fmt, net::Ipv4Addr, ops::RangeInclusive, str::FromStr, sync::Arc};
 
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::Service;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 
 use super::{
     is_ours,
@@ -153,24 +153,19 @@ impl Pool {
         let current = Tenure::of(service, now);
         let take = |address: Ipv4Addr| {
             let holders = taken.get(&address).map_or(&[][..], Vec::as_slice);
-            let kept = current.clone().filter(|current| current.address == address);
-            // Times are stored in whole seconds, and a newcomer must rank after all holders.
-            let after = |last: &&Tenure| last.since.checked_add(SignedDuration::from_secs(1)).ok();
-            let tenure = kept.unwrap_or_else(|| Tenure {
-                service: Arc::clone(service),
-                address,
-                since: holders.last().and_then(after).map_or(now, |after| after.max(now)),
-            });
-            let seniors =
-                &holders[..holders.partition_point(|holder| holder.seniority() < tenure.seniority())];
-            match sharing::check(service, seniors) {
-                Ok(()) => Ok(tenure),
-                Err(_) if sharing::key(service).is_none() => {
-                    Err(Refusal::Taken(address, seniors[0].service.key()))
-                }
-                Err(conflict) => Err(Refusal::NotShared(address, seniors[0].service.key(), conflict)),
-            }
+            let outcome = match current.clone().filter(|current| current.address == address) {
+                Some(kept) => sharing::renew(kept, holders),
+                None => sharing::join(service, address, holders, now),
+            };
+            outcome.map_err(|conflict| match sharing::key(service) {
+                None => Refusal::Taken(address, holders[0].service.key()),
+                Some(_) => Refusal::NotShared(address, holders[0].service.key(), conflict),
+            })
         };
+        // A finalizer can keep a Service for ever, so the rules of sharing still apply to it. It gets no other address.
+        if let Some(kept) = address(service).filter(|_| service.is_terminating()) {
+            return take(kept);
+        }
         if let Some(text) = asked_for(service) {
             let wanted: Ipv4Addr = text.parse().map_err(|_| Refusal::NoAddress(text.to_owned()))?;
             if !self.contains(wanted) {
@@ -178,7 +173,7 @@ impl Pool {
             }
             return take(wanted);
         }
-        // Only a request leads to another namespace's address, whose owner could later take the Service's ports.
+        // Only a request leads to another namespace's address, whose owner could later withdraw its consent.
         let of_own_namespace = taken
             .iter()
             .filter(|(_, holders)| holders[0].service.namespace() == service.namespace());
@@ -193,10 +188,15 @@ impl Pool {
     }
 }
 
-/// The address a service has been given.
-pub(super) fn address(service: &Service) -> Option<Ipv4Addr> {
+/// Returns the entry of a Service's status that has its address.
+pub(super) fn ingress(service: &Service) -> Option<&LoadBalancerIngress> {
     let balancer = service.status.as_ref()?.load_balancer.as_ref()?;
-    balancer.ingress.as_ref()?.first()?.ip.as_ref()?.parse().ok()
+    balancer.ingress.as_ref()?.first()
+}
+
+/// The address a service has been given.
+pub fn address(service: &Service) -> Option<Ipv4Addr> {
+    ingress(service)?.ip.as_ref()?.parse().ok()
 }
 
 /// The address that a service asks for.

@@ -1,17 +1,21 @@
 //! Decides which Services may have one address of the pool together. No I/O.
 //!
 //! The rules are MetalLB's: the same sharing key, different ports, and nodes that can announce the address for all of them. A key is no
-//! secret, so in addition the *owner*, which has had the address longest, must consent to Services of other namespaces. In a conflict, the
-//! Service that came to the address later loses it.
+//! secret, so in addition the *owner* must consent to Services of other namespaces, which are its *guests*. The owner is the Service that
+//! has had the address longest among those that are no guests.
+//!
+//! A Service that the owner does not admit loses the address. A conflict over a port costs nobody the address: the port stays with the
+//! Service whose status lists it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     net::Ipv4Addr,
     sync::Arc,
 };
 
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Service;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{PortStatus, Service};
 use skiff_protocol::{
     gateway::SERVICE_ANNOTATION, ingress::claims::SHARED_WITH_ANNOTATION, names::load_balancer::FROM_POOL,
 };
@@ -19,36 +23,98 @@ use skiff_protocol::{
 use super::{is_local, pool};
 use crate::{machinery::Object, network::sleep::service::sleep_after};
 
+/// The reason of a guest's condition [`FROM_POOL`].
+pub(super) const GUEST_REASON: &str = "Borrowed";
+/// The `error` in the status of a port that another Service holds.
+const PORT_ERROR: &str = "skiff.dev/PortInUse";
+
 /// MetalLB's annotations with the sharing key. The first that a Service has counts.
 const KEYS: [&str; 2] = [
     "metallb.io/allow-shared-ip",
     "metallb.universe.tf/allow-shared-ip",
 ];
 
-/// A Service's hold on an address.
+/// A port of an address.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Port {
+    number: i32,
+    protocol: String,
+}
+
+impl fmt::Display for Port {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.number, self.protocol)
+    }
+}
+
+/// A Service's hold on an address. All of it is stored in the status, which a tenant cannot write.
 #[derive(Clone, Debug)]
 pub(super) struct Tenure {
     pub service: Arc<Service>,
     pub address: Ipv4Addr,
-    /// The time at which the Service got the address. It is stored in the condition [`FROM_POOL`], which a tenant cannot write.
+    /// The time at which the Service got the address.
     pub since: Timestamp,
+    /// Whether another namespace owns the address.
+    pub is_guest: bool,
+    /// The ports that the Service holds, or `None` for a status of release 0.4.0 or earlier. A port that has left the spec is held until
+    /// it has left the status too, so that two statuses never list one port.
+    pub ports: Option<BTreeSet<Port>>,
 }
 
 impl Tenure {
-    /// Reads the tenure from a Service's status. Without the condition, it counts from `now`.
+    /// Reads the tenure from a Service's status. Without the condition [`FROM_POOL`], it counts from `now`.
     pub fn of(service: &Arc<Service>, now: Timestamp) -> Option<Self> {
         let mut conditions = service.status.as_ref()?.conditions.iter().flatten();
         let condition = conditions.find(|known| known.type_ == FROM_POOL && known.status == "True");
+        let granted = |statuses: &Vec<PortStatus>| {
+            let granted = statuses.iter().filter(|status| status.error.is_none());
+            let port = |status: &PortStatus| Port {
+                number: status.port,
+                protocol: status.protocol.clone(),
+            };
+            granted.map(port).collect()
+        };
         Some(Self {
             address: pool::address(service)?,
             since: condition.map_or(now, |condition| condition.last_transition_time.0),
+            is_guest: condition.is_some_and(|condition| condition.reason == GUEST_REASON),
+            ports: pool::ingress(service)?.ports.as_ref().map(granted),
             service: Arc::clone(service),
         })
     }
 
-    /// Orders the tenures of an address, longest first.
-    pub fn seniority(&self) -> (Timestamp, &str, &str) {
-        (self.since, self.service.namespace(), self.service.name())
+    /// Orders the tenures of an address, the owner's first.
+    pub fn seniority(&self) -> (bool, Timestamp, &str, &str) {
+        let service = &self.service;
+        (self.is_guest, self.since, service.namespace(), service.name())
+    }
+
+    /// Returns the ports of the spec that the Service does not hold.
+    pub fn refused_ports(&self) -> impl Iterator<Item = Port> {
+        ports(&self.service).filter(|port| !self.holds(port))
+    }
+
+    /// Returns an entry for each port of the spec.
+    pub fn port_statuses(&self) -> Vec<PortStatus> {
+        let status = |port: Port| PortStatus {
+            error: (!self.holds(&port)).then(|| PORT_ERROR.to_owned()),
+            port: port.number,
+            protocol: port.protocol,
+        };
+        ports(&self.service).map(status).collect()
+    }
+
+    pub fn holds(&self, port: &Port) -> bool {
+        match &self.ports {
+            Some(held) => held.contains(port),
+            None => ports(&self.service).any(|own| own == *port),
+        }
+    }
+
+    /// Whether this Service keeps `port` from `other`. Both hold it only if the status of an earlier release is involved.
+    fn keeps_from(&self, other: &Self, port: &Port) -> bool {
+        let [own, others] = [self, other].map(|one| (one.ports.is_none(), one.seniority()));
+        self.holds(port) && (!other.holds(port) || own < others)
     }
 }
 
@@ -67,8 +133,8 @@ pub enum Conflict {
     )]
     Endpoints,
     /// A Service on the address has this protocol and port.
-    #[error("port {1}/{0} is in use there")]
-    Port(String, i32),
+    #[error("port {0} is in use there")]
+    Port(Port),
 }
 
 /// Returns the sharing key of a Service. The Service of a Gateway has none, because a Gateway owns all ports of its address.
@@ -78,22 +144,51 @@ pub(super) fn key(service: &Service) -> Option<&str> {
     (!key.is_empty() && !annotations.contains_key(SERVICE_ANNOTATION)).then_some(key.as_str())
 }
 
-/// Checks that `service` may be on an address after `seniors`, which is not empty and starts with the owner. A senior that is itself about
-/// to lose the address does not count.
-pub(super) fn check(service: &Service, seniors: &[&Tenure]) -> Result<(), Conflict> {
-    let [owner, others @ ..] = seniors else {
-        return Ok(());
-    };
-    let mut used = BTreeSet::from_iter(ports(&owner.service));
-    for other in others {
-        if admit(&owner.service, &used, &other.service).is_ok() {
-            used.extend(ports(&other.service));
-        }
+/// Updates the tenure of a Service beside the `others` on its address, which are sorted by seniority. The Service gets those ports of its
+/// spec that no other holds.
+pub(super) fn renew(tenure: Tenure, others: &[&Tenure]) -> Result<Tenure, Conflict> {
+    let service = &tenure.service;
+    let owner = others
+        .first()
+        .filter(|first| first.seniority() < tenure.seniority());
+    if let Some(owner) = owner {
+        admit(&owner.service, service)?;
     }
-    admit(&owner.service, &used, service)
+    let is_free = |port: &Port| !others.iter().any(|other| other.keeps_from(&tenure, port));
+    Ok(Tenure {
+        // While the owner is still marked as a guest, the Services of its namespace must not pass it.
+        is_guest: owner
+            .is_some_and(|owner| owner.is_guest || owner.service.namespace() != service.namespace()),
+        ports: Some(ports(service).filter(is_free).collect()),
+        ..tenure
+    })
 }
 
-fn admit(owner: &Service, used: &BTreeSet<(&str, i32)>, service: &Service) -> Result<(), Conflict> {
+/// Lets a Service onto an address after the `others`, which are sorted by seniority, if it can have all its ports there.
+pub(super) fn join(
+    service: &Arc<Service>,
+    address: Ipv4Addr,
+    others: &[&Tenure],
+    now: Timestamp,
+) -> Result<Tenure, Conflict> {
+    // Times are stored in whole seconds, and a newcomer must rank after all holders.
+    let after = |other: &&Tenure| other.since.checked_add(SignedDuration::from_secs(1)).ok();
+    let newcomer = Tenure {
+        service: Arc::clone(service),
+        address,
+        since: others.iter().filter_map(after).fold(now, Timestamp::max),
+        is_guest: true,
+        ports: Some(BTreeSet::new()),
+    };
+    let tenure = renew(newcomer, others)?;
+    let refused = tenure.refused_ports().next();
+    match refused {
+        Some(port) => Err(Conflict::Port(port)),
+        None => Ok(tenure),
+    }
+}
+
+fn admit(owner: &Service, service: &Service) -> Result<(), Conflict> {
     if key(owner).is_none() || key(owner) != key(service) {
         return Err(Conflict::Key);
     }
@@ -103,10 +198,7 @@ fn admit(owner: &Service, used: &BTreeSet<(&str, i32)>, service: &Service) -> Re
     if !have_same_announcers(owner, service) {
         return Err(Conflict::Endpoints);
     }
-    match ports(service).find(|port| used.contains(port)) {
-        Some((protocol, port)) => Err(Conflict::Port(protocol.to_owned(), port)),
-        None => Ok(()),
-    }
+    Ok(())
 }
 
 fn consents(owner: &Service, namespace: &str) -> bool {
@@ -129,9 +221,12 @@ fn have_same_announcers(one: &Service, other: &Service) -> bool {
     }
 }
 
-fn ports(service: &Service) -> impl Iterator<Item = (&str, i32)> {
+fn ports(service: &Service) -> impl Iterator<Item = Port> {
     let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-    ports.map(|port| (port.protocol.as_deref().unwrap_or("TCP"), port.port))
+    ports.map(|port| Port {
+        number: port.port,
+        protocol: port.protocol.as_deref().unwrap_or("TCP").to_owned(),
+    })
 }
 
 #[cfg(test)]
@@ -153,7 +248,14 @@ mod tests {
             service: Arc::new(serde_json::from_value(service).unwrap()),
             address: Ipv4Addr::LOCALHOST,
             since: Timestamp::UNIX_EPOCH,
+            is_guest: false,
+            ports: None,
         }
+    }
+
+    fn tcp(number: i32) -> Port {
+        let protocol = "TCP".to_owned();
+        Port { number, protocol }
     }
 
     #[test]
@@ -169,7 +271,7 @@ mod tests {
         let endpoints = || Err(Conflict::Endpoints);
         for (owner, joiner, expected) in [
             (vec![], vec![], Ok(())),
-            (vec![], vec![port()], Err(Conflict::Port("TCP".into(), 1))),
+            (vec![], vec![port()], Err(Conflict::Port(tcp(1)))),
             (vec![], vec![port(), udp], Ok(())),
             (vec![], vec![notes(json!({KEYS[0]: "k", KEYS[1]: "old"}))], Ok(())),
             (vec![], vec![notes(json!({KEYS[0]: "other"}))], key()),
@@ -205,19 +307,31 @@ mod tests {
             ),
             (vec![local(), consent("b")], vec![local(), foreign()], endpoints()),
         ] {
-            let result = check(&tenure(2, &joiner).service, &[&tenure(1, &owner)]);
-            assert_eq!(result, expected, "{owner:?} {joiner:?}");
+            let (first, second) = (tenure(1, &owner), tenure(2, &joiner));
+            let result = join(&second.service, first.address, &[&first], first.since);
+            assert_eq!(result.map(drop), expected, "{owner:?} {joiner:?}");
         }
     }
 
     #[test]
-    fn only_a_senior_that_may_stay_keeps_a_port_from_a_junior() {
-        let (owner, junior) = (tenure(1, &[]), tenure(2, &[]));
-        let stranger = tenure(2, &[("/metadata/namespace", json!("b"))]);
-        assert_eq!(check(&junior.service, &[&owner, &stranger]), Ok(()));
-        assert_eq!(
-            check(&junior.service, &[&owner, &tenure(2, &[])]),
-            Err(Conflict::Port("TCP".into(), 2))
-        );
+    fn seniority_decides_over_a_port_only_between_statuses_that_list_no_ports() {
+        let listing = |ports: Option<&[i32]>, second| Tenure {
+            ports: ports.map(|ports| ports.iter().copied().map(tcp).collect()),
+            since: Timestamp::from_second(second).unwrap(),
+            ..tenure(1, &[])
+        };
+        for (senior, junior, winners) in [
+            (None, None, [true, false]),
+            (None, Some(&[1][..]), [false, true]),
+            (Some(&[2][..]), None, [false, true]),
+            (Some(&[2]), Some(&[1]), [false, true]),
+            (Some(&[1]), Some(&[2]), [true, false]),
+            (Some(&[1]), None, [true, false]),
+        ] {
+            let (senior, junior) = (listing(senior, 0), listing(junior, 1));
+            let gets_port = |one: &Tenure, other| renew(one.clone(), &[other]).unwrap().holds(&tcp(1));
+            let seen = [gets_port(&senior, &junior), gets_port(&junior, &senior)];
+            assert_eq!(seen, winners, "{:?} {:?}", senior.ports, junior.ports);
+        }
     }
 }

@@ -235,7 +235,7 @@ async fn slow_and_failing_writes_neither_share_an_address_nor_leave_one_unused()
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_service_that_came_later_leaves_a_shared_address() {
+async fn a_service_that_the_owner_does_not_admit_leaves_a_shared_address() {
     let (mut cluster, limit) = (Cluster::new(), std::time::Duration::from_secs(30));
     cluster.pool = Some("192.0.2.1-192.0.2.9".parse().unwrap());
     let api = cluster.api.clone();
@@ -268,7 +268,7 @@ async fn the_service_that_came_later_leaves_a_shared_address() {
             [5, 5, 0, 1],
         ),
         (("b", "web"), consent, to("a,c"), [5, 5, 5, 1]),
-        (("a", "guest"), port, json!(80), [5, 5, 0, 1]),
+        (("a", "guest"), port, json!(80), [5, 5, 5, 1]),
         (("a", "guest"), port, json!(22), [5, 5, 5, 1]),
         (("a", "guest"), consent, json!({}), [5, 5, 0, 1]),
         (("a", "guest"), consent, to(""), [5, 5, 5, 1]),
@@ -281,4 +281,59 @@ async fn the_service_that_came_later_leaves_a_shared_address() {
         cluster.settle(limit).await;
         assert_eq!(addresses(), expected, "{name} {pointer} {value}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_address_is_reported_while_every_ready_node_lacks_it() {
+    use k8s_openapi::api::core::v1::Event;
+    use skiff_protocol::names::load_balancer::MISSING_ADDRESSES;
+
+    let mut cluster = Cluster::new();
+    cluster.pool = Some("192.0.2.1".parse().unwrap());
+    let api = cluster.api.clone();
+    api.put::<Service>(
+        json!({"metadata": {"namespace": "default", "name": "a"}, "spec": {"type": "LoadBalancer"}}),
+    );
+    for name in ["one", "two"] {
+        cluster.node(name, "1");
+    }
+    cluster.start();
+    for (name, missing, ready, is_reported) in [
+        ("one", "192.0.2.9,192.0.2.1", "True", false),
+        ("two", "192.0.2.10", "True", false),
+        ("two", "192.0.2.1", "True", true),
+        ("two", "", "True", false),
+        ("two", "", "False", true),
+        ("one", "192.0.2.1", "False", false),
+        ("one", "192.0.2.1", "True", true),
+        ("two", "", "True", false),
+    ] {
+        api.change::<Node>("", name, |node| {
+            node["metadata"]["annotations"] = json!({MISSING_ADDRESSES: missing});
+            node["status"]["conditions"][0]["status"] = json!(ready);
+        });
+        cluster.settle(std::time::Duration::from_secs(3)).await;
+        let (_, conditions) = seen(&cluster, "a");
+        assert_eq!(
+            conditions.contains("True AddressUnreachable"),
+            is_reported,
+            "{name} {missing} {ready}"
+        );
+    }
+    let mut warnings = api.all::<Event>();
+    warnings.retain(|event| event.reason.as_deref() == Some("AddressUnreachable"));
+    let [warning] = &warnings[..] else {
+        panic!("{warnings:?}")
+    };
+    assert_eq!(
+        (warning.type_.as_deref(), warning.count),
+        (Some("Warning"), Some(3))
+    );
+    assert!(
+        warning
+            .message
+            .as_ref()
+            .unwrap()
+            .contains("`sudo ip address add 192.0.2.1/32 dev lo`")
+    );
 }

@@ -1,0 +1,142 @@
+//! Builds the status of a load balancer: its addresses, the ports that it holds, and its conditions. No I/O.
+
+use k8s_openapi::{
+    api::core::v1::{LoadBalancerIngress, Service, ServiceStatus},
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
+};
+use skiff_protocol::names::load_balancer::{FROM_POOL, PORTS_REFUSED, UNREACHABLE};
+
+use super::{
+    Refusal,
+    sharing::{GUEST_REASON, Tenure},
+};
+use crate::machinery::Severity;
+
+/// The types of the conditions that this controller writes.
+const TYPES: [&str; 3] = [FROM_POOL, PORTS_REFUSED, UNREACHABLE];
+
+/// A condition, and the event that announces it.
+pub(super) struct Finding {
+    pub condition: Condition,
+    pub severity: Severity,
+    pub event_reason: &'static str,
+}
+
+impl Finding {
+    /// Whether the stored status does not say this yet.
+    pub fn is_new(&self, service: &Service) -> bool {
+        let new = &self.condition;
+        stored(service, &new.type_, &new.status).is_none_or(|known| known.message != new.message)
+    }
+}
+
+fn conditions(service: &Service) -> impl Iterator<Item = &Condition> {
+    service.status.iter().flat_map(|s| s.conditions.iter().flatten())
+}
+
+fn stored<'s>(service: &'s Service, kind: &str, status: &str) -> Option<&'s Condition> {
+    conditions(service).find(|known| known.type_ == kind && known.status == status)
+}
+
+/// Whether a Service has any condition of this controller.
+pub(super) fn has_condition(service: &Service) -> bool {
+    conditions(service).any(|known| TYPES.contains(&&*known.type_))
+}
+
+/// Describes an allocation from the pool. The transition time of [`FROM_POOL`] is the start of the tenure.
+pub(super) fn findings(
+    service: &Service,
+    choice: &Result<Tenure, Refusal>,
+    is_unreachable: bool,
+    now: &Time,
+) -> Vec<Finding> {
+    let condition = |kind: &str, status: &str, reason: &str, message: String| Condition {
+        type_: kind.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message,
+        last_transition_time: stored(service, kind, status)
+            .map_or(now, |known| &known.last_transition_time)
+            .clone(),
+        observed_generation: None,
+    };
+    let warning = |event_reason, condition| Finding {
+        condition,
+        severity: Severity::Warning,
+        event_reason,
+    };
+    let fault = |kind, reason, message| warning(reason, condition(kind, "True", reason, message));
+    let tenure = match choice {
+        Ok(tenure) => tenure,
+        Err(refusal) => {
+            let refused = condition(FROM_POOL, "False", refusal.reason(), refusal.to_string());
+            return vec![warning("AddressNotAllocated", refused)];
+        }
+    };
+    let address = tenure.address;
+    let reason = if tenure.is_guest {
+        GUEST_REASON
+    } else {
+        "Allocated"
+    };
+    let allocated = Condition {
+        last_transition_time: Time(tenure.since),
+        ..condition(FROM_POOL, "True", reason, format!("Assigned address {address}"))
+    };
+    let mut findings = vec![Finding {
+        severity: Severity::Normal,
+        event_reason: "AddressAllocated",
+        condition: allocated,
+    }];
+    let mut refused = tenure.refused_ports();
+    if let Some(first) = refused.next() {
+        let more = match refused.count() {
+            0 => String::new(),
+            count => format!(", and {count} more of this Service's ports"),
+        };
+        let message = format!("another Service holds port {first} of the shared address {address}{more}");
+        findings.push(fault(PORTS_REFUSED, "PortNotAllocated", message));
+    }
+    if is_unreachable {
+        let message = format!(
+            "no ready node has the address {address} or can announce it: run `sudo ip address add {address}/32 dev lo` on a node \
+             and route the address there, or run a node as root in that subnet"
+        );
+        findings.push(fault(UNREACHABLE, "AddressUnreachable", message));
+    }
+    findings
+}
+
+/// Replaces this controller's conditions.
+pub(super) fn set_conditions(status: &mut ServiceStatus, findings: Vec<Finding>) {
+    let mut conditions = status.conditions.take().unwrap_or_default();
+    conditions.retain(|known| !TYPES.contains(&&*known.type_));
+    conditions.extend(findings.into_iter().map(|finding| finding.condition));
+    status.conditions = (!conditions.is_empty()).then_some(conditions);
+}
+
+/// Returns the entry for the address of a node.
+pub(super) fn ingress(ip: String) -> LoadBalancerIngress {
+    LoadBalancerIngress {
+        ip: Some(ip),
+        ip_mode: Some("VIP".into()),
+        ..LoadBalancerIngress::default()
+    }
+}
+
+/// Returns the entry for an address of the pool, which records the ports that the Service holds.
+pub(super) fn pool_ingress(tenure: &Tenure) -> LoadBalancerIngress {
+    let ports = tenure.port_statuses();
+    LoadBalancerIngress {
+        ports: (!ports.is_empty()).then_some(ports),
+        ..ingress(tenure.address.to_string())
+    }
+}
+
+/// Sets the addresses in the status, unless they are unchanged.
+pub(super) fn set_ingress(status: &mut ServiceStatus, wanted: Vec<LoadBalancerIngress>) {
+    let balancer = status.load_balancer.get_or_insert_default();
+    if balancer.ingress.as_deref().unwrap_or_default() != wanted {
+        balancer.ingress = Some(wanted);
+    }
+}
