@@ -12,7 +12,8 @@ use crate::{
     BUILT_IN_CLASS, CONTROLLER, Fault, Kind, Meta,
     certificates::Certificates,
     feed::{Items, encode},
-    listeners::{Listener, Ports},
+    holds,
+    listeners::Listener,
     objects::{Object, Objects, oldest_first},
     spec,
 };
@@ -67,11 +68,12 @@ pub fn class_refusal(class: &spec::Class) -> Option<Fault> {
     })
 }
 
-/// Returns skiff's Gateways, oldest first, and the UIDs of other controllers'.
+/// Returns skiff's Gateways, oldest first, and the UIDs of other controllers'. `previous` is the last result.
 pub fn resolve(
     objects: &Objects,
     certificates: &mut Certificates,
     has_pool: bool,
+    previous: &[Gateway],
 ) -> (Vec<Gateway>, BTreeSet<String>) {
     // The key includes the namespace, because anyone can name any UID as the owner of a Service.
     let addresses = objects.services.iter().filter_map(|(key, service)| {
@@ -106,28 +108,41 @@ pub fn resolve(
         gateways.push(gateway);
     }
     add_listeners(objects, certificates, &mut gateways, has_pool);
+    place_listeners(objects, &mut gateways, previous);
     (gateways, foreign)
 }
 
 /// Places the listeners of all Gateways before those of any ListenerSet, so that a set gains nothing from the age of its Gateway.
+fn place_listeners(objects: &Objects, gateways: &mut [Gateway], previous: &[Gateway]) {
+    let mut ports = holds::reserve(objects, gateways, previous);
+    let mut sets = HashMap::new();
+    for gateway in gateways {
+        ports.place(&mut gateway.listeners);
+        sets.extend(gateway.sets.iter_mut().map(|set| (set.object.meta.key(), set)));
+    }
+    for object in oldest_first(&objects.listener_sets) {
+        if let Some(set) = sets.get_mut(&object.meta.key()) {
+            ports.place(&mut set.listeners);
+        }
+    }
+}
+
+/// Gives the Gateways their own listeners and their ListenerSets.
 fn add_listeners(
     objects: &Objects,
     certificates: &mut Certificates,
     gateways: &mut [Gateway],
     has_pool: bool,
 ) {
-    let mut ports = Ports::default();
-    let mut place = |gateway: &Gateway, owner: (Kind, &Meta), specs: &[spec::Listener]| {
+    let mut resolve = |gateway: &Gateway, owner: (Kind, &Meta), specs: &[spec::Listener]| {
         let is_alone = has_pool || !gateway.is_served;
         let scope = if is_alone { &gateway.meta().uid } else { "" };
-        let new = |spec| Listener::new(objects, certificates, &gateway.object, owner, spec);
-        let mut listeners: Vec<_> = specs.iter().map(new).collect();
-        ports.place(scope, gateway.meta(), &owner.1.namespace, &mut listeners);
-        listeners
+        let new = |spec| Listener::new(objects, certificates, &gateway.object, owner, scope, spec);
+        specs.iter().map(new).collect::<Vec<_>>()
     };
     let mut by_key = HashMap::new();
     for gateway in gateways {
-        gateway.listeners = place(
+        gateway.listeners = resolve(
             gateway,
             (Kind::Gateway, gateway.meta()),
             &gateway.object.spec.listeners,
@@ -142,7 +157,7 @@ fn add_listeners(
         let allowed = &gateway.object.spec.allowed_listeners.namespaces;
         let is_allowed = objects.admits(allowed, "None", &gateway.meta().namespace, namespace);
         let specs = if is_allowed { &set.spec.listeners[..] } else { &[] };
-        let listeners = place(gateway, (Kind::ListenerSet, &set.meta), specs);
+        let listeners = resolve(gateway, (Kind::ListenerSet, &set.meta), specs);
         gateway.sets.push(ListenerSet {
             object: Arc::clone(set),
             listeners,

@@ -3,6 +3,7 @@
 //! The main path is [`Resolver::resolve`] in `resolver.rs`. The crate's terms:
 //! - An *item* is one keyed entry of the nodes' configuration: a listener, a route, a certificate or a set of CAs.
 //! - A *fault* is the reason and message of a condition that reports a problem.
+//! - A *claim* is a listener's request for a host name on a port, and a *hold* is a claim that has been granted.
 //! - A *binding* is a resolved route, and the *frame* is the part of a resolution that does not depend on routes.
 //!
 //! ```text
@@ -13,11 +14,15 @@
 mod certificates;
 mod feed;
 mod gateways;
+#[cfg(test)]
+mod histories;
+mod holds;
 mod hostname;
 mod kind;
 mod listeners;
 mod objects;
 mod policies;
+mod ports;
 mod resolver;
 mod routes;
 mod spec;

@@ -1,22 +1,14 @@
-//! Validates listeners: each by itself, and against the earlier listeners on its port.
-
-use std::collections::HashMap;
+//! Validates each listener by itself. `ports` decides between listeners.
 
 use skiff_protocol::gateway::{Clients, Protocol};
 
 use crate::{
     Fault, Kind, Meta,
     certificates::Certificates,
-    hostname,
     objects::{Object, Objects},
+    ports::Claim,
     spec,
 };
-
-/// Limits on what the Gateways and ListenerSets of one namespace make every node hold.
-const NAMESPACE_LISTENERS: usize = 1024;
-const NAMESPACE_PORTS: usize = 128;
-/// The most ports in a cluster, because a node's report on all of them must fit into an annotation.
-const CLUSTER_PORTS: usize = 768;
 
 /// A listener of a Gateway or ListenerSet.
 #[derive(Clone, Default, PartialEq)]
@@ -33,16 +25,20 @@ pub struct Listener {
     /// Why the listener is not accepted.
     pub refusal: Option<Fault>,
     pub unresolved: Option<Fault>,
+    /// The port and host name that the listener asks for; `None` if its protocol is not supported.
+    pub claim: Option<Claim>,
     /// Whether the listener holds its host name on its port. A listener without certificates or CAs still does, and refuses its clients.
     pub has_port: bool,
 }
 
 impl Listener {
+    /// Resolves a listener of `owner`. Listeners with the same `scope` share their addresses.
     pub fn new(
         objects: &Objects,
         certificates: &mut Certificates,
         gateway: &Object<spec::Gateway>,
         (kind, owner): (Kind, &Meta),
+        scope: &str,
         spec: &spec::Listener,
     ) -> Self {
         let protocol = protocol(spec);
@@ -58,6 +54,15 @@ impl Listener {
             listener.refusal = Some(Fault::new("UnsupportedProtocol", message));
             return listener;
         };
+        listener.claim = Some(Claim {
+            port: spec.port,
+            protocol,
+            hostname: spec.hostname.clone(),
+            gateway: gateway.meta.uid.clone(),
+            scope: scope.to_owned(),
+            namespace: owner.namespace.clone(),
+            is_of_set: kind == Kind::ListenerSet,
+        });
         if protocol.terminates_tls() {
             listener.resolve_certificates(objects, certificates, kind, &owner.namespace);
             listener.resolve_clients(objects, certificates, gateway);
@@ -173,113 +178,4 @@ fn protocol(spec: &spec::Listener) -> Option<Protocol> {
             _ => return None,
         },
     )
-}
-
-/// A listener's hold on a port.
-struct Claim {
-    protocol: Protocol,
-    host: String,
-    gateway_uid: String,
-    /// The namespace of the Gateway or ListenerSet.
-    namespace: String,
-}
-
-impl Claim {
-    fn of(gateway: &Meta, namespace: &str, listener: &Listener) -> Option<Self> {
-        Some(Self {
-            protocol: listener.protocol?,
-            host: listener.spec.hostname.clone(),
-            gateway_uid: gateway.uid.clone(),
-            namespace: namespace.to_owned(),
-        })
-    }
-
-    /// Returns the conflict with an earlier claim. The message is for a tenant, so it does not name the other tenant.
-    fn conflict(&self, earlier: &Self) -> Option<Fault> {
-        let can_share = |is: fn(Protocol) -> bool| is(self.protocol) && is(earlier.protocol);
-        if !can_share(Protocol::is_tls) && !can_share(|protocol| protocol == Protocol::Http) {
-            return Some(Fault::new(
-                "ProtocolConflict",
-                "another listener has this port, and their protocols cannot share it",
-            ));
-        }
-        let message = if self.host == earlier.host {
-            "another listener has this port and host name"
-        } else if self.namespace != earlier.namespace
-            && self.gateway_uid != earlier.gateway_uid
-            && hostname::covers(&earlier.host, &self.host)
-        {
-            "a Gateway of another namespace covers this host name on this port"
-        } else {
-            return None;
-        };
-        Some(Fault::new("HostnameConflict", message))
-    }
-}
-
-/// Allocates ports to listeners, first come, first served.
-#[derive(Default)]
-pub struct Ports {
-    /// The claims by address scope, port, and whether the port is UDP.
-    claims: HashMap<(String, u16, bool), Vec<Claim>>,
-    /// The numbers of listeners and ports by namespace.
-    used: HashMap<String, (usize, usize)>,
-}
-
-impl Ports {
-    /// Places the listeners of one object in `namespace`. Listeners with the same `scope` share their addresses.
-    pub fn place(&mut self, scope: &str, gateway: &Meta, namespace: &str, listeners: &mut [Listener]) {
-        let port = |listener: &Listener| (scope.to_owned(), listener.spec.port, listener.is_udp());
-        let mut candidates = Vec::new();
-        for (index, listener) in listeners.iter_mut().enumerate() {
-            let Some(claim) = Claim::of(gateway, namespace, listener) else {
-                continue;
-            };
-            let mut earlier = self.claims.get(&port(listener)).into_iter().flatten();
-            match earlier.find_map(|earlier| claim.conflict(earlier)) {
-                Some(fault) => listener.refusal = Some(fault),
-                None => candidates.push((index, port(listener), claim)),
-            }
-        }
-        // If listeners of one object conflict, the specification allows no winner.
-        let conflicts = candidates.iter().map(|(index, port, claim)| {
-            let mut siblings = candidates
-                .iter()
-                .filter(|other| other.0 != *index && other.1 == *port);
-            siblings.find_map(|(_, _, other)| claim.conflict(other))
-        });
-        let conflicts: Vec<_> = conflicts.collect();
-        for ((index, port, claim), conflict) in candidates.into_iter().zip(conflicts) {
-            let placed = match conflict {
-                Some(fault) => Err(fault),
-                None => self.charge(namespace, !self.claims.contains_key(&port)),
-            };
-            match placed {
-                Err(fault) => listeners[index].refusal = Some(fault),
-                Ok(()) => {
-                    listeners[index].has_port = true;
-                    self.claims.entry(port).or_default().push(claim);
-                }
-            }
-        }
-    }
-
-    fn charge(&mut self, namespace: &str, is_new_port: bool) -> Result<(), Fault> {
-        let (listeners, ports) = self.used.entry(namespace.to_owned()).or_default();
-        let limit = if *listeners == NAMESPACE_LISTENERS {
-            format!("{NAMESPACE_LISTENERS} listeners in a namespace")
-        } else if is_new_port && *ports == NAMESPACE_PORTS {
-            format!("{NAMESPACE_PORTS} ports in a namespace")
-        } else if is_new_port && self.claims.len() == CLUSTER_PORTS {
-            format!("{CLUSTER_PORTS} ports in a cluster")
-        } else {
-            *listeners += 1;
-            *ports += usize::from(is_new_port);
-            return Ok(());
-        };
-        Err(Fault::new(
-            "PortUnavailable",
-            format!("the limit of {limit} is reached"),
-        ))
-    }
 }

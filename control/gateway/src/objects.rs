@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::IpAddr,
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use skiff_protocol::names::load_balancer::FROM_POOL;
 use crate::{
     Fault, Kind,
     certificates::Source,
+    holds::Verdict,
     spec::{self, Labels, Reference},
 };
 
@@ -65,6 +66,7 @@ pub struct Object<S> {
     pub spec: S,
     /// The whole object, in bytes that are shared with the store.
     json: Bytes,
+    verdicts: OnceLock<Vec<Verdict>>,
 }
 
 impl<S: DeserializeOwned + Default> Object<S> {
@@ -74,7 +76,19 @@ impl<S: DeserializeOwned + Default> Object<S> {
             spec: Option<S>,
         }
         let spec = serde_json::from_slice::<Part<S>>(&json)?.spec.unwrap_or_default();
-        Ok(Self { meta, spec, json })
+        Ok(Self {
+            meta,
+            spec,
+            json,
+            verdicts: OnceLock::new(),
+        })
+    }
+}
+
+impl<S> Object<S> {
+    /// Returns the stored decisions about the listeners of a Gateway or ListenerSet.
+    pub fn verdicts(&self) -> &[Verdict] {
+        self.verdicts.get_or_init(|| Verdict::read_all(&self.status()))
     }
 
     /// Decodes the stored status; null if there is none.

@@ -16,6 +16,7 @@ use crate::{
     certificates::{Certificates, Source},
     feed::{Items, Snapshot},
     gateways::{self, Parents},
+    holds,
     objects::{ByKey, Object, Objects, Service},
     policies::Policies,
     routes::{self, Binding, Patterns, Scope},
@@ -88,7 +89,8 @@ struct Frame {
     policies: Policies,
     certificates: Certificates,
     items: Items,
-    class_updates: Vec<Arc<Update>>,
+    /// The statuses of classes, and of objects that must give up their holds.
+    updates: Vec<Arc<Update>>,
 }
 
 /// The changes since the last resolution.
@@ -113,6 +115,8 @@ pub struct Resolver {
     /// Whether there has been a resolution. The first must have all routes, so until then no change is staged.
     has_resolved: bool,
     frame: Frame,
+    /// The Gateways that nodes got last, which may be those of an earlier resolver.
+    served: Arc<[Gateway]>,
     changes: Changes,
     snapshot: Arc<Snapshot>,
 }
@@ -127,6 +131,9 @@ impl Resolver {
         Self {
             has_pool,
             snapshot,
+            served: previous
+                .map(|previous| Arc::clone(&previous.gateways))
+                .unwrap_or_default(),
             ..Self::default()
         }
     }
@@ -273,13 +280,15 @@ impl Resolver {
     pub fn resolve(&mut self, now: &str) -> Resolution {
         self.has_resolved = true;
         if self.changes.frame {
-            let old = mem::replace(&mut self.frame, Frame::new(&self.objects, self.has_pool, now));
+            let new = Frame::new(&self.objects, self.has_pool, &self.served, now);
+            self.served = Arc::clone(&new.gateways);
+            let old = mem::replace(&mut self.frame, new);
             self.changes.all_routes |=
                 old.parents != self.frame.parents || old.policies != self.frame.policies;
         }
         self.bind_routes(now);
         let frame = &self.frame;
-        let (mut items, mut updates) = (frame.items.clone(), frame.class_updates.clone());
+        let (mut items, mut updates) = (frame.items.clone(), frame.updates.clone());
         items.reserve(self.snapshot.items.len());
         let mut attached: BTreeMap<&str, usize> = BTreeMap::new();
         let mut ancestors: HashMap<&str, BTreeSet<&str>> = HashMap::new();
@@ -391,9 +400,9 @@ fn replace<S: DeserializeOwned + Default>(
 }
 
 impl Frame {
-    fn new(objects: &Objects, has_pool: bool, now: &str) -> Self {
+    fn new(objects: &Objects, has_pool: bool, previous: &[Gateway], now: &str) -> Self {
         let (mut certificates, mut items) = (Certificates::default(), Items::new());
-        let (gateways, foreign) = gateways::resolve(objects, &mut certificates, has_pool);
+        let (gateways, foreign) = gateways::resolve(objects, &mut certificates, has_pool, previous);
         for gateway in &gateways {
             gateway.add_items(&certificates.items, &mut items);
         }
@@ -404,7 +413,10 @@ impl Frame {
         Self {
             parents: gateways.iter().flat_map(Gateway::parents).collect(),
             policies: Policies::resolve(objects, &mut certificates),
-            class_updates: classes.map(Arc::new).collect(),
+            updates: classes
+                .chain(holds::releases(objects, &gateways))
+                .map(Arc::new)
+                .collect(),
             gateways: gateways.into(),
             foreign_gateways: Arc::new(foreign),
             certificates,

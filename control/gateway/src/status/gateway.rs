@@ -7,7 +7,8 @@ use skiff_protocol::gateway::{Protocol, Report};
 
 use super::{Condition, Fault, Update, list, merge};
 use crate::{
-    GROUP, Gateway, Kind, Meta, Resolution, gateways::ListenerSet, hostname::covers, listeners::Listener,
+    GROUP, Gateway, Kind, Meta, Resolution, gateways::ListenerSet, holds, hostname::covers,
+    listeners::Listener,
 };
 
 /// The API's limit on `status.addresses`.
@@ -199,6 +200,10 @@ impl Builder<'_> {
                 name: "Conflicted",
                 holds: conflict.is_some(),
                 detail: conflict.unwrap_or(Fault::new("NoConflicts", "")),
+            },
+            match holds::record(listener) {
+                Some(record) => Condition::with(holds::CONDITION, Fault::new("Held", record)),
+                None => Condition::unless(holds::CONDITION, Some(&Fault::new("NotHeld", ""))),
             },
         ];
         let is_https = |one: &Listener| one.has_port && one.protocol == Some(Protocol::Https);
