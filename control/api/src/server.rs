@@ -138,6 +138,7 @@ impl Server {
             join: config.join,
             members: config.members,
             // The leader counts relayed reads among this member's connections, and Raft's connections must still fit.
+            strangers: Default::default(),
             relayed_reads: RelayedReads::new(listener::connection_share() / 2),
             audit: match &config.audit {
                 Some(config) => Some(Arc::new(audit::Audit::open(config, &tasks)?)),

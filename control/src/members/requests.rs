@@ -96,18 +96,25 @@ impl Membership {
     }
 
     async fn join(&self, body: &[u8]) -> Result<Value, Status> {
-        let request: JoinRequest = parse_json(body)
-            .and_then(serde_json::from_value)
-            .map_err(|error| Status::bad_request(format!("invalid request: {error}")))?;
-        if !self.admits(&request.token, Role::Server).await? {
+        /// The only field that is parsed before the sender is known, because parsed JSON can be a hundred times its text.
+        #[derive(Deserialize)]
+        struct Credential {
+            token: String,
+        }
+        let invalid = |error| Status::bad_request(format!("invalid request: {error}"));
+        let Credential { token } = serde_json::from_slice(body).map_err(invalid)?;
+        if !self.admits(&token, Role::Server).await? {
             let mut status = Status::unauthorized();
-            status.message = if self.admits(&request.token, Role::Agent).await? {
+            status.message = if self.admits(&token, Role::Agent).await? {
                 "this is a node token; servers need the one that `skiff token --server` prints".into()
             } else {
                 "the token is not valid, has expired or was revoked".into()
             };
             return Err(status);
         }
+        let request: JoinRequest = parse_json(body)
+            .and_then(serde_json::from_value)
+            .map_err(invalid)?;
         for (setting, theirs) in request.fixed.as_object().into_iter().flatten() {
             let ours = &self.fixed[setting];
             if !theirs.is_null() && theirs != ours {

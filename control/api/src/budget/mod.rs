@@ -8,6 +8,7 @@
 
 pub(crate) mod parsed;
 pub(crate) mod relayed;
+pub(crate) mod strangers;
 
 use std::{
     collections::HashMap,

@@ -5,6 +5,7 @@ mod authz;
 mod peer;
 
 use std::{
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -22,7 +23,7 @@ pub(crate) use peer::Peer;
 use crate::{
     app::App,
     audit::Trail,
-    budget::Pool,
+    budget::{Pool, strangers::Stranger},
     connection::{backlog, timeouts::Hold},
     handlers::{join, members, stream::leader},
     images,
@@ -73,6 +74,11 @@ fn shortened(text: &str) -> &str {
 
 async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &mut Hold) -> Response<Body> {
     let begun = Instant::now();
+    let sender = if peer.certificate.key.is_empty() {
+        Stranger::new(peer.address.ip(), &request)
+    } else {
+        Stranger::certified(peer.address.ip())
+    };
     let query = Query::parse(request.uri().query().unwrap_or_default());
     let info = Arc::new(RequestInfo::parse(request.method(), request.uri().path(), &query));
     // The query and these headers choose the format of a failure.
@@ -109,11 +115,15 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
     );
     let warnings = Warnings::collecting();
     let mut class = None;
-    let answered = async {
+    let work = async {
         let (mut call, member) = admitted.await?;
         call.warnings = warnings.clone();
+        let is_anonymous = call.user.is_in("system:unauthenticated");
+        if !is_anonymous {
+            sender.identify();
+        }
         // Anonymous users reach resources only through a role that an administrator has bound to them.
-        if call.info.is_resource || !call.user.is_in("system:unauthenticated") {
+        if call.info.is_resource || !is_anonymous {
             hold.engage(&call.budget)?;
         }
         let budget = call.budget.clone();
@@ -141,15 +151,24 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
         backlog::charge(&mut response, &budget, info.verb == "list").await?;
         Ok(response)
     };
-    let mut response = match answered.await {
+    let answered = app.strangers.serve(&sender, pin!(work)).await;
+    let mut response = match answered {
         Ok(response) => response,
         Err(status) => {
             let headers = format_headers.into_iter().flatten().collect();
             let query = Query::parse(uri.query().unwrap_or_default());
-            let mut response = match images::is_distribution(&info.path) {
-                true => images::failure(&status),
-                false => response::failure(&status, &headers, &query),
+            let failure = |status: &Status| match images::is_distribution(&info.path) {
+                true => images::failure(status),
+                false => response::failure(status, &headers, &query),
             };
+            let mut response = failure(&status);
+            if status.code == 403
+                && let Err(status) = app
+                    .strangers
+                    .charge_refusal(peer.address.ip(), response.body_mut())
+            {
+                response = failure(&status);
+            }
             // hyper closes the connection unless the rest of the body has arrived, and a client must not reuse it.
             if has_http1_body && !is_read.load(Ordering::Relaxed) {
                 response

@@ -1,5 +1,6 @@
 //! The listener: accepts connections, does the TLS handshake, and passes each HTTP request to the filters.
 
+mod metered;
 mod node_socket;
 
 use std::{
@@ -20,10 +21,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::task::TaskTracker;
 
+use metered::Metered;
 use node_socket::NodeSocket;
 
 use crate::{
     app::App,
+    budget::strangers::{HTTP1_BUFFER, HTTP2_WINDOW},
     connection::{
         anonymous::{Anonymous, Slot},
         backlog::Backlogs,
@@ -42,9 +45,6 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
     .with_retries(3);
-/// Buffer limit of an HTTP/1 connection, for unsent response data and for a request's headers. Buffered watch events are mostly
-/// shared between connections.
-const HTTP1_BUFFER: usize = 128 << 10;
 /// Limit on the path, query and headers of an HTTP/2 request: as much as HTTP/1 takes.
 const HTTP2_HEADERS: u32 = HTTP1_BUFFER as u32;
 /// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
@@ -110,7 +110,7 @@ async fn connection(
     acceptor: TlsAcceptor,
     app: Arc<App>,
 ) {
-    let mut tls = match handshake(stream, &acceptor, app.timeouts.handshake).await {
+    let mut tls = match handshake(stream, &slot, &acceptor, app.timeouts.handshake).await {
         Ok(tls) => Box::new(tls),
         Err(error) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
     };
@@ -125,7 +125,7 @@ async fn connection(
         let stream: BoxStream = if remote.is_node() {
             let (socket, session) = tls.get_ref();
             if session.alpn_protocol() == Some(b"h2") {
-                let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(NODE_UNSENT);
+                let _ = socket2::SockRef::from(&socket.stream).set_tcp_notsent_lowat(NODE_UNSENT);
             }
             Box::new(NodeSocket::new(tls, remote.clone()))
         } else {
@@ -136,7 +136,7 @@ async fn connection(
     // A member's connection moves to its own runtime, because Raft's messages must not wait behind clients.
     let same = app.clone();
     let moved = async move {
-        if let Err(error) = register_here(tls.get_mut().0) {
+        if let Err(error) = register_here(&mut tls.get_mut().0.stream) {
             tracing::debug!(%peer, %error, "a member's connection is polled among those of clients");
         }
         serve(tls, remote, Some(slot), same).await;
@@ -146,12 +146,14 @@ async fn connection(
 
 async fn handshake(
     stream: std::net::TcpStream,
+    slot: &Slot,
     acceptor: &TlsAcceptor,
     timeout: Duration,
-) -> io::Result<TlsStream<TcpStream>> {
+) -> io::Result<TlsStream<Metered>> {
     let stream = TcpStream::from_std(stream)?;
     let _ = stream.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+    let stream = Metered::new(stream, slot.meter());
     let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)));
     tokio::time::timeout(timeout, handshake).await?
 }
@@ -184,13 +186,18 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
     let peer = remote.address;
     let stop = app.stop.clone();
     let (revoking, key) = (app.clone(), remote.clone());
+    let meter = slot.as_ref().map(Slot::meter);
     let (timeouts, activity) = (app.timeouts, Activity::new(slot));
     let backlogs = Arc::new(Backlogs::default());
     let (requests, responses) = (activity.clone(), backlogs.clone());
     let service = service_fn(move |request| {
         let (app, remote, responses) = (app.clone(), remote.clone(), responses.clone());
         let mut hold = Hold::new(requests.clone());
+        let meter = meter.as_ref().filter(|meter| meter.is_anonymous()).cloned();
         async move {
+            if let Some(meter) = &meter {
+                meter.settle();
+            }
             // The future is boxed, or its memory would stay with the connection, which a watch keeps open for hours.
             let mut answer = Box::pin(filters::handle(app.clone(), request, &remote, &mut hold)).await;
             if answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
@@ -198,6 +205,9 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
             }
             if let Some(relayed) = answer.extensions_mut().remove::<Relayed>() {
                 serve_relayed(relayed, remote, &app);
+            }
+            if let Some(meter) = &meter {
+                meter.count_unsent(answer.body_mut());
             }
             Ok::<_, std::convert::Infallible>(responses.send(answer, hold))
         }
@@ -213,6 +223,7 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
         .timer(TokioTimer::new())
         .max_concurrent_streams(HTTP2_STREAMS)
         .max_pending_accept_reset_streams(HTTP2_STREAMS as usize)
+        .initial_stream_window_size(HTTP2_WINDOW)
         .max_header_list_size(HTTP2_HEADERS)
         .keep_alive_interval(Duration::from_secs(30));
     // The socket keeps the connection's place in its tenant's budget, also once it is upgraded.

@@ -12,12 +12,10 @@ use std::{
 };
 
 use skiff_socket::DeadPeerDetector;
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
+use super::Metered;
 use crate::filters::Peer;
 
 /// How long a node may leave data unacknowledged. A running agent closes its end sooner, and one on a paused machine redials when it
@@ -26,13 +24,13 @@ const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A connection from a node.
 pub(super) struct NodeSocket {
-    tls: Box<TlsStream<TcpStream>>,
+    tls: Box<TlsStream<Metered>>,
     peer: Arc<Peer>,
     detector: DeadPeerDetector,
 }
 
 impl NodeSocket {
-    pub(super) fn new(tls: Box<TlsStream<TcpStream>>, peer: Arc<Peer>) -> Self {
+    pub(super) fn new(tls: Box<TlsStream<Metered>>, peer: Arc<Peer>) -> Self {
         let detector = DeadPeerDetector::new(DEAD_PEER_TIMEOUT);
         Self { tls, peer, detector }
     }
@@ -47,9 +45,9 @@ impl AsyncRead for NodeSocket {
         let Self { tls, peer, detector } = self.get_mut();
         let read = Pin::new(&mut *tls).poll_read(cx, buffer);
         if read.is_pending() && peer.is_upgraded.load(Ordering::Relaxed) {
-            ready!(detector.poll_gone(cx, tls.get_ref().0));
+            ready!(detector.poll_gone(cx, &tls.get_ref().0.stream));
             // The shutdown also fails the writes, which may be waiting for room.
-            let _ = socket2::SockRef::from(tls.get_ref().0).shutdown(std::net::Shutdown::Both);
+            let _ = socket2::SockRef::from(&tls.get_ref().0.stream).shutdown(std::net::Shutdown::Both);
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         read

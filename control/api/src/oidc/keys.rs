@@ -1,7 +1,7 @@
 //! Discovers an issuer, and keeps its keys current.
 //!
 //! One task makes all requests to the issuer. Only a token with an unknown key waits for it, so an issuer that is down delays no other
-//! request.
+//! request. Such a token keeps only its text, and its request is charged to [`Strangers`](crate::budget::strangers::Strangers).
 
 use std::{
     sync::{
@@ -68,6 +68,14 @@ struct Fetched {
     error: Option<String>,
 }
 
+/// The verdict on a token by the keys that were known when it arrived.
+pub(super) struct Attempt {
+    verdict: Result<User, OidcError>,
+    /// The number of the first fetch that begins after the token's arrival.
+    next: u64,
+    fetched: watch::Receiver<Fetched>,
+}
+
 /// The keys of one issuer.
 pub(super) struct IssuerKeys {
     issuer: Issuer,
@@ -93,20 +101,33 @@ impl IssuerKeys {
         }
     }
 
-    /// Returns the user of one of this issuer's tokens. An unknown key causes a fetch.
-    pub(super) async fn verify(
+    /// Verifies one of this issuer's tokens with the known keys.
+    pub(super) fn attempt(&self, authenticator: &Authenticator, token: &Unverified<'_>) -> Attempt {
+        Attempt {
+            // A fetch that is under way may have been answered before the key was published.
+            next: self.begun.load(Ordering::SeqCst) + 1,
+            fetched: self.fetched.subscribe(),
+            verdict: self.verify(authenticator, token),
+        }
+    }
+
+    fn verify(&self, authenticator: &Authenticator, token: &Unverified<'_>) -> Result<User, OidcError> {
+        let keys = self.fetched.borrow().keys.clone();
+        authenticator.verify(token, &keys, meta::now())
+    }
+
+    /// Returns the user of the token of `attempt`; `None` if `token` is no JWT. An unknown key causes a fetch.
+    pub(super) async fn conclude(
         &self,
+        attempt: Attempt,
         authenticator: &Authenticator,
-        token: &Unverified<'_>,
-    ) -> Result<User, VerifyError> {
-        // A fetch that is under way may have been answered before the key was published.
-        let next = self.begun.load(Ordering::SeqCst) + 1;
-        let verify = || {
-            let keys = self.fetched.borrow().keys.clone();
-            authenticator.verify(token, &keys, meta::now())
-        };
-        let mut fetched = self.fetched.subscribe();
-        let mut verdict = verify();
+        token: &[u8],
+    ) -> Option<Result<User, VerifyError>> {
+        let Attempt {
+            mut verdict,
+            next,
+            mut fetched,
+        } = attempt;
         let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
         if verdict == Err(OidcError::UnknownKey) {
             self.wanted.notify_one();
@@ -116,18 +137,18 @@ impl IssuerKeys {
                 .await
                 .is_err()
             {
-                return Err(VerifyError::Timeout);
+                return Some(Err(VerifyError::Timeout));
             }
             let is_last = fetched.borrow().count >= next;
-            verdict = verify();
+            verdict = self.verify(authenticator, &Unverified::parse(token)?);
             if is_last {
                 break;
             }
         }
-        verdict.map_err(|error| match (error, &fetched.borrow().error) {
+        Some(verdict.map_err(|error| match (error, &fetched.borrow().error) {
             (OidcError::UnknownKey, Some(cause)) => VerifyError::NoKeys(cause.clone()),
             (error, _) => VerifyError::Invalid(error),
-        })
+        }))
     }
 
     /// Keeps the keys current, until the future is dropped.

@@ -99,12 +99,15 @@ impl Oidc {
 
     /// Returns the user or the reason for a refusal; `None` if the token names none of the issuers.
     pub(crate) async fn verify(&self, token: &[u8]) -> Option<Result<User, VerifyError>> {
-        let token = Unverified::parse(token)?;
         let issuers = self.issuers.load_full();
-        let (authenticator, keys) = issuers
-            .iter()
-            .find(|(authenticator, _)| authenticator.recognizes(&token))?;
-        Some(keys.verify(authenticator, &token).await)
+        let (authenticator, keys, attempt) = {
+            let parsed = Unverified::parse(token)?;
+            let (authenticator, keys) = issuers
+                .iter()
+                .find(|(authenticator, _)| authenticator.recognizes(&parsed))?;
+            (authenticator, keys, keys.attempt(authenticator, &parsed))
+        };
+        keys.conclude(attempt, authenticator, token).await
     }
 
     /// Keeps the issuers and their keys current, until the future is dropped.

@@ -9,6 +9,8 @@ mod mapping;
 #[cfg(test)]
 mod tests;
 
+use std::marker::PhantomData;
+
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::Value;
 
@@ -80,12 +82,16 @@ pub enum OidcError {
 }
 
 /// A token whose signature has not been checked.
+///
+/// Its claims can take a hundred times the memory of its text, and anyone can send one. It is not `Send`, so that no request can keep it
+/// while it waits.
 pub struct Unverified<'a> {
     header: Value,
     claims: Value,
     /// The encoded header and claims.
     signed: &'a str,
     signature: &'a str,
+    _not_send: PhantomData<*const ()>,
 }
 
 impl<'a> Unverified<'a> {
@@ -102,6 +108,7 @@ impl<'a> Unverified<'a> {
             claims: parse(claims)?,
             signed,
             signature,
+            _not_send: PhantomData,
         })
     }
 }

@@ -3,8 +3,12 @@
 use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
-use http::Response;
-use http_body_util::Full;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use http::{Request, Response};
+use http_body::Frame;
+use http_body_util::{Full, StreamBody};
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use jsonwebtoken::{Algorithm, EncodingKey, Header, jwk::Jwk};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -219,6 +223,47 @@ async fn the_issuers_of_a_file_work_together_and_follow_its_changes() -> anyhow:
     })
     .await?;
     assert_eq!(name(&ci_token).await?, Value::Null);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_that_waits_is_refused_and_locks_out_no_known_key() -> anyhow::Result<()> {
+    let (issuer, dir) = (Issuer::start().await?, tempfile::tempdir()?);
+    let ((key, known), (_, unknown)) = (issuer.key("1")?, issuer.key("2")?);
+    *issuer.published.lock() = vec![key];
+    let store = skiff_store::Store::open(skiff_store::Config::new(dir.path())).await?;
+    let cluster = start(&store, flags(&issuer.url, issuer.ca_file.path())).await?;
+    let stream = TokioIo::new(cluster.client(None)?.handshake().await?);
+    let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+    tokio::spawn(connection);
+    // A body that never ends has the cost of a full window, so a few requests fill the share of this address.
+    let send = |method: &str, path: &str, token: Option<&str>| {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("https://127.0.0.1{path}"));
+        if let Some(token) = token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
+        let body = StreamBody::new(futures::stream::pending::<hyper::Result<Frame<Bytes>>>());
+        sender.clone().send_request(request.body(body).unwrap())
+    };
+    assert_eq!(send("GET", "/api", Some(&known)).await?.status(), 200);
+    let mut joins: FuturesUnordered<_> = (0..9).map(|_| send("POST", "/skiff/v1/join", None)).collect();
+    assert_eq!(joins.next().await.unwrap()?.status(), 429);
+
+    let refused = send("GET", "/api", Some(&unknown)).await?;
+    assert_eq!(
+        (refused.status().as_u16(), &refused.headers()["retry-after"]),
+        (429, &1.into())
+    );
+    assert_eq!(send("GET", "/api", Some(&known)).await?.status(), 200);
+    assert_eq!(send("GET", "/livez", None).await?.status(), 200);
+    drop(joins);
+    eventually("an unknown key may wait again", async || {
+        Ok(send("GET", "/api", Some(&unknown)).await?.status() == 401)
+    })
+    .await?;
     cluster.stop().await;
     Ok(())
 }
