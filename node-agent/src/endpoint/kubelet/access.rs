@@ -17,7 +17,8 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use tokio::sync::Semaphore;
+use skiff_socket::budget::Holder;
+use skiff_tasks::shares::{Limiter, Limits};
 
 /// How long a positive answer is reused, which is how long revoked access may last.
 const ALLOWED_TTL: Duration = Duration::from_secs(60);
@@ -40,7 +41,8 @@ pub(super) enum ReviewError {
 pub(super) struct Access {
     client: Client,
     node: String,
-    reviews: Semaphore,
+    /// Shared by client address for tokens, and by user for access. A forged token can hold its review for seconds.
+    reviews: Limiter,
     /// By hash of the token.
     users: Cache<[u8; 32], UserInfo>,
     /// By hash of the review.
@@ -52,14 +54,18 @@ impl Access {
         Self {
             client,
             node,
-            reviews: Semaphore::new(CONCURRENT_REVIEWS),
+            reviews: Limiter::new(Limits::new(CONCURRENT_REVIEWS)),
             users: Cache::new(),
             grants: Cache::new(),
         }
     }
 
     /// Returns the user of the request's bearer token; `None` without a valid one.
-    pub async fn authenticate(&self, headers: &HeaderMap) -> Result<Option<UserInfo>, ReviewError> {
+    pub async fn authenticate(
+        &self,
+        client: Holder,
+        headers: &HeaderMap,
+    ) -> Result<Option<UserInfo>, ReviewError> {
         let Some(token) = bearer_token(headers) else {
             return Ok(None);
         };
@@ -67,7 +73,9 @@ impl Access {
         if let Some(known) = self.users.get(&key, Instant::now()) {
             return Ok(known);
         }
-        let review: TokenReview = self.review(json!({ "token": token })).await?;
+        let review: TokenReview = self
+            .review(&format!("{client:?}"), json!({ "token": token }))
+            .await?;
         let status = review.status.filter(|status| status.authenticated == Some(true));
         let user = status.and_then(|status| status.user);
         self.users.put(key, user.clone(), Instant::now());
@@ -86,7 +94,8 @@ impl Access {
         if let Some(known) = self.grants.get(&key, Instant::now()) {
             return Ok(known.is_some());
         }
-        let review: SubjectAccessReview = self.review(spec).await?;
+        let name = user.username.as_deref().unwrap_or_default();
+        let review: SubjectAccessReview = self.review(name, spec).await?;
         let is_allowed = review.status.is_some_and(|status| status.allowed);
         self.grants.put(key, is_allowed.then_some(()), Instant::now());
         Ok(is_allowed)
@@ -94,6 +103,7 @@ impl Access {
 
     async fn review<K: k8s_openapi::Resource + DeserializeOwned>(
         &self,
+        tenant: &str,
         spec: Value,
     ) -> Result<K, ReviewError> {
         let body = json!({"apiVersion": K::API_VERSION, "kind": K::KIND, "spec": spec});
@@ -101,7 +111,7 @@ impl Access {
             .header(header::CONTENT_TYPE, "application/json")
             .body(body.to_string().into_bytes());
         let ask = async {
-            let _turn = self.reviews.acquire().await;
+            let _turn = self.reviews.acquire(tenant).await;
             self.client
                 .request(request.map_err(kube::Error::HttpError)?)
                 .await
@@ -191,6 +201,37 @@ mod tests {
         );
         assert_eq!(cache.get(&1000, now + DENIED_TTL), None);
         assert_eq!(cache.get(&0, now + ALLOWED_TTL), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn forged_tokens_whose_reviews_hang_delay_no_other_address() {
+        let server = tower::service_fn(|request: http::Request<kube::client::Body>| async {
+            if request
+                .into_body()
+                .collect_bytes()
+                .await?
+                .windows(6)
+                .any(|text| text == b"forged")
+            {
+                std::future::pending::<()>().await;
+            }
+            let review = json!({"spec": {"token": ""}, "status": {"authenticated": true, "user": {}}});
+            Ok::<_, kube::Error>(http::Response::new(kube::client::Body::from(
+                review.to_string().into_bytes(),
+            )))
+        });
+        let access = Access::new(Client::new(server, ""), "node".into());
+        let ask = async |client: u8, token: &str| {
+            let headers = HeaderMap::from_iter([(header::AUTHORIZATION, token.parse().unwrap())]);
+            access
+                .authenticate(Holder::outside([192, 0, 2, client].into()), &headers)
+                .await
+        };
+        tokio::select! {
+            biased;
+            _ = futures::future::join_all((0..30).map(|_| ask(1, "Bearer forged"))) => panic!("the scraper waited for the flood"),
+            user = ask(2, "Bearer scraper") => assert!(user.unwrap().is_some()),
+        }
     }
 
     #[test]

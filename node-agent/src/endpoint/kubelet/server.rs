@@ -60,13 +60,14 @@ pub(super) async fn run(listener: TcpListener, node: Arc<NodeContext>, streams: 
                 continue;
             }
         };
-        let Some(slot) = connections.take_for(Holder::outside(peer.ip())) else {
+        let client = Holder::outside(peer.ip());
+        let Some(slot) = connections.take_for(client) else {
             debug!(%peer, "too many connections to the kubelet endpoint");
             continue;
         };
         let server = Arc::clone(&server);
         tokio::spawn(async move {
-            if let Ok(Err(error)) = timeout(CONNECTION_TIMEOUT, server.serve(socket)).await {
+            if let Ok(Err(error)) = timeout(CONNECTION_TIMEOUT, server.serve(socket, client)).await {
                 debug!(%peer, error = format!("{error:#}"), "serve the kubelet endpoint");
             }
             drop(slot);
@@ -75,7 +76,7 @@ pub(super) async fn run(listener: TcpListener, node: Arc<NodeContext>, streams: 
 }
 
 impl Server {
-    async fn serve(&self, socket: TcpStream) -> anyhow::Result<()> {
+    async fn serve(&self, socket: TcpStream, client: Holder) -> anyhow::Result<()> {
         socket.set_nodelay(true)?;
         let handshake = self.acceptor().await?.accept(socket);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake)
@@ -86,7 +87,7 @@ impl Server {
         let service = service_fn(|request: Request<Incoming>| {
             let user = user.clone();
             async move {
-                let answer = self.answer(request.into_parts().0, user).await;
+                let answer = self.answer(request.into_parts().0, client, user).await;
                 Ok::<_, Infallible>(answer.unwrap_or_else(|error| {
                     let message = format!("cannot check access: {}", chain(&error));
                     debug!(error = message, "serve the kubelet endpoint");
@@ -128,11 +129,12 @@ impl Server {
     async fn answer(
         &self,
         request: Parts,
+        client: Holder,
         certified: Option<UserInfo>,
     ) -> Result<Response<String>, ReviewError> {
         let user = match certified {
             Some(user) => Some(user),
-            None => self.access.authenticate(&request.headers).await?,
+            None => self.access.authenticate(client, &request.headers).await?,
         };
         let Some(user) = user else {
             return Ok(refusal(StatusCode::UNAUTHORIZED, "Unauthorized"));
