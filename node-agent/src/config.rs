@@ -141,6 +141,7 @@ impl Config {
     pub(crate) fn traffic(&self, entered: Entered) -> skiff_traffic::Config {
         skiff_traffic::Config {
             data_dir: self.data_dir.clone(),
+            disk_floor: std::sync::Arc::new(self.eviction.hard.clone()),
             run_dir: self.run_dir.clone(),
             // One of several nodes on a machine is root in its own network namespace.
             rootless: entered.rootless && self.lan.is_none(),

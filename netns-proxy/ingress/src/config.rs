@@ -4,6 +4,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
+    sync::Arc,
     time::Duration,
 };
 
@@ -54,6 +55,28 @@ pub trait Challenges: Send + Sync + 'static {
     -> Option<String>;
 }
 
+/// An amount of a file system.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// Bytes.
+    pub bytes: u64,
+    /// Inodes.
+    pub inodes: u64,
+}
+
+/// The eviction thresholds of a node, which buffered bodies must stay clear of.
+pub trait DiskFloor: std::fmt::Debug + Send + Sync + 'static {
+    /// Returns the free space below which the node evicts pods, on a file system of this `size`.
+    fn of(&self, size: DiskSpace) -> DiskSpace;
+}
+
+/// A floor that is the same for every file system.
+impl DiskFloor for DiskSpace {
+    fn of(&self, _: DiskSpace) -> DiskSpace {
+        *self
+    }
+}
+
 /// Proxy settings.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -69,12 +92,15 @@ pub struct Config {
     pub timeouts: Timeouts,
     /// The budget that connections draw their descriptors from. Default: the process's.
     pub budget: &'static Budget,
-    /// The bytes that the requests in progress of all clients may hold. Unread HTTP/2 responses may hold as much again. Default: 256 MiB.
+    /// The bytes that the requests in progress of all clients may hold. Unread responses may hold as much again, and the buffers of HTTP/1
+    /// connections a quarter. Default: 256 MiB.
     pub memory: usize,
     /// The directory on whose file system request bodies are buffered. Default: that for temporary files.
     pub buffer_dir: PathBuf,
     /// The most bytes that buffered bodies may hold there, however much space is free. Default: 64 GiB.
     pub buffer_bytes: u64,
+    /// The space that buffered bodies leave free there, with a margin. Default: only the margin.
+    pub buffer_floor: Arc<dyn DiskFloor>,
     /// The file that gets a line for each request. Default: none.
     pub access_log: Option<PathBuf>,
 }
@@ -92,6 +118,7 @@ impl Default for Config {
             memory: 256 << 20,
             buffer_dir: std::env::temp_dir(),
             buffer_bytes: 64 << 30,
+            buffer_floor: Arc::new(DiskSpace::default()),
             access_log: None,
         }
     }

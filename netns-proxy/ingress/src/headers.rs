@@ -21,6 +21,48 @@ const MAX_HOPS: usize = 8;
 /// The longest DNS name, with a trailing dot.
 const MAX_HOST_BYTES: usize = 254;
 
+/// The most digits of a port, with leading zeros. The proxy copies the authority into several headers.
+const MAX_PORT_DIGITS: usize = 16;
+
+/// The names of the request headers that the proxy sets, whose letter case a client does not choose. As an extension of a request, it
+/// holds those that the request's rule has set.
+#[derive(Clone, Default)]
+pub(crate) struct OwnNames(Vec<HeaderName>);
+
+impl OwnNames {
+    /// The names that count for every request.
+    const ALWAYS: [&str; 15] = [
+        "host",
+        "content-length",
+        "transfer-encoding",
+        "connection",
+        "upgrade",
+        "te",
+        "cdn-loop",
+        "forwarded",
+        "x-forwarded-for",
+        "x-forwarded-host",
+        "x-forwarded-port",
+        "x-forwarded-proto",
+        "x-forwarded-scheme",
+        "x-real-ip",
+        "x-scheme",
+    ];
+
+    /// Notes that the proxy sets `name` in this request.
+    pub fn add(head: &mut Parts, name: &HeaderName) {
+        head.extensions
+            .get_or_insert_default::<Self>()
+            .0
+            .push(name.clone());
+    }
+
+    pub fn contains(&self, name: &[u8]) -> bool {
+        let is_same = |own: &str| own.as_bytes().eq_ignore_ascii_case(name);
+        Self::ALWAYS.into_iter().any(is_same) || self.0.iter().any(|own| is_same(own.as_str()))
+    }
+}
+
 /// Converts text that is built from addresses and other header values, and is therefore valid.
 pub(crate) fn value(bytes: impl Into<Vec<u8>>) -> HeaderValue {
     HeaderValue::from_maybe_shared(bytes::Bytes::from(bytes.into())).expect("a valid header value")
@@ -43,7 +85,8 @@ pub(crate) fn split_authority(authority: &HeaderValue) -> Option<(&str, Option<u
                 && host.bytes().all(is_name_byte)
         }
     };
-    (is_valid && port.bytes().all(|byte| byte.is_ascii_digit())).then(|| (host, port.parse().ok()))
+    let is_port = port.len() <= MAX_PORT_DIGITS && port.bytes().all(|byte| byte.is_ascii_digit());
+    (is_valid && is_port).then(|| (host, port.parse().ok()))
 }
 
 /// Whether backends trust this header to come from a proxy. CGI and WSGI treat `_` as `-`, and PHP also `.`.

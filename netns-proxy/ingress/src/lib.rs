@@ -61,7 +61,7 @@ use self::{
 };
 pub use self::{
     backend::is_permitted_outside,
-    config::{Challenges, Config, Connector, Reach, Timeouts},
+    config::{Challenges, Config, Connector, DiskFloor, DiskSpace, Reach, Timeouts},
     fault::{Fault, FaultSink},
     front::Server,
     htpasswd::Passwords,
@@ -109,7 +109,7 @@ impl Proxy {
         Self(Arc::new(Shared {
             admission: Admission::new(config.budget),
             memory: Memory::new(config.memory),
-            disk: Disk::new(config.buffer_dir.clone(), config.buffer_bytes),
+            disk: Disk::new(&config),
             access_log: config.access_log.clone().and_then(start_log),
             config,
             connector,

@@ -17,6 +17,8 @@ use crate::{RegistryServices, ResolvConf};
 pub struct Config {
     /// The agent's data directory.
     pub data_dir: PathBuf,
+    /// The eviction thresholds of the data directory's file system.
+    pub disk_floor: Arc<dyn skiff_ingress::DiskFloor>,
     /// The agent's run directory.
     pub run_dir: PathBuf,
     /// Whether the agent runs in a user namespace.

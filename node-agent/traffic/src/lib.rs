@@ -60,6 +60,8 @@ use tokio::{
 };
 use tracing::{Instrument as _, warn};
 
+pub use skiff_ingress::{DiskFloor, DiskSpace};
+
 pub use self::{
     config::{Config, IngressConfig, LoopbackConfig, OwnPorts, RegistryConfig},
     data_path::DataPath,

@@ -6,6 +6,7 @@ mod caller;
 mod group;
 mod outside;
 mod pool;
+mod spelling;
 
 pub use self::outside::is_permitted_outside;
 pub(crate) use self::{

@@ -21,7 +21,7 @@ use tokio::{
 };
 use tokio_util::either::Either;
 
-use super::{Group, RequestBody};
+use super::{Group, RequestBody, spelling::Http1Sender};
 use crate::config::MAX_HEADER_BYTES;
 
 /// The limit on header fields in an HTTP/1 response. Applications set hundreds of cookies or links.
@@ -40,7 +40,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The right to send one request on a backend connection.
 pub(crate) enum Sender {
-    Http1(http1::SendRequest<RequestBody>),
+    Http1(Http1Sender),
     /// The pool holds one reference, and each open stream another.
     Http2(Arc<http2::SendRequest<RequestBody>>),
 }
@@ -51,7 +51,7 @@ impl Sender {
     /// Sends `request`. An error returns it if none of it was written.
     pub fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = Outcome> {
         match self {
-            Self::Http1(sender) => Either::Left(sender.try_send_request(request)),
+            Self::Http1(sender) => Either::Left(sender.send(request)),
             Self::Http2(shared) => {
                 let mut sender = http2::SendRequest::clone(shared);
                 Either::Right(Box::pin(async move { sender.try_send_request(request).await }))
@@ -64,7 +64,7 @@ impl Sender {
 struct Connections {
     group: Arc<Group>,
     /// With the time of release; the newest is last.
-    idle: Vec<(http1::SendRequest<RequestBody>, Instant)>,
+    idle: Vec<(Http1Sender, Instant)>,
     /// With the time of last use.
     multiplexed: Vec<(Arc<http2::SendRequest<RequestBody>>, Instant)>,
     /// At least one permit for each pooled connection. Permits stay until the next sweep, so that reuse does not take the budget's lock.
@@ -221,26 +221,20 @@ pub(super) async fn handshake<T>(stream: T, http2: bool) -> hyper::Result<Sender
 where
     T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
-    let stream = TokioIo::new(stream);
     if http2 {
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(STREAM_WINDOW * MAX_STREAMS as u32)
             .max_header_list_size(MAX_HEADER_BYTES as u32)
-            .handshake(stream)
+            .handshake(TokioIo::new(stream))
             .await?;
         tokio::spawn(connection);
         Ok(Sender::Http2(Arc::new(sender)))
     } else {
-        let (sender, connection) = http1::Builder::new()
-            .writev(false)
-            .preserve_header_case(true)
-            .title_case_headers(true)
+        let mut builder = http1::Builder::new();
+        builder
             .max_headers(MAX_RESPONSE_FIELDS)
-            .max_buf_size(MAX_HEADER_BYTES)
-            .handshake(stream)
-            .await?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(Sender::Http1(sender))
+            .max_buf_size(MAX_HEADER_BYTES);
+        Ok(Sender::Http1(Http1Sender::handshake(&mut builder, stream).await?))
     }
 }

@@ -1,8 +1,8 @@
 //! The files of buffered bodies, and the budget for them.
 //!
-//! The budget follows the file system: it is half of the space that would be free without the files, less a reserve. A namespace may
-//! hold as much of the budget as is left, and a client half of that. Only bytes that have arrived count, so a declared length reserves
-//! nothing.
+//! The budget follows the file system: it is half of the space that would be free without the files, less a reserve, which is the
+//! node's eviction threshold and a margin. A namespace may hold as much of the budget as is left, and a client half of that. Only bytes
+//! that have arrived count, so a declared length reserves nothing.
 
 use std::{
     collections::HashMap,
@@ -23,8 +23,13 @@ use skiff_socket::budget::{Holder, Permit};
 use skiff_tasks::shares::{Limiter, Limits};
 use tokio::{runtime::Handle, task::spawn_blocking};
 
-/// The reserve is a tenth of the file system, up to this. That is twice the default threshold at which a node evicts pods.
-const MAX_RESERVE: u64 = 2 << 30;
+use crate::{Config, DiskFloor, DiskSpace};
+
+/// The margin above the eviction threshold is a twentieth of the file system, up to this.
+const MAX_MARGIN: DiskSpace = DiskSpace {
+    bytes: 1 << 30,
+    inodes: 10_000,
+};
 /// The limit on concurrent file operations, each of which blocks a thread.
 const MAX_OPERATIONS: usize = 8;
 /// A file of this size is closed on another thread, because the kernel frees its blocks during the call.
@@ -39,15 +44,17 @@ pub(super) struct Owner {
 /// The directory and the budget for all files of a proxy.
 pub(crate) struct Disk {
     directory: PathBuf,
+    floor: Arc<dyn DiskFloor>,
     ledger: Mutex<Ledger>,
     operations: Limiter,
 }
 
 impl Disk {
-    pub fn new(directory: PathBuf, max_bytes: u64) -> Arc<Self> {
+    pub fn new(config: &Config) -> Arc<Self> {
         Arc::new(Self {
-            directory,
-            ledger: Mutex::new(Ledger::new(max_bytes)),
+            directory: config.buffer_dir.clone(),
+            floor: Arc::clone(&config.buffer_floor),
+            ledger: Mutex::new(Ledger::new(config.buffer_bytes)),
             operations: Limiter::new(Limits::new(MAX_OPERATIONS)),
         })
     }
@@ -67,7 +74,7 @@ impl Disk {
         let (disk, namespace) = (Arc::clone(self), owner.namespace.clone());
         let create = move || {
             let file = tempfile::tempfile_in(&disk.directory)?;
-            let spare = spare_bytes(&file)?;
+            let spare = disk.spare_bytes(&file)?;
             disk.ledger.lock().check(&owner, expected, spare)?;
             let charge = Charge {
                 disk,
@@ -96,13 +103,28 @@ impl Disk {
         });
         running.await?
     }
+
+    /// Returns the free bytes of the file system of `file`, less the reserve. It has none while its inodes are down to their reserve.
+    fn spare_bytes(&self, file: &File) -> io::Result<u64> {
+        let stats = rustix::fs::fstatvfs(file)?;
+        let space = |blocks: u64, inodes| DiskSpace {
+            bytes: blocks.saturating_mul(stats.f_frsize),
+            inodes,
+        };
+        let size = space(stats.f_blocks, stats.f_files);
+        let free = space(stats.f_bavail, stats.f_favail);
+        Ok(spare(size, free, self.floor.of(size)))
+    }
 }
 
-/// Returns the free bytes of the file system of `file`, less the reserve.
-fn spare_bytes(file: &File) -> io::Result<u64> {
-    let stats = rustix::fs::fstatvfs(file)?;
-    let [size, free] = [stats.f_blocks, stats.f_bavail].map(|blocks| blocks.saturating_mul(stats.f_frsize));
-    Ok(free.saturating_sub(MAX_RESERVE.min(size / 10)))
+fn spare(size: DiskSpace, free: DiskSpace, floor: DiskSpace) -> u64 {
+    let reserve = |floor: u64, size: u64, max_margin: u64| floor.saturating_add(max_margin.min(size / 20));
+    // A file system without a limit on inodes, such as Btrfs, reports none.
+    if size.inodes > 0 && free.inodes < reserve(floor.inodes, size.inodes, MAX_MARGIN.inodes) {
+        return 0;
+    }
+    free.bytes
+        .saturating_sub(reserve(floor.bytes, size.bytes, MAX_MARGIN.bytes))
 }
 
 /// The file of one body.
@@ -145,7 +167,7 @@ impl BodyFile {
         let count = (first.len() + second.len()) as u64;
         let write = move || {
             let OpenFile { file, charge } = &*open;
-            let spare = spare_bytes(file)?;
+            let spare = charge.disk.spare_bytes(file)?;
             charge.disk.ledger.lock().take(&charge.owner, count, spare)?;
             charge.bytes.fetch_add(count, Relaxed);
             file.write_all_at(&first, offset)?;
@@ -282,6 +304,23 @@ mod tests {
             ledger.release(owner, bytes);
         }
         assert!(ledger.total == 0 && ledger.by_namespace.is_empty() && ledger.by_client.is_empty());
+    }
+
+    #[test]
+    fn the_spare_space_ends_a_margin_above_the_eviction_threshold() {
+        let space = |mib: u64, inodes| DiskSpace {
+            bytes: mib << 20,
+            inodes,
+        };
+        for (size, free, floor, mib) in [
+            (space(600, 0), space(440, 0), space(400, 50), 10),
+            (space(600, 1000), space(440, 100), space(0, 50), 410),
+            (space(600, 1000), space(440, 99), space(0, 50), 0),
+            (space(1 << 20, 0), space(102_400, 0), space(104_858, 0), 0),
+            (space(1 << 20, 0), space(20 << 10, 0), space(1 << 10, 0), 18 << 10),
+        ] {
+            assert_eq!(spare(size, free, floor), mib << 20, "{free:?} above {floor:?}");
+        }
     }
 
     #[test]

@@ -3,7 +3,10 @@
 //! Requests only note times in [`Activity`]. One timer per connection checks them, and is rarely re-armed.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -49,6 +52,7 @@ impl Drop for Client {
         let account = &mut self.activity.get_mut().account;
         account.settle(&self.worker.proxy.memory);
         account.flush_heads(&self.worker.proxy.memory);
+        account.free_buffers(&self.worker.proxy.memory);
     }
 }
 
@@ -125,6 +129,10 @@ pub(crate) struct OpenRequest {
     stalled_since: Option<Instant>,
     /// The bytes charged for the request until its response begins, or the refusal if they did not fit.
     cost: Result<usize, Refusal>,
+    /// The bytes that have been added to `cost` since the request arrived.
+    reserved: AtomicUsize,
+    /// Whether the connection's buffers have outgrown what its client may keep between requests.
+    must_close: bool,
 }
 
 impl OpenRequest {
@@ -146,6 +154,8 @@ impl OpenRequest {
             is_http2: activity.is_http2,
             stalled_since: None,
             cost: activity.account.begin_wait(client.memory(), cost).map(|()| cost),
+            reserved: AtomicUsize::new(0),
+            must_close: false,
         }
     }
 
@@ -160,6 +170,8 @@ impl OpenRequest {
             is_http2: false,
             stalled_since: None,
             cost: Ok(0),
+            reserved: AtomicUsize::new(0),
+            must_close: false,
         }
     }
 
@@ -169,23 +181,39 @@ impl OpenRequest {
     }
 
     /// Charges `bytes` more for this request, until its response begins.
-    pub fn reserve_memory(&mut self, bytes: usize) -> Result<(), Refusal> {
-        let cost = self.cost?;
+    pub fn reserve_memory(&self, bytes: usize) -> Result<(), Refusal> {
+        self.check_memory()?;
         let account = &mut self.client.activity.lock().account;
         account.begin_wait(self.client.memory(), bytes)?;
-        self.cost = Ok(cost + bytes);
+        self.reserved.fetch_add(bytes, Relaxed);
         Ok(())
     }
 
-    /// Exchanges the memory of the request for that of its response's head, which an HTTP/2 client can leave unread in every stream.
+    /// Charges the memory of `headers` for this request, until its response begins.
+    pub fn reserve_headers(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        self.reserve_memory(memory::size(headers))
+    }
+
+    /// Exchanges the memory of the request for that of its response's head, which a client can leave unread.
     pub fn begin_response(&mut self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let (client, head) = (&*self.client, memory::size(headers));
         let cost = std::mem::replace(&mut self.cost, Ok(0)).unwrap_or(0);
+        let account = &mut client.activity.lock().account;
+        account.end_wait(client.memory(), cost + std::mem::take(self.reserved.get_mut()));
+        self.must_close = !self.is_http2 && !account.keep_buffers(client.memory(), cost.max(head));
+        account.queue_head(client.memory(), head)
+    }
+
+    /// Notes a short answer to a request that has no route, or no memory.
+    pub fn end_unrouted(&mut self) {
         let account = &mut self.client.activity.lock().account;
-        account.end_wait(self.client.memory(), cost);
-        if self.is_http2 {
-            account.queue_head(self.client.memory(), headers)?;
-        }
-        Ok(())
+        let is_kept = |cost| account.keep_buffers(self.client.memory(), cost);
+        self.must_close = !self.is_http2 && !self.cost.is_ok_and(is_kept);
+    }
+
+    /// Whether the connection has to close after the response, to free its buffers.
+    pub fn must_close(&self) -> bool {
+        self.must_close
     }
 
     pub fn is_http2(&self) -> bool {
@@ -244,9 +272,10 @@ impl Drop for OpenRequest {
         self.resumed();
         let mut activity = self.client.activity.lock();
         activity.open_requests -= 1;
-        activity
-            .account
-            .end_wait(self.client.memory(), self.cost.unwrap_or(0));
+        activity.account.end_wait(
+            self.client.memory(),
+            self.cost.unwrap_or(0) + *self.reserved.get_mut(),
+        );
         // Some permits are kept for the next streams, so that a busy connection rarely takes the budget's lock.
         let kept = 2 * activity.open_requests;
         activity.stream_permits.truncate(kept);

@@ -32,8 +32,11 @@ const HEADER_BYTES: usize = 64;
 /// The memory accounting of all clients.
 pub(crate) struct Memory {
     requests: Ledger,
-    /// The HTTP/2 responses that clients have not read. Their ledger is separate, so that slow downloads cause no request to be refused.
+    /// The response heads and HTTP/2 data that clients have not read. Their ledger is separate, so that slow downloads cause no request to
+    /// be refused.
     responses: Ledger,
+    /// The buffers of HTTP/1 connections, which hyper never shrinks. Without room here, a connection closes after its response.
+    buffers: Ledger,
     pub refused: ShedCounter,
 }
 
@@ -42,6 +45,7 @@ impl Memory {
         Self {
             requests: Ledger::new(size, 4),
             responses: Ledger::new(size, 1),
+            buffers: Ledger::new(size / 4, 1),
             refused: ShedCounter::new(
                 "skiff_ingress_memory_refusals_total",
                 "Requests, responses and connections that ended because their client held its share of memory",
@@ -51,7 +55,8 @@ impl Memory {
 
     /// Returns the bytes that all clients hold beyond their allowances.
     pub fn held(&self) -> usize {
-        self.requests.held.lock().total + self.responses.held.lock().total
+        let ledgers = [&self.requests, &self.responses, &self.buffers];
+        ledgers.iter().map(|ledger| ledger.held.lock().total).sum()
     }
 }
 
@@ -126,9 +131,11 @@ pub(super) struct Account {
     charged: usize,
     /// The bytes of HTTP/2 response data that has not been written, plus `heads`.
     output: usize,
-    /// An upper bound on the HTTP/2 response heads that have not been written, and the largest of them.
+    /// An upper bound on the response heads that have not been written, and the largest of them.
     heads: usize,
     largest_head: usize,
+    /// The bytes charged to the ledger of buffers: the most that one request or response head has needed.
+    buffers: usize,
 }
 
 impl Account {
@@ -142,6 +149,7 @@ impl Account {
             output: 0,
             heads: 0,
             largest_head: 0,
+            buffers: 0,
         }
     }
 
@@ -192,9 +200,25 @@ impl Account {
         Ok(())
     }
 
-    /// Counts the head of an HTTP/2 response until [`Self::flush_heads`].
-    pub fn queue_head(&mut self, memory: &Memory, headers: &HeaderMap) -> Result<(), Refusal> {
-        let bytes = REQUEST_BYTES + size(headers);
+    /// Notes that the buffers of an HTTP/1 connection have held `bytes`, and returns whether the connection may keep them.
+    pub fn keep_buffers(&mut self, memory: &Memory, bytes: usize) -> bool {
+        let buffers = self.buffers.max(bytes);
+        let has_room = memory.buffers.change(self.payer, self.buffers, buffers);
+        if has_room {
+            self.buffers = buffers;
+        }
+        has_room
+    }
+
+    pub fn free_buffers(&mut self, memory: &Memory) {
+        memory
+            .buffers
+            .change(self.payer, std::mem::take(&mut self.buffers), 0);
+    }
+
+    /// Counts the head of a response, whose headers have this [`size`], until [`Self::flush_heads`].
+    pub fn queue_head(&mut self, memory: &Memory, size: usize) -> Result<(), Refusal> {
+        let bytes = REQUEST_BYTES + size;
         let largest = self.largest_head.max(bytes);
         // A slow download can keep the socket busy while many heads pass, but only one for each stream can wait.
         let heads = (self.heads + bytes).min(MAX_STREAMS as usize * largest);
@@ -226,7 +250,7 @@ impl Account {
     }
 }
 
-fn size(headers: &HeaderMap) -> usize {
+pub(super) fn size(headers: &HeaderMap) -> usize {
     let fields = headers.iter();
     fields
         .map(|(name, value)| HEADER_BYTES + name.as_str().len() + value.len())

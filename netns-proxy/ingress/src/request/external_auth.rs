@@ -10,12 +10,12 @@ use http_body_util::{BodyExt as _, Limited};
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{Answer, Exchange, Facts, filters, guards, url};
+use super::{Answer, Exchange, Facts, Text, filters, guards, url};
 use crate::{
     AuthServer, ExternalAuth,
     backend::{Call, Caller, RequestBody},
-    config::MAX_HEADER_BYTES,
-    headers,
+    front::OpenRequest,
+    headers::{self, OwnNames},
     peer::scheme,
     refusal::Refusal,
 };
@@ -37,16 +37,19 @@ pub(super) async fn ask(
     let response::Parts { status, headers, .. } = verdict.map_err(|error| {
         debug!(route = exchange.target.route.owner, %error, "the authentication server gave no answer");
         match error {
-            Refusal::ForeignAuthServer => error,
+            Refusal::ForeignAuthServer | Refusal::OverMemory => error,
             _ => Refusal::AuthFailed,
         }
     })?;
+    // The cookies and the granted headers stay in memory while the request waits for its backend.
+    exchange.request.reserve_headers(&headers)?;
     exchange.cookies = headers.get_all(header::SET_COOKIE).iter().cloned().collect();
     Err(match (status, &auth.sign_in) {
         _ if status.is_success() => return Ok(headers),
-        (StatusCode::UNAUTHORIZED, Some(page)) => {
-            Answer::redirect(StatusCode::FOUND, url::expand(page, facts, None))
-        }
+        (StatusCode::UNAUTHORIZED, Some(page)) => Answer::redirect(
+            StatusCode::FOUND,
+            url::expand(&exchange.request, page, facts, None)?,
+        ),
         (StatusCode::UNAUTHORIZED, None) => {
             let challenges = headers.get_all(header::WWW_AUTHENTICATE).iter().cloned();
             challenges.fold(Refusal::Unauthorized.into(), |answer: Answer, value| {
@@ -58,10 +61,15 @@ pub(super) async fn ask(
     })
 }
 
-fn subrequest(auth: &ExternalAuth, facts: &Facts, original: &Parts) -> Result<Parts, Refusal> {
+fn subrequest(
+    request: &OpenRequest,
+    auth: &ExternalAuth,
+    facts: &Facts,
+    original: &Parts,
+) -> Result<Parts, Refusal> {
     let (mut head, ()) = Request::new(()).into_parts();
     head.method = auth.method.clone();
-    head.uri = url::target(url::expand(&auth.target, facts, None), None)?;
+    head.uri = url::expand(request, &auth.target, facts, None)?.into_target()?;
     head.headers = original.headers.clone();
     // The extensions hold the case of the header names.
     head.extensions = original.extensions.clone();
@@ -79,31 +87,27 @@ fn subrequest(auth: &ExternalAuth, facts: &Facts, original: &Parts) -> Result<Pa
     if !matches!(head.method, Method::GET | Method::HEAD) {
         head.headers.insert(header::CONTENT_LENGTH, 0.into());
     }
+    let url = [
+        scheme(facts.origin.is_https),
+        "://",
+        facts.authority(),
+        facts.target(),
+    ];
     for (name, value) in [
-        (
-            "x-original-url",
-            format!(
-                "{}://{}{}",
-                scheme(facts.origin.is_https),
-                facts.authority(),
-                facts.target()
-            ),
-        ),
-        ("x-original-uri", facts.target().to_owned()),
-        ("x-original-method", facts.method.to_string()),
+        ("x-original-url", Text::of(request, &url)?),
+        ("x-original-uri", Text::of(request, &[facts.target()])?),
+        ("x-original-method", Text::of(request, &[facts.method.as_str()])?),
         (
             "x-auth-request-redirect",
-            url::expand(&auth.return_to, facts, None),
+            url::expand(request, &auth.return_to, facts, None)?,
         ),
-        ("x-sent-from", "nginx-ingress-controller".to_owned()),
+        ("x-sent-from", Text::of(request, &["nginx-ingress-controller"])?),
     ] {
-        if value.len() > MAX_HEADER_BYTES {
-            return Err(Refusal::PathTooLong);
-        }
         let name = HeaderName::from_static(name);
         headers::remove_spellings(&mut head.headers, &name);
+        OwnNames::add(&mut head, &name);
         head.headers
-            .insert(name, value.try_into().map_err(|_| Refusal::InvalidPath)?);
+            .insert(name, value.into_value().ok_or(Refusal::InvalidPath)?);
     }
     Ok(head)
 }
@@ -114,7 +118,10 @@ async fn send(
     facts: &Facts,
     original: &Parts,
 ) -> Result<response::Parts, Refusal> {
-    let (worker, mut head) = (exchange.worker(), subrequest(auth, facts, original)?);
+    let (worker, mut head) = (
+        exchange.worker(),
+        subrequest(&exchange.request, auth, facts, original)?,
+    );
     let (group, tls, http2) = match &auth.server {
         AuthServer::Service(upstream, authority) => {
             head.headers.insert(header::HOST, authority.clone());
@@ -155,7 +162,7 @@ async fn send(
                 authority: facts.authority.clone(),
                 ..*facts
             };
-            filters::edit_request(&target, Some(choice), &facts, &mut head)?;
+            filters::edit_request(&exchange.request, &target, Some(choice), &facts, &mut head)?;
             let upstream = &rule.backends[choice.index].upstream;
             (
                 Arc::clone(&target.groups[choice.index]),

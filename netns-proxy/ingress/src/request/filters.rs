@@ -6,18 +6,30 @@ use http::{
     request::Parts,
 };
 
-use super::{ACME_PREFIX, Answer, Exchange, Facts, ResponseBody, cors, redirects, url};
+use super::{ACME_PREFIX, Answer, Exchange, Facts, ResponseBody, Text, cors, redirects, url};
 use crate::{
     Filter, HeaderEdits,
     backend::Group,
-    headers, path,
+    front::OpenRequest,
+    headers::{self, OwnNames},
+    path,
     refusal::Refusal,
     routing::{Choice, Target},
 };
 
 /// Runs the filters that can answer a request, and returns the first answer as `Err`.
 pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Result<(), Answer> {
-    let (route, client) = (&exchange.target.route, exchange.request.client());
+    let (route, request) = (&exchange.target.route, &exchange.request);
+    let client = request.client();
+    let on_this_host = |target: &str| {
+        url::absolute(
+            request,
+            facts.origin.is_https,
+            &facts.host(),
+            facts.named_port(),
+            target,
+        )
+    };
     for filter in exchange.target.filters(exchange.choice) {
         let (status, location) = match filter {
             Filter::Respond(status) => return Err(Refusal::Misconfigured(*status).into()),
@@ -31,28 +43,31 @@ pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Re
             }
             Filter::Redirect(redirect) => {
                 let is_direct = facts.origin.is_https == client.session.get().is_some();
-                (redirect.status, url::location(redirect, route, facts, is_direct)?)
+                (
+                    redirect.status,
+                    url::location(request, redirect, route, facts, is_direct)?,
+                )
             }
-            Filter::RedirectTo(status, template) => (*status, url::expand_for(route, template, facts)),
-            Filter::RedirectRoot(path) if facts.uri.path() == "/" => (
-                StatusCode::FOUND,
-                url::absolute(facts.origin.is_https, &facts.host(), facts.named_port(), path),
-            ),
+            Filter::RedirectTo(status, template) => {
+                (*status, url::expand_for(request, route, template, facts)?)
+            }
+            Filter::RedirectRoot(path) if facts.uri.path() == "/" => (StatusCode::FOUND, on_this_host(path)?),
             Filter::RedirectToSlash if url::below_prefix(route, facts).is_empty() => {
                 let target = url::target(format!("{}/", facts.uri.path()), facts.uri.query())?.to_string();
-                let location =
-                    url::absolute(facts.origin.is_https, &facts.host(), facts.named_port(), &target);
-                (StatusCode::MOVED_PERMANENTLY, location)
+                (StatusCode::MOVED_PERMANENTLY, on_this_host(&target)?)
             }
             Filter::RewritePath(rewrite) if url::is_redirect(rewrite) => {
-                (StatusCode::FOUND, url::rewrite(rewrite, route, facts)?)
+                (StatusCode::FOUND, url::rewrite(request, rewrite, route, facts)?)
             }
             Filter::RequireHttps(redirect) if !facts.origin.is_https && !is_challenge(facts.uri.path()) => {
                 let (status, given_port) = redirect.status_and_port(&facts.method);
                 // A client that named another port came through a forwarded one.
                 let https_port = client.proxy().ports.ingress_ports.load().https;
                 let port = given_port.or(https_port.filter(|_| facts.named_port() == Some(facts.port)));
-                (status, url::absolute(true, &facts.host(), port, facts.target()))
+                (
+                    status,
+                    url::absolute(request, true, &facts.host(), port, facts.target())?,
+                )
             }
             _ => continue,
         };
@@ -66,6 +81,7 @@ fn is_challenge(path: &str) -> bool {
 }
 
 pub(super) fn edit_request(
+    request: &OpenRequest,
     target: &Target,
     choice: Option<Choice>,
     facts: &Facts,
@@ -73,12 +89,19 @@ pub(super) fn edit_request(
 ) -> Result<(), Refusal> {
     for filter in target.filters(choice) {
         match filter {
-            Filter::RequestHeaders(edits) => edit(&mut head.headers, edits),
+            Filter::RequestHeaders(edits) => {
+                for (name, value) in edits.set.iter().chain(&edits.add) {
+                    // The connection to the backend gets a copy.
+                    request.reserve_memory(name.as_str().len() + value.len())?;
+                    OwnNames::add(head, name);
+                }
+                edit(&mut head.headers, edits);
+            }
             Filter::RewriteHost(host) => {
                 head.headers.insert(HOST, host.clone());
             }
             Filter::RewritePath(rewrite) => {
-                head.uri = url::target(url::rewrite(rewrite, &target.route, facts)?, None)?
+                head.uri = url::rewrite(request, rewrite, &target.route, facts)?.into_target()?;
             }
             _ => {}
         }
@@ -86,7 +109,11 @@ pub(super) fn edit_request(
     Ok(())
 }
 
-pub(super) fn edit_response(exchange: &Exchange, facts: &Facts, response: &mut Response<ResponseBody>) {
+pub(super) fn edit_response(
+    exchange: &Exchange,
+    facts: &Facts,
+    response: &mut Response<ResponseBody>,
+) -> Result<(), Refusal> {
     let (rule, status) = (exchange.rule(), response.status());
     let headers = response.headers_mut();
     for filter in exchange.target.filters(exchange.choice) {
@@ -95,8 +122,18 @@ pub(super) fn edit_response(exchange: &Exchange, facts: &Facts, response: &mut R
             Filter::CorrectRedirects(from, to)
                 if headers.contains_key(LOCATION) || headers.contains_key(REFRESH) =>
             {
-                let [from, to] = [from, to].map(|text| url::expand(text, facts, None));
-                redirects::correct(headers, &from, &to);
+                let expand = |template| url::expand(&exchange.request, template, facts, None);
+                match expand(from) {
+                    // No header is so long that it could start with this text.
+                    Err(Refusal::PathTooLong) => {}
+                    from => redirects::correct(headers, &from?, |before, rest| {
+                        let mut text = Text::new(&exchange.request);
+                        for part in [before, &expand(to)?, rest] {
+                            text.push(part)?;
+                        }
+                        Ok(text.into_value())
+                    })?,
+                }
             }
             Filter::Cors(cors) if !cors.is_nginx => cors::remove_grants(headers),
             _ => {}
@@ -134,6 +171,7 @@ pub(super) fn edit_response(exchange: &Exchange, facts: &Facts, response: &mut R
         );
         headers.extend(cookie.try_into().ok().map(|cookie| (SET_COOKIE, cookie)));
     }
+    Ok(())
 }
 
 fn edit(headers: &mut HeaderMap, edits: &HeaderEdits) {

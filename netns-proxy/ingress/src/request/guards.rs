@@ -11,7 +11,13 @@ use http::{
 use ipnet::IpNet;
 
 use super::{ACME_PREFIX, Answer, Exchange, Facts, external_auth};
-use crate::{BasicAuth, Config, Guards, Rule, backend::RequestBody, headers, peer::is_in, refusal::Refusal};
+use crate::{
+    BasicAuth, Config, Guards, Rule,
+    backend::RequestBody,
+    headers::{self, OwnNames},
+    peer::is_in,
+    refusal::Refusal,
+};
 
 /// Applies the address rules, and returns whether the client has still to authenticate.
 pub(super) fn check_address(guards: &Guards, client: IpAddr, config: &Config) -> Result<bool, Refusal> {
@@ -107,6 +113,7 @@ pub(super) async fn authenticate(
     for name in names {
         if let Some(value) = headers::joined(&granted, name, b", ").filter(|value| !value.is_empty()) {
             head.headers.insert(name, headers::value(value));
+            OwnNames::add(head, name);
         }
     }
     Ok(())

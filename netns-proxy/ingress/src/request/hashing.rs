@@ -3,13 +3,16 @@
 use http::HeaderMap;
 use sha2::{Digest as _, Sha256};
 
-use super::{Facts, url};
-use crate::Rule;
+use super::{Exchange, Facts, url};
+use crate::refusal::Refusal;
 
 /// Hashes the parts of a request that the rule's key names, unless cookies decide. A part that the request lacks counts as empty.
-pub(super) fn hash(rule: &Rule, facts: &Facts, headers: &HeaderMap) -> Option<u64> {
-    let key = rule.hash_key.as_ref().filter(|_| rule.affinity.is_none())?;
-    let mut digest = Sha256::new_with_prefix(url::expand(&key.template, facts, None));
+pub(super) fn hash(exchange: &Exchange, facts: &Facts, headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
+    let rule = exchange.rule();
+    let Some(key) = rule.hash_key.as_ref().filter(|_| rule.affinity.is_none()) else {
+        return Ok(None);
+    };
+    let mut digest = Sha256::new_with_prefix(&*url::expand(&exchange.request, &key.template, facts, None)?);
     for name in &key.parameters {
         digest.update(parameter(facts.uri.query().unwrap_or_default(), name));
     }
@@ -17,7 +20,7 @@ pub(super) fn hash(rule: &Rule, facts: &Facts, headers: &HeaderMap) -> Option<u6
         digest.update(field.of(headers).unwrap_or_default());
     }
     let digest = digest.finalize();
-    Some(u64::from_be_bytes(*digest.first_chunk()?))
+    Ok(digest.first_chunk().copied().map(u64::from_be_bytes))
 }
 
 /// Returns the first value of a query parameter as nginx does: its name in any case, and the value still encoded.

@@ -15,6 +15,7 @@ mod redirects;
 mod response;
 mod send;
 pub(crate) mod stream;
+mod text;
 mod url;
 
 use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Instant};
@@ -32,6 +33,7 @@ use self::{
     exchange::Exchange,
     facts::Facts,
     response::{Answer, ResponseBody},
+    text::Text,
 };
 use crate::{
     Fault,
@@ -46,7 +48,7 @@ use crate::{
 const ACME_PREFIX: &str = "/.well-known/acme-challenge/";
 
 pub(crate) async fn handle(
-    open: OpenRequest,
+    mut open: OpenRequest,
     request: Request<Incoming>,
     unread: Option<UnreadBody>,
 ) -> Result<Response<ResponseBody>, Infallible> {
@@ -76,6 +78,7 @@ pub(crate) async fn handle(
         Err(answer) => {
             client.worker.proxy.unrouted.fetch_add(1, Relaxed);
             let mut response = answer.into_response(is_head);
+            open.end_unrouted();
             if let Some(entry) = &mut log {
                 entry.status = Some(response.status().as_u16());
             }
@@ -104,7 +107,9 @@ pub(crate) async fn handle(
             (answer.into_response(is_head), Rest::Nothing)
         }
     };
-    filters::edit_response(&exchange, &facts, &mut response);
+    if let Err(refusal) = filters::edit_response(&exchange, &facts, &mut response) {
+        (response, rest) = (Answer::from(refusal).into_response(is_head), Rest::Nothing);
+    }
     if let Err(refusal) = exchange.request.begin_response(response.headers()) {
         (response, rest) = (Answer::from(refusal).into_response(is_head), Rest::Nothing);
     }
@@ -201,7 +206,7 @@ async fn apply_rule(
     let must_authenticate =
         guards::admit(exchange, facts.origin.ip)? && !guards::is_exempt(exchange.rule(), facts);
     filters::answer(exchange, facts, head)?;
-    exchange.hash = hashing::hash(exchange.rule(), facts, &head.headers);
+    exchange.hash = hashing::hash(exchange, facts, &head.headers)?;
     if let Some(bytes) = exchange.rule().limits.body_size {
         body.limit(bytes)?;
     }
@@ -220,7 +225,7 @@ async fn apply_rule(
         ))
         .await?;
     }
-    filters::edit_request(&exchange.target, exchange.choice, facts, head)?;
+    filters::edit_request(&exchange.request, &exchange.target, exchange.choice, facts, head)?;
     mirror::start(exchange, facts, head, body);
     Ok(())
 }
@@ -261,11 +266,13 @@ fn accept(
     Ok((Response::from_parts(head, ResponseBody::Local(None)), rest))
 }
 
-/// Tells an HTTP/1 client to use a new connection for its next request, during a drain or after a 421.
+/// Tells an HTTP/1 client to use a new connection for its next request, during a drain, after a 421, or if it has no memory left for an
+/// idle connection.
 fn announce_close(open: &OpenRequest, response: &mut Response<ResponseBody>) {
     let status = response.status();
-    let is_last =
-        open.client().worker.proxy.servers.is_draining() || status == StatusCode::MISDIRECTED_REQUEST;
+    let is_last = open.must_close()
+        || open.client().worker.proxy.servers.is_draining()
+        || status == StatusCode::MISDIRECTED_REQUEST;
     if is_last && !open.is_http2() && status != StatusCode::SWITCHING_PROTOCOLS {
         response
             .headers_mut()

@@ -13,8 +13,8 @@ use http::{
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 
-use super::Exchange;
-use crate::{Fault, config::MAX_HEADER_BYTES, refusal::Refusal};
+use super::{Exchange, Text};
+use crate::{Fault, refusal::Refusal};
 
 pub(super) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -48,13 +48,10 @@ impl Answer {
         )
     }
 
-    pub fn redirect(status: StatusCode, location: String) -> Self {
-        if location.len() > MAX_HEADER_BYTES {
-            return Refusal::PathTooLong.into();
-        }
-        match location.try_into() {
-            Ok(location) => Self::empty(status).with(LOCATION, location),
-            Err(_) => Refusal::INVALID_RULE.into(),
+    pub fn redirect(status: StatusCode, location: Text<'_>) -> Self {
+        match location.into_value() {
+            Some(location) => Self::empty(status).with(LOCATION, location),
+            None => Refusal::INVALID_RULE.into(),
         }
     }
 

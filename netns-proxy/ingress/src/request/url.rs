@@ -1,12 +1,13 @@
 //! Builds the URLs of rewrites, redirects and subrequests.
 
 use http::{Uri, uri::PathAndQuery};
-use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC};
 use skiff_formats::pattern::{Captures, Steps};
 
-use super::Facts;
+use super::{Facts, Text};
 use crate::{
     PathRewrite, Redirect, Route, Template,
+    front::OpenRequest,
     model::Piece,
     path::{self, Reading},
     peer::{default_port, scheme},
@@ -43,39 +44,51 @@ pub(super) fn target(mut path: String, query: Option<&str>) -> Result<Uri, Refus
 }
 
 /// Fills in a template. Captures are encoded, so that they stay inside the path or the parameter.
-pub(super) fn expand(template: &Template, facts: &Facts, captures: Option<&Captures<'_>>) -> String {
-    let mut text = String::new();
+///
+/// Fails if the result is too long, or does not fit into the client's memory; see [`Text::push`].
+pub(super) fn expand<'a>(
+    request: &'a OpenRequest,
+    template: &Template,
+    facts: &Facts,
+    captures: Option<&Captures<'_>>,
+) -> Result<Text<'a>, Refusal> {
+    let mut text = Text::new(request);
     for piece in &template.0 {
         match piece {
-            Piece::Text(literal) => text += literal,
+            Piece::Text(literal) => text.push(literal),
             Piece::Capture(number) => {
                 let capture = captures.and_then(|captures| captures.get(*number));
-                let set = if text.contains('?') { IN_QUERY } else { IN_PATH };
-                text.extend(percent_encode(capture.unwrap_or_default(), set));
+                let set = if text.contains(&b'?') { IN_QUERY } else { IN_PATH };
+                text.push_encoded(capture.unwrap_or_default(), set)
             }
-            Piece::Scheme => text += scheme(facts.origin.is_https),
-            Piece::Host => text += &facts.host(),
-            Piece::Authority => text += facts.authority(),
-            Piece::Port => text += &facts.origin.port(&facts.authority).to_string(),
-            Piece::Target => text += facts.target(),
-            Piece::EscapedTarget => text.extend(percent_encode(facts.target().as_bytes(), COMPONENT)),
-            Piece::Path => text += facts.uri.path(),
-            Piece::Query => text += facts.uri.query().unwrap_or_default(),
-            Piece::QuestionMark => text.extend(facts.uri.query().map(|_| '?')),
-            Piece::Method => text += facts.method.as_str(),
-            Piece::Client => text += &facts.origin.ip.to_string(),
-        }
+            Piece::Scheme => text.push(scheme(facts.origin.is_https)),
+            Piece::Host => text.push(&*facts.host()),
+            Piece::Authority => text.push(facts.authority()),
+            Piece::Port => text.push(facts.origin.port(&facts.authority).to_string()),
+            Piece::Target => text.push(facts.target()),
+            Piece::EscapedTarget => text.push_encoded(facts.target().as_bytes(), COMPONENT),
+            Piece::Path => text.push(facts.uri.path()),
+            Piece::Query => text.push(facts.uri.query().unwrap_or_default()),
+            Piece::QuestionMark => text.push(facts.uri.query().map_or("", |_| "?")),
+            Piece::Method => text.push(facts.method.as_str()),
+            Piece::Client => text.push(facts.origin.ip.to_string()),
+        }?;
     }
-    text
+    Ok(text)
 }
 
 /// Fills in a template with the captures of the route's own pattern, if it has one.
-pub(super) fn expand_for(route: &Route, template: &Template, facts: &Facts) -> String {
+pub(super) fn expand_for<'a>(
+    request: &'a OpenRequest,
+    route: &Route,
+    template: &Template,
+    facts: &Facts,
+) -> Result<Text<'a>, Refusal> {
     let path = path::read(facts.uri.path(), Reading::Strict);
     let captures = route
         .pattern()
         .and_then(|pattern| pattern.captures(&path, &Steps::default()));
-    expand(template, facts, captures.as_ref())
+    expand(request, template, facts, captures.as_ref())
 }
 
 /// Returns the part of the request's path that follows the route's prefix. It is empty, or starts with a slash.
@@ -94,34 +107,44 @@ pub(super) fn below_prefix<'a>(route: &Route, facts: &'a Facts) -> &'a str {
 }
 
 /// Returns the rewritten path with its query. Only a template can give a whole URL.
-pub(super) fn rewrite(rewrite: &PathRewrite, route: &Route, facts: &Facts) -> Result<String, Refusal> {
-    let original = facts.uri.path();
-    let encode = |text: &str| percent_encode(text.as_bytes(), IN_PATH).to_string();
-    let mut text = match rewrite {
-        PathRewrite::Full(path) => encode(path),
-        PathRewrite::Prefix(prefix) => encode(prefix.trim_end_matches('/')) + below_prefix(route, facts),
+pub(super) fn rewrite<'a>(
+    request: &'a OpenRequest,
+    rewrite: &PathRewrite,
+    route: &Route,
+    facts: &Facts,
+) -> Result<Text<'a>, Refusal> {
+    let mut text = Text::new(request);
+    match rewrite {
+        PathRewrite::Full(path) => text.push_encoded(path.as_bytes(), IN_PATH)?,
+        PathRewrite::Prefix(prefix) => {
+            text.push_encoded(prefix.trim_end_matches('/').as_bytes(), IN_PATH)?;
+            text.push(below_prefix(route, facts))?;
+        }
         PathRewrite::Captures(pattern, template) => {
             // As in nginx, the captures have merged slashes, so that `/app//a` does not become `//a`.
-            let normalized = path::normalize(original).ok_or(Refusal::InvalidPath)?;
+            let normalized = path::normalize(facts.uri.path()).ok_or(Refusal::InvalidPath)?;
             match pattern.captures(&path::read(&normalized, Reading::Strict), &Steps::default()) {
-                Some(captures) => expand(template, facts, Some(&captures)),
+                Some(captures) => text = expand(request, template, facts, Some(&captures))?,
                 // Passing the path on unchanged would expose the paths that the rewrite hides.
                 None => return Err(Refusal::NoRoute),
             }
         }
-    };
+    }
     // `/files(.*)` to `/public/$1` must not turn `/files../secret` into `/public/../secret`.
-    if path::has_parent(text.split('?').next().unwrap_or_default()) {
+    let path = text.split(|byte| *byte == b'?').next().unwrap_or_default();
+    if str::from_utf8(path).ok().is_none_or(path::has_parent) {
         return Err(Refusal::InvalidPath);
     }
-    if !text.starts_with('/') && !is_redirect(rewrite) {
-        text.insert(0, '/');
+    if !text.starts_with(b"/") && !is_redirect(rewrite) {
+        text.prepend("/")?;
     }
     // As in nginx, a final `?` drops the client's query.
-    if text.ends_with('?') {
+    if text.ends_with(b"?") {
         text.pop();
     } else if let Some(query) = facts.uri.query() {
-        text.extend([if text.contains('?') { "&" } else { "?" }, query]);
+        let separator = if text.contains(&b'?') { "&" } else { "?" };
+        text.push(separator)?;
+        text.push(query)?;
     }
     Ok(text)
 }
@@ -139,23 +162,32 @@ pub(super) fn is_redirect(rewrite: &PathRewrite) -> bool {
 }
 
 /// Returns a URL, without the port if that is the scheme's.
-pub(super) fn absolute(is_https: bool, host: &str, port: Option<u16>, target: &str) -> String {
-    match port.filter(|port| *port != default_port(is_https)) {
-        Some(port) => format!("{}://{host}:{port}{target}", scheme(is_https)),
-        None => format!("{}://{host}{target}", scheme(is_https)),
+pub(super) fn absolute<'a>(
+    request: &'a OpenRequest,
+    is_https: bool,
+    host: &str,
+    port: Option<u16>,
+    target: impl AsRef<[u8]>,
+) -> Result<Text<'a>, Refusal> {
+    let mut text = Text::of(request, &[scheme(is_https), "://", host])?;
+    if let Some(port) = port.filter(|port| *port != default_port(is_https)) {
+        text.push(format!(":{port}"))?;
     }
+    text.push(target)?;
+    Ok(text)
 }
 
 /// Returns the `Location` of a redirect. `is_direct` is false if a trusted proxy has changed the scheme, and so the port.
-pub(super) fn location(
+pub(super) fn location<'a>(
+    request: &'a OpenRequest,
     redirect: &Redirect,
     route: &Route,
     facts: &Facts,
     is_direct: bool,
-) -> Result<String, Refusal> {
+) -> Result<Text<'a>, Refusal> {
     let target = match &redirect.path {
-        Some(path) => rewrite(path, route, facts)?,
-        None => facts.target().to_owned(),
+        Some(path) => rewrite(request, path, route, facts)?,
+        None => Text::of(request, &[facts.target()])?,
     };
     let kept_port = if is_direct {
         Some(facts.port)
@@ -163,10 +195,11 @@ pub(super) fn location(
         facts.named_port()
     };
     let port = redirect.port.or(kept_port.filter(|_| redirect.https.is_none()));
-    Ok(absolute(
+    absolute(
+        request,
         redirect.https.unwrap_or(facts.origin.is_https),
         redirect.host.as_deref().unwrap_or(&facts.host()),
         port,
-        &target,
-    ))
+        &*target,
+    )
 }

@@ -1,12 +1,12 @@
 //! Request bodies that are read before a backend gets the request.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::Response;
 use http_body::Frame;
 use http_body_util::BodyExt as _;
-use skiff_ingress::Config;
+use skiff_ingress::{Config, DiskSpace};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -150,8 +150,15 @@ async fn without_room_a_declared_length_is_streamed_and_any_other_body_is_refuse
     let broken = buffering(backend.address, |config| {
         config.buffer_dir = folder.path().join("missing")
     });
+    let near_eviction = buffering(backend.address, |config| {
+        config.buffer_floor = Arc::new(DiskSpace {
+            bytes: u64::MAX,
+            inodes: 0,
+        });
+    });
     for (fixture, answer) in [
         (full, [" 507 ", "no room to buffer"]),
+        (near_eviction, [" 507 ", "no room to buffer"]),
         (broken, [" 500 ", "cannot buffer"]),
     ] {
         let mut client = begin_upload(&fixture, 500 * KIB).await;

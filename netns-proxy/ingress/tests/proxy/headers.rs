@@ -1,6 +1,10 @@
 //! The headers that backends and clients see.
 
-use tokio::{io::AsyncWriteExt as _, net::TcpListener};
+use skiff_ingress::{Filter, HeaderEdits};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpListener,
+};
 
 use crate::{
     backends::{Backend, Scripted, until_closed},
@@ -260,5 +264,46 @@ async fn header_names_keep_their_case_in_both_directions_and_in_a_resend() {
             &["\nETag: 1", "\nx-lower: 2", "\nDate: "],
         );
         pooled = Some(upstream);
+    }
+}
+
+#[tokio::test]
+async fn a_client_does_not_choose_the_case_of_a_header_that_the_proxy_sets() {
+    const REQUEST: &str = "PUT / HTTP/1.1\r\nhOST: a\r\nx-fORWARDED-fOR: 192.0.2.1\r\nx-rEAL-iP: 192.0.2.1\r\nx-uSER: root\r\n\
+        Connection: x-user\r\nsOAPaction: 1\r\ncONTENT-lENGTH: 10\r\n\r\n\r\nhOST: b\n";
+    for trusted in [Vec::new(), vec!["127.0.0.0/8".parse().unwrap()]] {
+        let listener = TcpListener::bind(LOOPBACK).await.unwrap();
+        let fixture = Fixture::with(&[listener.local_addr().unwrap()], |config| {
+            config.trusted_proxies = trusted
+        });
+        fixture.set_rule(|rule| {
+            rule.filters.push(Filter::RequestHeaders(HeaderEdits {
+                set: vec![("x-user".parse().unwrap(), "guest".parse().unwrap())],
+                ..HeaderEdits::default()
+            }));
+        });
+        // The second request is pipelined, and uses the pooled connection.
+        let _client = fixture.send(&REQUEST.repeat(2)).await;
+        let (mut upstream, _) = soon(listener.accept()).await.unwrap();
+        for _ in 0..2 {
+            assert_has(
+                &read_exact_head(&mut upstream).await,
+                &[
+                    "\nHost: a",
+                    "\nX-Forwarded-For: ",
+                    "\nX-Real-Ip: ",
+                    "\nX-User: guest",
+                    "\nContent-Length: 10",
+                    "\nsOAPaction: 1",
+                ],
+            );
+            let mut body = [0; 10];
+            soon(upstream.read_exact(&mut body)).await.unwrap();
+            assert_eq!(&body, b"\r\nhOST: b\n");
+            upstream
+                .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+                .await
+                .unwrap();
+        }
     }
 }

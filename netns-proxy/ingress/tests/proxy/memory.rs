@@ -13,7 +13,9 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use http::{Method, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use skiff_ingress::{AuthServer, Challenges, ExternalAuth, Filter, Guards, PathMatch, Pattern, Upstream};
+use skiff_ingress::{
+    AuthServer, Challenges, ExternalAuth, Filter, Guards, PathMatch, PathRewrite, Pattern, Rule, Upstream,
+};
 use tokio::{
     io::AsyncWriteExt as _,
     net::{TcpSocket, TcpStream},
@@ -21,7 +23,9 @@ use tokio::{
 
 use crate::{
     backends::{Backend, until_closed},
-    fixture::{Client, Fixture, eventually, group, prefix, request, route, ruled, soon, table, text},
+    fixture::{
+        Client, Fixture, eventually, group, prefix, read_head, request, route, ruled, soon, table, text,
+    },
 };
 
 const MEMORY: usize = 4 << 20;
@@ -292,6 +296,89 @@ async fn http2_response_heads_that_a_client_does_not_read_are_bounded() {
     assert!(site.metric("refusals_total") > 0 && site.metric("bytes") > SHARE);
     assert!(site.metric("bytes") <= MEMORY / 2 + SHARE);
     drop(streams);
+    eventually(|| site.metric("bytes") == 0).await;
+}
+
+#[tokio::test]
+async fn no_use_of_a_template_builds_more_than_a_header_may_hold() {
+    let redirecting = Backend::start(|_| async {
+        let response = Response::builder().status(302).header("location", "/next");
+        response.body(text("")).unwrap()
+    })
+    .await;
+    let fixture = Fixture::new(&[redirecting.address]);
+    let large = format!("/{}", "$escaped_request_uri".repeat(16));
+    let [root, template] = ["/", &large].map(|text| text.parse::<skiff_ingress::Template>().unwrap());
+    let rewrite = PathRewrite::Captures(Pattern::prefix("/").unwrap(), template.clone());
+    let filters = [
+        (Filter::RedirectTo(StatusCode::FOUND, template.clone()), 414),
+        (Filter::RewritePath(rewrite), 414),
+        (Filter::CorrectRedirects(root.clone(), template.clone()), 414),
+        // A redirect that needs no correction passes.
+        (Filter::CorrectRedirects(template.clone(), root), 302),
+        (Filter::CorrectRedirects("/other".parse().unwrap(), template), 302),
+    ];
+    let statuses = async |adjust: &dyn Fn(&mut Rule)| {
+        fixture.set_rule(adjust);
+        let long = fixture.get("a", &format!("/?{}", ",".repeat(1400))).await.0;
+        (fixture.get("a", "/?,").await.0, long)
+    };
+    for (filter, status) in filters {
+        assert_eq!(
+            statuses(&|rule| rule.filters.push(filter.clone())).await,
+            (302, status),
+            "{filter:?}"
+        );
+    }
+    assert_eq!(
+        statuses(&|rule| rule.hash_key = Some(Arc::new(large.parse().unwrap()))).await,
+        (302, 414)
+    );
+}
+
+#[tokio::test]
+async fn expanded_text_counts_against_its_client_while_the_request_waits() {
+    let site = Site::start().await;
+    let mut silent = route("", prefix("/"), "silent");
+    let template = "$request_uri".repeat(16).parse().unwrap();
+    let rewrite = PathRewrite::Captures(Pattern::prefix("/").unwrap(), template);
+    Arc::make_mut(&mut silent.rule)
+        .filters
+        .push(Filter::RewritePath(rewrite));
+    site.fixture.proxy.set_table(table([silent]));
+    let head = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "a".repeat(2500));
+    let mut streams = Vec::new();
+    while site.metric("refusals_total") == 0 {
+        assert!(streams.len() * 40_000 <= SHARE);
+        streams.push(site.fixture.send(&head).await);
+        eventually(|| site.waiting.0.load(SeqCst) + site.metric("refusals_total") == streams.len()).await;
+    }
+    assert!(read_head(streams.last_mut().unwrap()).await.contains(" 503 "));
+    drop(streams);
+    eventually(|| site.metric("bytes") == 0).await;
+}
+
+#[tokio::test]
+async fn idle_connections_whose_buffers_have_grown_stay_open_only_within_a_share() {
+    let site = Site::start().await;
+    let mut kept = Vec::new();
+    loop {
+        let head = format!(
+            "GET / HTTP/1.1\r\nHost: a\r\nCookie: {}\r\n\r\n",
+            "a".repeat(50_000)
+        );
+        let mut stream = site.fixture.send(&head).await;
+        let response = read_head(&mut stream).await.to_lowercase();
+        assert!(response.contains(" 200 "), "{response}");
+        if response.contains("connection: close") {
+            break;
+        }
+        kept.push(stream);
+        assert!(kept.len() * 50_000 <= MEMORY / 4);
+    }
+    let mut small = site.fixture.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+    assert!(!kept.is_empty() && !read_head(&mut small).await.contains("close"));
+    drop(kept);
     eventually(|| site.metric("bytes") == 0).await;
 }
 

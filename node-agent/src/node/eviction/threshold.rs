@@ -6,6 +6,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use skiff_pod::pressure::Condition;
 use skiff_pod_spec::quantity;
 use skiff_replication::Floor;
+use skiff_traffic::{DiskFloor, DiskSpace};
 
 /// A measured quantity, in the order in which shortages are dealt with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,19 +125,14 @@ impl Thresholds {
             return Floor::default();
         };
         let capacity = disk.blocks() * disk.fragment_size();
-        let level = |signals: [Signal; 2], capacity| {
-            let named = self
-                .iter()
-                .filter(|threshold| signals.contains(&threshold.signal));
-            named
-                .map(|threshold| threshold.amount(capacity))
-                .max()
-                .unwrap_or(0)
-        };
+        let DiskSpace { bytes, inodes } = self.of(DiskSpace {
+            bytes: capacity,
+            inodes: disk.files(),
+        });
         Floor {
             capacity,
-            bytes: level([Signal::NodeBytes, Signal::ImageBytes], capacity),
-            inodes: level([Signal::NodeInodes, Signal::ImageInodes], disk.files()),
+            bytes,
+            inodes,
         }
     }
 
@@ -147,6 +143,24 @@ impl Thresholds {
             Level::Percent(percent) => Some((signal.name(), format!("{percent}%"))),
             Level::Default(_) => None,
         })
+    }
+}
+
+impl DiskFloor for Thresholds {
+    fn of(&self, size: DiskSpace) -> DiskSpace {
+        let level = |signals: [Signal; 2], capacity| {
+            let named = self
+                .iter()
+                .filter(|threshold| signals.contains(&threshold.signal));
+            named
+                .map(|threshold| threshold.amount(capacity))
+                .max()
+                .unwrap_or(0)
+        };
+        DiskSpace {
+            bytes: level([Signal::NodeBytes, Signal::ImageBytes], size.bytes),
+            inodes: level([Signal::NodeInodes, Signal::ImageInodes], size.inodes),
+        }
     }
 }
 
@@ -272,6 +286,27 @@ mod tests {
         ] {
             let error = text.parse::<Thresholds>().unwrap_err().to_string();
             assert!(error.contains(message), "{text}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_floor_of_a_disk_is_its_highest_threshold() {
+        let size = DiskSpace {
+            bytes: 100 << 30,
+            inodes: 1000,
+        };
+        for (text, bytes, inodes) in [
+            ("default", 1 << 30, 50),
+            ("nodefs.available<10%,imagefs.available<2Gi", 10 << 30, 0),
+            (
+                "nodefs.available<1%,imagefs.available<2Gi,nodefs.inodesFree<20%",
+                2 << 30,
+                200,
+            ),
+            ("memory.available<1Gi", 0, 0),
+        ] {
+            let floor = text.parse::<Thresholds>().unwrap().of(size);
+            assert_eq!(floor, DiskSpace { bytes, inodes }, "{text}");
         }
     }
 

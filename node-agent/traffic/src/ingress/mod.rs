@@ -107,6 +107,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
             .access_log
             .then(|| context.config.data_dir.join("access.log")),
         buffer_dir: context.config.data_dir.clone(),
+        buffer_floor: Arc::clone(&context.config.disk_floor),
         shared_address: context.config.router,
         trusted_proxies: settings.trusted_proxies.clone(),
         proxy_protocol: settings.proxy_protocol,
