@@ -1,4 +1,7 @@
 //! A client's TCP socket, below TLS, which counts what it reads while the connection is anonymous.
+//!
+//! An anonymous connection reads in short turns. HTTP/2 parses all that it can read, and compressed headers grow a hundredfold, before
+//! the task of any request can charge or refuse it. Turns bound that memory, however many connections have input.
 
 use std::{
     io::{self, IoSlice},
@@ -10,22 +13,23 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
-    task::JoinHandle,
+    sync::{Semaphore, oneshot},
 };
 
 use crate::connection::anonymous::Meter;
 
-/// The bytes after which an anonymous connection lets other tasks run. HTTP/2 would otherwise parse hundreds of requests before the first
-/// of them is charged or refused.
+/// The most bytes of one turn.
 const TURN_BYTES: usize = 16 << 10;
+/// The turns that may run at once. A turn ends after one round of its thread's tasks, so a client cannot prolong it.
+static TURNS: Semaphore = Semaphore::const_new(8);
 
 pub(super) struct Metered {
     pub(super) stream: TcpStream,
     meter: Arc<Meter>,
-    /// The bytes that have been read in this turn.
-    turn: usize,
-    /// An empty task, after which the next turn begins. One `Pending` would not end a turn, because HTTP/2 reads again after each request.
-    pause: Option<JoinHandle<()>>,
+    /// The bytes that are left of the current turn.
+    left: usize,
+    /// Resolves when the next turn begins.
+    next_turn: Option<oneshot::Receiver<()>>,
 }
 
 impl Metered {
@@ -33,10 +37,22 @@ impl Metered {
         Self {
             stream,
             meter,
-            turn: 0,
-            pause: None,
+            left: 0,
+            next_turn: None,
         }
     }
+}
+
+/// Queues for a turn. A separate task holds it, because a connection may stop reading at any time.
+fn queue_for_turn() -> oneshot::Receiver<()> {
+    let (begin, begun) = oneshot::channel();
+    tokio::spawn(async move {
+        let _turn = TURNS.acquire().await;
+        if begin.send(()).is_ok() {
+            tokio::task::yield_now().await;
+        }
+    });
+    begun
 }
 
 impl AsyncRead for Metered {
@@ -45,24 +61,22 @@ impl AsyncRead for Metered {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Self {
-            stream,
-            meter,
-            turn,
-            pause,
-        } = self.get_mut();
-        if !meter.is_anonymous() {
-            return Pin::new(stream).poll_read(cx, buffer);
+        let this = self.get_mut();
+        if !this.meter.is_anonymous() {
+            return Pin::new(&mut this.stream).poll_read(cx, buffer);
         }
-        if *turn >= TURN_BYTES {
-            let _ = ready!(Pin::new(pause.get_or_insert_with(|| tokio::spawn(async {}))).poll(cx));
-            (*turn, *pause) = (0, None);
+        if this.left == 0 {
+            ready!(this.stream.poll_read_ready(cx))?;
+            // The sender is dropped unused only when its runtime ends.
+            let _ = ready!(Pin::new(this.next_turn.get_or_insert_with(queue_for_turn)).poll(cx));
+            (this.left, this.next_turn) = (TURN_BYTES, None);
         }
-        let before = buffer.filled().len();
-        ready!(Pin::new(stream).poll_read(cx, buffer))?;
+        // A read that finds no input ends the turn.
+        let (left, before) = (std::mem::take(&mut this.left), buffer.filled().len());
+        ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
         let count = buffer.filled().len() - before;
-        *turn += count;
-        meter.receive(count);
+        this.left = left.saturating_sub(count);
+        this.meter.receive(count);
         Poll::Ready(Ok(()))
     }
 }
