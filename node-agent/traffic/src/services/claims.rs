@@ -147,12 +147,42 @@ fn at(role: Role, service: &Service, addresses: impl IntoIterator<Item = IpAddr>
     addresses.flat_map(claims).collect()
 }
 
+/// Returns the claims at the addresses that a controller has given to a Service. On an address of the pool, which Services may share,
+/// the controller lists the ports that each has got. A server of an earlier release lists none, and then all count.
+fn assigned(service: &Service) -> Vec<Claim> {
+    if convert::is_for_gateway(service) {
+        return Vec::new();
+    }
+    let mut claims = at(Role::Assigned, service, convert::assigned_addresses(service));
+    let listed = || {
+        service
+            .status
+            .as_ref()?
+            .load_balancer
+            .as_ref()?
+            .ingress
+            .as_ref()?
+            .first()?
+            .ports
+            .as_ref()
+    };
+    if let Some(listed) = listed().filter(|_| convert::is_from_pool(service)) {
+        let granted = listed.iter().filter(|port| port.error.is_none());
+        let granted: BTreeSet<_> = granted
+            .map(|port| (convert::protocol(Some(&port.protocol)), port.port))
+            .collect();
+        claims.retain(|claim| granted.contains(&(Some(claim.protocol), claim.address.port().into())));
+    }
+    claims
+}
+
 /// Returns the claims that a Service is taken to have held under an agent that has left no record of them.
 pub(crate) fn presumed(service: &Service, location: &NodeLocation) -> Vec<Claim> {
     let mut claims = node_ports(service, location);
     if convert::is_shown_here(service, location) {
         claims.extend(at(Role::Balancer, service, location.balancer_addresses()));
     }
+    claims.extend(assigned(service));
     let local = convert::external_ips(service).filter(|ip| location.machine.has(*ip));
     claims.extend(at(Role::ExternalIp, service, local));
     claims
@@ -220,13 +250,7 @@ impl Claimant<'_> {
         }
         let mut claims = node_ports(self.service, self.location);
         claims.extend(balancer);
-        if !convert::is_for_gateway(self.service) {
-            claims.extend(at(
-                Role::Assigned,
-                self.service,
-                convert::assigned_addresses(self.service),
-            ));
-        }
+        claims.extend(assigned(self.service));
         claims.extend(self.external_ips(ports));
         ports.claim(self.name, claims);
         obstacle
@@ -302,5 +326,31 @@ pub(crate) fn is_exposed_at(service: &Service, to: SocketAddr, place: Place) -> 
             .chain(convert::external_ips(service))
             .any(|ip| ip == to.ip()),
         Place::RegistryOnNode | Place::Pod | Place::Other => shown.any(|ip| ip == to.ip()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use skiff_protocol::names::load_balancer::FROM_POOL;
+
+    use super::*;
+
+    #[test]
+    fn a_service_claims_only_the_ports_of_a_pool_address_that_the_controller_has_granted() {
+        let claimed = |listed| {
+            let condition = json!({"type": FROM_POOL, "status": "True", "reason": "", "message": "", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+            let service = json!({
+                "spec": {"type": "LoadBalancer", "ports": [{"port": 80}, {"port": 81}, {"port": 82}]},
+                "status": {"conditions": [condition], "loadBalancer": {"ingress": [{"ip": "192.0.2.1", "ports": listed}]}},
+            });
+            let claims = assigned(&serde_json::from_value(service).unwrap());
+            Vec::from_iter(claims.iter().map(|claim| claim.address.port()))
+        };
+        assert_eq!(claimed(json!(null)), [80, 81, 82]);
+        assert_eq!(
+            claimed(json!([{"port": 80, "protocol": "TCP"}, {"port": 81, "protocol": "TCP", "error": "x"}])),
+            [80]
+        );
     }
 }
