@@ -2,24 +2,31 @@
 //!
 //! [`Strangers::serve`] wraps the whole work of a request, so it covers every wait: for an issuer's keys, for the store, for a seat or
 //! for the body of a join. A request that never waits is never charged, so a flood locks out no token that can be verified at once.
+//! When there is no room, the address that holds the most gives way, so floods from several addresses lock out no join either.
 
 use std::{
+    collections::{BTreeMap, HashMap},
     future::poll_fn,
     net::IpAddr,
     pin::Pin,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::Poll,
 };
 
+use futures::task::AtomicWaker;
 use http::{Request, Version};
 use http_body::Body as _;
+use parking_lot::Mutex;
 use skiff_socket::budget::Holder;
 use skiff_tasks::shares::{Allowance, Charge};
 
 use super::SMALL;
 use crate::{response::Body, status::Status};
 
-/// The bytes that all such requests may hold. One address gets half.
+/// The bytes that all such requests may hold, and also the bytes of unsent refusals. One address gets half of each.
 const BYTES: usize = 32 << 20;
 /// The memory of a request besides its head and body. It bounds the number of waiting requests.
 const REQUEST_BYTES: usize = 16 << 10;
@@ -34,7 +41,76 @@ pub(crate) const HTTP2_WINDOW: u32 = 1 << 20;
 pub(crate) const HTTP1_BUFFER: usize = 128 << 10;
 
 /// The memory that requests without a known user hold, by client address.
-pub(crate) struct Strangers(Allowance);
+pub(crate) struct Strangers {
+    requests: Allowance,
+    waiting: Mutex<Waiting>,
+    refusals: Allowance,
+}
+
+/// The requests that have been charged.
+#[derive(Default)]
+struct Waiting {
+    /// The number of the latest request.
+    latest: u64,
+    clients: HashMap<String, Client>,
+}
+
+/// The waiting requests of one address, by number.
+#[derive(Default)]
+struct Client {
+    bytes: usize,
+    requests: BTreeMap<u64, (usize, Charge, Arc<Eviction>)>,
+}
+
+/// Tells a waiting request that it has lost its room.
+#[derive(Default)]
+struct Eviction {
+    has_happened: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl Waiting {
+    /// Frees the room of a request, unless that has happened already.
+    fn remove(&mut self, address: &str, number: u64) -> Option<Arc<Eviction>> {
+        let client = self.clients.get_mut(address)?;
+        let (cost, _charge, eviction) = client.requests.remove(&number)?;
+        client.bytes -= cost;
+        if client.requests.is_empty() {
+            self.clients.remove(address);
+        }
+        Some(eviction)
+    }
+
+    /// Evicts the oldest request of the address that holds the most, if `address` holds nothing or would still hold less with `cost`
+    /// more. Returns whether it did.
+    fn make_room(&mut self, address: &str, cost: usize) -> bool {
+        let least = self.clients.get(address).map_or(0, |own| own.bytes + cost);
+        let heaviest = self.clients.iter().max_by_key(|(_, client)| client.bytes);
+        let oldest = heaviest
+            .filter(|(_, client)| client.bytes > least)
+            .and_then(|(address, client)| Some((address.clone(), *client.requests.keys().next()?)));
+        let Some(eviction) = oldest.and_then(|(address, number)| self.remove(&address, number)) else {
+            return false;
+        };
+        eviction.has_happened.store(true, Ordering::Release);
+        eviction.waker.wake();
+        true
+    }
+}
+
+/// The room of one waiting request, which is freed when this is dropped.
+struct Room<'a> {
+    strangers: &'a Strangers,
+    address: String,
+    number: u64,
+    eviction: Arc<Eviction>,
+}
+
+impl Drop for Room<'_> {
+    fn drop(&mut self) {
+        self.strangers.waiting.lock().remove(&self.address, self.number);
+    }
+}
 
 /// The sender of one request, until its user is known.
 pub(crate) struct Stranger {
@@ -91,7 +167,11 @@ impl Stranger {
 
 impl Default for Strangers {
     fn default() -> Self {
-        Self(Allowance::new(BYTES))
+        Self {
+            requests: Allowance::new(BYTES),
+            waiting: Mutex::default(),
+            refusals: Allowance::new(BYTES),
+        }
     }
 }
 
@@ -99,21 +179,25 @@ impl Strangers {
     /// Runs `work`, and charges its sender from the first wait until the user is known.
     ///
     /// # Errors
-    /// Those of `work`, or 429 in place of a wait for which the sender's share has no room.
+    /// Those of `work`, or 429 in place of a wait for which the sender's share has no room, or has none any more.
     pub(crate) async fn serve<T>(
         &self,
         sender: &Stranger,
         mut work: Pin<&mut impl Future<Output = Result<T, Status>>>,
     ) -> Result<T, Status> {
-        let mut charge = None;
+        let mut room = None;
         poll_fn(|cx| {
             let polled = work.as_mut().poll(cx);
             if sender.is_known.load(Ordering::Relaxed) {
-                charge = None;
-            } else if polled.is_pending() && charge.is_none() {
-                match self.take(sender.address, sender.cost) {
-                    Ok(taken) => charge = Some(taken),
-                    Err(status) => return Poll::Ready(Err(status)),
+                room = None;
+            } else if polled.is_pending() {
+                room = room.take().or_else(|| self.admit(sender));
+                let Some(Room { eviction, .. }) = &room else {
+                    return Poll::Ready(Err(too_many()));
+                };
+                eviction.waker.register(cx.waker());
+                if eviction.has_happened.load(Ordering::Acquire) {
+                    return Poll::Ready(Err(too_many()));
                 }
             }
             polled
@@ -127,18 +211,48 @@ impl Strangers {
     /// 429 if the client's share has no room.
     pub(crate) fn charge_refusal(&self, address: IpAddr, body: &mut Body) -> Result<(), Status> {
         if let Some(length @ SMALL..) = body.size_hint().exact().map(|length| length as usize) {
-            body.keep_until_sent(self.take(address, length)?);
+            body.keep_until_sent(
+                self.refusals
+                    .take(&client(address), length)
+                    .ok_or_else(too_many)?,
+            );
         }
         Ok(())
     }
 
-    fn take(&self, address: IpAddr, bytes: usize) -> Result<Charge, Status> {
-        let client = format!("{:?}", Holder::outside(address));
-        self.0.take(&client, bytes).ok_or_else(|| {
-            let message = "too many unauthenticated or refused requests from this address; try again later";
-            Status::new(429, "TooManyRequests", message).retry_after(1)
+    fn admit(&self, sender: &Stranger) -> Option<Room<'_>> {
+        let (address, mut waiting) = (client(sender.address), self.waiting.lock());
+        let charge = loop {
+            match self.requests.take(&address, sender.cost) {
+                Some(charge) => break charge,
+                None if waiting.make_room(&address, sender.cost) => {}
+                None => return None,
+            }
+        };
+        waiting.latest += 1;
+        let (number, eviction) = (waiting.latest, Arc::default());
+        let client = waiting.clients.entry(address.clone()).or_default();
+        client.bytes += sender.cost;
+        client
+            .requests
+            .insert(number, (sender.cost, charge, Arc::clone(&eviction)));
+        Some(Room {
+            strangers: self,
+            address,
+            number,
+            eviction,
         })
     }
+}
+
+/// Returns the name under which an address is charged. The addresses of an IPv6 /64 share one.
+fn client(address: IpAddr) -> String {
+    format!("{:?}", Holder::outside(address))
+}
+
+fn too_many() -> Status {
+    let message = "too many unauthenticated or refused requests from this address; try again later";
+    Status::new(429, "TooManyRequests", message).retry_after(1)
 }
 
 #[cfg(test)]
@@ -155,7 +269,10 @@ mod tests {
     }
 
     /// Starts a request that never ends. Returns it, unless it was refused.
-    fn waiting(strangers: &Strangers, sender: Stranger) -> Option<impl Future> {
+    fn waiting(
+        strangers: &Strangers,
+        sender: Stranger,
+    ) -> Option<impl Future<Output = Result<(), Status>> + Unpin> {
         let mut request = Box::pin(async move { strangers.serve::<()>(&sender, pin!(pending())).await });
         match (&mut request).now_or_never() {
             Some(outcome) => outcome
@@ -191,6 +308,26 @@ mod tests {
             let prompt = strangers.serve(&sender(1), pin!(async { Ok(()) })).now_or_never();
             assert!(matches!(prompt, Some(Ok(()))), "seed {seed}");
         }
+    }
+
+    #[test]
+    fn floods_from_many_addresses_give_way_to_a_newcomer_and_stay_within_the_budget() {
+        let strangers = Strangers::default();
+        let sender = |client, body| Stranger::new(address(client), &Request::new("a".repeat(body)));
+        let mut floods = Vec::new();
+        for client in 1..40 {
+            for body in [60_000, 1] {
+                floods.extend(std::iter::from_fn(|| waiting(&strangers, sender(client, body))));
+            }
+        }
+        let mut join = waiting(&strangers, sender(200, 2000)).expect("room for a newcomer");
+        floods.extend(std::iter::from_fn(|| waiting(&strangers, sender(41, 1))));
+        assert!((&mut join).now_or_never().is_none(), "the join still waits");
+        let before = floods.len();
+        floods.retain_mut(|request| request.now_or_never().is_none());
+        assert!(floods.len() < before && floods.len() * REQUEST_BYTES <= BYTES);
+        drop((floods, join));
+        assert!(strangers.waiting.lock().clients.is_empty());
     }
 
     #[test]
