@@ -37,8 +37,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, given: &Given, server_port: Option<u
     if !args.local_server {
         start.check_join(false)?;
     }
-    let registries = crate::private_registry::read(settings.node.private_registry.as_deref())?;
-    settings.node.resolv_conf().read()?;
+    let registries = node::check_settings(&settings.node)?;
     refuse_second_agent(paths)?;
     paths.create()?;
     let name = node::name(settings.node.node_name.as_deref(), paths)?;

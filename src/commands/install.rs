@@ -71,8 +71,7 @@ pub fn install(
         crate::backup::Schedule::new(paths, &server.backups)?.check()?;
     }
     if let Some(node) = plan.node {
-        crate::private_registry::read(node.private_registry.as_deref())?;
-        node.resolv_conf().read()?;
+        node::check_settings(node)?;
     }
     let units = unit_files(paths, &plan, &start, selectors, file)?;
     check_conflicts(paths, &plan, &units)?;

@@ -198,8 +198,7 @@ fn running_settings(asked: &Settings, [monitor, server, agent]: [Option<Process>
 fn check_start(paths: &Paths, settings: &Settings) -> Result<()> {
     check::essentials().context("this machine can't run skiff yet (`skiff check` explains)")?;
     super::reset::check_finished(paths)?;
-    crate::private_registry::read(settings.node.private_registry.as_deref())?;
-    settings.node.resolv_conf().read()?;
+    crate::node::check_settings(&settings.node)?;
     crate::settings::virtual_ip::check(&settings.server, settings.node.node_ip)?;
     match crate::backup::Schedule::new(paths, &settings.server.backups)?.check() {
         // A missing backup disk must not keep an existing cluster down.

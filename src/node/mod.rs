@@ -15,6 +15,25 @@ use crate::{
     settings::{FixedSettings, NodeArgs, ProxyMode, SwapBehavior, agent_range},
 };
 
+/// Checks the settings of a node against its machine, and returns the registries of `--private-registry`.
+pub fn check_settings(node: &NodeArgs) -> anyhow::Result<skiff_image::Registries> {
+    node.resolv_conf().read()?;
+    let trusted = node.ingress.config().trusted_proxies;
+    if !trusted.is_empty() {
+        let local = skiff_node_agent::local_addresses::LocalAddresses::read()?;
+        if let Some(own) = local
+            .stable()
+            .find(|ip| trusted.iter().any(|range| range.contains(ip)))
+        {
+            eprintln!(
+                "skiff: warning: --ingress-trusted-proxy includes {own}, from which this node's pods connect, so each of them can \
+                 claim any client address; name only the proxy, and let one on this machine connect to 127.0.0.1"
+            );
+        }
+    }
+    crate::private_registry::read(node.private_registry.as_deref())
+}
+
 /// Returns the cluster DNS address: by convention the tenth of the Service CIDR.
 fn dns_address(service_cidr: Ipv4Net) -> Ipv4Addr {
     Ipv4Addr::from_bits(service_cidr.network().to_bits() + 10)

@@ -53,6 +53,10 @@ pub(super) async fn accept(
             return Err(io::Error::other(error));
         }
     };
+    if proxy.connector.is_forged(client) {
+        abort(stream);
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
     drop(permit);
     match proxy.admission.admit(Holder::outside(client), PER_CONNECTION) {
         Ok(permit) => Ok((client, permit)),

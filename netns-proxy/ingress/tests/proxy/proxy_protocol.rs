@@ -107,6 +107,7 @@ async fn a_trusted_proxy_must_send_one_valid_header_and_nobody_else_may() {
     for header in [
         Vec::new(),
         b"PROXY TCP4 192.0.2.256 192.0.2.1 4000 80\r\n".to_vec(),
+        format!("PROXY TCP4 {FORGED} 192.0.2.1 4000 80\r\n").into_bytes(),
         v2(1, 0x12, &[1; 12]),
         v2(1, 0x11, &[1; 4]),
         padded(4096),
