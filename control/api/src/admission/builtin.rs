@@ -99,6 +99,7 @@ fn mutate_additions(attributes: &Attributes<'_>, object: &mut Value) -> Result<(
     }
     super::keys::discard_forbidden(attributes, object);
     super::sleep::mutate(attributes, object);
+    super::cluster_dns::keep_switch(attributes, object);
     if attributes.updates("secrets") {
         account_token::fill(storage, object)?;
     }

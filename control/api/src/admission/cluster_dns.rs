@@ -18,6 +18,17 @@ use crate::{
     storage::{Storage, meta, sleep::annotation},
 };
 
+/// Keeps the switch through a write that omits it, such as `kubectl replace`, which would otherwise exempt DNS without a word.
+pub(super) fn keep_switch(attributes: &Attributes<'_>, object: &mut Value) {
+    if attributes.resource.is("", "namespaces")
+        && meta::name(object) == NAMESPACE
+        && annotation(object, POLICY_ANNOTATION).is_none()
+        && let Some(before) = attributes.old.and_then(|old| annotation(old, POLICY_ANNOTATION))
+    {
+        object["metadata"]["annotations"][POLICY_ANNOTATION] = before.into();
+    }
+}
+
 /// Refuses a new value of the switch that is neither on nor off.
 pub(super) fn check_switch(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     if !attributes.resource.is("", "namespaces") || meta::name(object) != NAMESPACE {

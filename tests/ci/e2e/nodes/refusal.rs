@@ -73,9 +73,11 @@ fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) 
 
     for (app, direction) in [("here", "Egress"), ("there", "Ingress")] {
         ns.apply(&[deny_all(app, direction)])?;
-        eventually("the policy", || expect(&ns, &open, false))?;
-        // In a new cluster, an egress policy covers cluster DNS.
-        expect(&ns, &["10.43.0.10 53".to_owned()], direction == "Ingress")?;
+        eventually("the policy", || {
+            // In a new cluster, an egress policy covers cluster DNS. That also tells the second policy from the first.
+            expect(&ns, &["10.43.0.10 53".to_owned()], direction == "Ingress")?;
+            expect(&ns, &open, false)
+        })?;
         for address in ns
             .kubectl("get pod there -o jsonpath={.status.podIPs[*].ip}")
             .ok()?

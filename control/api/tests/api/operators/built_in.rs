@@ -213,8 +213,10 @@ async fn a_policy_that_would_block_dns_gets_a_warning_while_dns_is_exempt() -> a
     assert_eq!(warnings(json!([])).await?, "");
     assert_eq!(switch(json!("yes")).await?.json()["reason"], "Invalid");
 
-    // An earlier release created the namespace without the annotation.
-    switch(Value::Null).await?;
+    let omitted = switch(Value::Null).await?.json();
+    assert_eq!(omitted["metadata"]["annotations"][SWITCH], "true");
+
+    switch(json!("false")).await?;
     let warning = warnings(json!([])).await?;
     assert!(
         warning.contains("DNS") && warning.contains(&format!("{SWITCH}=true")),
