@@ -1,7 +1,7 @@
 //! Settings of a node's traffic.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr},
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -58,8 +58,8 @@ pub struct Config {
 /// The registries that a node pulls from over plain HTTP, or without verifying a certificate.
 #[derive(Clone, Debug, Default)]
 pub struct RegistryConfig {
-    /// The addresses and ports that the node's settings name.
-    pub addresses: Vec<SocketAddr>,
+    /// The hosts and ports that the node's settings name.
+    pub addresses: Vec<(String, u16)>,
     /// The objects of the cluster that may be such registries.
     pub services: RegistryServices,
 }

@@ -17,7 +17,7 @@ use crate::{
     config::Config,
     events::Problems,
     http_ports::{HttpPorts, Place, Port},
-    ports::Ports,
+    ports::{Ports, notice::KnownNode},
 };
 
 pub(crate) struct Context {
@@ -34,8 +34,8 @@ pub(crate) struct Context {
     pub http_ports: HttpPorts,
     /// Whether the cluster is known to have no NetworkPolicy.
     pub lacks_policies: Arc<std::sync::atomic::AtomicBool>,
-    /// The addresses in the status of all Nodes; `None` until those are listed.
-    pub node_addresses: watch::Sender<Option<BTreeSet<IpAddr>>>,
+    /// All Nodes; `None` until those are listed.
+    pub nodes: watch::Sender<Option<Vec<KnownNode>>>,
     /// The load balancer addresses of all Services; `None` until those are listed.
     pub service_addresses: watch::Sender<Option<BTreeSet<IpAddr>>>,
 }

@@ -143,6 +143,10 @@ impl Starter {
                 .report(reporter.node.client.clone(), &file)
                 .await {}
         });
+        let reserving = Arc::clone(&context);
+        context
+            .tasks
+            .spawn_until_stop(async move { ports::own::follow_registries(&reserving).await });
         let local_pods = Arc::new(local_pods);
         let (releasing, pods) = (Arc::clone(&context), Arc::clone(&local_pods));
         context.tasks.spawn_until_stop(async move {
@@ -182,7 +186,7 @@ impl Traffic {
                 network: watch::Sender::new(None),
                 proxy: OnceLock::new(),
                 lacks_policies: Arc::default(),
-                node_addresses: watch::Sender::default(),
+                nodes: watch::Sender::default(),
                 service_addresses: watch::Sender::default(),
                 http_ports: http_ports::HttpPorts::default(),
             }),

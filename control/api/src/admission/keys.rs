@@ -142,6 +142,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/load-balancers",
             "skiff.dev/load-balancer-address",
             "skiff.dev/lowest-port",
+            "skiff.dev/machine",
             "skiff.dev/volume-dir",
             "skiff.dev/volume-protocol",
             "skiff.dev/volume-lineage",

@@ -1,6 +1,6 @@
 //! The URLs at which a registry or a mirror is tried.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::{Context, Result, ensure};
 use ipnet::IpNet;
@@ -68,11 +68,15 @@ impl Location {
         url.host_str()?.trim_matches(['[', ']']).parse().ok()
     }
 
-    /// Returns the address and the port, if the host states both. `localhost` counts as an address.
-    pub fn socket_address(&self) -> Option<SocketAddr> {
-        let port = self.host.rsplit_once(':')?.1.parse().ok()?;
+    /// Returns the name or address and the port, if the host states a port. `localhost` becomes an address.
+    pub fn host_and_port(&self) -> Option<(String, u16)> {
+        let (name, port) = self.host.rsplit_once(':')?;
         let localhost = self.is_loopback().then_some(Ipv4Addr::LOCALHOST.into());
-        Some(SocketAddr::new(self.address().or(localhost)?, port))
+        let host = self
+            .address()
+            .or(localhost)
+            .map_or_else(|| name.to_owned(), |ip| ip.to_string());
+        Some((host, port.parse().ok()?))
     }
 
     pub fn is_loopback(&self) -> bool {

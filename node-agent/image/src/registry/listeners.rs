@@ -20,13 +20,13 @@ pub trait ListenerCheck: Send + Sync {
     ) -> Result<(), Box<dyn Error + Send + Sync>>;
 }
 
-/// Returns the addresses of the configured registries and mirrors that no certificate vouches for. It leaves out those that are named
-/// without a port, or by a name other than `localhost`.
+/// Returns the hosts and ports of the configured registries and mirrors that no certificate vouches for. It leaves out those that are
+/// named without a port.
 pub fn unverified_addresses(
     insecure: &[String],
     mirrors: &[(String, String)],
     registries: &Registries,
-) -> Vec<SocketAddr> {
+) -> Vec<(String, u16)> {
     let of_flags = insecure.iter().chain(mirrors.iter().map(|(_, mirror)| mirror));
     let of_file = registries
         .mirrors
@@ -46,7 +46,7 @@ pub fn unverified_addresses(
         .filter_map(|text| Location::parse(text).ok());
     locations
         .filter(is_unverified)
-        .filter_map(|location| location.socket_address())
+        .filter_map(|location| location.host_and_port())
         .collect()
 }
 
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unverified_registries_with_an_address_and_a_port_are_listed() {
+    fn only_unverified_registries_with_a_port_are_listed() {
         let insecure = [
             "192.0.2.1:5000",
             "192.0.2.2",
@@ -73,12 +73,13 @@ mod tests {
         let mirrors = mirrors.map(|mirror| ("*".to_owned(), mirror.to_owned()));
         let listed = unverified_addresses(&insecure, &mirrors, &Registries::default());
         assert_eq!(
-            Vec::from_iter(listed.iter().map(SocketAddr::to_string)),
+            Vec::from_iter(listed.iter().map(|(host, port)| format!("{host} {port}"))),
             [
-                "192.0.2.1:5000",
-                "127.0.0.1:5001",
-                "198.51.100.1:80",
-                "[::1]:5002"
+                "192.0.2.1 5000",
+                "registry.test 5000",
+                "127.0.0.1 5001",
+                "198.51.100.1 80",
+                "::1 5002"
             ]
         );
     }

@@ -133,8 +133,7 @@ pub(crate) async fn follow(
                 if std::mem::take(&mut names_are_stale) {
                     machine = context.machine_addresses();
                     dns.set_nodes(&machine, roster.names());
-                    let addresses = roster.names().flat_map(|(_, addresses)| addresses);
-                    context.node_addresses.send_replace(Some(addresses.copied().collect()));
+                    context.nodes.send_replace(Some(roster.known_nodes()));
                 }
                 // The peers in known ranges are set even if the API does not answer.
                 let ranges = tokio::time::timeout(RANGES_TIMEOUT, ranges::read(&context, &network, &roster)).await;

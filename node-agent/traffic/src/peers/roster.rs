@@ -11,7 +11,10 @@ use skiff_pod_network::{DualRange, Peer};
 use skiff_protocol::names::pki::NODE_KEY;
 
 use super::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY, key};
-use crate::relay::{RelayPeer, keys::ByNode};
+use crate::{
+    ports::notice::{self, KnownNode, Notice},
+    relay::{RelayPeer, keys::ByNode},
+};
 
 /// The peer information of one Node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +26,7 @@ struct Entry {
     /// The key of the node's certificate.
     node_key: Option<String>,
     addresses: Vec<IpAddr>,
+    notice: Notice,
 }
 
 /// The nodes of the cluster as last seen.
@@ -43,6 +47,10 @@ fn entry(node: &Node) -> Entry {
     Entry {
         addresses: addresses.filter_map(|entry| entry.address.parse().ok()).collect(),
         range: ranges.and_then(|texts| texts.join(",").parse().ok()),
+        // A notice that does not parse reserves no port, which is the cautious reading.
+        notice: annotation(notice::ANNOTATION)
+            .and_then(|text| serde_json::from_str(&text).ok())
+            .unwrap_or_default(),
         key: annotation(TUNNEL_KEY),
         tunnel: annotation(TUNNEL_ENDPOINT),
         relay: annotation(RELAY_ENDPOINT),
@@ -135,6 +143,15 @@ impl Roster {
             .flat_map(|(_, entry)| &entry.addresses)
             .copied()
             .collect()
+    }
+
+    /// Returns the addresses and notices of all nodes.
+    pub fn known_nodes(&self) -> Vec<KnownNode> {
+        let known = |entry: &Entry| KnownNode {
+            listed: entry.addresses.clone(),
+            notice: entry.notice.clone(),
+        };
+        self.nodes.values().map(known).collect()
     }
 
     /// Returns the tunnel peers: the other nodes that have published a tunnel endpoint.

@@ -12,6 +12,7 @@
 
 mod claim;
 mod file;
+pub(crate) mod notice;
 pub(crate) mod own;
 mod registries;
 mod rules;
@@ -210,6 +211,26 @@ impl Ports {
         if !ports.is_empty() {
             self.state.lock().set_server_ports(ports);
         }
+    }
+
+    /// Returns the ports that are reserved for a registry, and that no Service, pod or Gateway has without being allowed.
+    pub(crate) fn registry_ports(&self) -> BTreeSet<u16> {
+        let table = &self.state.lock().table;
+        let claims = [OWN, own::REGISTRIES]
+            .into_iter()
+            .flat_map(|owner| table.claims_of(owner));
+        let reserved = claims
+            .filter(|claim| claim.role == Role::Registry)
+            .map(|claim| claim.address.port());
+        let is_tenants = |held: &rules::Request| {
+            let role = held.claim.role;
+            !role.is_configured()
+                && role.ingress_greeting().is_none()
+                && !table.policy.registry_services.allows(&held.owner, role)
+        };
+        reserved
+            .filter(|port| !table.granted_on(*port).any(is_tenants))
+            .collect()
     }
 
     /// Sets the hosts of the Ingress that pulls trust.

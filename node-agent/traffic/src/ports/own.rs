@@ -3,42 +3,95 @@
 
 use std::{
     collections::BTreeSet,
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    io,
+    net::{IpAddr, Ipv4Addr},
     os::unix::fs::MetadataExt as _,
+    time::Duration,
 };
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use skiff_netns_proxy::{Handover, Protocol};
 use skiff_node_client::NodeContext;
-use skiff_pod_network::local_addresses;
+use skiff_pod_network::{
+    AddressChanges,
+    local_addresses::{self, LocalAddresses},
+};
 
 use super::{
     OWN, Policy,
     claim::{Claim, Greeting, Purpose, Role},
     table::Table,
 };
-use crate::{config::Config, peers};
+use crate::{config::Config, context::Context, peers};
 
 /// The API's default port, which is reserved on every node because a server may be started beside it at any time.
 const DEFAULT_API_PORT: u16 = 6443;
+/// The owner of the ports that [`follow_registries`] reserves.
+pub(super) const REGISTRIES: &str = "registries";
+/// The least time between two lookups of the registries' names.
+const LOOKUP_PAUSE: Duration = Duration::from_secs(30);
 
 /// Returns a claim on a TCP port of skiff's own.
 pub(super) fn tcp(ip: Option<IpAddr>, port: u16, purpose: Purpose) -> Claim {
     Claim::new(Role::Own(purpose), Protocol::Tcp, ip, port)
 }
 
-/// Returns the claims for the ports of a machine's programs: those that pods reach on loopback, and the `registries` that are on this
-/// machine. A registry usually listens on all addresses, so it could not start beside a listener on any of them.
-pub fn of_programs(shared_ports: &[u16], registries: &[SocketAddr]) -> Vec<Claim> {
+/// Returns the claims for the ports of a machine's programs: those that pods reach on loopback, and the `registries` that have an address
+/// of this machine. A registry usually listens on all addresses, so it could not start beside a listener on any of them.
+pub fn of_programs(shared_ports: &[u16], registries: &[(String, u16)]) -> Vec<Claim> {
     let shared = shared_ports
         .iter()
         .map(|port| tcp(None, *port, Purpose::SharedWithPods));
     // If the addresses cannot be read, the port is reserved.
-    let is_here = |registry: &&SocketAddr| local_addresses::has(registry.ip()).unwrap_or(true);
-    let registries = registries.iter().filter(is_here);
-    let registries =
-        registries.map(|registry| Claim::new(Role::Registry, Protocol::Tcp, None, registry.port()));
-    shared.chain(registries).collect()
+    let is_here = |host: &str| {
+        host.parse()
+            .is_ok_and(|ip| local_addresses::has(ip).unwrap_or(true))
+    };
+    let registries = registries.iter().filter(|(host, _)| is_here(host));
+    shared
+        .chain(registries.map(|(_, port)| registry(*port)))
+        .collect()
+}
+
+fn registry(port: u16) -> Claim {
+    Claim::new(Role::Registry, Protocol::Tcp, None, port)
+}
+
+/// Reserves the ports of the configured registries that a name, or an address that appears later, shows to be on this machine. A
+/// reservation lasts until the agent ends. Returns when there is no other registry left.
+pub(crate) async fn follow_registries(context: &Context) {
+    let (mut elsewhere, mut claims) = (context.config.registries.addresses.clone(), Vec::new());
+    if elsewhere.is_empty() {
+        return;
+    }
+    let changes = AddressChanges::subscribe();
+    loop {
+        let mut is_certain = changes.is_ok();
+        for (host, port) in std::mem::take(&mut elsewhere) {
+            match is_on_this_machine(&host).await {
+                Ok(true) => claims.push(registry(port)),
+                found => {
+                    is_certain &= found.is_ok();
+                    elsewhere.push((host, port));
+                }
+            }
+        }
+        context.ports.claim(REGISTRIES, claims.clone());
+        context.commit_ports().await;
+        context.ports.changed.notify_one();
+        match &changes {
+            _ if elsewhere.is_empty() => return,
+            Ok(changes) if is_certain => changes.changed().await,
+            _ => {}
+        }
+        tokio::time::sleep(LOOKUP_PAUSE).await;
+    }
+}
+
+async fn is_on_this_machine(host: &str) -> io::Result<bool> {
+    let mut resolved = tokio::net::lookup_host((host, 0)).await?;
+    let local = LocalAddresses::read()?;
+    Ok(resolved.any(|address| local.contains(address.ip())))
 }
 
 /// Returns the claims for skiff's listeners and the machine's programs that the configuration names.

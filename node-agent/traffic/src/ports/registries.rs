@@ -34,7 +34,8 @@ pub enum UntrustedRegistry {
     /// The cluster itself serves the address.
     #[error(
         "a Service, pod, Ingress or Gateway of the cluster listens there, and no certificate shows that it is the registry; \
-         if it is, start the node with --registry-service NAMESPACE/NAME"
+         if it is, start the node with --registry-service NAMESPACE/NAME; if the registry is a program of a node's machine, \
+         give that node --insecure-registry HOST:PORT, which keeps the port for it"
     )]
     Tenant,
     /// The facts are not available.
@@ -96,7 +97,7 @@ impl Trust {
         services: impl Iterator<Item = &'a Service>,
         host: &str,
         address: SocketAddr,
-        place: Place,
+        place: Place<'_>,
     ) -> Result<(), UntrustedRegistry> {
         // Every node serves the Ingress and the Gateways, so this node's claims stand for those of the others.
         let is_there = |held: &&Request| match held.claim.role {
@@ -110,7 +111,10 @@ impl Trust {
             self.services
                 .allows_service(&service.namespace().unwrap_or_default(), &service.name_any())
         };
-        if place != Place::Pod && shared.all(|held| self.allows(held, host)) && exposed.all(is_allowed) {
+        if !matches!(place, Place::Pod)
+            && shared.all(|held| self.allows(held, host))
+            && exposed.all(is_allowed)
+        {
             Ok(())
         } else {
             Err(UntrustedRegistry::Tenant)
@@ -147,34 +151,26 @@ pub(crate) async fn check_registry(
         .machine
         .as_ref()
         .is_some_and(|machine| ip.is_loopback() || ip == machine.address());
-    let is_reserved = || {
-        let state = ports.state.lock();
-        let roles: Vec<_> = state
-            .table
-            .granted_on(address.port())
-            .map(|held| held.claim.role)
-            .collect();
-        roles.contains(&Role::Registry) && roles.iter().all(|role| role.is_configured())
-    };
+    let is_reserved = || ports.registry_ports().contains(&address.port());
     if is_local && (!leads_to_switch || is_reserved()) {
         return Ok(());
     }
-    let mut nodes = context.node_addresses.subscribe();
-    let is_node = async {
+    let mut nodes = context.nodes.subscribe();
+    let having = async {
         services.listed().await;
-        let nodes = nodes.wait_for(Option::is_some).await;
-        nodes.is_ok_and(|nodes| nodes.as_ref().is_some_and(|all| all.contains(&ip)))
+        let nodes = nodes.wait_for(Option::is_some).await.ok()?;
+        Some(Vec::from_iter(
+            nodes.iter().flatten().filter(|node| node.has(ip)).cloned(),
+        ))
     };
-    let is_node = tokio::time::timeout(LIST_TIMEOUT, is_node).await;
-    let is_node =
-        is_node.map_err(|_| UntrustedRegistry::Unknown("the node has not reached the API yet".to_owned()))?;
+    let having = tokio::time::timeout(LIST_TIMEOUT, having).await.ok().flatten();
+    let having = having
+        .ok_or_else(|| UntrustedRegistry::Unknown("the node has not reached the API yet".to_owned()))?;
     let config = &context.config;
     let place = if leads_to_switch {
         Place::Switch
-    } else if is_node && config.registries.addresses.contains(&address) {
-        Place::RegistryOnNode
-    } else if is_node {
-        Place::Node
+    } else if !having.is_empty() {
+        Place::Nodes(&having)
     } else if !config.rootless && config.cluster_cidr.contains(ip) {
         Place::Pod
     } else if !config.rootless && config.service_cidr.contains(ip) {

@@ -128,10 +128,10 @@ impl Table {
                     claim,
                     is_held,
                 };
-                entries.push(Entry {
-                    request,
-                    verdict: Some(Ok(())),
-                });
+                // A holder under the earlier process comes first, because a claim of this one may have preceded the news of it.
+                let place = if is_assumed_held { 0 } else { entries.len() };
+                let verdict = Some(Ok(()));
+                entries.insert(place, Entry { request, verdict });
             }
             if !dropped.is_empty() {
                 self.changes.has_revoked = true;

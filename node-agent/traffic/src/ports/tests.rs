@@ -144,7 +144,7 @@ struct Node {
 
 impl Node {
     fn open(dir: &tempfile::TempDir) -> Ports {
-        let mut own = of_programs(&[], &[(ip(LOCALHOST), MIRROR_PORT).into()]);
+        let mut own = of_programs(&[], &[(LOCALHOST.to_owned(), MIRROR_PORT)]);
         own.push(own::tcp(None, API_PORT, Purpose::Api));
         Ports::open(dir.path().join(FILE), Policy::default(), own)
     }
@@ -320,6 +320,13 @@ impl Node {
 
     /// Checks that no pull takes a listener of the cluster for a registry, and that none is kept from a program of the machine.
     fn check_pulls(&self) {
+        let this = [notice::KnownNode {
+            listed: self.cache.location.listed.clone(),
+            notice: notice::Notice {
+                addresses: vec![ip(SECOND)],
+                registry_ports: self.ports.registry_ports(),
+            },
+        }];
         let (reached, state) = (self.reached(), self.ports.state.lock());
         let (trust, table) = (state.trust(), &state.table);
         let services = || self.cache.services.values().map(Arc::as_ref);
@@ -350,10 +357,10 @@ impl Node {
                     history()
                 );
             }
-            if address.ip() == self.cache.location.listed[0] && !owner.ends_with(":hostport") {
+            if this[0].has(address.ip()) && !owner.ends_with(":hostport") {
                 assert!(
                     trust
-                        .check_remote(table, services(), "node", address, Place::Node)
+                        .check_remote(table, services(), "node", address, Place::Nodes(&this))
                         .is_err(),
                     "{}",
                     history()
@@ -373,6 +380,12 @@ impl Node {
                     .is_ok()
             );
         }
+        // No object keeps another node from the mirror on this one.
+        let mirror = (ip(SECOND), MIRROR_PORT).into();
+        assert_eq!(
+            trust.check_remote(table, services(), "node", mirror, Place::Nodes(&this)),
+            Ok(())
+        );
         assert!(!self.cache.balancer_addresses().contains(&ip(NEIGHBOUR)));
     }
 
@@ -538,6 +551,46 @@ async fn the_ports_of_an_object_that_was_deleted_while_no_agent_ran_are_released
     assert!(!node.ports.holds("red/a:hostport", &claim(Role::HostPort)));
     claims::update(&node.cache, BTreeSet::new(), &node.ports, &Idle).await;
     assert!(node.ports.holds("red/a:hostport", &claim(Role::HostPort)));
+}
+
+#[tokio::test]
+async fn an_address_that_appears_goes_to_the_service_that_has_named_it() {
+    let wish = |namespace: &str, mut spec: Value| {
+        spec["clusterIP"] = "10.96.0.5".into();
+        spec["ports"] = json!([{"name": "9000", "port": 9000}]);
+        let manifest = json!({"metadata": {"namespace": namespace, "name": "a"}, "spec": spec});
+        Some(Wish::Service {
+            manifest,
+            has_endpoints: true,
+        })
+    };
+    let mut node = Node::new(false);
+    let whole = node.cache.location.machine.clone();
+    node.cache
+        .location
+        .machine
+        .ranges
+        .retain(|range| range.addr() != ip(SECOND));
+    node.cache.location.machine.lasting.remove(&ip(SECOND));
+    node.set("blue/a", wish("blue", json!({"externalIPs": [SECOND]})))
+        .await;
+    node.set("red/a", wish("red", json!({"type": "LoadBalancer"})))
+        .await;
+    node.cache.location.machine = whole;
+    node.settle(None).await;
+    assert_eq!(node.reached()[&(ip(SECOND), 9000).into()], "blue/a");
+}
+
+#[test]
+fn an_inferred_holder_gets_its_port_back_from_a_pod_that_claimed_it_first() {
+    let ports = Node::new(false).ports;
+    let balancer = Claim::new(Role::Balancer, Protocol::Tcp, Some(ip(NODE)), 9000);
+    ports.claim(
+        "red/a:hostport",
+        vec![Claim::new(Role::HostPort, Protocol::Tcp, None, 9000)],
+    );
+    ports.infer_holders(&Default::default(), [("blue/a", vec![balancer])].into_iter());
+    assert!(ports.holds("blue/a", &balancer));
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
 use skiff_netns_proxy::{PortGuard as _, Protocol, Ruling};
+use tokio::sync::watch;
 use tracing::warn;
 
 use super::{
@@ -13,12 +14,14 @@ use super::{
     balancer::Balancers,
     cache::ServiceCache,
     claims::{self, Outcome},
-    convert,
+    convert::{self, NodeLocation},
     health::{self, HealthPorts},
 };
 use crate::{
+    annotation,
     context::Context,
     events::{Finder, Problem},
+    ports::notice::{self, Notice},
 };
 
 /// The state that has been applied for Services.
@@ -28,16 +31,38 @@ pub(super) struct Applied {
     health_ports: HealthPorts,
     announcer: Announcer,
     balancers: Balancers,
+    notice: watch::Sender<Option<Notice>>,
 }
 
 impl Applied {
     pub fn new(context: &Arc<Context>, announcer: Announcer) -> Self {
+        let notice = watch::Sender::default();
+        context.tasks.spawn(annotation::publish(
+            Arc::clone(context),
+            notice::ANNOTATION,
+            notice.subscribe(),
+        ));
         Self {
+            notice,
             proxied: BTreeSet::new(),
             health_ports: HealthPorts::new(context.config.node_port_addresses.clone()),
             announcer,
             balancers: Balancers::start(Arc::clone(context)),
         }
+    }
+
+    /// Tells the other nodes this machine's further addresses, and the ports that it keeps for registries.
+    pub fn publish_notice(&self, context: &Context, location: &NodeLocation) {
+        let further = location
+            .machine
+            .lasting
+            .iter()
+            .filter(|ip| !location.host_ips.contains(ip));
+        let new = Notice {
+            addresses: further.copied().take(notice::MAX_ADDRESSES).collect(),
+            registry_ports: context.ports.registry_ports(),
+        };
+        self.notice.send_if_modified(|known| known.replace(new) != *known);
     }
 
     /// Applies the current state of the Services `names`. Returns each name, and whether all its ports could be bound.

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
+    sync::OnceLock,
 };
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
@@ -15,7 +16,7 @@ use super::{
 };
 use crate::{
     low_port_advice,
-    ports::{Claim, Ports, Role},
+    ports::{Claim, Ports, Role, notice::KnownNode},
     sleep,
 };
 
@@ -32,6 +33,8 @@ impl Probe for Proxy {
         Self::can_listen(self, &convert::names(name), protocol, address).await
     }
 }
+
+type Sockets = BTreeSet<(Protocol, SocketAddr)>;
 
 /// A changed Service whose claims have been made.
 pub(crate) struct Outcome {
@@ -58,7 +61,7 @@ pub(crate) async fn update(
         let service = cache.services.get(name);
         service.map(|service| convert::balancer_addresses(service).next().is_none())
     });
-    let mut outcomes = Vec::new();
+    let (mut outcomes, declared) = (Vec::new(), OnceLock::new());
     for name in names {
         let (mut proxied, mut refusal) = (Proxied::default(), None);
         if let Some(service) = cache.services.get(&name) {
@@ -69,7 +72,11 @@ pub(crate) async fn update(
                 proxied: &proxied,
                 location: &cache.location,
             };
-            refusal = claimant.claim(ports, probe).await;
+            refusal = claimant
+                .claim(ports, probe, || {
+                    declared.get_or_init(|| declared_at_spares(cache))
+                })
+                .await;
         } else {
             ports.claim(&name, Vec::new());
         }
@@ -80,6 +87,19 @@ pub(crate) async fn update(
         });
     }
     outcomes
+}
+
+/// Returns the ports that Services ask for, by `externalIPs`, at the machine's spare addresses.
+fn declared_at_spares(cache: &ServiceCache) -> Sockets {
+    let spare = cache.location.spare_addresses();
+    let claims = cache.services.values().flat_map(|service| {
+        at(
+            Role::ExternalIp,
+            service,
+            convert::external_ips(service).filter(|ip| spare.contains(ip)),
+        )
+    });
+    claims.map(|claim| (claim.protocol, claim.address)).collect()
 }
 
 impl Outcome {
@@ -183,8 +203,6 @@ pub(crate) fn presumed(service: &Service, location: &NodeLocation) -> Vec<Claim>
         claims.extend(at(Role::Balancer, service, location.balancer_addresses()));
     }
     claims.extend(assigned(service));
-    let local = convert::external_ips(service).filter(|ip| location.machine.has(*ip));
-    claims.extend(at(Role::ExternalIp, service, local));
     claims
 }
 
@@ -229,7 +247,12 @@ impl Claimant<'_> {
 
     /// Replaces the Service's claims. A LoadBalancer that cannot have all its ports at the node's address takes no further one there, so
     /// that it does not block others while it waits. Returns the reason in that case.
-    async fn claim(&self, ports: &Ports, probe: &impl Probe) -> Option<String> {
+    async fn claim<'d>(
+        &self,
+        ports: &Ports,
+        probe: &impl Probe,
+        declared: impl Fn() -> &'d Sockets,
+    ) -> Option<String> {
         let mut balancer = self.balancer();
         let new: Vec<_> = balancer
             .iter()
@@ -243,7 +266,13 @@ impl Claimant<'_> {
                 .spare_addresses()
                 .into_iter()
                 .chain(self.location.localhost());
-            balancer.extend(at(Role::Spare, self.service, spare));
+            // A load balancer does not start to use a spare address for a port that a Service asks for there by name.
+            let is_free = |claim: &Claim| {
+                claim.address.ip().is_loopback()
+                    || ports.holds(self.name, claim)
+                    || !declared().contains(&(claim.protocol, claim.address))
+            };
+            balancer.extend(at(Role::Spare, self.service, spare).into_iter().filter(is_free));
         }
         if obstacle.is_some() {
             balancer.retain(|claim| ports.holds(self.name, claim));
@@ -286,12 +315,10 @@ impl Claimant<'_> {
 }
 
 /// The kind of an address that is not this machine's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// An address of another node.
-    Node,
-    /// An address of another node, with a port that the configuration of the nodes reserves for a registry.
-    RegistryOnNode,
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Place<'a> {
+    /// An address of these other nodes. Machines behind different routers may have the same one.
+    Nodes(&'a [KnownNode]),
     /// An address of the machine around the nodes of `skiff up --nodes`, where the switch publishes the cluster's ports.
     Switch,
     /// An address of the Service range, which a root node has a route to.
@@ -302,15 +329,22 @@ pub(crate) enum Place {
     Other,
 }
 
-impl Place {
+impl Place<'_> {
     /// Whether node ports, the Ingress and Gateways answer there.
     pub fn has_node_ports(self) -> bool {
-        matches!(self, Self::Node | Self::RegistryOnNode | Self::Switch)
+        matches!(self, Self::Nodes(_) | Self::Switch)
     }
 }
 
 /// Whether a TCP connection to `to`, which is not on this machine, may reach a Service.
-pub(crate) fn is_exposed_at(service: &Service, to: SocketAddr, place: Place) -> bool {
+pub(crate) fn is_exposed_at(service: &Service, to: SocketAddr, place: Place<'_>) -> bool {
+    if let Place::Nodes(nodes) = place
+        && nodes
+            .iter()
+            .all(|node| node.notice.registry_ports.contains(&to.port()))
+    {
+        return false;
+    }
     let has = |number| numbered(service, number).any(|port| port == (Protocol::Tcp, to.port()));
     if place.has_node_ports() && has(|port| port.node_port) {
         return true;
@@ -322,10 +356,12 @@ pub(crate) fn is_exposed_at(service: &Service, to: SocketAddr, place: Place) -> 
     match place {
         Place::Switch => shown.next().is_some(),
         Place::ClusterIp => convert::cluster_ips(service).contains(&to.ip()),
-        Place::Node => shown
-            .chain(convert::external_ips(service))
-            .any(|ip| ip == to.ip()),
-        Place::RegistryOnNode | Place::Pod | Place::Other => shown.any(|ip| ip == to.ip()),
+        // A load balancer that shows one address of a node listens at its others too.
+        Place::Nodes(nodes) => {
+            shown.any(|ip| ip == to.ip() || nodes.iter().any(|node| node.listed.contains(&ip)))
+                || convert::external_ips(service).any(|ip| ip == to.ip())
+        }
+        Place::Pod | Place::Other => shown.any(|ip| ip == to.ip()),
     }
 }
 

@@ -397,6 +397,7 @@ impl ServiceLoop {
                     .record(&name, is_listening, tokio::time::Instant::now());
             }
         }
+        self.applied.publish_notice(context, &self.cache.location);
         self.selection.release(&self.cache);
         if changed {
             let (namespace, name) = skiff_protocol::gateway::MARKER_SERVICE;

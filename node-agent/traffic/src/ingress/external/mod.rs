@@ -40,7 +40,7 @@ use super::{
     mirror::Mirror,
     translate::{MAX_PROBLEMS, Plan},
 };
-use crate::{context::Context, events::Problem, services::subscription::Services};
+use crate::{context::Context, events::Problem, ports::notice::KnownNode, services::subscription::Services};
 
 /// The interval at which the addresses of this machine's interfaces are read.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -80,7 +80,7 @@ pub(super) struct Externals {
 /// The sources of the [`Restrictions`].
 struct Watches {
     policies: Mirror<NetworkPolicy, Option<Arc<Policy>>>,
-    nodes: watch::Receiver<Option<BTreeSet<IpAddr>>>,
+    nodes: watch::Receiver<Option<Vec<KnownNode>>>,
     services: watch::Receiver<Option<BTreeSet<IpAddr>>>,
     address_checks: Interval,
     has_changed: bool,
@@ -94,7 +94,7 @@ impl Watches {
             policies: Mirror::new(context.node.client.clone(), |policy| {
                 Policy::of(policy).map(Arc::new)
             }),
-            nodes: context.node_addresses.subscribe(),
+            nodes: context.nodes.subscribe(),
             services: context.service_addresses.subscribe(),
             address_checks,
             has_changed: true,
@@ -107,7 +107,13 @@ impl Watches {
         for policy in self.policies.objects.as_ref()?.values().flatten() {
             egress.entry(policy.namespace.clone()).or_default().add(policy);
         }
-        let mut hosts = self.nodes.borrow().clone()?;
+        let mut hosts: BTreeSet<_> = self
+            .nodes
+            .borrow()
+            .as_ref()?
+            .iter()
+            .flat_map(|node| node.listed.iter().copied())
+            .collect();
         hosts.extend(self.services.borrow().as_ref()?);
         hosts.extend(LocalAddresses::read().ok()?.all().chain(context.config.router));
         let mut pod_ranges = context.network_now()?.added_ranges();
