@@ -35,6 +35,7 @@ const ALLOWED: &[(&str, usize)] = &[
     ("api/src/handlers/stream/tunnel.rs", 1),
     ("api/src/handlers/websocket.rs", 1),
     ("api/src/images/holders.rs", 2),
+    ("api/src/listener/metered.rs", 1),
     ("api/src/response/unsent.rs", 1),
     ("api/src/sleep/activity.rs", 1),
     ("cel/src/cost.rs", 1),

@@ -44,7 +44,7 @@ use crate::{
 /// The origin of a list of addresses at which a node's proxy may listen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum HostAddresses {
-    /// This host's interfaces, and the external addresses of services.
+    /// This host's interfaces, and the addresses of load balancers.
     Services,
     /// The other nodes.
     Nodes,

@@ -114,8 +114,15 @@ pub const KEYS: &[(Writer, &[&str])] = &[
     ),
     (
         OutOfReach("services/status"),
-        &["skiff.dev/Sleeping", "skiff.dev/AddressFromPool"],
+        &[
+            "skiff.dev/Sleeping",
+            "skiff.dev/AddressFromPool",
+            "skiff.dev/AddressUnreachable",
+            "skiff.dev/PortsRefused",
+        ],
     ),
+    // This key is also read from the status of ListenerSets.
+    (OutOfReach("gateways/status"), &["skiff.dev/PortHeld"]),
     (
         OutOfReach("endpointslices"),
         &["skiff.dev/withdrawal", "skiff.dev/authorities"],
@@ -143,6 +150,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/load-balancer-address",
             "skiff.dev/lowest-port",
             "skiff.dev/machine",
+            "skiff.dev/missing-pool-addresses",
             "skiff.dev/volume-dir",
             "skiff.dev/volume-protocol",
             "skiff.dev/volume-lineage",
@@ -177,6 +185,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/whiteout",
             "skiff.dev/lineage",
             "skiff.dev/unreadable",
+            "skiff.dev/PortInUse",
             "skiff/oci",
         ],
     ),

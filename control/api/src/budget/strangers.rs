@@ -24,7 +24,7 @@ use skiff_socket::budget::Holder;
 use skiff_tasks::shares::{Allowance, Charge};
 
 use super::SMALL;
-use crate::{response::Body, status::Status};
+use crate::status::Status;
 
 /// The bytes that all such requests may hold, and also the bytes of unsent refusals. One address gets half of each.
 const BYTES: usize = 32 << 20;
@@ -205,19 +205,19 @@ impl Strangers {
         .await
     }
 
-    /// Charges a long refusal until it has been sent. A 403 repeats the request's path, and no tenant's pool counts it.
+    /// Charges a refusal of `length` bytes if it is long. A 403 repeats the request's path, and no tenant's pool counts it. The caller
+    /// keeps the charge until the refusal has been sent.
     ///
     /// # Errors
     /// 429 if the client's share has no room.
-    pub(crate) fn charge_refusal(&self, address: IpAddr, body: &mut Body) -> Result<(), Status> {
-        if let Some(length @ SMALL..) = body.size_hint().exact().map(|length| length as usize) {
-            body.keep_until_sent(
-                self.refusals
-                    .take(&client(address), length)
-                    .ok_or_else(too_many)?,
-            );
+    pub(crate) fn charge_refusal(&self, address: IpAddr, length: usize) -> Result<Option<Charge>, Status> {
+        if length < SMALL {
+            return Ok(None);
         }
-        Ok(())
+        self.refusals
+            .take(&client(address), length)
+            .map(Some)
+            .ok_or_else(too_many)
     }
 
     fn admit(&self, sender: &Stranger) -> Option<Room<'_>> {
@@ -333,13 +333,7 @@ mod tests {
     #[test]
     fn long_refusals_count_until_they_are_sent() {
         let strangers = Strangers::default();
-        let refusal = |length| {
-            let mut body = Body::full(vec![0; length]);
-            strangers
-                .charge_refusal(address(1), &mut body)
-                .ok()
-                .map(|()| body)
-        };
+        let refusal = |length| strangers.charge_refusal(address(1), length).ok();
         let unsent = Vec::from_iter(std::iter::from_fn(|| refusal(1 << 20)));
         assert_eq!(unsent.len(), 16);
         assert!(refusal(SMALL - 1).is_some());

@@ -162,12 +162,13 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
                 false => response::failure(status, &headers, &query),
             };
             let mut response = failure(&status);
-            if status.code == 403
-                && let Err(status) = app
-                    .strangers
-                    .charge_refusal(peer.address.ip(), response.body_mut())
-            {
-                response = failure(&status);
+            if status.code == 403 {
+                let length = hyper::body::Body::size_hint(response.body()).lower() as usize;
+                match app.strangers.charge_refusal(peer.address.ip(), length) {
+                    Ok(Some(charge)) => response.body_mut().keep_until_sent(charge),
+                    Ok(None) => {}
+                    Err(status) => response = failure(&status),
+                }
             }
             // hyper closes the connection unless the rest of the body has arrived, and a client must not reuse it.
             if has_http1_body && !is_read.load(Ordering::Relaxed) {

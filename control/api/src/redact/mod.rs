@@ -193,6 +193,8 @@ struct PeerAnnotations<'a> {
     relay: Option<&'a RawValue>,
     #[serde(rename = "skiff.dev/key", skip_serializing_if = "Option::is_none")]
     node_key: Option<&'a RawValue>,
+    #[serde(rename = "skiff.dev/machine", skip_serializing_if = "Option::is_none")]
+    machine: Option<&'a RawValue>,
 }
 
 #[derive(Default, Deserialize, Serialize)]

@@ -137,10 +137,10 @@ impl Roster {
         })
     }
 
-    /// The addresses of the other nodes' hosts.
+    /// The addresses of the other nodes' hosts, including the further ones at which external IPs may be served.
     pub fn addresses(&self) -> BTreeSet<IpAddr> {
         self.others()
-            .flat_map(|(_, entry)| &entry.addresses)
+            .flat_map(|(_, entry)| entry.addresses.iter().chain(&entry.notice.addresses))
             .copied()
             .collect()
     }

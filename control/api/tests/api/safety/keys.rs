@@ -191,12 +191,13 @@ async fn a_tenant_cannot_write_the_places_that_are_out_of_reach() -> Result<()> 
             continue;
         };
         let (plural, subresource) = place.split_once('/').unwrap_or((place, ""));
-        let row = skiff_resources::table()
-            .iter()
-            .find(|row| row.plural == plural)
-            .expect("it is a resource");
+        let row = skiff_resources::table().iter().find(|row| row.plural == plural);
+        let group = match plural {
+            "gateways" => "gateway.networking.k8s.io",
+            _ => &row.expect("it is a resource").group,
+        };
         for verb in ["create", "update", "patch"] {
-            let what = json!({"verb": verb, "group": row.group, "resource": plural, "subresource": subresource, "namespace": "default"});
+            let what = json!({"verb": verb, "group": group, "resource": plural, "subresource": subresource, "namespace": "default"});
             let review = json!({"spec": {"resourceAttributes": what}});
             let review = create(
                 &tenant,
@@ -206,7 +207,8 @@ async fn a_tenant_cannot_write_the_places_that_are_out_of_reach() -> Result<()> 
             .await?;
             assert_eq!(review["status"]["allowed"], false, "{verb} {place}");
         }
-        if subresource == "status" {
+        // A Gateway is a custom resource, which this cluster does not define.
+        if subresource == "status" && row.is_some() {
             let condition = |key| json!({"type": key, "status": "True", "reason": "Forged", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z"});
             let status = json!({"conditions": Vec::from_iter(keys.iter().map(condition))});
             let mut forged = sample(plural, "forged");
