@@ -10,6 +10,7 @@ use std::{
 use nix::{
     errno::Errno,
     mount::{MntFlags, MsFlags, mount, umount2},
+    sched::{CloneFlags, unshare},
     sys::wait::{WaitStatus, waitpid},
     unistd::{Pid, geteuid},
 };
@@ -54,9 +55,22 @@ pub fn check_overlay(dir: &Path) -> Result<bool, OverlayError> {
     explain(errno, dir).map_or(Ok(false), Err)
 }
 
-/// The same test inside the agent's namespaces. Blocks.
+/// The same test inside the agent's user namespace. Blocks.
 pub(super) fn refusal(dir: &Path, rootless: bool) -> Option<OverlayError> {
-    explain(try_mount(dir, rootless).err()?, dir)
+    // The agent's mount namespace outlives it, and would keep the overlay of an agent that is killed here. A thread's own does not.
+    let test = || {
+        unshare(CloneFlags::CLONE_NEWNS).ok()?;
+        enter::detach_mounts().ok()?;
+        try_mount(dir, rootless).err()
+    };
+    let errno = std::thread::scope(|scope| {
+        std::thread::Builder::new()
+            .spawn_scoped(scope, test)
+            .ok()?
+            .join()
+            .ok()?
+    })?;
+    explain(errno, dir)
 }
 
 /// Other errors, such as a full disk, say nothing about the file system.
