@@ -151,6 +151,10 @@ impl Cursor<'_> {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 read => entry.attributes.xattrs = read.at("inspect", &entry.path)?,
             }
+            // The mode was read earlier. If the file has changed in between, no copy could have both that mode and this ACL.
+            if let Some(permissions) = xattr::acl_permissions(&entry.attributes.xattrs) {
+                entry.attributes.mode = entry.attributes.mode & !0o777 | permissions;
+            }
         }
         Ok(())
     }

@@ -70,6 +70,21 @@ pub fn read(path: &Path, symlink: Symlink) -> io::Result<Xattrs> {
     Ok(xattrs)
 }
 
+/// Returns the permission bits of the mode that go with a file's access ACL, if it has one. Source: acl(5).
+pub(crate) fn acl_permissions(xattrs: &Xattrs) -> Option<u32> {
+    const OWNER: u8 = 0x01;
+    const GROUP: u8 = 0x04;
+    const MASK: u8 = 0x10;
+    const OTHER: u8 = 0x20;
+    // After the version, each entry has a tag, permissions and an ID, in little-endian order.
+    let (entries, _) = xattrs
+        .get(&b"system.posix_acl_access"[..])?
+        .get(4..)?
+        .as_chunks::<8>();
+    let of = |tag| Some(u32::from(entries.iter().find(|entry| entry[0] == tag)?[2] & 0o7));
+    Some(of(OWNER)? << 6 | of(MASK).or_else(|| of(GROUP))? << 3 | of(OTHER)?)
+}
+
 /// Makes `wanted` the portable attributes of a file or of a symlink itself. Returns whether that changed any.
 pub fn replace(path: &Path, wanted: &Xattrs) -> io::Result<bool> {
     let present = read(path, Symlink::Itself)?;
@@ -104,4 +119,22 @@ fn describe(name: &[u8], errno: Errno) -> io::Error {
             crate::error::shown(name)
         ),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_group_bits_of_the_mode_are_the_mask_of_the_acl() {
+        let words = [
+            2, 0x6_0001, !0, 0x4_0002, 999, 0x7_0004, !0, 0x5_0010, !0, 0x1_0020, !0,
+        ];
+        let acl = (
+            b"system.posix_acl_access".to_vec(),
+            words.map(u32::to_le_bytes).concat(),
+        );
+        assert_eq!(acl_permissions(&[acl].into()), Some(0o651));
+        assert_eq!(acl_permissions(&Xattrs::new()), None);
+    }
 }
