@@ -9,6 +9,7 @@
 //! [`Resource::validate_update`] → store. An answer goes through [`Strategy::from_storage`].
 
 pub mod age;
+pub mod class_alias;
 pub mod custom;
 mod empty_lists;
 pub mod expression;

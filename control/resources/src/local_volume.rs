@@ -13,6 +13,11 @@ pub const DRAIN_SEEN: &str = "seen";
 /// Finalizer of a pod that a drain is allowed to evict. It keeps the drain waiting until the pod's volumes have moved.
 pub const DRAIN_FINALIZER: &str = "skiff.dev/volume-move";
 
+/// Whether the built-in provisioner created a PersistentVolume.
+pub fn is_local(volume: &Value) -> bool {
+    volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == PROVISIONER
+}
+
 /// Returns the placement of a PersistentVolume, if it has a valid one.
 pub fn placement(volume: &Value) -> Option<Placement> {
     serde_json::from_str(volume["metadata"]["annotations"][PLACEMENT].as_str()?).ok()

@@ -5,7 +5,7 @@ use serde_json::json;
 use skiff_protocol::volume::{MAX_PAUSE, QUIESCE, Quiesce, SNAPSHOT, Settings};
 use skiff_volume_plan::summary::{Activity, SELECTED_NODE};
 
-use super::{claim::Claim, connection::Connection, fill};
+use super::{claim::Claim, class, connection::Connection, fill};
 use crate::{
     args::CopyArgs,
     output::{printable, say},
@@ -58,6 +58,7 @@ pub async fn run(api: &Connection, args: &CopyArgs, kind: Kind) -> Result<()> {
         annotations[SELECTED_NODE] = json!(source.status.owner);
     }
     let mut spec = fill::spec_like(&source);
+    spec["storageClassName"] = class::of_copy(api, &source).await?;
     spec["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": source.name()});
     let mut claim = fill::create(api, namespace, name, annotations, spec).await?;
     let kind = if is_snapshot { "snapshot" } else { "clone" };

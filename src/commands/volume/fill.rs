@@ -23,14 +23,14 @@ use crate::{
 /// Annotation by which a command recognizes its claim after a lost response.
 const CREATION_ID: &str = "skiff.dev/creation-id";
 
-/// Returns the spec of a claim with the class, access modes and size of another.
+/// Returns the spec of a claim with the access modes and size of another. [`super::class`] chooses its class.
 pub fn spec_like(source: &Claim) -> Value {
     let spec = &source.object["spec"];
     let size = source
         .object
         .pointer("/status/capacity")
         .unwrap_or(&spec["resources"]["requests"]);
-    json!({"storageClassName": spec["storageClassName"], "accessModes": spec["accessModes"], "resources": {"requests": size}})
+    json!({"accessModes": spec["accessModes"], "resources": {"requests": size}})
 }
 
 /// Creates a claim. Fails if one of that name exists.

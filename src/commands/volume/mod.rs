@@ -2,6 +2,7 @@
 
 mod backups;
 mod claim;
+mod class;
 mod connection;
 mod copy;
 mod fill;

@@ -14,6 +14,7 @@ use skiff_volume_plan::summary::{SELECTED_NODE, age};
 use super::{
     backups,
     claim::{Claim, split},
+    class,
     connection::{Connection, code},
     fill,
 };
@@ -45,12 +46,13 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
     };
     let mut spec = match &original {
         Some(original) => fill::spec_like(original),
-        None => spec_of(api, &backup.shape, args.storage_class.is_some()).await?,
+        None => spec_of(&backup.shape),
     };
     spec["resources"]["requests"]["storage"] = json!(backup.capacity);
-    if let Some(class) = &args.storage_class {
-        spec["storageClassName"] = json!(class);
-    }
+    spec["storageClassName"] = match &args.storage_class {
+        Some(class) => json!(class),
+        None => json!(class::of_restore(api, original.as_ref(), &backup.shape.storage_class).await?),
+    };
     let mut annotations =
         json!({RESTORE_FROM: format!("{source}@{}", backup.id), BACKUP_REPOSITORY: backup.repository});
     let on = api.optional_node_name(args.on.as_deref()).await;
@@ -81,39 +83,18 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns the spec of a claim that no longer exists, as far as its backup and the cluster still know it.
-async fn spec_of(api: &Connection, shape: &Shape, has_class: bool) -> Result<Value> {
+/// Returns the spec of a claim that no longer exists, without its class and size.
+fn spec_of(shape: &Shape) -> Value {
     let mut spec = json!({"accessModes": ["ReadWriteOnce"]});
     if !shape.access_modes.is_empty() {
         spec["accessModes"] = json!(shape.access_modes);
     }
-    let name = &shape.storage_class;
-    let why = match class(api, name).await {
-        _ if has_class => return Ok(spec),
-        _ if !is_name(name) => "the backup does not record its class".into(),
-        Err(error) if code(&error) == Some(404) => format!("the class {name} of the backup no longer exists"),
-        Err(error) if code(&error) != Some(403) => return Err(error),
-        _ => {
-            spec["storageClassName"] = json!(name);
-            return Ok(spec);
-        }
-    };
-    eprintln!(
-        "skiff: warning: {why}, so the claim gets the default class and its reclaim policy; --storage-class sets another"
-    );
-    Ok(spec)
-}
-
-async fn class(api: &Connection, name: &str) -> Result<Value> {
-    ensure!(is_name(name), "there is no class of that name");
-    api.get(&format!("/apis/storage.k8s.io/v1/storageclasses/{name}"))
-        .await
+    spec
 }
 
 /// Gives the volume of a new claim the policy `Retain`, unless its class does. Returns whether the volume is known to have that policy.
 async fn retain(api: &Connection, claim: &Claim) -> bool {
-    let class = class(api, claim.text("/spec/storageClassName")).await;
-    if class.is_ok_and(|class| class["reclaimPolicy"] == "Retain") {
+    if class::is_known_to_retain(api, claim).await {
         return true;
     }
     let path = format!("/api/v1/persistentvolumes/pvc-{}", claim.uid());

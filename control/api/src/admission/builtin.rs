@@ -177,6 +177,7 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
     // A write of the status can change annotations too.
     super::keys::check(attributes, object)?;
     super::cluster_dns::check_switch(attributes, object)?;
+    super::volume_source::check(attributes, object)?;
     let sleep_warnings = super::sleep::check(attributes, object)?;
     let mut warnings = Vec::new();
     if writes_spec(attributes.operation) {

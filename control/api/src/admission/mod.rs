@@ -33,6 +33,7 @@ mod sleep;
 mod topology;
 mod virtual_ip;
 mod volume_settings;
+mod volume_source;
 mod volumes;
 mod webhook;
 

@@ -14,8 +14,9 @@ use bytes::Bytes;
 use serde_json::Value;
 use skiff_auth::User;
 use skiff_resources::{
-    Part, Resource,
+    Part, Resource, class_alias,
     kinds::pod::resources::to_value,
+    local_volume::is_local,
     quota::{self, Evaluator},
 };
 use skiff_store::{Committed, Compare, Entry, Error, Op, Txn};
@@ -206,6 +207,14 @@ impl Write<'_> {
             if !self.storage.profile().has_additions {
                 Arc::make_mut(&mut quota)["spec"]["hard"] = stored["status"]["hard"].clone();
             }
+            let classes = if evaluator.is_limited_by_class(&quota) {
+                super::volumes::classes(self.storage)?
+            } else {
+                Vec::new()
+            };
+            let provider =
+                |claim: &Value| class_alias::provider(claim, &classes, |name| self.is_local_volume(name));
+            let evaluator = evaluator.with_aliases(&provider);
             let now = meta::now();
             let requested = evaluator
                 .requested(&quota, self.new, self.old, now)
@@ -233,6 +242,15 @@ impl Write<'_> {
             });
         }
         Ok(charges)
+    }
+
+    /// Whether a PersistentVolume is the built-in provisioner's; `None` if it does not exist.
+    fn is_local_volume(&self, name: &str) -> Option<bool> {
+        match self.storage.try_peek("", "persistentvolumes", "", name) {
+            Ok(volume) => volume.map(|volume| is_local(&volume)),
+            // An unreadable volume is charged, so that it lifts no limit.
+            Err(_) => Some(true),
+        }
     }
 
     fn core(&self, plural: &str) -> Result<&Resource, Status> {

@@ -50,9 +50,11 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
             || (is_claim && [REQUEST, SNAPSHOT, RESTORE_FROM].contains(&key))
         {
             let is_new_restore = key == RESTORE_FROM && old.is_null();
-            if let Some(problem) = problem(object, key, value)
-                .or_else(|| why_not_restored(storage, object).filter(|_| is_new_restore))
-            {
+            let problem = match problem(object, key, value) {
+                None if is_new_restore => why_not_restored(storage, object)?,
+                problem => problem,
+            };
+            if let Some(problem) = problem {
                 errors.invalid(&Path::root(field).key(key), value, &problem);
             }
             why_ignored(storage, object, is_claim, key).filter(|_| is_on(value))
@@ -132,17 +134,17 @@ fn problem(object: &Value, key: &str, value: &str) -> Option<String> {
 }
 
 /// Tells why a new claim would get a volume without the data of its backup.
-fn why_not_restored(storage: &Storage, claim: &Value) -> Option<String> {
+fn why_not_restored(storage: &Storage, claim: &Value) -> Result<Option<String>, Status> {
     if !text(claim, "spec.volumeName").is_empty() {
-        return Some("cannot be combined with spec.volumeName".into());
+        return Ok(Some("cannot be combined with spec.volumeName".into()));
     }
-    let class = super::volumes::class_named(storage, class(claim))?;
-    (class["provisioner"] != PROVISIONER).then(|| format!("needs a class of the provisioner {PROVISIONER}"))
+    super::volume_source::why_foreign(storage, claim)
 }
 
 fn why_ignored(storage: &Storage, object: &Value, is_claim: bool, key: &str) -> Option<String> {
     let volume = storage.peek("", "persistentvolumes", "", text(object, "spec.volumeName"));
-    let stored = super::volumes::class_named(storage, class(object));
+    // An unreadable class costs only this warning.
+    let stored = super::volumes::class_named(storage, class(object)).ok().flatten();
     let (provisioner, inherited) = match (&volume, &stored) {
         _ if !is_claim => (&object["provisioner"], &object["parameters"]),
         (Some(_), _) if matches!(key, SNAPSHOT | RESTORE_FROM) => {

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use skiff_protocol::names::class_alias;
 use skiff_resources::{
-    Part, Resource,
+    Part, Resource, class_alias,
     kinds::{persistent_volume as volume, persistent_volume_claim as claim, storage_class},
     value::{carry, get, has, set, text},
 };
@@ -44,19 +43,20 @@ pub(super) fn mutate_create(
     Ok(())
 }
 
-/// Returns the StorageClass of this name, or the one that stands in for it.
-pub(super) fn class_named(storage: &Storage, name: &str) -> Option<Arc<Value>> {
-    let class = storage.peek("storage.k8s.io", "storageclasses", "", name);
-    if class.is_some() || !class_alias::STORAGE.contains(&name) {
-        return class;
+/// Returns all StorageClasses. Fails if one is unreadable, because that one may stand in for an alias.
+pub(super) fn classes(storage: &Storage) -> Result<Vec<Arc<Value>>, Status> {
+    match storage.any_version("storage.k8s.io", "storageclasses") {
+        Some(resource) => storage.all_rules(resource, ""),
+        None => Ok(Vec::new()),
     }
-    let (_, classes) = storage
-        .all(storage.any_version("storage.k8s.io", "storageclasses")?, "")
-        .ok()?;
-    let stands_in = |class: &Arc<Value>| {
-        class_alias::is_on(class["metadata"]["annotations"][class_alias::ANNOTATION].as_str())
-    };
-    classes.into_iter().find(stands_in)
+}
+
+/// Returns the StorageClass of this name, or the one that stands in for it.
+pub(super) fn class_named(storage: &Storage, name: &str) -> Result<Option<Arc<Value>>, Status> {
+    if !class_alias::is_alias(name) {
+        return storage.try_peek("storage.k8s.io", "storageclasses", "", name);
+    }
+    Ok(class_alias::resolve(name, &classes(storage)?).cloned())
 }
 
 /// Warns of an unbound claim for a class of kind or k3s that nothing provides. Other classes often exist only in PersistentVolumes.
@@ -65,7 +65,7 @@ pub(super) fn alias_warning(storage: &Storage, resource: &Resource, object: &Val
         return None;
     }
     let name = volume::class(object);
-    (class_alias::STORAGE.contains(&name) && class_named(storage, name).is_none()).then(|| {
+    (class_alias::is_alias(name) && matches!(class_named(storage, name), Ok(None))).then(|| {
         format!(
             "StorageClass {name:?} does not exist, so only a matching PersistentVolume can bind this claim: leave out storageClassName, \
              or start the server with --class-aliases"
@@ -111,7 +111,7 @@ pub(super) fn check_resize(
         return Ok(());
     }
     let name = volume::class(old);
-    let class = class_named(storage, name);
+    let class = class_named(storage, name)?;
     if name == volume::class(new) && class.is_some_and(|class| class["allowVolumeExpansion"] == true) {
         return Ok(());
     }

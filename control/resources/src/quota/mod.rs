@@ -27,18 +27,42 @@ const BY_CLASS: &str = ".storageclass.storage.k8s.io/";
 const CLAIMS: &str = "persistentvolumeclaims";
 const STORAGE: &str = "requests.storage";
 
+/// Returns the name of the class that provides the storage of a claim which names an alias, as
+/// [`provider`](crate::class_alias::provider) does.
+pub type ClassProvider<'a> = &'a (dyn Fn(&Value) -> Option<String> + Sync);
+
 /// Measures the objects of one API resource.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Evaluator<'a> {
     group: &'a str,
     plural: &'a str,
+    class_provider: ClassProvider<'a>,
 }
 
 impl<'a> Evaluator<'a> {
     /// The evaluator of a namespaced resource; `None` for events, which no quota limits.
     pub fn new(group: &'a str, plural: &'a str) -> Option<Self> {
         let is_event = plural == "events" && matches!(group, "" | "events.k8s.io");
-        (!is_event).then_some(Self { group, plural })
+        (!is_event).then_some(Self {
+            group,
+            plural,
+            class_provider: &|_| None,
+        })
+    }
+
+    /// Returns an evaluator that counts a claim towards the class that provides its storage, besides the
+    /// class that it names.
+    #[must_use]
+    pub fn with_aliases(self, class_provider: ClassProvider<'a>) -> Self {
+        Self {
+            class_provider,
+            ..self
+        }
+    }
+
+    /// Whether the quota limits its objects by their StorageClass.
+    pub fn is_limited_by_class(self, quota: &Value) -> bool {
+        self.limited(quota).any(|name| name.contains(BY_CLASS))
     }
 
     /// The plural of a core resource; empty for other groups.
@@ -91,7 +115,7 @@ impl<'a> Evaluator<'a> {
         let mut usage = match self.core() {
             "pods" => pods::usage(object, now),
             "services" => service_usage(object),
-            CLAIMS => claim_usage(object),
+            CLAIMS => claim_usage(object, (self.class_provider)(object).as_deref()),
             plural if self.tracks(plural) => Amounts::from([(plural.to_owned(), Quantity::units(1))]),
             _ => Amounts::new(),
         };
@@ -201,7 +225,7 @@ fn service_usage(service: &Value) -> Amounts {
 }
 
 /// A claim uses the larger of its request and the size that an expansion has allocated, in whole bytes.
-fn claim_usage(claim: &Value) -> Amounts {
+fn claim_usage(claim: &Value, provider: Option<&str>) -> Amounts {
     let sizes = [
         "spec.resources.requests.storage",
         "status.allocatedResources.storage",
@@ -213,11 +237,11 @@ fn claim_usage(claim: &Value) -> Amounts {
         size if size.is_whole() => size,
         size => Quantity::units(size.to_units()),
     };
-    let class = persistent_volume::class(claim);
+    let named = Some(persistent_volume::class(claim)).filter(|class| !class.is_empty());
     let mut usage = Amounts::new();
     for (name, amount) in [(CLAIMS, Quantity::units(1)), (STORAGE, size)] {
         usage.insert(name.to_owned(), amount);
-        if !class.is_empty() {
+        for class in named.into_iter().chain(provider) {
             usage.insert(format!("{class}{BY_CLASS}{name}"), amount);
         }
     }

@@ -30,7 +30,7 @@ const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const MERGE: &str = "merge-patch+json";
 
 /// A server with its controllers, which run until the guard is dropped, and its administrator.
-async fn cluster() -> anyhow::Result<(Cluster, Client, DropGuard)> {
+pub(crate) async fn cluster() -> anyhow::Result<(Cluster, Client, DropGuard)> {
     let cluster = Cluster::start().await?;
     let (admin, controllers) = (cluster.admin()?, in_process::start_controllers(&cluster));
     Ok((cluster, admin, controllers))
@@ -58,7 +58,7 @@ fn version(name: &str, storage: bool, spec: Value) -> Value {
 }
 
 /// Creates a definition and waits until it is established.
-async fn establish(admin: &Client, definition: Value) -> anyhow::Result<()> {
+pub(crate) async fn establish(admin: &Client, definition: Value) -> anyhow::Result<()> {
     let created = create(admin, CRDS, definition).await?;
     let path = format!(
         "{CRDS}/{}",

@@ -192,3 +192,123 @@ async fn a_drain_waits_while_the_volume_is_copied() -> anyhow::Result<()> {
     cluster.stop().await;
     Ok(())
 }
+
+const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
+
+fn unbound_claim(name: &str, class: &str) -> Value {
+    let mut claim = claim();
+    claim["metadata"]["name"] = json!(name);
+    claim["spec"]["volumeName"] = json!("");
+    claim["spec"]["storageClassName"] = json!(class);
+    claim
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quota_on_a_class_limits_its_aliases() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let hard = json!({"local.storageclass.storage.k8s.io/persistentvolumeclaims": "1"});
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
+    create(&admin, &format!("{DEFAULT}/resourcequotas"), quota).await?;
+    let aliases = annotate(skiff_protocol::names::class_alias::ANNOTATION, "true");
+    admin.patch(&format!("{CLASSES}/local"), MERGE, &aliases).await?;
+    let claims = format!("{DEFAULT}/persistentvolumeclaims");
+    for (name, class, code) in [
+        ("a", "standard", 201),
+        ("b", "local-path", 403),
+        ("c", "local", 403),
+    ] {
+        assert_eq!(
+            admin.post(&claims, &unbound_claim(name, class)).await?.code,
+            code,
+            "{class}"
+        );
+    }
+    create(
+        &admin,
+        CLASSES,
+        json!({"metadata": {"name": "local-path"}, "provisioner": "other"}),
+    )
+    .await?;
+    create(&admin, &claims, unbound_claim("b", "local-path")).await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_copy_of_a_provisioned_volume_needs_a_class_of_that_provisioner() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let claims = format!("{DEFAULT}/persistentvolumeclaims");
+    create(
+        &admin,
+        CLASSES,
+        json!({"metadata": {"name": "csi"}, "provisioner": "other"}),
+    )
+    .await?;
+    create(&admin, VOLUMES, volume()).await?;
+    create(&admin, &claims, claim()).await?;
+    create(&admin, &claims, unbound_claim("disk", "csi")).await?;
+    for (field, source, class, code) in [
+        ("dataSource", "c", "csi", 422),
+        ("dataSourceRef", "c", "csi", 422),
+        ("dataSource", "c", "local", 201),
+        ("dataSource", "disk", "csi", 201),
+        ("dataSource", "later", "csi", 201),
+    ] {
+        let mut clone = unbound_claim(&format!("{source}-{class}"), class);
+        clone["spec"][field] = json!({"kind": "PersistentVolumeClaim", "name": source});
+        assert_eq!(admin.post(&claims, &clone).await?.code, code, "{clone}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_volume_snapshot_of_the_provisioner_needs_a_class_of_that_provisioner() -> anyhow::Result<()> {
+    const GROUP: &str = "snapshot.storage.k8s.io";
+    let (cluster, admin, _controllers) = crate::operators::cluster().await?;
+    create(
+        &admin,
+        CLASSES,
+        json!({"metadata": {"name": "csi"}, "provisioner": "other"}),
+    )
+    .await?;
+    for (kind, scope) in [
+        ("VolumeSnapshot", "Namespaced"),
+        ("VolumeSnapshotContent", "Cluster"),
+    ] {
+        let plural = format!("{}s", kind.to_lowercase());
+        let schema =
+            json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let definition = json!({
+            "metadata": {"name": format!("{plural}.{GROUP}"), "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+            "spec": {"group": GROUP, "scope": scope, "names": {"kind": kind, "plural": plural},
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
+        crate::operators::establish(&admin, definition).await?;
+    }
+    for (name, driver, code) in [("own", PROVISIONER, 422), ("foreign", "other", 201)] {
+        let content = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "VolumeSnapshotContent",
+            "metadata": {"name": name}, "spec": {"driver": driver}});
+        create(
+            &admin,
+            &format!("/apis/{GROUP}/v1/volumesnapshotcontents"),
+            content,
+        )
+        .await?;
+        let snapshot = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "VolumeSnapshot",
+            "metadata": {"name": name}, "status": {"boundVolumeSnapshotContentName": name}});
+        create(
+            &admin,
+            &format!("/apis/{GROUP}/v1/namespaces/default/volumesnapshots"),
+            snapshot,
+        )
+        .await?;
+        let mut restored = unbound_claim(name, "csi");
+        restored["spec"]["dataSource"] = json!({"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": name});
+        let answer = admin
+            .post(&format!("{DEFAULT}/persistentvolumeclaims"), &restored)
+            .await?;
+        assert_eq!(answer.code, code, "{name}");
+    }
+    cluster.stop().await;
+    Ok(())
+}

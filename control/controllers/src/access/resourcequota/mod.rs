@@ -12,11 +12,17 @@ use std::{sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use k8s_openapi::{
-    api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service},
+    api::{
+        core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service},
+        storage::v1::StorageClass,
+    },
     apimachinery::pkg::api::resource::Quantity,
 };
 use serde_json::{Value, json};
-use skiff_resources::quota::{self, Amounts, Evaluator};
+use skiff_resources::{
+    class_alias,
+    quota::{self, Amounts, Evaluator},
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -24,6 +30,7 @@ use crate::{
     machinery::{
         self, COALESCE_DELAY, Cached, Client, Error, Outcome, Queue, Worker, client::api_error, pods,
     },
+    storage::{record, volume::matching},
 };
 
 /// After a recount its namespace pauses for this many times as long as the recount took, to bound the CPU that churn costs.
@@ -76,6 +83,16 @@ impl Controller {
         controller.recount_when::<PersistentVolumeClaim>(|_, _| true);
         controller.recount_when::<Service>(|old, new| old.spec != new.spec);
         controller.recount_when::<Pod>(may_change_usage);
+        // A change of the classes can begin or end an alias.
+        let queue = controller.queue.clone();
+        controller
+            .client
+            .caches
+            .listen::<StorageClass>(move |caches, _, _| {
+                for key in caches.resource_quotas.keys() {
+                    queue.add(key.namespace);
+                }
+            });
         controller
     }
 
@@ -127,6 +144,15 @@ impl Controller {
         let now = self.client.now().as_second();
         let mut used = vec![Amounts::new(); quotas.len()];
         let mut releases = Vec::new();
+        let caches = &self.client.caches;
+        let classes = matching::classes(caches);
+        let is_local = |name: &str| {
+            caches
+                .volumes
+                .get("", name)
+                .map(|volume| record::is_ours(&volume))
+        };
+        let provider = |claim: &Value| class_alias::provider(claim, &classes, is_local);
         let kinds = self.client.api.kinds().into_iter();
         for kind in kinds.filter(|kind| kind.namespaced && !kind.is_aggregated) {
             let evaluator = Evaluator::new(&kind.group, &kind.plural);
@@ -141,7 +167,7 @@ impl Controller {
             let objects = self.client.api.list(kind.name(), namespace).await;
             let objects = objects.map_err(api_error("list", kind.name(), namespace, ""))?;
             for (quota, used) in quotas.iter().zip(&mut used) {
-                used.extend(evaluator.total(quota, &objects, now));
+                used.extend(evaluator.with_aliases(&provider).total(quota, &objects, now));
             }
             releases.extend(objects.iter().filter_map(|object| quota::released_at(object)));
         }

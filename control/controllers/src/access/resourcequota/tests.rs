@@ -1,9 +1,16 @@
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Pod, ResourceQuota};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Node, PersistentVolumeClaim, Pod, ResourceQuota},
+    storage::v1::StorageClass,
+};
 use serde_json::{Value, json};
+use skiff_protocol::names::{
+    class_alias,
+    local_volume::{PROVISIONER, VOLUME_DIR},
+};
 
-use crate::{DeleteOptions, testing::Cluster};
+use crate::{DeleteOptions, storage::volume::matching::SELECTED_NODE, testing::Cluster};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -87,4 +94,35 @@ async fn killed_after_any_write_it_releases_what_was_deleted_meanwhile() {
         assert_eq!(used_after(&cluster, SECOND).await, usage("3", "1"));
         cluster.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_class_counts_the_claims_of_its_aliases_and_keeps_their_volumes_when_an_alias_ends() {
+    const COUNT: &str = "local.storageclass.storage.k8s.io/persistentvolumeclaims";
+    let mut cluster = Cluster::new();
+    let api = cluster.api.clone();
+    api.put::<StorageClass>(json!({"metadata": {"name": "local"}, "provisioner": PROVISIONER,
+        "volumeBindingMode": "WaitForFirstConsumer"}));
+    api.put::<ResourceQuota>(
+        json!({"metadata": {"namespace": "default", "name": "q"}, "spec": {"hard": {COUNT: "9"}}}),
+    );
+    cluster.node("n1", "8");
+    api.change::<Node>("", "n1", |node| {
+        node["metadata"]["annotations"] = json!({VOLUME_DIR: "/disk"})
+    });
+    for (name, annotations) in [("bound", json!({SELECTED_NODE: "n1"})), ("pending", json!({}))] {
+        api.put::<PersistentVolumeClaim>(json!({
+            "metadata": {"namespace": "default", "name": name, "annotations": annotations},
+            "spec": {"storageClassName": "standard", "resources": {"requests": {"storage": "1Gi"}}}}));
+    }
+    cluster.start();
+    assert_eq!(used_after(&cluster, 3 * SECOND).await, json!({COUNT: "0"}));
+    for (mark, count) in [("true", "2"), ("false", "1"), ("true", "2")] {
+        api.change::<StorageClass>("", "local", |class| {
+            class["metadata"]["annotations"] = json!({class_alias::ANNOTATION: mark})
+        });
+        assert_eq!(used_after(&cluster, 3 * SECOND).await, json!({COUNT: count}));
+    }
+    api.put::<StorageClass>(json!({"metadata": {"name": "standard"}, "provisioner": "other"}));
+    assert_eq!(used_after(&cluster, 3 * SECOND).await, json!({COUNT: "1"}));
 }

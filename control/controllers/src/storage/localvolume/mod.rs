@@ -21,7 +21,7 @@ use skiff_protocol::volume::NODE_VERSION;
 use skiff_support::chain;
 
 use self::plan::{Reclaim, Refusal};
-pub use self::plan::{source_volume, volume_name};
+pub use self::plan::{has_local_source, source_volume, volume_name};
 use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen},

@@ -73,6 +73,18 @@ pub fn data_source(claim: &PersistentVolumeClaim) -> Option<String> {
     snapshot.or_else(|| source_name(claim).map(|name| format!("claim {name:?}")))
 }
 
+/// Whether a claim's data source exists, and has its data in a volume of this provisioner.
+pub fn has_local_source(caches: &Caches, claim: &PersistentVolumeClaim) -> bool {
+    if let Some(name) = snapshot::source_name(claim) {
+        let snapshot = caches.snapshots.get(claim.namespace(), name);
+        let content = snapshot.and_then(|snapshot| caches.snapshot_contents.get_key(&snapshot.content_key()));
+        return content.is_some_and(|content| content.is_ours());
+    }
+    let source = source_name(claim).and_then(|name| caches.claims.get(claim.namespace(), name));
+    let volume = source.and_then(|source| caches.volumes.get("", matching::volume_name(&source)));
+    volume.is_some_and(|volume| is_ours(&volume))
+}
+
 /// Returns the volume of a claim that is to be copied, or a clause that says why it cannot be.
 pub fn source_volume(
     caches: &Caches,

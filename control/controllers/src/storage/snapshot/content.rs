@@ -13,6 +13,7 @@ use skiff_protocol::{
     names::local_volume::PROVISIONER,
     volume::{SNAPSHOT, Status, Task},
 };
+use skiff_resources::class_alias::name_for_copy;
 use skiff_support::chain;
 use skiff_volume_plan::summary::failures;
 
@@ -178,6 +179,9 @@ fn new_claim(
     if volume.metadata.name != content.spec.source.volume_handle {
         return Err(refuse("was replaced before the snapshot was taken"));
     }
+    let classes = matching::classes(caches);
+    let class = name_for_copy(matching::volume_class(&volume), &classes)
+        .ok_or_else(|| refuse("has a StorageClass that no longer exists"))?;
     let spec = volume.spec.clone().unwrap_or_default();
     let mut claim = PersistentVolumeClaim::default();
     claim.metadata.namespace = Some(namespace);
@@ -187,7 +191,7 @@ fn new_claim(
         .annotations_mut()
         .insert(CREATION_ID.into(), content.uid().into());
     claim.spec = Some(PersistentVolumeClaimSpec {
-        storage_class_name: spec.storage_class_name,
+        storage_class_name: Some(class.into()),
         access_modes: spec.access_modes,
         resources: Some(VolumeResourceRequirements {
             requests: spec.capacity,
@@ -200,9 +204,6 @@ fn new_claim(
         }),
         ..PersistentVolumeClaimSpec::default()
     });
-    if !has_our_class(caches, &claim) {
-        return Err(refuse("has a StorageClass that no longer exists"));
-    }
     Ok(claim)
 }
 

@@ -122,24 +122,16 @@ impl Controller {
         Self { client, queue }
     }
 
-    fn is_served<T: Object>(&self) -> bool {
-        self.client
-            .api
-            .kinds()
-            .iter()
-            .any(|kind| kind.name() == resource_of::<T>())
-    }
-
     /// Feeds the cache of a kind while its CRD exists.
     async fn follow<T: Cached>(&self) {
         let (api, cache) = (&self.client.api, T::cache(&self.client.caches));
         let mut changes = api.kind_changes();
         loop {
-            if self.is_served::<T>() {
+            if is_served::<T>(&self.client) {
                 self.queue.add(Key::new("", ""));
                 tokio::select! {
                     () = cache.feed(api) => {}
-                    () = async { while changes.next().await.is_some() && self.is_served::<T>() {} } => {}
+                    () = async { while changes.next().await.is_some() && is_served::<T>(&self.client) {} } => {}
                 }
                 cache.clear();
             }
@@ -149,17 +141,9 @@ impl Controller {
         }
     }
 
-    /// Whether an object that the cache lacks does not exist.
-    fn is_listed<T: Cached>(&self) -> bool {
-        T::cache(&self.client.caches).is_synced() || !self.is_served::<T>()
-    }
-
     async fn reconcile(&self, key: Key) -> Outcome {
         let (client, caches) = (&self.client, &self.client.caches);
-        if !self.is_listed::<VolumeSnapshot>()
-            || !self.is_listed::<VolumeSnapshotContent>()
-            || !self.is_listed::<VolumeSnapshotClass>()
-        {
+        if !are_listed(client) {
             return Ok(Some(machinery::COALESCE_DELAY));
         }
         if let Some(snapshot) = caches.snapshots.get_key(&key) {
@@ -191,6 +175,25 @@ impl Controller {
             && caches.snapshot_classes.get("", BUILT_IN_CLASS).is_none()
             && definition.is_none_or(|definition| !definition.is_terminating())
     }
+}
+
+fn is_served<T: Object>(client: &Client) -> bool {
+    client
+        .api
+        .kinds()
+        .iter()
+        .any(|kind| kind.name() == resource_of::<T>())
+}
+
+fn is_listed<T: Cached>(client: &Client) -> bool {
+    T::cache(&client.caches).is_synced() || !is_served::<T>(client)
+}
+
+/// Whether a snapshot, content or class that the caches lack does not exist.
+pub fn are_listed(client: &Client) -> bool {
+    is_listed::<VolumeSnapshot>(client)
+        && is_listed::<VolumeSnapshotContent>(client)
+        && is_listed::<VolumeSnapshotClass>(client)
 }
 
 /// Returns the keys of the contents whose handle is this volume.

@@ -348,3 +348,47 @@ async fn the_status_promises_no_data_that_is_absent() {
     delete::<Node>(&cluster, "", "n1").await;
     assert_fails(&cluster, NS, "monday", "node that does not exist");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_never_goes_to_the_provisioner_that_took_over_an_alias() {
+    let (cluster, _, _) = taken().await;
+    let api = &cluster.api;
+    api.change::<StorageClass>("", "local", |class| {
+        class["metadata"]["annotations"] = json!({skiff_protocol::names::class_alias::ANNOTATION: "true"})
+    });
+    let put = |name: &str, source: Value| {
+        api.put::<PersistentVolumeClaim>(json!({
+            "metadata": {"namespace": NS, "name": name, "annotations": {matching::SELECTED_NODE: "n1"}},
+            "spec": {"storageClassName": "standard", "accessModes": ["ReadWriteOnce"], "dataSource": source,
+                "resources": {"requests": {"storage": "1Gi"}}}}));
+    };
+    put("aliased", Value::Null);
+    settle(&cluster).await;
+    api.put::<StorageClass>(json!({"metadata": {"name": "standard"}, "provisioner": "other"}));
+    settle(&cluster).await;
+    put(
+        "clone",
+        json!({"kind": "PersistentVolumeClaim", "name": "aliased"}),
+    );
+    put(
+        "restored",
+        json!({"apiGroup": VolumeSnapshot::GROUP, "kind": "VolumeSnapshot", "name": "monday"}),
+    );
+    put("plain", Value::Null);
+    let copy = put_snapshot(&cluster, "tuesday", "aliased", None)
+        .content_key()
+        .name;
+    settle(&cluster).await;
+    for (name, is_handed_over) in [("clone", false), ("restored", false), ("plain", true)] {
+        let claim: PersistentVolumeClaim = api.one(NS, name).unwrap();
+        assert_eq!(
+            claim.annotations().contains_key(matching::STORAGE_PROVISIONER),
+            is_handed_over,
+            "{name}"
+        );
+    }
+    assert_eq!(
+        matching::volume_class(&volume_of(&cluster, NS, &copy).unwrap()),
+        "local"
+    );
+}

@@ -12,9 +12,8 @@ use k8s_openapi::{
     },
     apimachinery::pkg::api::resource,
 };
-use skiff_resources::{kinds::persistent_volume::CLASS_ANNOTATION, quantity::Quantity};
-
-use skiff_protocol::names::class_alias;
+use skiff_protocol::names::class_alias::ANNOTATION as ALIAS_MARK;
+use skiff_resources::{class_alias, kinds::persistent_volume::CLASS_ANNOTATION, quantity::Quantity};
 
 use crate::machinery::{Caches, Key, Object, selector};
 
@@ -45,30 +44,37 @@ pub fn volume_class(volume: &PersistentVolume) -> &str {
     class.map_or("", String::as_str)
 }
 
-/// Returns the class that stands in for the class `name`, if that is an alias and does not exist. The result has the name `name`.
-pub fn aliased_class(name: &str, classes: &[Arc<StorageClass>]) -> Option<Arc<StorageClass>> {
-    if !class_alias::STORAGE.contains(&name) || classes.iter().any(|class| class.name() == name) {
-        return None;
+/// A cached StorageClass, in the form that the functions of [`class_alias`] take.
+pub struct CachedClass(Arc<StorageClass>);
+
+impl class_alias::Class for CachedClass {
+    fn fields(&self) -> class_alias::Fields<'_> {
+        class_alias::Fields {
+            name: self.0.name(),
+            provisioner: &self.0.provisioner,
+            mark: self.0.annotations().get(ALIAS_MARK).map(String::as_str),
+        }
     }
-    let stands_in = |class: &&Arc<StorageClass>| {
-        class_alias::is_on(
-            class
-                .annotations()
-                .get(class_alias::ANNOTATION)
-                .map(String::as_str),
-        )
-    };
-    let mut class = StorageClass::clone(classes.iter().find(stands_in)?);
-    class.metadata.name = Some(name.into());
-    Some(Arc::new(class))
 }
 
-/// Returns the StorageClass of this name, or the one that stands in for it.
+/// Returns all StorageClasses, for the functions of [`class_alias`].
+pub fn classes(caches: &Caches) -> Vec<CachedClass> {
+    caches
+        .storage_classes
+        .all()
+        .into_iter()
+        .map(CachedClass)
+        .collect()
+}
+
+/// Returns the StorageClass of this name, or the one that stands in for it. The result has the name `name`.
 pub fn class_named(caches: &Caches, name: &str) -> Option<Arc<StorageClass>> {
-    let classes = &caches.storage_classes;
-    classes
-        .get("", name)
-        .or_else(|| aliased_class(name, &classes.all()))
+    if let Some(class) = caches.storage_classes.get("", name) {
+        return Some(class);
+    }
+    let mut class = StorageClass::clone(&class_alias::resolve(name, &classes(caches))?.0);
+    class.metadata.name = Some(name.into());
+    Some(Arc::new(class))
 }
 
 /// Whether the class's binding mode is `WaitForFirstConsumer`. A claim whose class does not exist binds immediately.

@@ -11,6 +11,7 @@ use k8s_openapi::{
 };
 use skiff_resources::{
     kinds::{persistent_volume::CLASS_ANNOTATION, storage_class::is_default},
+    local_volume::PROVISIONER,
     quantity::Quantity,
 };
 
@@ -33,6 +34,10 @@ pub struct Observed<'a> {
     /// The volume that the claim names, if it exists. All volumes if the claim names none.
     pub volumes: &'a [Arc<PersistentVolume>],
     pub classes: &'a [Arc<StorageClass>],
+    /// The class that the claim names, or the one that stands in for it.
+    pub class: Option<&'a StorageClass>,
+    /// Whether the claim's data source has its data in a volume of the built-in provisioner.
+    pub has_local_source: bool,
     /// Lists the unscheduled pods that use the claim.
     pub unscheduled_pods: &'a dyn Fn() -> Vec<String>,
 }
@@ -110,16 +115,12 @@ fn find_volume(observed: &Observed<'_>) -> Plan {
         return Plan::default();
     }
     let class_name = claim_class(claim);
-    let alias = matching::aliased_class(class_name, observed.classes);
-    let class = observed
-        .classes
-        .iter()
-        .chain(&alias)
-        .find(|class| class.name() == class_name);
-    let waits = class.is_some_and(|class| matching::waits_for_consumer(class));
+    let class = observed.class;
+    let is_alias = class.is_some() && !observed.classes.iter().any(|class| class.name() == class_name);
+    let waits = class.is_some_and(matching::waits_for_consumer);
     let has_node = claim.annotations().contains_key(SELECTED_NODE);
     // A claim whose class does not exist takes a matching volume at once, and an alias does not change that.
-    let binds_now = !waits || alias.is_some() && !has_node;
+    let binds_now = !waits || is_alias && !has_node;
     if binds_now && let Some(volume) = matching::best_match(claim, observed.volumes, |_| true) {
         return bind(claim, volume);
     }
@@ -127,7 +128,7 @@ fn find_volume(observed: &Observed<'_>) -> Plan {
         return waiting_event(&(observed.unscheduled_pods)()).into();
     }
     match class {
-        Some(class) => provision(claim, &class.provisioner),
+        Some(class) => provision(observed, &class.provisioner),
         None if class_name.is_empty() => assign_default_class(claim, observed.classes),
         None => {
             let message = format!("storageclass.storage.k8s.io {class_name:?} not found");
@@ -173,18 +174,25 @@ fn assign_default_class(claim: &PersistentVolumeClaim, classes: &[Arc<StorageCla
 }
 
 /// Asks a provisioner for a volume.
-fn provision(claim: &PersistentVolumeClaim, provisioner: &str) -> Plan {
+fn provision(observed: &Observed<'_>, provisioner: &str) -> Plan {
+    let claim = observed.claim;
     // The prefix is reserved for in-tree plugins, of which there are none here, and for `kubernetes.io/no-provisioner`.
     if provisioner.starts_with("kubernetes.io/") {
         let message = format!("no volume plugin matched name: {provisioner}");
         return Event::warning("ProvisioningFailed", message).into();
     }
-    if matching::is_restore(claim) && provisioner != skiff_protocol::names::local_volume::PROVISIONER {
+    if matching::is_restore(claim) && provisioner != PROVISIONER {
         return Event::warning(
             "ProvisioningFailed",
             format!("{provisioner} cannot restore a backup of skiff"),
         )
         .into();
+    }
+    // A provisioner that ignores the data source would give the claim an empty volume.
+    if observed.has_local_source && provisioner != PROVISIONER {
+        let message =
+            format!("{provisioner} cannot copy the data source, which is a volume of {PROVISIONER}");
+        return Event::warning("ProvisioningFailed", message).into();
     }
     let mut new = Box::new(claim.clone());
     for key in [STORAGE_PROVISIONER, BETA_STORAGE_PROVISIONER] {

@@ -16,6 +16,7 @@ use k8s_openapi::api::{
 
 use super::matching::{self, claim_ref, volume_name};
 use crate::machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen, pods};
+use crate::storage::{localvolume, snapshot};
 
 /// The binder. A key with a namespace is a claim, one without is a volume.
 pub struct Controller {
@@ -97,6 +98,13 @@ impl Controller {
         let Some(claim) = caches.claims.get_key(key) else {
             return Ok(None);
         };
+        // A new leader cannot tell whose snapshot the source is until it has listed the snapshots.
+        if volume_name(&claim).is_empty()
+            && snapshot::source_name(&claim).is_some()
+            && !snapshot::are_listed(&self.client)
+        {
+            return Ok(Some(machinery::COALESCE_DELAY));
+        }
         let volumes = match volume_name(&claim) {
             "" => caches.volumes.all(),
             name => match caches.volumes.get("", name) {
@@ -111,10 +119,13 @@ impl Controller {
             let users = waiting.filter(|pod| !pods::is_terminal(pod) && matching::uses(pod, &claim));
             users.map(|pod| pod.name().to_owned()).collect()
         };
+        let class = matching::class_named(caches, matching::claim_class(&claim));
         let plan = claim::plan(&claim::Observed {
             claim: &claim,
             volumes: &volumes,
             classes: &caches.storage_classes.all(),
+            class: class.as_deref(),
+            has_local_source: localvolume::has_local_source(caches, &claim),
             unscheduled_pods: &unscheduled_pods,
         });
         let written = match &plan.write {
