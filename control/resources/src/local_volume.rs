@@ -23,6 +23,12 @@ pub fn placement(volume: &Value) -> Option<Placement> {
     serde_json::from_str(volume["metadata"]["annotations"][PLACEMENT].as_str()?).ok()
 }
 
+/// Whether an update of a PersistentVolume raises the epoch of its placement, as a change of its owner must.
+pub fn begins_epoch(new: &Value, old: &Value) -> bool {
+    let epoch = |volume| placement(volume).map_or(0, |placement| placement.epoch);
+    epoch(new) > epoch(old)
+}
+
 /// Parses the value of [`skiff_protocol::volume::RESTORE_FROM`].
 pub fn backup_origin(text: &str) -> Option<Origin> {
     let (claim, backup) = text

@@ -98,6 +98,7 @@ fn mutate_additions(attributes: &Attributes<'_>, object: &mut Value) -> Result<(
         }
     }
     super::keys::discard_forbidden(attributes, object);
+    super::volume_labels::keep(attributes, object);
     super::sleep::mutate(attributes, object);
     super::cluster_dns::keep_switch(attributes, object);
     if attributes.updates("secrets") {

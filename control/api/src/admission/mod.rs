@@ -32,6 +32,7 @@ mod signer;
 mod sleep;
 mod topology;
 mod virtual_ip;
+mod volume_labels;
 mod volume_settings;
 mod volume_source;
 mod volumes;

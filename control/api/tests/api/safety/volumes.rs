@@ -21,8 +21,7 @@ fn on(node: &str, epoch: u64) -> Value {
 fn volume() -> Value {
     let mut volume = on("n1", 0);
     volume["metadata"]["annotations"][PROVISIONED_BY] = json!(PROVISIONER);
-    volume["metadata"]["labels"][format!("{MEMBER_PREFIX}n1")] = json!("");
-    volume["metadata"]["labels"][format!("{MEMBER_PREFIX}n2")] = json!("");
+    volume["metadata"]["annotations"][PLACEMENT] = json!({"holders": ["n2"]}).to_string().into();
     volume["spec"]["capacity"] = json!({"storage": "1Gi"});
     volume["spec"]["accessModes"] = json!(["ReadWriteOnce"]);
     volume
@@ -92,6 +91,33 @@ async fn only_a_provisioned_volume_changes_its_node_and_only_in_a_new_epoch() ->
         (on("n1", 2), 422),
     ] {
         assert_eq!(admin.patch(VOLUME, MERGE, &patch).await?.code, code, "{patch}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn copied_labels_are_accepted_and_change_neither_owner_nor_members() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let mut expected = create(&admin, VOLUMES, volume()).await?["metadata"]["labels"].take();
+    expected["team"] = json!("red");
+    let copied = json!({NODE_LABEL: "old", format!("{MEMBER_PREFIX}old"): "", "team": "red"});
+    let mut replaced = copied.clone();
+    replaced[format!("{MEMBER_PREFIX}n2")] = Value::Null;
+    let apply = format!("{VOLUME}?fieldManager=test&force=true");
+    for (path, media_type, labels) in [
+        (VOLUME, MERGE, replaced),
+        (VOLUME, MERGE, json!({NODE_LABEL: null})),
+        (&format!("{VOLUME}/status"), MERGE, copied.clone()),
+        (&apply, "apply-patch+yaml", copied),
+        (&apply, "apply-patch+yaml", json!({"team": "red"})),
+    ] {
+        let patch = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v", "labels": labels},
+            "spec": {"persistentVolumeReclaimPolicy": "Delete"}});
+        assert_eq!(admin.patch(path, media_type, &patch).await?.code, 200, "{patch}");
+        let stored = admin.get(VOLUME).await?.json();
+        assert_eq!(stored["metadata"]["labels"], expected, "{patch}");
+        assert_eq!(stored["spec"]["persistentVolumeReclaimPolicy"], "Delete");
     }
     cluster.stop().await;
     Ok(())

@@ -102,10 +102,14 @@ impl Controller {
                 self.client
                     .event(&**volume, Severity::Warning, "VolumeRetained", message);
             }
-            return match volume {
-                Some(volume) if record::is_ours(&volume) => self.reclaim(&volume).await,
-                _ => Ok(None),
+            let Some(volume) = volume.filter(|volume| record::is_ours(volume)) else {
+                return Ok(None);
             };
+            if let Some(repaired) = plan::with_real_owner(&volume, caches) {
+                self.client.patch(&*volume, &repaired, "").await?;
+                return Ok(None);
+            }
+            return self.reclaim(&volume).await;
         }
         match caches.claims.get_key(&key) {
             Some(claim) if matching::volume_name(&claim).is_empty() => self.provision(&claim).await,

@@ -118,6 +118,35 @@ async fn a_claim_whose_node_is_gone_goes_back_to_the_scheduler() {
     assert!(cluster.api.all::<PersistentVolume>().is_empty());
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_overwritten_owner_label_is_repaired_unless_that_node_matches_the_affinity() {
+    let cluster = running("Delete").await;
+    cluster.api.put::<PersistentVolumeClaim>(claim("n1"));
+    for (name, hostname) in [("n2", "n2"), ("renamed", "n1")] {
+        cluster.node(name, "1");
+        cluster.api.change::<Node>("", name, |node| {
+            node["metadata"]["annotations"] = json!({VOLUME_DIR: "/disk"});
+            node["metadata"]["labels"] = json!({"kubernetes.io/hostname": hostname});
+        });
+    }
+    cluster.settle(SETTLE).await;
+    for (labels, owner) in [
+        (json!({NODE_LABEL: "old-machine"}), "n1"),
+        (json!({NODE_LABEL: "n2"}), "n1"),
+        (json!({}), "n1"),
+        (json!({NODE_LABEL: "renamed"}), "renamed"),
+    ] {
+        let volume = only_volume(&cluster);
+        cluster
+            .api
+            .change::<PersistentVolume>("", volume.name(), |volume| {
+                volume["metadata"]["labels"] = labels.clone()
+            });
+        cluster.settle(SETTLE).await;
+        assert_eq!(record::owner(&only_volume(&cluster)), owner, "{labels}");
+    }
+}
+
 #[test]
 fn what_a_directory_cannot_give_is_refused() {
     for (path, value, expected) in [

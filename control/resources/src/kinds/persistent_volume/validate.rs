@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::{
     kinds::pod,
-    local_volume::{NODE_LABEL, PROVISIONER, placement},
+    local_volume::{NODE_LABEL, begins_epoch, is_local},
     quantity::{FORMAT_ERROR, Quantity},
     validate::{
         Errors, Path, fields,
@@ -87,12 +87,7 @@ pub(super) fn update(errors: &mut Errors, new: &Value, old: &Value) {
 /// Whether a volume of the built-in provisioner goes to another node, in a later epoch.
 fn changes_owner(new: &Value, old: &Value) -> bool {
     let [after, before] = [new, old].map(|volume| &volume["metadata"]["labels"][NODE_LABEL]);
-    let epoch = |volume| placement(volume).map_or(0, |placement| placement.epoch);
-    old["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] == PROVISIONER
-        && after.is_string()
-        && after != before
-        && has(new, "spec.local")
-        && epoch(new) > epoch(old)
+    is_local(old) && after.is_string() && after != before && has(new, "spec.local") && begins_epoch(new, old)
 }
 
 /// Undoes the changes that immutable fields allow: a first secret for expansion, and the successor of a beta node label.
