@@ -126,6 +126,11 @@ impl Controller {
         if !plan::is_requested(claim, &class) || caches.volumes.get("", &plan::volume_name(claim)).is_some() {
             return Ok(None);
         }
+        if plan::awaits_populator(claim) {
+            let message = "Waiting for a volume populator to provide the volume from the claim's data source";
+            client.event(claim, Severity::Normal, "Provisioning", message.to_owned());
+            return Ok(None);
+        }
         let volume = plan::source(claim, caches).and_then(|source| {
             let node = plan::node_name(claim, source.as_deref()).and_then(|name| caches.nodes.get("", name));
             plan::volume(claim, &class, source.as_deref(), node.as_deref())

@@ -73,6 +73,15 @@ pub fn data_source(claim: &PersistentVolumeClaim) -> Option<String> {
     snapshot.or_else(|| source_name(claim).map(|name| format!("claim {name:?}")))
 }
 
+/// Whether a claim's data source is of a kind that a volume populator serves. As in Kubernetes'
+/// external-provisioner, that is every kind but a claim and a VolumeSnapshot, whatever its group.
+pub fn awaits_populator(claim: &PersistentVolumeClaim) -> bool {
+    let Some(spec) = &claim.spec else { return false };
+    let kind = spec.data_source.as_ref().map(|source| &source.kind);
+    kind.or(spec.data_source_ref.as_ref().map(|source| &source.kind))
+        .is_some_and(|kind| !matches!(kind.as_str(), "PersistentVolumeClaim" | "VolumeSnapshot"))
+}
+
 /// Whether a claim's data source exists, and has its data in a volume of this provisioner.
 pub fn has_local_source(caches: &Caches, claim: &PersistentVolumeClaim) -> bool {
     if let Some(name) = snapshot::source_name(claim) {

@@ -147,6 +147,19 @@ async fn an_overwritten_owner_label_is_repaired_unless_that_node_matches_the_aff
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_claim_of_a_populator_gets_neither_a_volume_nor_a_warning() {
+    let cluster = running("Delete").await;
+    let mut claim = claim("n1");
+    claim["spec"]["dataSourceRef"] = json!({"apiGroup": "example.com", "kind": "Archive", "name": "a"});
+    cluster.api.put::<PersistentVolumeClaim>(claim);
+    cluster.settle(SETTLE).await;
+    assert!(cluster.api.all::<PersistentVolume>().is_empty());
+    let events = cluster.api.all::<k8s_openapi::api::core::v1::Event>();
+    let has = |reason| events.iter().any(|event| event.reason.as_deref() == Some(reason));
+    assert!(has("Provisioning") && !has("ProvisioningFailed"), "{events:?}");
+}
+
 #[test]
 fn what_a_directory_cannot_give_is_refused() {
     for (path, value, expected) in [

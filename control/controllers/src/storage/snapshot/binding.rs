@@ -38,7 +38,7 @@ pub async fn reconcile(client: &Client, snapshot: &VolumeSnapshot) -> Result<(),
     let wanted = match &found {
         Some(content) if content.is_ours() => bind(snapshot, content),
         None if is_ours(caches, snapshot) => new_content(caches, snapshot),
-        _ => return Ok(()),
+        _ => return leave(client, snapshot).await,
     };
     let wanted = match wanted {
         Ok(wanted) => wanted,
@@ -64,6 +64,7 @@ pub async fn reconcile(client: &Client, snapshot: &VolumeSnapshot) -> Result<(),
 }
 
 /// Whether a snapshot without a content is for this driver. Its class decides, or else its source.
+/// If neither exists, it is for this driver unless another driver has a class.
 fn is_ours(caches: &Caches, snapshot: &VolumeSnapshot) -> bool {
     let Some(source) = &snapshot.spec.source.persistent_volume_claim_name else {
         return snapshot.has_finalizer(FINALIZER);
@@ -76,11 +77,39 @@ fn is_ours(caches: &Caches, snapshot: &VolumeSnapshot) -> bool {
     let class = snapshot.spec.volume_snapshot_class_name.as_ref();
     match class.and_then(|name| caches.snapshot_classes.get("", name)) {
         Some(class) => class.driver == PROVISIONER,
-        None => caches
-            .claims
-            .get(snapshot.namespace(), source)
-            .is_some_and(is_local),
+        None => match caches.claims.get(snapshot.namespace(), source) {
+            Some(claim) => is_local(claim),
+            None => {
+                let classes = caches.snapshot_classes.all();
+                !is_bound(snapshot) && classes.iter().all(|class| class.driver == PROVISIONER)
+            }
+        },
     }
+}
+
+fn is_bound(snapshot: &VolumeSnapshot) -> bool {
+    snapshot.status.bound_volume_snapshot_content_name.is_some()
+}
+
+/// Handles a snapshot that is, or may turn out to be, another driver's. Its status is left to upstream's
+/// controller, so a missing source gets only an event, and an earlier error of this driver is withdrawn.
+async fn leave(client: &Client, snapshot: &VolumeSnapshot) -> Result<(), Error> {
+    if let Some(source) = &snapshot.spec.source.persistent_volume_claim_name
+        && snapshot.spec.volume_snapshot_class_name.is_none()
+        && !is_bound(snapshot)
+        && client.caches.claims.get(snapshot.namespace(), source).is_none()
+    {
+        let problem = Problem::Source(source.clone(), "does not exist");
+        client.event(snapshot, Severity::Warning, "SnapshotFailed", problem.to_string());
+    }
+    if !snapshot.status.error.as_ref().is_some_and(problem::is_ours) {
+        return Ok(());
+    }
+    let status = SnapshotStatus {
+        error: None,
+        ..snapshot.status.clone()
+    };
+    report(client, snapshot, status).await
 }
 
 fn class(caches: &Caches, snapshot: &VolumeSnapshot) -> Result<Arc<VolumeSnapshotClass>, Problem> {

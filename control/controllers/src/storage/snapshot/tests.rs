@@ -392,3 +392,23 @@ async fn a_copy_never_goes_to_the_provisioner_that_took_over_an_alias() {
         "local"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_source_is_reported_without_a_class_and_in_the_status_only_while_no_other_driver_has_one() {
+    let cluster = running().await;
+    put_snapshot(&cluster, "alone", "dtaa", None);
+    settle(&cluster).await;
+    assert_fails(&cluster, NS, "alone", r#""dtaa" does not exist"#);
+    cluster
+        .api
+        .put::<VolumeSnapshotClass>(json!({"metadata": {"name": "csi"}, "driver": "csi.test"}));
+    settle(&cluster).await;
+    let beside = put_snapshot(&cluster, "beside", "dtaa", None);
+    settle(&cluster).await;
+    assert_eq!(status(&cluster, NS, "alone").error, None);
+    assert_eq!(status(&cluster, NS, "beside"), beside.status);
+    let events = cluster.api.all::<k8s_openapi::api::core::v1::Event>();
+    assert!(events.iter().any(|event| {
+        event.involved_object.uid == beside.metadata.uid && event.message.as_ref().unwrap().contains("dtaa")
+    }));
+}
