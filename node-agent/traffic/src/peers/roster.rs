@@ -12,7 +12,7 @@ use skiff_protocol::names::pki::NODE_KEY;
 
 use super::{RELAY_ENDPOINT, TUNNEL_ENDPOINT, TUNNEL_KEY, key};
 use crate::{
-    ports::notice::{self, KnownNode, Notice},
+    ports::notice::{self, KnownNode},
     relay::{RelayPeer, keys::ByNode},
 };
 
@@ -25,8 +25,7 @@ struct Entry {
     relay: Option<String>,
     /// The key of the node's certificate.
     node_key: Option<String>,
-    addresses: Vec<IpAddr>,
-    notice: Notice,
+    machine: KnownNode,
 }
 
 /// The nodes of the cluster as last seen.
@@ -44,13 +43,16 @@ fn entry(node: &Node) -> Entry {
         .status
         .iter()
         .flat_map(|status| status.addresses.iter().flatten());
-    Entry {
-        addresses: addresses.filter_map(|entry| entry.address.parse().ok()).collect(),
-        range: ranges.and_then(|texts| texts.join(",").parse().ok()),
+    let machine = KnownNode {
+        listed: addresses.filter_map(|entry| entry.address.parse().ok()).collect(),
         // A notice that does not parse reserves no port, which is the cautious reading.
         notice: annotation(notice::ANNOTATION)
             .and_then(|text| serde_json::from_str(&text).ok())
             .unwrap_or_default(),
+    };
+    Entry {
+        machine,
+        range: ranges.and_then(|texts| texts.join(",").parse().ok()),
         key: annotation(TUNNEL_KEY),
         tunnel: annotation(TUNNEL_ENDPOINT),
         relay: annotation(RELAY_ENDPOINT),
@@ -108,7 +110,7 @@ impl Roster {
     pub fn names(&self) -> impl Iterator<Item = (&str, &[IpAddr])> {
         self.nodes
             .iter()
-            .map(|(name, entry)| (name.as_str(), entry.addresses.as_slice()))
+            .map(|(name, entry)| (name.as_str(), entry.machine.listed.as_slice()))
     }
 
     /// Whether there is no other node.
@@ -140,18 +142,13 @@ impl Roster {
     /// The addresses of the other nodes' hosts, including the further ones at which external IPs may be served.
     pub fn addresses(&self) -> BTreeSet<IpAddr> {
         self.others()
-            .flat_map(|(_, entry)| entry.addresses.iter().chain(&entry.notice.addresses))
-            .copied()
+            .flat_map(|(_, entry)| entry.machine.addresses())
             .collect()
     }
 
     /// Returns the addresses and notices of all nodes.
     pub fn known_nodes(&self) -> Vec<KnownNode> {
-        let known = |entry: &Entry| KnownNode {
-            listed: entry.addresses.clone(),
-            notice: entry.notice.clone(),
-        };
-        self.nodes.values().map(known).collect()
+        self.nodes.values().map(|entry| entry.machine.clone()).collect()
     }
 
     /// Returns the tunnel peers: the other nodes that have published a tunnel endpoint.

@@ -28,8 +28,13 @@ pub(crate) struct KnownNode {
 }
 
 impl KnownNode {
+    /// Returns the addresses of the node's machine: those in its status, and the further ones of its notice.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.listed.iter().chain(&self.notice.addresses).copied()
+    }
+
     /// Whether the node's listeners answer at `ip`.
     pub fn has(&self, ip: IpAddr) -> bool {
-        self.listed.contains(&ip) || self.notice.addresses.contains(&ip)
+        self.addresses().any(|address| address == ip)
     }
 }

@@ -107,13 +107,7 @@ impl Watches {
         for policy in self.policies.objects.as_ref()?.values().flatten() {
             egress.entry(policy.namespace.clone()).or_default().add(policy);
         }
-        let mut hosts: BTreeSet<_> = self
-            .nodes
-            .borrow()
-            .as_ref()?
-            .iter()
-            .flat_map(|node| node.listed.iter().copied())
-            .collect();
+        let mut hosts = machine_addresses(self.nodes.borrow().as_ref()?);
         hosts.extend(self.services.borrow().as_ref()?);
         hosts.extend(LocalAddresses::read().ok()?.all().chain(context.config.router));
         let mut pod_ranges = context.network_now()?.added_ranges();
@@ -125,6 +119,11 @@ impl Watches {
             egress,
         })
     }
+}
+
+/// Returns the addresses of the cluster's machines, none of which an ExternalName may lead to.
+fn machine_addresses(nodes: &[KnownNode]) -> BTreeSet<IpAddr> {
+    nodes.iter().flat_map(KnownNode::addresses).collect()
 }
 
 impl Externals {

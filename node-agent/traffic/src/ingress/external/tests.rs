@@ -272,3 +272,19 @@ async fn the_names_of_a_namespace_are_limited() {
     assert_eq!(fixture.groups.fault(&hosts[MAX_GROUPS]), Some(Fault::TooMany));
     assert_eq!(fixture.groups.replace(BTreeMap::new()), hosts);
 }
+
+#[test]
+fn a_further_address_of_another_machine_is_refused_like_its_listed_one() {
+    let node = KnownNode {
+        listed: Vec::from_iter(addresses("192.0.2.2")),
+        notice: from_value(json!({"addresses": ["198.51.100.2"]})).unwrap(),
+    };
+    let restrictions = Restrictions {
+        hosts: machine_addresses(&[node]),
+        ..restrictions(&[])
+    };
+    let fault = |address| restrictions.outside(&name("nas.test"), &addresses(address)).err();
+    assert_eq!(fault("192.0.2.2"), Some(Fault::Host));
+    assert_eq!(fault("198.51.100.2"), Some(Fault::Host));
+    assert_eq!(fault(OUTSIDE), None);
+}
