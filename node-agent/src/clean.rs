@@ -36,7 +36,7 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
         }
     }
     let paths = skiff_host_paths::HostPaths::new(&config.data_dir);
-    let mounts_of_host = paths.mounts();
+    let mounts_of_host = paths.mounts()?;
     // Directories written by users of pods can only be removed from inside their user namespace.
     let entered = enter::enter(&config.run_dir).context("enter the pods' namespaces")?;
     if stopping == Stopping::Graceful {
@@ -58,7 +58,7 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     let runtime = runtime()?;
     runtime.block_on(skiff_csi::offline::unmount_all(&config.data_dir));
     for mount in paths
-        .mounts()
+        .mounts()?
         .into_iter()
         .filter(|mount| first.is_none() && !mounts_of_host.contains(mount))
     {

@@ -4,10 +4,12 @@ mod consent;
 
 use std::{
     fs::{self, File},
+    io::{self, ErrorKind},
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
+use skiff_sys::mount_table;
 
 pub use self::consent::{Consent, Policies, PurgeArgs};
 use crate::{
@@ -43,24 +45,27 @@ pub fn purge(paths: &Paths, consent: &Consent, skiff: &str) -> Result<bool> {
 
 /// Fails if no agent has used the run directory, and yet a process has the files of one of the node's pods mounted.
 fn check_no_stray_pod(paths: &Paths) -> Result<()> {
-    let names = |dir: &std::path::Path| -> Vec<String> {
-        crate::paths::entries(dir)
-            .filter_map(|entry| entry.file_name().into_string().ok())
-            .collect()
-    };
-    let pods = names(&paths.data.join("agent/pods"));
-    if pods.is_empty() || paths.run.join("agent/lock").exists() {
+    if paths.run.join("agent/lock").exists() {
         return Ok(());
     }
-    let pods: Vec<_> = pods.iter().map(|uid| format!("/pods/{uid}/")).collect();
-    for pid in names("/proc".as_ref())
+    let dir = paths.data.join("agent/pods");
+    let pods: Vec<_> = match fs::read_dir(&dir) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
+        listed => listed
+            .and_then(Iterator::collect::<io::Result<_>>)
+            .with_context(|| format!("list {dir:?}"))?,
+    };
+    if pods.is_empty() {
+        return Ok(());
+    }
+    let pods: Vec<_> = pods
         .iter()
-        .filter(|name| name.parse::<u32>().is_ok())
-    {
-        let mounts = fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default();
-        let mounts = String::from_utf8_lossy(&mounts);
-        ensure!(
-            !pods.iter().any(|pod| mounts.contains(pod)),
+        .map(|pod| format!("/pods/{}/", pod.file_name().display()))
+        .collect();
+    let user = mount_table::find_process(|mount| pods.iter().any(|pod| mount.mentions(pod)))
+        .context("look for processes of this node's pods")?;
+    if let Some(pid) = user {
+        bail!(
             "process {pid} belongs to a pod of this node that is not in the run directory {}: pass the --run-dir that the node was \
              started with. If that directory is lost, end the pods' processes or reboot",
             paths.run.display()

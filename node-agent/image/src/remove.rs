@@ -1,8 +1,15 @@
 //! Removing images: by name, and to free the disk.
 
-use std::{collections::HashSet, fs::File, io::ErrorKind, path::PathBuf, time::SystemTime};
+use std::{
+    collections::HashSet,
+    fs::File,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
 
 use skiff_protocol::image::Pruned;
+use skiff_sys::mount_table;
 
 use crate::{
     Error, Image, ImageStore, Origin,
@@ -177,7 +184,7 @@ impl ImageStore {
         let mut gone = Vec::new();
         for layer in all.flatten().map(|entry| entry.path()) {
             let layer = std::slice::from_ref(&layer);
-            if !recorded.contains(&layer[0]) && user_of(layer).is_none() {
+            if !recorded.contains(&layer[0]) && user_of(layer)?.is_none() {
                 gone.extend(self.move_to_tmp(layer, Holders::All)?.unwrap_or_default());
             }
         }
@@ -203,7 +210,7 @@ impl ImageStore {
             reference: record.tags.first().map_or(id, |tag| tag).to_owned(),
             pid,
         };
-        if let Some(pid) = user_of(&unused) {
+        if let Some(pid) = user_of(&unused)? {
             return Err(in_use(pid));
         }
         let gone = self
@@ -255,21 +262,14 @@ fn delete(layers: Vec<PathBuf>) -> Result<u64, Error> {
 
 /// A process in whose mount namespace one of these directories is mounted as a layer. Containers with many layers show no more of each than
 /// [`SHORT_NAME`].
-fn user_of(layers: &[PathBuf]) -> Option<i32> {
-    for entry in std::fs::read_dir("/proc").ok()?.flatten() {
-        let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<i32>().ok()) else {
-            continue;
-        };
-        let mounts = std::fs::read_to_string(entry.path().join("mountinfo")).unwrap_or_default();
-        if layers
-            .iter()
-            .filter_map(|l| l.file_name()?.to_str())
-            .any(|name| mounts.contains(name.get(..SHORT_NAME).unwrap_or(name)))
-        {
-            return Some(pid);
-        }
-    }
-    None
+fn user_of(layers: &[PathBuf]) -> Result<Option<i32>, Error> {
+    let names: Vec<_> = layers
+        .iter()
+        .filter_map(|layer| layer.file_name()?.to_str())
+        .map(|name| name.get(..SHORT_NAME).unwrap_or(name))
+        .collect();
+    mount_table::find_process(|mount| names.iter().any(|name| mount.mentions(name)))
+        .map_err(|error| Error::store("search the mount tables in", Path::new("/proc"), error))
 }
 
 #[cfg(test)]

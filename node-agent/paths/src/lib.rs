@@ -108,12 +108,15 @@ impl HostPaths {
     }
 
     /// Returns the mount points in the directories that pods get as host paths, in the caller's mount namespace.
-    pub fn mounts(&self) -> Vec<PathBuf> {
+    ///
+    /// # Errors
+    /// Fails if the mount table cannot be read.
+    pub fn mounts(&self) -> Result<Vec<PathBuf>, Error> {
         let data = self.data.canonicalize().unwrap_or_else(|_| self.data.clone());
-        let mut mounts = redirect::read_mount_points("/proc/self/mounts");
+        let mut mounts = redirect::mount_points()?;
         let dirs = || KUBELET_PATHS.iter().map(|(_, own)| *own).chain([REDIRECTED]);
         mounts.retain(|mount| dirs().any(|dir| mount.starts_with(data.join(dir))));
-        mounts
+        Ok(mounts)
     }
 
     /// Returns where the agent finds a path that a pod or a plugin names. Creates nothing.

@@ -6,6 +6,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use skiff_sys::mount_table;
+
 use crate::{Error, HostPaths, REDIRECTED, entries, join, view::HOST};
 
 /// Docker's logs, which log collectors mount. Where Docker is installed, only root can search the parent. No pod's log is there.
@@ -117,7 +119,7 @@ impl HostPaths {
             create.at(&own).map_err(Error::io("create", &own))?;
             return placed(&own, covered);
         }
-        let disk = unmounted_disk(&resolve(path));
+        let disk = unmounted_disk(&resolve(path))?;
         let earlier = self.redirected(path);
         match path.symlink_metadata() {
             Ok(_) => {
@@ -222,33 +224,39 @@ fn has_files(root: &Path) -> bool {
 }
 
 /// Returns a mount point of `/etc/fstab` at or above `path` where nothing is mounted.
-fn unmounted_disk(path: &Path) -> Option<PathBuf> {
-    let mut disks = read_mount_points("/etc/fstab");
+fn unmounted_disk(path: &Path) -> Result<Option<PathBuf>, Error> {
+    let fstab = Path::new("/etc/fstab");
+    let mut disks = match fs::read(fstab) {
+        Ok(table) => fstab_points(&table),
+        // A host may lack the file or hide it from users, and its pods must still get their host paths.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => Vec::new(),
+        Err(error) => return Err(Error::io("read", fstab)(error)),
+    };
     disks.retain(|disk| disk.parent().is_some() && path.starts_with(disk));
     if disks.is_empty() {
-        return None;
+        return Ok(None);
     }
-    let mounted = read_mount_points("/proc/self/mounts");
-    disks.into_iter().find(|disk| !mounted.contains(disk))
+    let mounted = mount_points()?;
+    Ok(disks.into_iter().find(|disk| !mounted.contains(disk)))
 }
 
-pub(crate) fn read_mount_points(file: &str) -> Vec<PathBuf> {
-    mount_points(&String::from_utf8_lossy(&fs::read(file).unwrap_or_default()))
+/// Returns the mount points of the caller's mount namespace.
+pub(crate) fn mount_points() -> Result<Vec<PathBuf>, Error> {
+    let mounts = mount_table::own().map_err(Error::io("read", Path::new(mount_table::OWN)))?;
+    Ok(mounts.into_iter().map(|mount| mount.point).collect())
 }
 
 /// Returns the mount points of a table in the format of fstab(5).
-pub(crate) fn mount_points(table: &str) -> Vec<PathBuf> {
-    let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));
-    let fields = lines.filter_map(|line| line.split_ascii_whitespace().nth(1));
-    let unescape = |field: &str| {
-        field
-            .replace("\\040", " ")
-            .replace("\\011", "\t")
-            .replace("\\134", "\\")
-            .into()
-    };
-    fields
-        .filter(|field| field.starts_with('/'))
-        .map(unescape)
+pub(crate) fn fstab_points(table: &[u8]) -> Vec<PathBuf> {
+    table
+        .split(|byte| *byte == b'\n')
+        .filter(|line| !line.trim_ascii_start().starts_with(b"#"))
+        .filter_map(|line| {
+            line.split(u8::is_ascii_whitespace)
+                .filter(|field| !field.is_empty())
+                .nth(1)
+        })
+        .filter(|field| field.starts_with(b"/"))
+        .map(|field| mount_table::unescape(field).into())
         .collect()
 }

@@ -44,7 +44,10 @@ fn a_dangling_symlink_is_not_redirected() {
 #[test]
 fn fstab_has_comments_escapes_and_swap() {
     let table = " # /dev/a /old ext4\nUUID=1\t/mnt/my\\040disk/ ext4 nofail 0 0\r\n/dev/b none swap sw\n\n";
-    assert_eq!(redirect::mount_points(table), [Path::new("/mnt/my disk")]);
+    assert_eq!(
+        redirect::fstab_points(table.as_bytes()),
+        [Path::new("/mnt/my disk")]
+    );
 }
 
 #[test]

@@ -49,8 +49,8 @@ impl HostMounts {
                 Err(rustix::io::Errno::NOENT) => return Ok(None),
                 found => found?.stx_mnt_id,
             };
-            let table = fs::read("/proc/thread-self/mountinfo")?;
-            if !is_shared(&String::from_utf8_lossy(&table), id) {
+            let mounts = skiff_sys::mount_table::own()?;
+            if !mounts.iter().any(|mount| mount.id == id && mount.is_shared) {
                 return Ok(None);
             }
             clone_tree(path, None).map(Some)
@@ -62,16 +62,6 @@ impl HostMounts {
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
-}
-
-fn is_shared(mountinfo: &str, id: u64) -> bool {
-    let start = format!("{id} ");
-    let line = mountinfo
-        .lines()
-        .find(|line| line.starts_with(&start))
-        .unwrap_or_default();
-    let mut optional = line.split(' ').skip(6).take_while(|field| *field != "-");
-    optional.any(|field| field.starts_with("shared:"))
 }
 
 /// Returns the directory of the holders of the pod with the data directory `<data>/pods/<uid>`.
@@ -135,16 +125,4 @@ fn share(dir: &Path, name: &str, leaf: &str, volume: &Path) -> io::Result<PathBu
     }
     mount_change(&at, Flags::SHARED)?;
     Ok(at)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn only_optional_fields_mark_a_shared_mount() {
-        let table = "12 1 8:1 / / rw master:2 shared:1 - ext4 /dev/a rw\n1 12 0:2 / /a rw master:1 - nfs shared:/x rw\n";
-        assert_eq!(
-            [12, 1, 7].map(|id| super::is_shared(table, id)),
-            [true, false, false]
-        );
-    }
 }

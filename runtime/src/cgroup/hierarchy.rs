@@ -6,6 +6,8 @@ use std::{
     sync::OnceLock,
 };
 
+use skiff_sys::mount_table::{self, Mount};
+
 use super::files;
 use crate::error::Context;
 
@@ -91,9 +93,8 @@ pub(crate) fn own() -> io::Result<Vec<Hierarchy>> {
     let found = match usual(&membership) {
         Some(found) => found,
         None => {
-            let mountinfo = skiff_sys::file::read("/proc/self/mountinfo")
-                .context(|| "read /proc/self/mountinfo".into())?;
-            mounted(&mountinfo, &membership)
+            let mounts = mount_table::own().context(|| "read the mount table".into())?;
+            mounted(mounts, &membership)
         }
     };
     Ok(joined(MOUNTED.get_or_init(|| found), &membership))
@@ -131,26 +132,13 @@ fn usual(membership: &str) -> Option<Vec<HierarchyMount>> {
     Some(all)
 }
 
-/// The hierarchies in mountinfo that `membership` names. Source: proc_pid_mountinfo(5).
-fn mounted(mountinfo: &str, membership: &str) -> Vec<HierarchyMount> {
+/// The hierarchies among `mounts` that `membership` names.
+fn mounted(mounts: Vec<Mount>, membership: &str) -> Vec<HierarchyMount> {
     let mut all: Vec<HierarchyMount> = Vec::new();
-    for line in mountinfo.lines() {
-        let Some((left, right)) = line.split_once(" - ") else {
-            continue;
-        };
-        if !right.starts_with("cgroup") {
-            continue;
-        }
-        let left: Vec<&str> = left.split(' ').collect();
-        let right: Vec<&str> = right.split(' ').collect();
-        let (Some(root), Some(mount), Some(fs_type), Some(options)) =
-            (left.get(3), left.get(4), right.first(), right.get(2))
-        else {
-            continue;
-        };
-        let fits = |names: &str| match *fs_type {
-            "cgroup2" => names.is_empty(),
-            "cgroup" => !names.is_empty() && names.split(',').all(|n| options.split(',').any(|o| o == n)),
+    for mount in mounts {
+        let fits = |names: &str| match mount.fs_type.to_str() {
+            Some("cgroup2") => names.is_empty(),
+            Some("cgroup") => !names.is_empty() && names.split(',').all(|name| mount.has_option(name)),
             _ => false,
         };
         let Some((names, _)) = memberships(membership).find(|(names, _)| fits(names)) else {
@@ -158,8 +146,8 @@ fn mounted(mountinfo: &str, membership: &str) -> Vec<HierarchyMount> {
         };
         let found = HierarchyMount {
             names: names.to_owned(),
-            mount: unescape(mount),
-            root: root.into(),
+            mount: mount.point,
+            root: mount.root,
         };
         // If a hierarchy is mounted several times, prefer the standard location to a mount under another root. Of two mounts
         // there, take the last, which may hide the other.
@@ -173,22 +161,13 @@ fn mounted(mountinfo: &str, membership: &str) -> Vec<HierarchyMount> {
     all
 }
 
-/// mountinfo writes space, tab, newline and backslash in octal.
-pub(crate) fn unescape(field: &str) -> PathBuf {
-    field
-        .replace("\\040", " ")
-        .replace("\\011", "\t")
-        .replace("\\012", "\n")
-        .replace("\\134", "\\")
-        .into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn parse(mountinfo: &str, membership: &str) -> Vec<Hierarchy> {
-        joined(&mounted(mountinfo, membership), membership)
+        let mounts = mount_table::parse(mountinfo.as_bytes()).unwrap();
+        joined(&mounted(mounts, membership), membership)
     }
 
     #[test]

@@ -32,11 +32,7 @@ use rustix::{
 use skiff_sys::mount::{MountAttr, mount_setattr};
 
 use self::options::Propagation;
-use crate::{
-    cgroup::hierarchy::{Hierarchy, unescape},
-    error::Context,
-    supervisor::RootFs,
-};
+use crate::{cgroup::hierarchy::Hierarchy, error::Context, supervisor::RootFs};
 
 /// Longest option string that mount(2) takes, with room for the rest.
 const MAX_OPTIONS_BYTES: usize = 4000;
@@ -247,15 +243,11 @@ impl<'a> Root<'a> {
     /// visible one exists, the kernel lets a nested user namespace mount another without the masks.
     fn unmount_host_proc_and_sys(&self) -> io::Result<()> {
         let root = std::fs::read_link(fd_path(&self.fd))?;
-        let mounts =
-            std::fs::read_to_string("/proc/self/mountinfo").context(|| "read the mount table".into())?;
-        // The reverse order puts submounts first. Source: proc_pid_mountinfo(5).
-        for line in mounts.lines().rev() {
-            let kind = line.split(" - ").nth(1).and_then(|rest| rest.split(' ').next());
-            let Some(at) = line.split(' ').nth(4).map(unescape) else {
-                continue;
-            };
-            if !matches!(kind, Some("proc" | "sysfs")) || at.starts_with(&root) {
+        let mounts = skiff_sys::mount_table::own().context(|| "read the mount table".into())?;
+        // The reverse order puts submounts first.
+        for mount in mounts.into_iter().rev() {
+            let at = mount.point;
+            if !matches!(mount.fs_type.to_str(), Some("proc" | "sysfs")) || at.starts_with(&root) {
                 continue;
             }
             // The host keeps it. An unmount propagates through the parent mount.
