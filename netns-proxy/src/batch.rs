@@ -11,7 +11,7 @@ use std::{
 const LARGE_BYTES: usize = 256 * 1024;
 const LARGE_BATCHES: usize = 64;
 const SMALL_BYTES: usize = 64 * 1024;
-/// The unused buffers that a thread keeps: one for a stream's data, and one for its encrypted form.
+/// The unused buffers that a thread keeps: one for each direction of a stream.
 const MAX_SPARE: usize = 2;
 
 static IN_USE: AtomicUsize = AtomicUsize::new(0);

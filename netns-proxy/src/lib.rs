@@ -19,7 +19,7 @@
 
 pub mod accept;
 mod balance;
-pub mod batch;
+mod batch;
 pub mod dns;
 pub mod exposition;
 mod fetch;

@@ -17,11 +17,9 @@ use super::dead_peer::DeadPeerDetector;
 
 /// The size of one read from the socket.
 const AHEAD_BYTES: usize = 64 * 1024;
-/// The size from which a read goes straight to the socket.
-const DIRECT_BYTES: usize = 32 * 1024;
 
 /// A buffered socket for TLS, which reads 4 KiB at a time and so would need five system calls per record. The buffer is allocated only
-/// while data flows, and large reads bypass it.
+/// while data flows.
 #[derive(Debug)]
 pub struct BufferedSocket {
     socket: TcpStream,
@@ -48,13 +46,8 @@ impl AsyncRead for BufferedSocket {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         if this.ahead.is_empty() {
-            let socket = Pin::new(&mut this.socket);
-            let read = if buffer.remaining() >= DIRECT_BYTES {
-                socket.poll_read(cx, buffer)
-            } else {
-                this.ahead.reserve(AHEAD_BYTES);
-                poll_read_buf(socket, cx, &mut this.ahead).map_ok(drop)
-            };
+            this.ahead.reserve(AHEAD_BYTES);
+            let read = poll_read_buf(Pin::new(&mut this.socket), cx, &mut this.ahead);
             if this.ahead.is_empty() {
                 this.ahead = BytesMut::new();
             }
@@ -114,10 +107,7 @@ mod tests {
             far
         });
         let mut seen = Vec::new();
-        for size in [1, 3 * DIRECT_BYTES, DIRECT_BYTES]
-            .into_iter()
-            .chain((1..5000).cycle())
-        {
+        for size in (1..5000).cycle() {
             let mut part = vec![0; size.min(data.len() - seen.len())];
             near.read_exact(&mut part).await.unwrap();
             seen.extend(part);

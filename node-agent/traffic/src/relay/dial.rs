@@ -67,10 +67,10 @@ impl Agent {
         let dial = async {
             let tcp = self.host.tcp_connect(self.address, None).await?;
             let name = ServerName::IpAddress(self.address.ip().into());
-            let tls = Connection::connect(Arc::clone(&self.tls), name, settle(tcp, DEAD_PEER_TIMEOUT)?)
+            let tls = super::tls::connect(Arc::clone(&self.tls), name, settle(tcp, DEAD_PEER_TIMEOUT)?)
                 .await
                 .map_err(version::explain)?;
-            *self.version.lock() = Some((tls.version(), Instant::now()));
+            *self.version.lock() = Some((Version::of(&tls), Instant::now()));
             io::Result::Ok(tls)
         };
         let connected = timeout(deadline, dial)
@@ -303,7 +303,7 @@ impl NodeDialer {
 
 /// Sends a request like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the request.
 async fn ask_on(connection: &mut Connection, request: Request) -> io::Result<io::Result<()>> {
-    if request.purpose == Purpose::Predial && connection.version() < Version::V2 {
+    if request.purpose == Purpose::Predial && Version::of(connection) < Version::V2 {
         return Ok(Err(io::ErrorKind::Unsupported.into()));
     }
     wire::ask(connection, request).await

@@ -9,7 +9,6 @@ mod datagrams;
 mod dial;
 pub(crate) mod keys;
 mod predial;
-mod records;
 #[cfg(test)]
 #[path = "../../../../lib/socket/src/testing.rs"]
 mod testing;
@@ -53,13 +52,12 @@ use tracing::{debug, warn};
 use self::{
     dial::NodeDialer,
     predial::Predials,
-    records::TlsConnection,
     tls::Identity,
     wire::{Purpose, Request, Stream},
 };
 
 /// A connection between two agents.
-type Connection = TlsConnection<BufferedSocket>;
+type Connection = tokio_rustls::TlsStream<BufferedSocket>;
 
 /// How long a handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -268,7 +266,7 @@ impl ClusterDialer {
     async fn serve_agent(&self, stream: TcpStream, from: IpAddr) -> io::Result<()> {
         let server = Arc::clone(&self.identity().server);
         let (node, mut connection) = authenticate(server, stream).await?;
-        let key = tls::peer_key(connection.peer_certificate());
+        let key = tls::peer_key(tls::peer_certificate(&connection));
         if transfer::is_transfer(&connection) {
             return self.serve_transfer(&node, &key, connection).await;
         }
@@ -350,11 +348,11 @@ async fn authenticate(
     server: Arc<rustls::ServerConfig>,
     stream: TcpStream,
 ) -> io::Result<(String, Connection)> {
-    let accept = Connection::accept(server, settle(stream, DEAD_PEER_TIMEOUT)?);
+    let accept = tls::accept(server, settle(stream, DEAD_PEER_TIMEOUT)?);
     let accepted = timeout(HANDSHAKE_TIMEOUT, accept)
         .await?
         .map_err(version::explain)?;
-    let certificate = accepted.peer_certificate();
+    let certificate = tls::peer_certificate(&accepted);
     let node = tls::node_of(certificate.ok_or(io::ErrorKind::PermissionDenied)?)?;
     Ok((node, accepted))
 }

@@ -8,15 +8,19 @@ use rustls::{
     SignatureScheme,
     client::danger::HandshakeSignatureValid,
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
     server::{
         WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use skiff_socket::tls::{PresentedChain, RuleVerifier};
+use skiff_socket::{
+    BufferedSocket,
+    tls::{PresentedChain, RuleVerifier},
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use super::version::Version;
+use super::{Connection, version::Version};
 
 /// The prefix of the common name in a node's certificate.
 const NODE_PREFIX: &str = "system:node:";
@@ -72,8 +76,6 @@ impl Identity {
             .with_single_cert(certificates.clone(), key.clone_key())?;
         // Session resumption is off, because connections are pooled instead.
         server.send_tls13_tickets = 0;
-        // The module `records` takes the traffic keys after the handshake.
-        server.enable_secret_extraction = true;
         server.alpn_protocols = Version::protocols();
         server
             .alpn_protocols
@@ -107,9 +109,27 @@ impl Identity {
             .with_custom_certificate_verifier(verifier)
             .with_client_auth_cert(self.certificates.clone(), self.key.clone_key())?;
         config.alpn_protocols = Version::protocols();
-        config.enable_secret_extraction = true;
         Ok(Arc::new(config))
     }
+}
+
+/// Completes the handshake as the client.
+pub(super) async fn connect(
+    config: Arc<ClientConfig>,
+    name: ServerName<'static>,
+    socket: BufferedSocket,
+) -> io::Result<Connection> {
+    Ok(TlsConnector::from(config).connect(name, socket).await?.into())
+}
+
+/// Completes the handshake as the server.
+pub(super) async fn accept(config: Arc<ServerConfig>, socket: BufferedSocket) -> io::Result<Connection> {
+    Ok(TlsAcceptor::from(config).accept(socket).await?.into())
+}
+
+/// Returns the verified certificate of the peer.
+pub(super) fn peer_certificate(connection: &Connection) -> Option<&CertificateDer<'static>> {
+    connection.get_ref().1.peer_certificates()?.first()
 }
 
 /// Returns the node name in a verified certificate.
@@ -210,5 +230,56 @@ impl Identity {
             }}],
         });
         Self::of(&serde_json::from_value(kubeconfig).unwrap()).unwrap()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::{
+        super::{DEAD_PEER_TIMEOUT, testing::pair},
+        *,
+    };
+
+    /// Returns the client's and the server's result of a handshake.
+    async fn handshake(
+        client: Arc<ClientConfig>,
+        server: Arc<ServerConfig>,
+    ) -> (io::Result<Connection>, io::Result<Connection>) {
+        let settled = |socket| skiff_socket::settle(socket, DEAD_PEER_TIMEOUT).unwrap();
+        let (near, far) = pair().await;
+        let name = ServerName::try_from("127.0.0.1").unwrap();
+        tokio::join!(connect(client, name, settled(near)), accept(server, settled(far)))
+    }
+
+    #[tokio::test]
+    async fn a_node_of_another_cluster_is_refused() {
+        let identity = Identity::generate("node");
+        let foreign = Identity::generate("node").client("node", None).unwrap();
+        let mut config = identity.client("node", None).unwrap();
+        Arc::make_mut(&mut config).client_auth_cert_resolver = Arc::clone(&foreign.client_auth_cert_resolver);
+        let (_client, server) = handshake(config, identity.server).await;
+        assert!(matches!(
+            server.unwrap_err().downcast(),
+            Ok(Error::InvalidCertificate(_))
+        ));
+    }
+
+    #[tokio::test]
+    async fn a_peer_may_update_its_key_but_not_endlessly() {
+        for (updates, is_accepted) in [(1, true), (100, false)] {
+            let identity = Identity::generate("node");
+            let (client, server) = handshake(identity.client("node", None).unwrap(), identity.server).await;
+            let Ok(Connection::Client(mut client)) = client else {
+                panic!("the handshake failed");
+            };
+            for _ in 0..updates {
+                client.get_mut().1.refresh_traffic_keys().unwrap();
+            }
+            client.write_u8(1).await.unwrap();
+            client.flush().await.unwrap();
+            assert_eq!(server.unwrap().read_u8().await.is_ok(), is_accepted);
+        }
     }
 }

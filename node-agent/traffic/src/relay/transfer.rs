@@ -18,7 +18,7 @@ use super::{ClusterDialer, Connection, DEAD_PEER_TIMEOUT};
 const ACCEPTED: u8 = 1;
 
 pub(super) fn is_transfer(connection: &Connection) -> bool {
-    connection.protocol() == Some(TRANSFER_PROTOCOL.as_bytes())
+    connection.get_ref().1.alpn_protocol() == Some(TRANSFER_PROTOCOL.as_bytes())
 }
 
 impl ClusterDialer {
@@ -59,7 +59,7 @@ impl DirectDialer for ClusterDialer {
         Arc::make_mut(&mut tls).alpn_protocols = vec![TRANSFER_PROTOCOL.into()];
         let tcp = self.network.host().tcp_connect(peer.address, None).await?;
         let name = ServerName::IpAddress(peer.address.ip().into());
-        let mut connection = Connection::connect(tls, name, settle(tcp, DEAD_PEER_TIMEOUT)?).await?;
+        let mut connection = super::tls::connect(tls, name, settle(tcp, DEAD_PEER_TIMEOUT)?).await?;
         if !is_transfer(&connection) || connection.read_u8().await? != ACCEPTED {
             return Err(io::ErrorKind::Unsupported.into());
         }

@@ -32,21 +32,20 @@ impl Version {
     pub fn protocols() -> Vec<Vec<u8>> {
         SUPPORTED.map(|(_, name)| name.into()).into()
     }
-}
 
-impl Connection {
     /// Returns the version that both ends speak. rustls rejects a protocol that was not offered.
-    pub fn version(&self) -> Version {
+    pub fn of(connection: &Connection) -> Self {
+        let protocol = connection.get_ref().1.alpn_protocol();
         let known = SUPPORTED
             .iter()
-            .find(|(_, name)| Some(name.as_bytes()) == self.protocol());
-        known.map_or(Version::V1, |(version, _)| *version)
+            .find(|(_, name)| Some(name.as_bytes()) == protocol);
+        known.map_or(Self::V1, |(version, _)| *version)
     }
 }
 
 impl Wire for Connection {
     fn has_long_frames(&self) -> bool {
-        self.version() >= Version::V4
+        Version::of(self) >= Version::V4
     }
 }
 

@@ -8,11 +8,16 @@ use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use super::{
-    super::{DEAD_PEER_TIMEOUT, testing::pair, tls::Identity, version::Version},
+    super::{
+        DEAD_PEER_TIMEOUT,
+        testing::pair,
+        tls::{self, Identity},
+        version::Version,
+    },
     *,
 };
 
-/// Earlier agents use rustls's record layer, and refuse long frames whatever has been negotiated.
+/// Earlier agents refuse long frames whatever has been negotiated.
 impl Wire for TlsStream<TcpStream> {}
 
 fn name() -> ServerName<'static> {
@@ -52,13 +57,13 @@ async fn earlier_agents_get_only_frames_that_they_accept() {
         Arc::make_mut(&mut old_server).alpn_protocols = protocols;
         let ((one, two), (three, four)) = (pair().await, pair().await);
         let (client, old_server, server, old_client) = tokio::try_join!(
-            Connection::connect(client, name(), settled(one)),
+            tls::connect(client, name(), settled(one)),
             TlsAcceptor::from(old_server).accept(two),
-            Connection::accept(server, settled(three)),
+            tls::accept(server, settled(three)),
             TlsConnector::from(old_client).connect(name(), four),
         )
         .unwrap();
-        assert_eq!([client.version(), server.version()], [version; 2]);
+        assert_eq!([&client, &server].map(Version::of), [version; 2]);
         tokio::join!(exchange(client), exchange(TlsStream::from(old_server)));
         tokio::join!(exchange(server), exchange(TlsStream::from(old_client)));
     }
@@ -68,10 +73,10 @@ async fn earlier_agents_get_only_frames_that_they_accept() {
 async fn two_agents_of_this_release_exchange_long_frames() {
     let (identity, (one, two)) = (Identity::generate("node"), pair().await);
     let (client, server) = tokio::try_join!(
-        Connection::connect(identity.client("node", None).unwrap(), name(), settled(one)),
-        Connection::accept(identity.server, settled(two)),
+        tls::connect(identity.client("node", None).unwrap(), name(), settled(one)),
+        tls::accept(identity.server, settled(two)),
     )
     .unwrap();
-    assert_eq!([client.version(), server.version()], [Version::V4; 2]);
+    assert_eq!([&client, &server].map(Version::of), [Version::V4; 2]);
     tokio::join!(exchange(client), exchange(server));
 }
