@@ -122,7 +122,7 @@ impl Config {
             mirrors: self.mirrors.clone(),
             registries: self.registries.clone(),
             user_xattr: entered.rootless,
-            user_files: skiff_image::UserFiles::from_environment(),
+            user_files: skiff_image::UserFiles::from_environment(entered.user),
         }
     }
 

@@ -128,6 +128,7 @@ fn start(
     let cgroups = skiff_pod::cgroup::Support::find(config.limited_swap);
     // Before the user namespace: a spawner executed inside it could be traced by containers with CAP_SYS_PTRACE.
     let spawner = skiff_runtime::spawner::Spawner::launch().context("launch the spawner")?;
+    let user = enter::host_user();
     let mut machine = None;
     if let Some(lan) = &config.lan {
         let route = skiff_pod_network::MachineRoute::open().context("open a socket of the machine")?;
@@ -135,7 +136,7 @@ fn start(
         lan.enter()?;
     }
     let host_mounts = skiff_volume::HostMounts::open().context("open the host's mount namespace")?;
-    let entered = enter::enter_after(&config.run_dir, config.restart.predecessor)?;
+    let entered = enter::enter_after(&config.run_dir, config.restart.predecessor, user)?;
     enter::share_mounts()?;
     descriptors::raise();
     let predecessor = restart::Predecessor::find(&config.run_dir, &mut handover, reached)?;

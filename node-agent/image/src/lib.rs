@@ -64,7 +64,7 @@ pub use registry::{
 };
 use scratch::Scratch;
 use tracing::Instrument as _;
-pub use user_files::UserFiles;
+pub use user_files::{HostUser, UserFiles};
 
 /// Ends the name of an image's layer of inherited directories, so that it is never taken for a diff id.
 const DIRECTORIES_SUFFIX: &str = ".dirs";

@@ -9,17 +9,27 @@ pub struct UserFiles {
     pub logins: Vec<PathBuf>,
     /// Directories with a subdirectory of certificates for each registry, named `HOST` or `HOST:PORT`.
     pub certificate_dirs: Vec<PathBuf>,
+    /// The user as whom credential helpers run. `None` stands for the user of this process.
+    pub user: Option<HostUser>,
+}
+
+/// The IDs that an ordinary user had before becoming root of the agent's user namespace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HostUser {
+    /// The user's ID.
+    pub uid: u32,
+    /// The ID of the primary group.
+    pub gid: u32,
 }
 
 impl UserFiles {
-    /// The usual places for the user of this process. Source: containers-auth.json(5), containers-certs.d(5).
-    pub fn from_environment() -> Self {
-        // In the agent's user namespace the user is 0; the first line of the map has the id outside.
-        let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-        Self::new(std::env::var_os, map.split_whitespace().nth(1).unwrap_or("0"))
+    /// The usual places for `user`, or else for root. Source: containers-auth.json(5), containers-certs.d(5).
+    pub fn from_environment(user: Option<HostUser>) -> Self {
+        Self::new(std::env::var_os, user)
     }
 
-    fn new(variable: impl Fn(&'static str) -> Option<OsString>, uid: &str) -> Self {
+    fn new(variable: impl Fn(&'static str) -> Option<OsString>, user: Option<HostUser>) -> Self {
+        let uid = user.map_or(0, |user| user.uid);
         let path = |name| {
             variable(name)
                 .filter(|value| !value.is_empty())
@@ -43,6 +53,7 @@ impl UserFiles {
         Self {
             logins: logins.into_iter().flatten().collect(),
             certificate_dirs: parents.map(|dir| dir.join("certs.d")).collect(),
+            user,
         }
     }
 }
@@ -67,6 +78,7 @@ mod tests {
             "/d/config.json",
             "/h/.dockercfg",
         ];
-        assert_eq!(UserFiles::new(variable, "7").logins, expected.map(PathBuf::from));
+        let user = Some(HostUser { uid: 7, gid: 8 });
+        assert_eq!(UserFiles::new(variable, user).logins, expected.map(PathBuf::from));
     }
 }

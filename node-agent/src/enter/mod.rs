@@ -24,6 +24,7 @@ use nix::{
     sched::{CloneFlags, setns, unshare},
     unistd::{Gid, Uid, getegid, geteuid, getpid},
 };
+use skiff_image::HostUser;
 use skiff_pod::supervisors;
 use tracing::{info, warn};
 
@@ -32,6 +33,8 @@ use crate::command_record::CommandRecord;
 /// The properties of the entered namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entered {
+    /// The user who has entered, unless that is root.
+    pub user: Option<HostUser>,
     /// The process is in a user namespace, without privileges on the host.
     pub rootless: bool,
     /// Only one user id is mapped.
@@ -65,12 +68,23 @@ pub(crate) enum Error {
 
 /// Enters the agent's namespaces. `run_dir` tells which pods still run.
 pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
-    enter_after(run_dir, None)
+    enter_after(run_dir, None, host_user())
+}
+
+/// Returns the user of this process, unless that is root. It must be called outside skiff's user namespaces.
+pub(crate) fn host_user() -> Option<HostUser> {
+    let uid = geteuid().as_raw();
+    let gid = getegid().as_raw();
+    (uid != 0).then_some(HostUser { uid, gid })
 }
 
 /// Like [`enter`], for an agent whose `predecessor` may still run. A predecessor keeps the node namespace alive, and with it root's link
 /// and routes on the host, so root joins its namespaces even without pods.
-pub(crate) fn enter_after(run_dir: &Path, predecessor: Option<u32>) -> Result<Entered, Error> {
+pub(crate) fn enter_after(
+    run_dir: &Path,
+    predecessor: Option<u32>,
+    user: Option<HostUser>,
+) -> Result<Entered, Error> {
     // Files for pods must be readable by all their users, whatever umask the agent inherited. Private files set their own mode.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let root = geteuid().is_root();
@@ -94,6 +108,7 @@ pub(crate) fn enter_after(run_dir: &Path, predecessor: Option<u32>) -> Result<En
     let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     let mapped = ids::mapped(&map);
     Ok(Entered {
+        user,
         rootless: mapped < u64::from(u32::MAX),
         single_id: mapped <= 1,
     })

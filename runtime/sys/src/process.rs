@@ -97,6 +97,32 @@ pub fn end_with_thread(command: &mut Command) {
     }
 }
 
+/// Arranges for a command to run in a new user namespace, where the caller's user and group have the IDs `uid`
+/// and `gid`. Spawning fails if the kernel refuses the namespace. Source: user_namespaces(7).
+pub fn run_with_ids(command: &mut Command, uid: u32, gid: u32) {
+    use rustix::{
+        fs::{Mode, OFlags},
+        process::{getegid, geteuid},
+    };
+    let files = [
+        (c"/proc/self/setgroups", "deny".to_owned()),
+        (c"/proc/self/uid_map", format!("{uid} {} 1", geteuid().as_raw())),
+        (c"/proc/self/gid_map", format!("{gid} {} 1", getegid().as_raw())),
+    ];
+    // SAFETY: between fork and exec the closure makes system calls with integers and with strings that were
+    // built before, and neither allocates nor locks.
+    unsafe {
+        command.pre_exec(move || {
+            check(libc::unshare(libc::CLONE_NEWUSER))?;
+            for (path, text) in &files {
+                let file = rustix::fs::open(*path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
+                rustix::io::write(file, text.as_bytes())?;
+            }
+            Ok(())
+        });
+    }
+}
+
 /// Spawns a command with these file descriptors numbered from 3 up, as sd_listen_fds(3) expects. A failed exec may show only as the
 /// child's exit, because one of them may have replaced the descriptor that reports the error.
 ///

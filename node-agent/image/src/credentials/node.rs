@@ -1,19 +1,14 @@
 //! The logins of the user who runs the node: the files of `docker login` and `podman login`, and credential helpers.
 //! Source: containers-auth.json(5); the README of docker-credential-helpers.
 
-use std::{
-    io::ErrorKind,
-    path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
-};
+use std::{io::ErrorKind, path::Path, process::Stdio, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tokio::{io::AsyncWriteExt, process::Command};
 
 use super::{Credentials, Keyring, Scope, field, parse_json, text_field};
-use crate::reference::docker_hub;
+use crate::{HostUser, UserFiles, reference::docker_hub};
 
 /// The timeout of a credential helper, which may be waiting for a passphrase that never comes.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,10 +22,10 @@ pub struct Logins {
 }
 
 /// Reads the logins in `files` for a repository of the registry at `host`.
-pub async fn node_logins(files: &[PathBuf], host: &str, repository: &str) -> Logins {
+pub async fn node_logins(files: &UserFiles, host: &str, repository: &str) -> Logins {
     let mut logins = Logins::default();
-    for file in files {
-        if let Err(error) = read(file, host, repository, &mut logins.credentials).await {
+    for file in &files.logins {
+        if let Err(error) = read(file, files.user, host, repository, &mut logins.credentials).await {
             let problem = format!("{}: {error:#}", file.display());
             tracing::warn!(problem, "cannot use a registry login");
             logins.problems.push(problem);
@@ -39,7 +34,13 @@ pub async fn node_logins(files: &[PathBuf], host: &str, repository: &str) -> Log
     logins
 }
 
-async fn read(file: &Path, host: &str, repository: &str, found: &mut Vec<Credentials>) -> Result<()> {
+async fn read(
+    file: &Path,
+    user: Option<HostUser>,
+    host: &str,
+    repository: &str,
+    found: &mut Vec<Credentials>,
+) -> Result<()> {
     let config = match tokio::fs::read(file).await {
         Ok(text) if text.trim_ascii().is_empty() => return Ok(()),
         Ok(text) => parse_json(&text)?,
@@ -50,7 +51,7 @@ async fn read(file: &Path, host: &str, repository: &str, found: &mut Vec<Credent
     };
     let mut result = Ok(());
     if let Some((helper, server)) = helper_for(&config, host, repository) {
-        let asked = ask_helper(helper, &server).await;
+        let asked = ask_helper(helper, &server, user).await;
         let asked = asked.with_context(|| format!("docker-credential-{helper}"));
         result = asked.map(|credentials| found.extend(credentials));
     }
@@ -79,12 +80,21 @@ fn helper_for<'a>(config: &'a Value, host: &str, repository: &str) -> Option<(&'
     Some((helper, server))
 }
 
-async fn ask_helper(helper: &str, server: &str) -> Result<Option<Credentials>> {
+/// Prepares a program to run with the user's own IDs. GnuPG and D-Bus find the user's session by them.
+fn command_as(program: &str, user: Option<HostUser>) -> Command {
+    let mut command = Command::new(program);
+    if let Some(user) = user {
+        skiff_sys::process::run_with_ids(command.as_std_mut(), user.uid, user.gid);
+    }
+    command
+}
+
+async fn ask_helper(helper: &str, server: &str, user: Option<HostUser>) -> Result<Option<Credentials>> {
     ensure!(
         !helper.contains('/'),
         "the name of a helper cannot contain a slash"
     );
-    let mut child = Command::new(format!("docker-credential-{helper}"))
+    let mut child = command_as(&format!("docker-credential-{helper}"), user)
         .arg("get")
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -123,6 +133,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_helper_has_the_ids_of_the_user() {
+        let mut command = command_as("sh", Some(HostUser { uid: 7, gid: 8 }));
+        let output = command.args(["-c", "id -u; id -g"]).output().await.unwrap();
+        assert_eq!(output.stdout, b"7\n8\n");
+    }
 
     #[test]
     fn a_registry_has_its_own_helper_or_the_default_store() {

@@ -209,7 +209,7 @@ impl Pull<'_> {
         let host = canonical_host(&location.host);
         let repository = mirror.map_or(self.reference.repository(), |mirror| &mirror.repository);
         let scope = location.repository(repository);
-        let logins = node_logins(&config.user_files.logins, &host, &scope).await;
+        let logins = node_logins(&config.user_files, &host, &scope).await;
         let mut credentials = self.keyring.lookup(&host, &scope);
         let of_node = config
             .registries
