@@ -92,6 +92,15 @@ pub(crate) fn docker_hub() -> &'static Reference {
     &HUB
 }
 
+/// Returns the host that serves an image. For Docker Hub it is the one that Docker documents for firewalls.
+pub(crate) fn serving_host(reference: &Reference) -> String {
+    let hub = docker_hub().registry();
+    if canonical_host(reference.registry()) == hub {
+        return format!("registry-1.{hub}");
+    }
+    reference.registry().to_owned()
+}
+
 /// Returns the host in lower case, and for each of Docker Hub's host names the one that image names use.
 pub(crate) fn canonical_host(host: &str) -> String {
     let (host, hub) = (host.to_lowercase(), docker_hub().registry());
@@ -106,6 +115,17 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 
     use super::*;
+
+    #[test]
+    fn docker_hub_is_asked_at_its_documented_host_and_keeps_its_name_for_logins() {
+        let hub = docker_hub().registry();
+        for image in ["name".to_owned(), format!("index.{hub}/team/name")] {
+            let host = serving_host(&parse(&image).unwrap());
+            assert_eq!(host, format!("registry-1.{hub}"));
+            assert_eq!(canonical_host(&host), hub);
+        }
+        assert_eq!(serving_host(&parse("r.test:5000/name").unwrap()), "r.test:5000");
+    }
 
     #[test]
     fn references_are_read_as_oci_spec_reads_them() {

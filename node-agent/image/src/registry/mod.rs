@@ -202,8 +202,8 @@ impl Pull<'_> {
         answers: &mut Answers,
     ) -> Result<G::Output, Error> {
         let config = &self.store.inner.config;
-        let location =
-            Location::parse(mirror.map_or(self.reference.resolve_registry(), |mirror| mirror.address));
+        let registry = crate::reference::serving_host(self.reference);
+        let location = Location::parse(mirror.map_or(&registry, |mirror| mirror.address));
         let mut location = location.map_err(|error| self.bad_address(error))?;
         location.is_root = mirror.is_some_and(|mirror| mirror.is_root);
         let host = canonical_host(&location.host);
