@@ -99,6 +99,8 @@ impl Error {
     /// Whether a retry cannot succeed until somebody acts.
     pub fn is_permanent(&self) -> bool {
         match self {
+            // S3 reports a stalled upload with the status 400. minio-go, which restic uses, retries it too.
+            Self::Refused { code, .. } if code == "RequestTimeout" => false,
             Self::Refused { status, .. } => !matches!(status.as_u16(), 408 | 429 | 500 | 502..=504),
             // A missing file can be transient, because pruning replaces index files.
             Self::Missing(_) | Self::Send(_) | Self::Denied(_) | Self::Locked => false,

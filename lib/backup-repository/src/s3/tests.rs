@@ -122,3 +122,13 @@ fn an_incomplete_page_is_never_taken_for_the_whole_list() {
         assert_eq!(parse_page(page.replace(part, "").as_bytes(), &mut found), None);
     }
 }
+
+#[test]
+fn a_stalled_upload_is_retried_unlike_other_bad_requests() {
+    let refusal = |code: &str| crate::Error::Refused {
+        status: reqwest::StatusCode::BAD_REQUEST,
+        code: code.into(),
+    };
+    assert!(!refusal("RequestTimeout").is_permanent());
+    assert!(refusal("InvalidDigest").is_permanent());
+}
