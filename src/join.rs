@@ -8,9 +8,8 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use http_body_util::{BodyExt, Full};
+use http_body_util::Full;
 use hyper::{Request, body::Bytes};
-use hyper_util::rt::TokioIo;
 use kube::config::Kubeconfig;
 use rustls::{
     ClientConfig, Error, RootCertStore,
@@ -30,6 +29,7 @@ use crate::{executor, paths::Paths, server_url::authority, settings::FixedSettin
 
 /// Timeout for a server's response; a hung server counts as unreachable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// Length of a SHA-256 hash in hexadecimal.
 const PIN_DIGITS: usize = 64;
@@ -309,15 +309,13 @@ async fn ask(
                 _ => anyhow!(error).context("TLS"),
             },
         )?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
-    tokio::spawn(connection);
     let request = Request::post(path)
         .header("host", authority)
         .header("content-type", "application/json")
         .body(Full::new(Bytes::from(body)))?;
-    let response = sender.send_request(request).await?;
+    let (response, _connection) = skiff_http::connection::send_once(tls, request).await?;
     let status = response.status();
-    let bytes = response.into_body().collect().await?.to_bytes();
+    let bytes = skiff_http::read_body(response.into_body(), MAX_RESPONSE_BYTES).await?;
     if !status.is_success() {
         let reason = serde_json::from_slice::<Value>(&bytes).ok();
         let reason = reason.and_then(|v| v["message"].as_str().map(str::to_owned));

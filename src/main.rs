@@ -11,7 +11,6 @@ mod commands;
 mod envtest;
 mod executor;
 mod host;
-mod https;
 mod join;
 mod kubeconfig;
 mod local_nodes;

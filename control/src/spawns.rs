@@ -26,25 +26,21 @@ const BARE_SPAWNS: [&str; 6] = [
 /// The most bare spawns in each file, named from `control/` or the root, by the reason for which they need no `Tasks`.
 const ALLOWED: &[(&str, usize)] = &[
     // These tasks serve one request or connection, whose other end sees them die.
-    ("api/src/dialer/mod.rs", 1),
     ("api/src/dialer/pool.rs", 1),
     ("api/src/dialer/port_forward.rs", 1),
     ("api/src/handlers/members.rs", 1),
-    ("api/src/handlers/stream/forward.rs", 2),
-    ("api/src/handlers/stream/leader.rs", 1),
+    ("api/src/handlers/stream/forward.rs", 1),
     ("api/src/handlers/stream/tunnel.rs", 1),
     ("api/src/handlers/websocket.rs", 1),
-    ("api/src/images/holders.rs", 2),
     ("api/src/listener/metered.rs", 1),
     ("api/src/response/unsent.rs", 1),
-    ("api/src/sleep/activity.rs", 1),
     ("cel/src/cost.rs", 1),
     ("lib/formats/src/decode/undecodable.rs", 1),
-    ("src/peers/dial.rs", 1),
+    ("lib/http/src/connection.rs", 1),
     ("src/peers/mod.rs", 1),
     // These tasks are timers, or only host a runtime.
     ("api/src/connection/shards.rs", 2),
-    ("api/src/usage/scrape.rs", 2),
+    ("api/src/usage/scrape.rs", 1),
     ("store/src/rounds.rs", 1),
     // The endpoint hub logs its end, and starts again on demand.
     ("api/src/endpoints/hub.rs", 1),

@@ -13,6 +13,8 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use sha2::{Digest as _, Sha256};
 use skiff_control::{KUBERNETES_MAJOR, KUBERNETES_MINOR};
+use skiff_http::outside::{Client, Deadline, Options};
+use skiff_socket::tls::Authorities;
 
 use crate::{choice::Choice, executor, output, paths};
 
@@ -25,6 +27,7 @@ const PROBING: &str = "SKIFF_KUBECTL_PROBE";
 const OLDEST_MINOR: u32 = 20;
 const MAX_BINARY_BYTES: usize = 512 << 20;
 const MAX_CHECKSUM_BYTES: usize = 4096;
+const MAX_REDIRECTS: usize = 10;
 /// For connecting, and for each read.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -95,11 +98,13 @@ fn cached() -> Result<PathBuf> {
 }
 
 async fn download(url: &str) -> Result<Vec<u8>> {
-    let client = crate::https::client()?
-        .https_only(url.starts_with("https:"))
-        .connect_timeout(TIMEOUT)
-        .read_timeout(TIMEOUT)
-        .build()?;
+    let options = Options {
+        connect_timeout: TIMEOUT,
+        deadline: Deadline::Silence(TIMEOUT),
+        max_redirects: MAX_REDIRECTS,
+        is_https_only: url.starts_with("https:"),
+    };
+    let client = Client::new(Authorities::host().client().with_no_client_auth(), options)?;
     let checksum = get(&client, &format!("{url}.sha256"), MAX_CHECKSUM_BYTES).await?;
     let checksum = String::from_utf8_lossy(&checksum).to_lowercase();
     let binary = get(&client, url, MAX_BINARY_BYTES).await?;
@@ -110,12 +115,10 @@ async fn download(url: &str) -> Result<Vec<u8>> {
     Ok(binary)
 }
 
-async fn get(client: &reqwest::Client, url: &str, limit: usize) -> Result<Vec<u8>> {
-    let mut response = client.get(url).send().await?.error_for_status()?;
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await? {
-        body.extend_from_slice(&chunk);
-        ensure!(body.len() <= limit, "{url} is larger than {limit} bytes");
-    }
-    Ok(body)
+async fn get(client: &Client, url: &str, limit: usize) -> Result<Vec<u8>> {
+    let response = client.send(client.request(http::Method::GET, url)).await?;
+    Ok(client
+        .read(response.error_for_status()?, limit)
+        .await?
+        .into_body())
 }

@@ -4,11 +4,22 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use instant_acme::ExternalAccountKey;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use skiff_http::outside::{self, Client, Deadline, Options};
+use skiff_socket::tls::Authorities;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const CLIENT_OPTIONS: Options = Options {
+    connect_timeout: REQUEST_TIMEOUT,
+    deadline: Deadline::Total(REQUEST_TIMEOUT),
+    max_redirects: 0,
+    is_https_only: true,
+};
 
 /// The settings as they were given.
 #[derive(Clone, Debug)]
@@ -48,16 +59,14 @@ pub enum ConfigError {
     NoSystemRoots,
     #[error("--acme-eab-key-file {0:?} does not hold a key in base64url")]
     Key(PathBuf),
-    #[error("set up TLS")]
-    Tls(#[from] rustls::Error),
-    #[error("set up the HTTP client")]
-    Client(#[from] reqwest::Error),
+    #[error(transparent)]
+    Client(#[from] outside::Error),
 }
 
 /// A valid [`Config`], with the content of its files.
 pub struct Settings {
     pub(crate) config: Config,
-    pub(crate) client: reqwest::Client,
+    pub(crate) client: Client,
     pub(crate) external_account: Option<ExternalAccountKey>,
 }
 
@@ -67,17 +76,9 @@ impl Config {
     /// # Errors
     /// Names the flag or file to correct.
     pub fn load(self) -> Result<Arc<Settings>, ConfigError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let tls = rustls::ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(self.roots()?)
-            .with_no_client_auth();
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .https_only(true)
-            .redirect(reqwest::redirect::Policy::none());
+        let tls = self.authorities()?.client().with_no_client_auth();
         Ok(Arc::new(Settings {
-            client: client.build()?,
+            client: Client::new(tls, CLIENT_OPTIONS)?,
             external_account: self
                 .external_account
                 .as_ref()
@@ -87,21 +88,22 @@ impl Config {
         }))
     }
 
-    fn roots(&self) -> Result<rustls::RootCertStore, ConfigError> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(match &self.ca_file {
-            Some(path) => CertificateDer::pem_slice_iter(&read(path)?)
-                .map_while(Result::ok)
-                .collect(),
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        if roots.is_empty() {
+    fn authorities(&self) -> Result<Authorities, ConfigError> {
+        let authorities = match &self.ca_file {
+            Some(path) => Authorities::only(
+                CertificateDer::pem_slice_iter(&read(path)?)
+                    .map_while(Result::ok)
+                    .collect(),
+            ),
+            None => Authorities::host(),
+        };
+        if authorities.is_empty() {
             return Err(self
                 .ca_file
                 .clone()
                 .map_or(ConfigError::NoSystemRoots, ConfigError::NoCertificate));
         }
-        Ok(roots)
+        Ok(authorities)
     }
 }
 

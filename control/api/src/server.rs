@@ -162,8 +162,8 @@ impl Server {
             tasks.spawn_essential_until_stop("API listener", connections.track_future(accept));
         }
         if let Some(oidc) = oidc {
-            let (dialer, registry) = (dialer.clone(), registry.clone());
-            let follow = async move { oidc.follow(&dialer, &registry).await };
+            let registry = registry.clone();
+            let follow = async move { oidc.follow(&registry).await };
             tasks.spawn_essential_until_stop("OIDC keys", follow);
         }
         let (background, disabled) = (registry.clone(), config.disabled.clone());

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Full};
+use http_body_util::Full;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
 use serde_json::Value;
@@ -12,6 +12,7 @@ use skiff_api::members::{
     ADDRESS_HEADER, BoxStream, CLIENT_PATH, CLIENT_PROTOCOL, NODE_PATH, NODE_PROTOCOL, StreamKind,
     VERSION_HEADER,
 };
+use skiff_http::{BodyError, connection, read_body};
 use tokio::net::TcpStream;
 
 use super::Peers;
@@ -29,6 +30,7 @@ const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_retries(3);
 /// The timeout of a request. The leader may have to wait for a majority.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// A failed request to another member.
 #[derive(Debug, thiserror::Error)]
@@ -55,6 +57,9 @@ pub enum DialError {
     /// The HTTP exchange failed.
     #[error("send a request to a member")]
     Http(#[from] hyper::Error),
+    /// The response is incomplete or too long.
+    #[error("read the response of a member")]
+    Body(#[from] BodyError),
     /// The request could not be built.
     #[error("build a request")]
     Request(#[from] http::Error),
@@ -168,7 +173,7 @@ impl Peers {
             if response.status() != StatusCode::OK {
                 return Err(refused(response).await);
             }
-            let bytes = response.into_body().collect().await?.to_bytes();
+            let bytes = read_body(response.into_body(), MAX_RESPONSE_BYTES).await?;
             Ok(serde_json::from_slice(&bytes).unwrap_or_default())
         };
         within(REQUEST_TIMEOUT, work).await
@@ -179,7 +184,7 @@ impl Peers {
         id: u64,
         address: SocketAddr,
         loss: Option<Duration>,
-    ) -> Result<hyper::client::conn::http1::SendRequest<Full<Bytes>>, DialError> {
+    ) -> Result<connection::SendRequest<Full<Bytes>>, DialError> {
         let dial = async {
             let tcp = TcpStream::connect(address).await?;
             tcp.set_nodelay(true)?;
@@ -194,9 +199,7 @@ impl Peers {
                 .await
         };
         let tls = dial.await.map_err(|source| not_connected(address, source))?;
-        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
-        tokio::spawn(connection.with_upgrades());
-        Ok(sender)
+        Ok(connection::open(tls).await?)
     }
 }
 
@@ -212,7 +215,7 @@ fn not_connected(address: SocketAddr, source: std::io::Error) -> DialError {
 
 async fn refused(response: http::Response<hyper::body::Incoming>) -> DialError {
     let code = response.status().as_u16();
-    let bytes = response.into_body().collect().await.map(|body| body.to_bytes());
+    let bytes = read_body(response.into_body(), MAX_RESPONSE_BYTES).await;
     let status: Value = bytes
         .ok()
         .and_then(|bytes| serde_json::from_slice(&bytes).ok())

@@ -66,7 +66,7 @@ pub enum Error {
     #[error("prepare a request to S3")]
     Client(#[source] io::Error),
     #[error("send a request to S3")]
-    Send(#[source] reqwest::Error),
+    Send(#[source] skiff_http::outside::Error),
     #[error("S3 answered {status} {code}")]
     Refused {
         status: reqwest::StatusCode,

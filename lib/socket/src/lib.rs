@@ -1,5 +1,5 @@
 //! Sockets for servers and agents. [`settle`] makes a TCP connection to another host detect a dead peer, and [`budget`] limits how
-//! many sockets clients and tenants can make a process open. [`tls`] verifies servers by a custom rule.
+//! many sockets clients and tenants can make a process open. [`tls`] verifies servers.
 
 mod ahead;
 pub mod budget;

@@ -77,7 +77,7 @@ impl Pods {
             debouncer: Default::default(),
             pressure: watch::Sender::default(),
             is_shutting_down: watch::Sender::new(false),
-            probe_tls: Arc::new(probe::trusting_tls()?),
+            probe_tls: Arc::new(probe::trusting_tls()),
         });
         let manager = Self {
             context: Arc::clone(&context),

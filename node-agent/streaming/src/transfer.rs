@@ -12,7 +12,7 @@ use std::{
 
 use async_trait::async_trait;
 use http::{Request, Response, StatusCode};
-use hyper::{body::Incoming, client, server, service::service_fn};
+use hyper::{body::Incoming, server, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
@@ -86,11 +86,8 @@ impl Transfers {
 
     /// Sends a request to another node on a new stream. The caller bounds the wait.
     pub async fn send(&self, node: &str, request: Request<Body>) -> io::Result<Response<Incoming>> {
-        let stream = TokioIo::new(self.open(node).await?);
-        let (mut sender, connection) = client::conn::http1::handshake(stream)
-            .await
-            .map_err(io::Error::other)?;
-        tokio::spawn(connection);
+        let opened = skiff_http::connection::open(self.open(node).await?).await;
+        let mut sender = opened.map_err(io::Error::other)?;
         sender.send_request(request).await.map_err(io::Error::other)
     }
 

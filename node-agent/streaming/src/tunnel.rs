@@ -154,8 +154,7 @@ pub async fn upgrade_on(
     path: &str,
     protocol: &str,
 ) -> Result<TokioIo<Upgraded>, TunnelError> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls)).await?;
-    tokio::spawn(connection.with_upgrades());
+    let mut sender = skiff_http::connection::open(tls).await?;
     let request = Request::get(path)
         .header(header::HOST, server)
         .header(header::CONNECTION, "Upgrade")

@@ -227,7 +227,7 @@ fn load_modules(names: &str) -> String {
 }
 
 fn ca_roots() -> Finding {
-    match rustls_native_certs::load_native_certs().certs.len() {
+    match skiff_socket::tls::host_roots().len() {
         0 => Finding::limited(
             "CA roots",
             "none found: images cannot be pulled from public registries",

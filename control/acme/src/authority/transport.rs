@@ -10,24 +10,24 @@ use std::{
 
 use bytes::Bytes;
 use futures::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
-use http::{Request, Response, header::RETRY_AFTER};
-use http_body_util::{BodyExt as _, Limited};
+use http::{Request, header::RETRY_AFTER};
+use http_body_util::BodyExt as _;
 use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
+use skiff_http::outside::Client;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 const MAX_RETRY_AFTER_SECONDS: i64 = 24 * 3600;
 
 /// The HTTP client of one attempt. It remembers the last `Retry-After`.
 #[derive(Clone)]
 pub struct Transport {
-    client: reqwest::Client,
+    client: Client,
     retry_after_seconds: Arc<AtomicI64>,
 }
 
 impl Transport {
-    pub fn new(client: reqwest::Client) -> Self {
+    pub fn new(client: Client) -> Self {
         Self {
             client,
             retry_after_seconds: Arc::default(),
@@ -50,19 +50,18 @@ impl Transport {
             .client
             .request(head.method, head.uri.to_string())
             .headers(head.headers);
-        let response = request.body(body).timeout(REQUEST_TIMEOUT).send().await?;
-        let (mut parts, body) = Response::from(response).into_parts();
+        let mut response = self.client.send(request.body(body)).await?;
         // The header is removed, because a huge value overflows in instant-acme.
-        let pause = parts
-            .headers
+        let pause = response
+            .headers_mut()
             .remove(RETRY_AFTER)
             .and_then(|value| seconds(value.to_str().ok()?));
         self.retry_after_seconds
             .store(pause.unwrap_or(0), Ordering::Relaxed);
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes();
+        let (parts, body) = self.client.read(response, MAX_RESPONSE_BYTES).await?.into_parts();
         Ok(BytesResponse {
             parts,
-            body: Box::new(body),
+            body: Box::new(Bytes::from(body)),
         })
     }
 }
@@ -105,8 +104,12 @@ mod tests {
             let _ = stream.write_all(response.as_bytes()).await;
             std::future::pending::<()>().await;
         });
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let transport = Transport::new(reqwest::Client::builder().no_proxy().build().unwrap());
+        let tls = skiff_socket::tls::unverified_client().with_no_client_auth();
+        let options = skiff_http::outside::Options {
+            is_https_only: false,
+            ..crate::config::CLIENT_OPTIONS
+        };
+        let transport = Transport::new(Client::new(tls, options).unwrap());
         let result = transport
             .request(request.body(BodyWrapper::default()).unwrap())
             .await;
@@ -124,10 +127,8 @@ mod tests {
             i64::MAX
         ))
         .await;
-        assert_eq!(
-            (error.as_str(), pause),
-            ("length limit exceeded", Duration::from_hours(24))
-        );
+        assert!(error.ends_with("larger than 262144 bytes"), "{error}");
+        assert_eq!(pause, Duration::from_hours(24));
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,7 +6,6 @@ use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, client::conn::http1};
-use hyper_util::rt::TokioIo;
 use rustls::{
     ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -57,8 +56,7 @@ impl Api {
     }
 
     pub async fn connect(&self) -> anyhow::Result<Connection> {
-        let (sender, connection) = http1::handshake(TokioIo::new(self.tls().await?)).await?;
-        tokio::spawn(connection);
+        let sender = skiff_http::connection::open(self.tls().await?).await?;
         let token = self.token.clone();
         Ok(Connection { sender, token })
     }

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use http_body::Body;
-use http_body_util::BodyExt as _;
 use serde_json::Value;
+use skiff_http::BodyError;
 
 use crate::budget::parsed::parsed_size;
 
@@ -70,19 +70,16 @@ impl Limit {
     }
 
     /// Reads a body, and stops as soon as it is too long.
-    pub(crate) async fn read<B>(self, mut body: B) -> Result<Vec<u8>, AnswerError>
+    pub(crate) async fn read<B>(self, body: B) -> Result<Vec<u8>, AnswerError>
     where
         B: Body<Data = Bytes, Error: std::fmt::Display> + Unpin,
     {
-        // The frames are copied, because a list of tiny frames would take many times their length.
-        let mut bytes = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|error| AnswerError::Read(error.to_string()))?;
-            let data = frame.into_data().unwrap_or_default();
-            self.check_length(bytes.len() + data.len())?;
-            bytes.extend_from_slice(&data);
-        }
-        Ok(bytes)
+        skiff_http::read_body(body, self.bytes)
+            .await
+            .map_err(|error| match error {
+                BodyError::TooLong(limit) => AnswerError::TooLong(limit),
+                BodyError::Read(error) => AnswerError::Read(error.to_string()),
+            })
     }
 
     /// Parses JSON unless the result would be too large.

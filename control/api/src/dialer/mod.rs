@@ -4,7 +4,6 @@
 //! of its node. `tls` runs over that stream, and `pool` keeps connections for the next request.
 
 mod answer;
-mod ecdsa;
 mod json;
 mod lenient_eof;
 mod pool;
@@ -17,8 +16,8 @@ use std::sync::{Arc, Weak};
 
 use http::{HeaderValue, Request, Response, Uri, header};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use skiff_http::connection;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
@@ -75,10 +74,7 @@ impl Remote {
                 identity: None,
             };
         }
-        Self::at(&meta::text(config, "url").parse().unwrap_or_default(), trust)
-    }
-
-    fn at(url: &Uri, trust: Trust) -> Self {
+        let url: Uri = meta::text(config, "url").parse().unwrap_or_default();
         Self {
             service: None,
             host: url.host().unwrap_or_default().to_owned(),
@@ -259,9 +255,8 @@ impl Dialer {
             }
         }
         let (stream, refusal) = self.connect_remote(&backend, remote).await?;
-        let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await;
-        let (mut sender, connection) = handshake.map_err(|error| failed(&error))?;
-        tokio::spawn(self.stop.clone().run_until_cancelled_owned(connection));
+        let opened = connection::open_until(stream, self.stop.clone().cancelled_owned()).await;
+        let mut sender = opened.map_err(|error| failed(&error))?;
         let response = sender
             .send_request(request)
             .await

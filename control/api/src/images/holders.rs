@@ -3,12 +3,12 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use http::{Method, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Limited};
-use hyper::{body::Incoming, client::conn::http1};
+use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
+use skiff_http::connection::{self, SendRequest};
 use skiff_protocol::image::TENANT_HEADER;
 use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use skiff_store::key;
@@ -120,7 +120,7 @@ pub(super) struct Link<'a> {
     pub node: String,
     /// A digest of the user, since a name may not fit into a header.
     tenant: String,
-    sender: http1::SendRequest<Body>,
+    sender: SendRequest<Body>,
 }
 
 impl<'a> Link<'a> {
@@ -241,17 +241,14 @@ fn failed(node: &str, cause: &dyn std::fmt::Display) -> Status {
 }
 
 async fn read_json<T: DeserializeOwned>(node: &str, response: Response<Incoming>) -> Result<T, Status> {
-    let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
-        .collect()
-        .await;
-    let bytes = body.map_err(|error| failed(node, &error))?.to_bytes();
+    let body = skiff_http::read_body(response.into_body(), MAX_RESPONSE_BYTES).await;
+    let bytes = body.map_err(|error| failed(node, &error))?;
     serde_json::from_slice(&bytes).map_err(|error| failed(node, &error))
 }
 
 /// Turns a stream of a tunnel into a transfer stream; `None` if the agent refuses.
-async fn upgrade(stream: crate::members::BoxStream) -> hyper::Result<Option<http1::SendRequest<Body>>> {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(connection.with_upgrades());
+async fn upgrade(stream: crate::members::BoxStream) -> hyper::Result<Option<SendRequest<Body>>> {
+    let mut sender = connection::open(stream).await?;
     let mut request = Request::new(Body::empty());
     *request.uri_mut() = http::Uri::from_static("/transfers");
     for (name, value) in [
@@ -266,9 +263,8 @@ async fn upgrade(stream: crate::members::BoxStream) -> hyper::Result<Option<http
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(None);
     }
-    let (sender, connection) = http1::handshake(hyper::upgrade::on(response).await?).await?;
-    tokio::spawn(connection);
-    Ok(Some(sender))
+    let upgraded = TokioIo::new(hyper::upgrade::on(response).await?);
+    connection::open(upgraded).await.map(Some)
 }
 
 #[cfg(test)]

@@ -11,17 +11,18 @@ use std::{
     time::Duration,
 };
 
+use http::{Method, StatusCode, header};
+use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::Value;
 use skiff_auth::{
     User,
     oidc::{Authenticator, Issuer, KeySet, OidcError, Unverified},
 };
+use skiff_http::outside::{self, Client, Deadline, Options};
+use skiff_socket::tls::Authorities;
 use tokio::sync::{Notify, watch};
 
-use crate::{
-    dialer::{Dialer, RequestError, Trust},
-    storage::{Storage, meta},
-};
+use crate::storage::meta;
 
 /// A key that the issuer has withdrawn is accepted for at most this long.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -33,6 +34,12 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// In bytes.
 const MAX_DOCUMENT: usize = 1 << 20;
+const CLIENT_OPTIONS: Options = Options {
+    connect_timeout: FETCH_TIMEOUT,
+    deadline: Deadline::Total(FETCH_TIMEOUT),
+    max_redirects: 5,
+    is_https_only: true,
+};
 
 /// Why an ID token of the issuer was refused.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +56,15 @@ pub(crate) enum VerifyError {
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
     #[error(transparent)]
-    Request(#[from] RequestError),
+    Client(outside::Error),
+    #[error("Get {0:?}: {1}")]
+    Request(String, outside::Error),
+    #[error("Get {0:?}: not an https URL")]
+    NotHttps(String),
+    #[error("Get {0:?}: the server answered {1}")]
+    Status(String, StatusCode),
+    #[error("Get {0:?}: the response is not JSON")]
+    NotJson(String),
     #[error("no answer within {FETCH_TIMEOUT:?}")]
     Timeout,
     #[error("{url} names the issuer {named:?}, which differs from the configured one")]
@@ -79,7 +94,6 @@ pub(super) struct Attempt {
 /// The keys of one issuer.
 pub(super) struct IssuerKeys {
     issuer: Issuer,
-    trust: Trust,
     /// Counts the fetches that have begun.
     begun: AtomicU64,
     fetched: watch::Sender<Fetched>,
@@ -88,13 +102,8 @@ pub(super) struct IssuerKeys {
 
 impl IssuerKeys {
     pub(super) fn new(issuer: Issuer) -> Self {
-        let trust = match &issuer.authorities[..] {
-            [] => Trust::System,
-            pem => Trust::Bundle(pem.to_vec().into()),
-        };
         Self {
             issuer,
-            trust,
             begun: AtomicU64::new(0),
             fetched: watch::Sender::default(),
             wanted: Notify::new(),
@@ -152,11 +161,12 @@ impl IssuerKeys {
     }
 
     /// Keeps the keys current, until the future is dropped.
-    pub(super) async fn follow(&self, dialer: &Dialer, storage: &Storage) {
+    pub(super) async fn follow(&self) {
         let issuer = &self.issuer.url;
+        let mut client = None;
         loop {
             let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            let result = tokio::time::timeout(FETCH_TIMEOUT, self.fetch(dialer, storage)).await;
+            let result = tokio::time::timeout(FETCH_TIMEOUT, self.fetch(&mut client)).await;
             let result = result.unwrap_or(Err(FetchError::Timeout));
             let interval = if result.is_ok() {
                 REFRESH_INTERVAL
@@ -181,8 +191,20 @@ impl IssuerKeys {
         }
     }
 
-    /// OpenID Connect Discovery 1.0, section 4.
-    async fn fetch(&self, dialer: &Dialer, storage: &Storage) -> Result<KeySet, FetchError> {
+    fn client(&self) -> Result<Client, outside::Error> {
+        let authorities = match &self.issuer.authorities[..] {
+            [] => Authorities::host(),
+            pem => Authorities::only(CertificateDer::pem_slice_iter(pem).flatten().collect()),
+        };
+        Client::new(authorities.client().with_no_client_auth(), CLIENT_OPTIONS)
+    }
+
+    /// Fetches the keys as in OpenID Connect Discovery 1.0, section 4. The first call fills `client`.
+    async fn fetch(&self, client: &mut Option<Client>) -> Result<KeySet, FetchError> {
+        let client = match client {
+            Some(client) => client,
+            None => client.insert(self.client().map_err(FetchError::Client)?),
+        };
         let issuer = &self.issuer.url;
         let url = match self.issuer.discovery_url.as_str() {
             "" => format!(
@@ -191,17 +213,36 @@ impl IssuerKeys {
             ),
             url => url.to_owned(),
         };
-        let discovery: Value = dialer.get_json(storage, &url, &self.trust, MAX_DOCUMENT).await?;
+        let discovery = get_json(client, &url).await?;
         let named = meta::text(&discovery, "issuer");
         if named != issuer {
             let named = named.to_owned();
             return Err(FetchError::OtherIssuer { url, named });
         }
         let url = meta::text(&discovery, "jwks_uri");
-        let keys = KeySet::parse(&dialer.get_json(storage, url, &self.trust, MAX_DOCUMENT).await?);
+        let keys = KeySet::parse(&get_json(client, url).await?);
         if keys.is_empty() {
             return Err(FetchError::NoKey(url.to_owned()));
         }
         Ok(keys)
     }
+}
+
+async fn get_json(client: &Client, url: &str) -> Result<Value, FetchError> {
+    if !url
+        .parse::<http::Uri>()
+        .is_ok_and(|uri| uri.scheme_str() == Some("https"))
+    {
+        return Err(FetchError::NotHttps(url.to_owned()));
+    }
+    let failed = |error| FetchError::Request(url.to_owned(), error);
+    let request = client
+        .request(Method::GET, url)
+        .header(header::ACCEPT, "application/json");
+    let response = client.send(request).await.map_err(failed)?;
+    if !response.status().is_success() {
+        return Err(FetchError::Status(url.to_owned(), response.status()));
+    }
+    let response = client.read(response, MAX_DOCUMENT).await.map_err(failed)?;
+    skiff_schema::parse_json(response.body()).map_err(|_| FetchError::NotJson(url.to_owned()))
 }

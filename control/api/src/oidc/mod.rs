@@ -17,7 +17,7 @@ use skiff_auth::{
     oidc::{Anonymous, Authenticator, Configuration, FileError, Unverified, has_certificate, is_issuer_url},
 };
 
-use crate::{dialer::Dialer, storage::Storage};
+use crate::storage::Storage;
 use keys::IssuerKeys;
 pub(crate) use keys::VerifyError;
 
@@ -111,14 +111,14 @@ impl Oidc {
     }
 
     /// Keeps the issuers and their keys current, until the future is dropped.
-    pub(crate) async fn follow(&self, dialer: &Dialer, storage: &Storage) {
+    pub(crate) async fn follow(&self, storage: &Storage) {
         let Some((path, text)) = &self.file else {
-            return self.follow_keys(dialer, storage).await;
+            return self.follow_keys().await;
         };
         let mut known = Some(text.clone());
         loop {
             let changed = tokio::select! {
-                () = self.follow_keys(dialer, storage) => return,
+                () = self.follow_keys() => return,
                 changed = next_change(path, &mut known) => changed,
             };
             match changed.and_then(|text| self.reload(path, &text, storage.tokens().issuer())) {
@@ -132,9 +132,9 @@ impl Oidc {
     }
 
     /// Follows the keys of the present issuers. It never returns, even if there are none.
-    async fn follow_keys(&self, dialer: &Dialer, storage: &Storage) {
+    async fn follow_keys(&self) {
         let issuers = self.issuers.load_full();
-        let following = join_all(issuers.iter().map(|(_, keys)| keys.follow(dialer, storage)));
+        let following = join_all(issuers.iter().map(|(_, keys)| keys.follow()));
         join(following, std::future::pending::<()>()).await;
     }
 

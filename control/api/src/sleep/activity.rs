@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
+use http_body_util::Full;
+use skiff_http::{connection, read_body};
 use skiff_protocol::sleep::ACTIVITY_PATH;
 use skiff_sleep_plan::{Questions, Reports};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::{aggregation::Extensions, status::Status};
 
@@ -23,17 +22,15 @@ impl Extensions {
     /// 501 for an agent of an earlier release; another 5xx if the node does not answer.
     pub async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, Status> {
         let ask = async {
-            let stream = TokioIo::new(self.dialer.node(node).await?);
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream)
-                .await
-                .map_err(Status::internal)?;
-            let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+            let stream = self.dialer.node(node).await?;
             let body = Full::new(Bytes::from(serde_json::json!(questions).to_string()));
             let request = Request::post(ACTIVITY_PATH)
                 .header(header::HOST, "node")
                 .body(body)
                 .map_err(Status::internal)?;
-            let response = sender.send_request(request).await.map_err(Status::internal)?;
+            let (response, _connection) = connection::send_once(stream, request)
+                .await
+                .map_err(Status::internal)?;
             match response.status().as_u16() {
                 200 => {}
                 404 | 405 => {
@@ -45,9 +42,8 @@ impl Extensions {
                 }
                 code => return Err(Status::unavailable(format!("the node answered {code}"))),
             }
-            let body = Limited::new(response.into_body(), (questions.len() + 1) * MAX_REPORT_BYTES);
-            serde_json::from_slice(&body.collect().await.map_err(Status::internal)?.to_bytes())
-                .map_err(Status::internal)
+            let body = read_body(response.into_body(), (questions.len() + 1) * MAX_REPORT_BYTES);
+            serde_json::from_slice(&body.await.map_err(Status::internal)?).map_err(Status::internal)
         };
         tokio::time::timeout(TIMEOUT, ask)
             .await

@@ -8,11 +8,8 @@ use std::{
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use http::{Request, StatusCode, header};
-use http_body_util::{BodyExt as _, Limited};
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
-use tokio_util::task::AbortOnDropHandle;
 
 use crate::{dialer::Dialer, response::Body};
 
@@ -165,12 +162,10 @@ impl<R: Report> Scraper<R> {
 
     async fn fetch(&self, node: &str) -> Result<R, Box<dyn std::error::Error + Send + Sync>> {
         let stream = self.dialer.node(node).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let request = Request::get(R::PATH)
             .header(header::HOST, "node")
             .body(Body::empty())?;
-        let response = sender.send_request(request).await?;
+        let (response, _connection) = skiff_http::connection::send_once(stream, request).await?;
         if response.status() == StatusCode::NOT_FOUND
             && let Some(report) = R::absent()
         {
@@ -179,8 +174,8 @@ impl<R: Report> Scraper<R> {
         if !response.status().is_success() {
             return Err(format!("the node answered {}", response.status()).into());
         }
-        let body = Limited::new(response.into_body(), MAX_REPORT_BYTES);
-        Ok(R::parse(&body.collect().await?.to_bytes())?)
+        let body = skiff_http::read_body(response.into_body(), MAX_REPORT_BYTES).await?;
+        Ok(R::parse(&body)?)
     }
 }
 

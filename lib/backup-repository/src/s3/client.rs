@@ -15,14 +15,15 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use md5::{Digest as _, Md5};
 use reqwest::{
-    Body, RequestBuilder, StatusCode,
+    Body, Method, RequestBuilder, StatusCode,
     header::{CONTENT_LENGTH, RANGE},
-    redirect::Policy,
 };
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use skiff_http::outside::{self, Deadline, Options};
+use skiff_socket::tls::Authorities;
 use skiff_support::Backoff;
 
-use super::{is_loopback, xml};
+use super::xml;
 use crate::{Depth, Error, Operation, Permits, key};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +47,7 @@ const REGION_CODES: [&str; 4] = [
 
 /// The connections to one bucket. Its methods block, and it must not be used or dropped in an async task.
 pub struct Client {
-    client: reqwest::Client,
+    client: outside::Client,
     runtime: tokio::runtime::Runtime,
     retry_time: Duration,
 }
@@ -89,39 +90,34 @@ impl Upload {
 impl Client {
     /// Creates a client for the bucket at `url`. It trusts the CAs in `ca`, or else the host's.
     pub fn open(url: &str, ca: Option<&str>) -> Result<Self, Error> {
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add_parsable_certificates(match ca {
-            Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
-            None => rustls_native_certs::load_native_certs().certs,
-        });
-        if ca.is_some() && roots.is_empty() {
+        let authorities = match ca {
+            Some(pem) => {
+                Authorities::only(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect())
+            }
+            None => Authorities::host(),
+        };
+        if ca.is_some() && authorities.is_empty() {
             return Err(Error::Invalid {
                 key: key::CA,
                 expected: "certificates in PEM",
             });
         }
-        let tls =
-            rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()
-                .map_err(|error| Error::Client(io::Error::other(error)))?
-                .with_root_certificates(roots)
-                .with_no_client_auth();
-        let mut client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .redirect(Policy::none());
-        if url.parse().is_ok_and(|url| is_loopback(&url)) {
-            client = client.no_proxy();
+        if url.starts_with("https:") {
+            authorities.load();
         }
+        let tls = authorities.client().with_no_client_auth();
+        let options = Options {
+            connect_timeout: CONNECT_TIMEOUT,
+            deadline: Deadline::Total(REQUEST_TIMEOUT),
+            max_redirects: 0,
+            is_https_only: false,
+        };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
             .build();
         Ok(Self {
-            client: client
-                .connect_timeout(CONNECT_TIMEOUT)
-                .timeout(REQUEST_TIMEOUT)
-                .build()
-                .map_err(Error::Send)?,
+            client: outside::Client::new(tls, options).map_err(Error::Send)?,
             runtime: runtime.map_err(Error::Client)?,
             retry_time: SHORT_RETRY_TIME,
         })
@@ -143,7 +139,13 @@ impl Client {
         } else {
             TRANSFER_TIMEOUT
         };
-        let request = |url| Ok(self.client.get(url).header(RANGE, &range).timeout(timeout));
+        let request = |url| {
+            Ok(self
+                .client
+                .request(Method::GET, url)
+                .header(RANGE, &range)
+                .timeout(timeout))
+        };
         optional(self.send(permits, (&Operation::Read(path.into()), None), length, &request))
     }
 
@@ -159,7 +161,7 @@ impl Client {
             let frames = upload.chunks()?.map(|chunk| chunk.map(Frame::data));
             let request = self
                 .client
-                .put(url)
+                .request(Method::PUT, url)
                 .header(CONTENT_LENGTH, length)
                 .header("content-md5", &checksum);
             Ok(request
@@ -179,7 +181,7 @@ impl Client {
     pub fn delete(&self, permits: &Permits, path: &str) -> Result<(), Error> {
         let operation = Operation::Delete(path.into());
         match self.send(permits, (&operation, None), MAX_XML_BYTES, &|url| {
-            Ok(self.client.delete(url))
+            Ok(self.client.request(Method::DELETE, url))
         }) {
             Err(Error::Refused {
                 status: StatusCode::NOT_FOUND,
@@ -200,7 +202,7 @@ impl Client {
                 token,
             };
             let page = self.send(permits, (&operation, None), MAX_XML_BYTES, &|url| {
-                Ok(self.client.get(url))
+                Ok(self.client.request(Method::GET, url))
             })?;
             token = xml::parse_page(&page, &mut found).ok_or(Error::InvalidListing)?;
             match token {
@@ -223,7 +225,7 @@ impl Client {
         loop {
             // A signature expires, so each attempt gets its own.
             let request = request(permits(operation, checksum)?).map_err(Error::Client)?;
-            let error = match self.runtime.block_on(exchange(request, limit)) {
+            let error = match self.runtime.block_on(exchange(&self.client, request, limit)) {
                 Err(error) if !error.is_permanent() => error,
                 result => return result,
             };
@@ -236,31 +238,25 @@ impl Client {
     }
 }
 
-async fn exchange(request: RequestBuilder, limit: u64) -> Result<Bytes, Error> {
-    // Errors omit the URL, because it contains the signature.
-    let failed = |error: reqwest::Error| Error::Send(error.without_url());
-    let mut response = request.send().await.map_err(failed)?;
+async fn exchange(client: &outside::Client, request: RequestBuilder, limit: u64) -> Result<Bytes, Error> {
+    let response = client.send(request).await.map_err(Error::Send)?;
     let status = response.status();
+    let url = response.url().clone();
     let limit = if status.is_success() { limit } else { MAX_XML_BYTES };
-    let mut body = Vec::with_capacity(response.content_length().unwrap_or(0).min(limit) as usize);
-    while let Some(chunk) = response.chunk().await.map_err(failed)? {
-        body.extend_from_slice(&chunk);
-        if body.len() as u64 > limit {
-            return Err(Error::TooLarge("the answer of S3".into()));
-        }
-    }
+    let (head, body) = match client.read(response, limit as usize).await {
+        Ok(response) => response.into_parts(),
+        Err(outside::Error::TooLong { .. }) => return Err(Error::TooLarge("the answer of S3".into())),
+        Err(error) => return Err(Error::Send(error)),
+    };
     if status.is_success() {
         return Ok(body.into());
     }
     let (code, named) = xml::parse_error(&body);
-    let header = response
-        .headers()
+    let header = head
+        .headers
         .get("x-amz-bucket-region")
         .and_then(|value| value.to_str().ok());
-    let credential = response
-        .url()
-        .query_pairs()
-        .find(|(name, _)| name == "X-Amz-Credential");
+    let credential = url.query_pairs().find(|(name, _)| name == "X-Amz-Credential");
     // The value is `KEY/DATE/REGION/s3/aws4_request`.
     let used = credential
         .and_then(|(_, value)| value.rsplit('/').nth(2).map(xml::word))

@@ -36,6 +36,10 @@ pub(crate) struct Http1Sender {
 
 impl Http1Sender {
     /// Starts HTTP/1 on `stream`, which a task on this thread then drives.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a proxy needs its own options and its own thread"
+    )]
     pub(super) async fn handshake<T>(builder: &mut http1::Builder, stream: T) -> hyper::Result<Self>
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,

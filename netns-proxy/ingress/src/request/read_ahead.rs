@@ -60,7 +60,6 @@ impl ReadAhead {
 mod tests {
     use std::task::Waker;
 
-    use hyper_util::rt::TokioIo;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
@@ -68,10 +67,7 @@ mod tests {
     /// Describes the first `N` polls, without a pause between them, of a body whose `chunks` arrive with its head.
     async fn polls<const N: usize>(chunks: &'static str) -> [&'static str; N] {
         let (near, mut far) = duplex(1024);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(near))
-            .await
-            .unwrap();
-        tokio::spawn(connection);
+        let mut sender = skiff_http::connection::open(near).await.unwrap();
         let response = sender.send_request(http::Request::new(String::new()));
         far.read_u8().await.unwrap();
         let text = format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}");

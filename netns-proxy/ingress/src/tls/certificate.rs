@@ -141,7 +141,7 @@ impl Roots {
     pub fn system() -> Self {
         static STORE: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
             let mut store = RootCertStore::empty();
-            store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            store.add_parsable_certificates(skiff_socket::tls::host_roots());
             Arc::new(store)
         });
         Self {

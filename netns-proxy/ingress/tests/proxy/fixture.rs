@@ -182,9 +182,7 @@ impl Client {
             tokio::spawn(connection);
             Self::Http2(sender)
         } else {
-            let (sender, connection) = http1::handshake(stream).await.unwrap();
-            tokio::spawn(connection);
-            Self::Http1(sender)
+            Self::Http1(skiff_http::connection::open(stream.into_inner()).await.unwrap())
         }
     }
 

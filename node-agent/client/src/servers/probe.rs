@@ -5,9 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures::stream::{FuturesUnordered, Stream, StreamExt as _};
 use http::{Request, StatusCode, header};
 use http_body_util::Empty;
-use hyper::client::conn::http1::SendRequest;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
+use skiff_http::connection::{self, SendRequest};
 use tokio::{
     net::TcpStream,
     sync::{Notify, watch::Sender},
@@ -32,6 +31,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const FAILOVER_SLOWDOWN: u32 = 5;
 /// How often the server on this machine is probed while another one is in use.
 const FAILBACK_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 type ProbeConnection = SendRequest<Empty<bytes::Bytes>>;
 
@@ -171,11 +171,7 @@ async fn connect(server: &str, settings: &TlsSettings) -> Option<ProbeConnection
         .connect(settings.name.clone(), tcp)
         .await
         .ok()?;
-    let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tls))
-        .await
-        .ok()?;
-    tokio::spawn(connection);
-    Some(sender)
+    connection::open(tls).await.ok()
 }
 
 /// Probes a server over a new connection.
@@ -192,7 +188,7 @@ async fn readiness(connection: &mut ProbeConnection) -> Option<StatusCode> {
     let response = connection.send_request(request).await.ok()?;
     let status = response.status();
     // The body is drained so that the connection can be reused.
-    http_body_util::BodyExt::collect(response.into_body())
+    skiff_http::read_body(response.into_body(), MAX_RESPONSE_BYTES)
         .await
         .ok()?;
     Some(status)

@@ -4,12 +4,12 @@
 use anyhow::Context;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use reqwest::{
-    Response, StatusCode, Url,
+    Method, Response, StatusCode, Url,
     header::{CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE},
 };
 use serde_json::Value;
 
-use super::http::{Http, RequestError, read_body};
+use super::http::{Http, RequestError};
 use crate::Credentials;
 
 /// Returns the `Authorization` header that answers a 401, or `None` if these credentials cannot. `repository` is the scope of a
@@ -90,7 +90,7 @@ impl TokenRequest {
         }
         if !response.status().is_success() {
             let is_missing = response.status() == StatusCode::NOT_FOUND;
-            let error = RequestError::status("the token service", response).await;
+            let error = RequestError::status(http, "the token service", response).await;
             // A 404 here must not read as "image not found".
             return Err(if is_missing {
                 anyhow::Error::new(error).into()
@@ -98,7 +98,7 @@ impl TokenRequest {
                 error
             });
         }
-        let body: Value = serde_json::from_slice(&read_body(&mut response).await?).unwrap_or_default();
+        let body: Value = serde_json::from_slice(&http.read_body(response).await?).unwrap_or_default();
         let mut tokens = ["token", "access_token"]
             .into_iter()
             .filter_map(|name| body[name].as_str());
@@ -112,8 +112,11 @@ impl TokenRequest {
             .extend_pairs(self.service.iter().map(|service| ("service", service)))
             .extend_pairs(self.scope.split(' ').map(|scope| ("scope", scope)));
         let request = match credentials {
-            Credentials::Basic(user, password) => http.client.get(url).basic_auth(user, Some(password)),
-            _ => http.client.get(url),
+            Credentials::Basic(user, password) => http
+                .client
+                .request(Method::GET, url)
+                .basic_auth(user, Some(password)),
+            _ => http.client.request(Method::GET, url),
         };
         http.send(request).await
     }
@@ -126,7 +129,7 @@ impl TokenRequest {
             .extend_pairs(grant)
             .extend_pairs(self.service.iter().map(|service| ("service", service)))
             .extend_pairs([("client_id", "skiff"), ("scope", self.scope.as_str())]);
-        let request = http.client.post(self.realm.clone());
+        let request = http.client.request(Method::POST, self.realm.clone());
         let request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         let body = form.query().unwrap_or_default().to_owned();
         http.send(request.body(body)).await

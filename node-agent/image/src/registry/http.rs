@@ -12,15 +12,21 @@ use std::{
 use reqwest::{
     Method, Request, RequestBuilder, Response, StatusCode, Url,
     header::{AUTHORIZATION, CONTENT_TYPE, LOCATION, RETRY_AFTER},
-    redirect::Policy,
 };
 use serde_json::Value;
+pub use skiff_http::outside::authority;
+use skiff_http::outside::{self, Client, Deadline, Options};
 
 use super::{endpoint::Endpoint, listeners::ListenerCheck, tls};
 use crate::manifest::MAX_DOCUMENT_BYTES;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const CLIENT_OPTIONS: Options = Options {
+    connect_timeout: Duration::from_secs(15),
+    deadline: Deadline::Silence(Duration::from_secs(60)),
+    // `Http::send` follows redirects itself.
+    max_redirects: 0,
+    is_https_only: false,
+};
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const RETRIES: u32 = 4;
 const MAX_REDIRECTS: usize = 10;
@@ -48,34 +54,30 @@ pub enum RequestError {
 }
 
 impl RequestError {
-    pub fn transport(error: &reqwest::Error, url: &Url) -> Self {
-        let host = authority(error.url().unwrap_or(url));
-        let causes = std::iter::successors(Some(error as &dyn std::error::Error), |&error| error.source());
-        let causes: Vec<_> = causes.skip(1).map(ToString::to_string).collect();
-        let cause = match causes.last() {
-            _ if error.is_timeout() => "timed out",
-            Some(cause) => cause,
-            None => "the request failed",
-        };
-        let action = if error.is_connect() {
-            "connect to"
-        } else {
-            "read from"
-        };
-        Self::Transport(tls::explain(error, &host).unwrap_or_else(|| format!("{action} {host}: {cause}")))
+    /// Describes a failed request for `url`.
+    pub fn new(error: outside::Error, url: &Url) -> Self {
+        match error {
+            outside::Error::Transport { .. } | outside::Error::ProxyRefused { .. } => {
+                let explained = error.tls().and_then(|error| tls::explain(error, &authority(url)));
+                Self::Transport(explained.unwrap_or_else(|| error.to_string()))
+            }
+            error => Self::Invalid(error.into()),
+        }
     }
 
     /// Describes an unsuccessful response. `role` is "the registry" or "the token service".
-    pub async fn status(role: &str, mut response: Response) -> Self {
-        let (status, wait) = (response.status(), retry_after(&response));
-        let body = read_body(&mut response).await.unwrap_or_default();
+    pub async fn status(http: &Http, role: &str, response: Response) -> Self {
+        let status = response.status();
+        let wait = retry_after(&response);
+        let server = format!("{role} at {}", authority(response.url()));
+        // The status is reported even if its explanation cannot be read.
+        let body = http.read_body(response).await.unwrap_or_default();
         let mut reason = error_text(&body)
             .map(|text| format!(": {text}"))
             .unwrap_or_default();
         if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
             reason += &format!(" (retry after {} s)", wait.as_secs());
         }
-        let server = format!("{role} at {}", authority(response.url()));
         Self::Status {
             server,
             status,
@@ -101,28 +103,6 @@ fn error_text(body: &[u8]) -> Option<String> {
     };
     let line = text.trim().chars().map(|c| if c.is_control() { ' ' } else { c });
     Some(line.take(MAX_REASON).collect::<String>()).filter(|line| !line.is_empty() && !line.starts_with('<'))
-}
-
-/// Returns `HOST` or `HOST:PORT`.
-pub fn authority(url: &Url) -> String {
-    let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
-    format!("{}{port}", url.host_str().unwrap_or_default())
-}
-
-/// Reads a body of at most [`MAX_DOCUMENT_BYTES`].
-pub async fn read_body(response: &mut Response) -> Result<Vec<u8>, RequestError> {
-    let (mut body, url) = (Vec::new(), response.url().clone());
-    while let Some(chunk) = response
-        .chunk()
-        .await
-        .map_err(|e| RequestError::transport(&e, &url))?
-    {
-        body.extend_from_slice(&chunk);
-        if body.len() > MAX_DOCUMENT_BYTES {
-            return Err(anyhow::anyhow!("{} sent a document larger than 16 MiB", authority(&url)).into());
-        }
-    }
-    Ok(body)
 }
 
 /// Whether the same request may succeed later.
@@ -180,7 +160,7 @@ impl Backoff {
 
 /// The connections of one pull to one endpoint, its token service and the servers that it redirects to.
 pub struct Http {
-    pub client: reqwest::Client,
+    pub client: Client,
     /// Until then a failure to connect is final, so that the next endpoint is tried without delay.
     has_answered: AtomicBool,
     listeners: Option<Arc<dyn ListenerCheck>>,
@@ -194,20 +174,13 @@ impl Http {
     pub async fn new(
         endpoint: &Endpoint,
         files: tls::TlsFiles,
-        use_proxy: bool,
         listeners: Option<Arc<dyn ListenerCheck>>,
     ) -> anyhow::Result<Self> {
         let verifies = tls::verifies(endpoint, &files);
         let endpoint = endpoint.clone();
         let tls = tokio::task::spawn_blocking(move || tls::config(&endpoint, &files)).await??;
-        let builder = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-            .redirect(Policy::none())
-            .user_agent(concat!("skiff/", env!("CARGO_PKG_VERSION")));
         Ok(Self {
-            client: if use_proxy { builder } else { builder.no_proxy() }.build()?,
+            client: Client::new(tls, CLIENT_OPTIONS)?,
             has_answered: AtomicBool::new(false),
             listeners,
             verifies,
@@ -253,6 +226,13 @@ impl Http {
         }
         let server = authority(first.url());
         Err(anyhow::anyhow!("{server} redirects more than {MAX_REDIRECTS} times").into())
+    }
+
+    /// Reads a body of at most [`MAX_DOCUMENT_BYTES`].
+    pub async fn read_body(&self, response: Response) -> Result<Vec<u8>, RequestError> {
+        let url = response.url().clone();
+        let read = self.client.read(response, MAX_DOCUMENT_BYTES).await;
+        Ok(read.map_err(|error| RequestError::new(error, &url))?.into_body())
     }
 
     /// Returns the check for the server of `url`, unless a certificate proves who that is.
@@ -315,7 +295,7 @@ impl Http {
                 }
                 Err(error) => {
                     if !self.has_answered.load(Ordering::Relaxed) || !backoff.wait(None).await {
-                        return Err(RequestError::transport(&error, &url));
+                        return Err(RequestError::new(error, &url));
                     }
                 }
             }

@@ -296,9 +296,9 @@ impl Pull<'_> {
         endpoint: &Endpoint,
         tries: &mut Tries<'_>,
     ) -> Result<G::Output, Error> {
-        let (location, access) = (tries.location, &mut tries.access);
+        let access = &mut tries.access;
         let listeners = self.store.listeners.clone();
-        let http = Http::new(endpoint, tries.tls.clone(), !location.is_loopback(), listeners).await;
+        let http = Http::new(endpoint, tries.tls.clone(), listeners).await;
         let http = http.map_err(|error| self.broken("set up TLS", error))?;
         let mut first = None;
         for credentials in &tries.credentials {

@@ -15,7 +15,7 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::{
     auth,
-    http::{Backoff, Http, RequestError, authority, is_transient, may_receive_credentials, read_body},
+    http::{Backoff, Http, RequestError, authority, is_transient, may_receive_credentials},
 };
 use crate::{Credentials, Progress, manifest::Descriptor};
 
@@ -42,7 +42,7 @@ impl Session<'_> {
     pub async fn manifest_digest(&self, tag_or_digest: &str) -> Result<Option<String>, RequestError> {
         let response = self.request(Method::HEAD, "manifests", tag_or_digest, 0).await?;
         if is_transient(response.status()) {
-            return Err(RequestError::status("the registry", response).await);
+            return Err(RequestError::status(self.http, "the registry", response).await);
         }
         let digest = response.headers().get("Docker-Content-Digest");
         let digest = digest.and_then(|digest| digest.to_str().ok());
@@ -56,7 +56,7 @@ impl Session<'_> {
     pub async fn document(&self, kind: &str, name: &str) -> Result<Vec<u8>, RequestError> {
         let mut backoff = Backoff::default();
         loop {
-            match read_body(&mut self.get(kind, name, 0).await?).await {
+            match self.http.read_body(self.get(kind, name, 0).await?).await {
                 Err(RequestError::Transport(_)) if backoff.wait(None).await => {}
                 result => return result,
             }
@@ -91,7 +91,10 @@ impl Session<'_> {
                         ));
                     }
                     Err(_) if received == blob.size && received > 0 => return Ok(()),
-                    Err(error) => break RequestError::transport(&error, response.url()),
+                    Err(error) => {
+                        let error = self.http.client.transport_error(error, response.url());
+                        break RequestError::new(error, response.url());
+                    }
                 };
                 let known = (received - position).min(chunk.len() as u64);
                 position += chunk.len() as u64;
@@ -114,7 +117,7 @@ impl Session<'_> {
     async fn get(&self, kind: &str, name: &str, offset: u64) -> Result<Response, RequestError> {
         let response = self.request(Method::GET, kind, name, offset).await?;
         if !response.status().is_success() {
-            return Err(RequestError::status("the registry", response).await);
+            return Err(RequestError::status(self.http, "the registry", response).await);
         }
         Ok(response)
     }

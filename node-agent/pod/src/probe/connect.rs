@@ -169,13 +169,8 @@ fn no_such_host(host: &str) -> ProbeFailure {
 }
 
 /// Returns a TLS configuration that accepts any certificate, as the kubelet's probes do: they check for an answer, not for an identity.
-pub(crate) fn trusting_tls() -> Result<ClientConfig, rustls::Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    Ok(ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(skiff_socket::tls::any_server(provider))
-        .with_no_client_auth())
+pub(crate) fn trusting_tls() -> ClientConfig {
+    skiff_socket::tls::unverified_client().with_no_client_auth()
 }
 
 /// Describes a failed connection in the kubelet's words, which people search for.

@@ -7,11 +7,8 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Request, Response,
     header::{ACCEPT, HOST, LOCATION, USER_AGENT},
 };
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::{
-    body::Incoming,
-    client::conn::{http1, http2},
-};
+use http_body_util::Empty;
+use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::TokioExecutor;
 use k8s_openapi::api::core::v1::HTTPGetAction;
 use skiff_support::chain;
@@ -168,9 +165,9 @@ async fn exchange(
             let _driver = AbortOnDropHandle::new(tokio::spawn(connection));
             Ok(drain(sender.send_request(request).await?).await)
         } else {
-            let (mut sender, connection) = http1::handshake(stream).await?;
-            let _driver = AbortOnDropHandle::new(tokio::spawn(connection));
-            Ok(drain(sender.send_request(request).await?).await)
+            let (response, _connection) =
+                skiff_http::connection::send_once(stream.into_inner(), request).await?;
+            Ok(drain(response).await)
         }
     };
     answer
@@ -181,7 +178,7 @@ async fn exchange(
 /// Reads the body, so that the server does not log a broken connection.
 async fn drain(answer: Response<Incoming>) -> Response<()> {
     let (head, body) = answer.into_parts();
-    let _ = Limited::new(body, MAX_OUTPUT_BYTES).collect().await;
+    let _ = skiff_http::read_body(body, MAX_OUTPUT_BYTES).await;
     Response::from_parts(head, ())
 }
 
@@ -255,7 +252,7 @@ mod tests {
                 let _ = builder.serve_connection(TokioIo::new(stream), service).await;
             }
         }));
-        let tls = Arc::new(crate::probe::trusting_tls().unwrap());
+        let tls = Arc::new(crate::probe::trusting_tls());
         let client = Client {
             network: None,
             is_host_network: false,

@@ -81,16 +81,8 @@ pub(super) async fn exchange(
     path: &str,
 ) -> Result<Response<Body>, Status> {
     let unreachable = |why: &dyn std::fmt::Display| unreachable(peer, why);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|e| unreachable(&e))?;
-    let stop = app.stop.clone();
-    tokio::spawn(async move {
-        let ended = stop.run_until_cancelled(connection.with_upgrades()).await;
-        if let Some(Err(error)) = ended {
-            tracing::debug!(%error, "a stream to a node ended");
-        }
-    });
+    let opened = skiff_http::connection::open_until(stream, app.stop.clone().cancelled_owned()).await;
+    let mut sender = opened.map_err(|e| unreachable(&e))?;
     let upgrade = request.headers().get(header::UPGRADE).cloned();
     let mut headers = without_hops(request.headers());
     // The backend trusts this server, not the client, so the client's credentials are not forwarded.

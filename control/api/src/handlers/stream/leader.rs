@@ -7,7 +7,6 @@ use std::{net::IpAddr, time::Duration};
 
 use http::{HeaderValue, Method, Request, Response, header};
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::CertificateDer;
 
 use super::{forward, require_upgrade};
@@ -76,16 +75,12 @@ pub(crate) fn should_relay(app: &App, call: &Call) -> bool {
 pub(crate) async fn read(app: &App, call: &Call, client: &Client) -> Option<Response<Body>> {
     let permit = app.relayed_reads.take(&call.user)?;
     let stream = app.members.as_ref()?.open_leader(&client.to_query()).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .ok()?;
     let stop = app.stop.clone();
-    tokio::spawn(async move {
-        if let Some(Err(error)) = stop.run_until_cancelled(connection).await {
-            tracing::debug!(%error, "a relayed read failed");
-        }
-        drop(permit);
-    });
+    let stopped = async move {
+        let _permit = permit;
+        stop.cancelled().await;
+    };
+    let mut sender = skiff_http::connection::open_until(stream, stopped).await.ok()?;
     let mut headers = forward::without_hops(call.request.headers());
     headers.remove(header::CONTENT_LENGTH);
     headers

@@ -22,7 +22,8 @@ pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::ne
         (ECDSA_NISTP256_SHA256, &Ecdsa(Curve::P521, Hash::Sha256)),
     ];
     let base = ring::default_provider().signature_verification_algorithms;
-    let (mut all, mut mapping) = (base.all.to_vec(), base.mapping.to_vec());
+    let mut all = base.all.to_vec();
+    let mut mapping = base.mapping.to_vec();
     for (scheme, algorithm) in added {
         all.push(algorithm);
         match mapping.iter_mut().find(|(known, _)| *known == scheme) {

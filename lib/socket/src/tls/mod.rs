@@ -1,13 +1,34 @@
-//! TLS server certificate verifiers with a custom rule.
+//! Verifies the certificates of TLS servers: by the [`Authorities`] that a client trusts, or by a custom rule.
+
+mod authorities;
+mod ecdsa;
 
 use std::{fmt, sync::Arc};
 
 use rustls::{
-    DigitallySignedStruct, Error, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, SignatureScheme,
+    client::{
+        WantsClientCert,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    },
+    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
+
+pub use self::authorities::{Authorities, host_roots};
+
+/// Starts the configuration of a client that accepts any server.
+pub fn unverified_client() -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    client(any_server(ring::default_provider().into()))
+}
+
+fn client(verifier: Arc<dyn ServerCertVerifier>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    ClientConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+}
 
 /// The certificates that a server presents, and the other inputs of their verification.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +55,7 @@ pub struct RuleVerifier<F> {
 
 /// Returns a verifier that checks nothing. Checking the handshake's signature would need the certificate parsed, which
 /// rustls refuses for X.509 v1, and proves nothing about an untrusted certificate.
-pub fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
+fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     fn any(_: PresentedChain<'_>) -> Result<(), Error> {
         Ok(())
     }

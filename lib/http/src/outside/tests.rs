@@ -1,0 +1,81 @@
+use skiff_socket::tls::Authorities;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpListener,
+    sync::mpsc,
+};
+
+use super::*;
+
+const OPTIONS: Options = Options {
+    connect_timeout: Duration::from_secs(60),
+    deadline: Deadline::Total(Duration::from_secs(60)),
+    max_redirects: 0,
+    is_https_only: false,
+};
+
+/// Starts a server that gives every request this response. Returns its address and the requests' heads.
+async fn serve(response: &'static str) -> (String, mpsc::UnboundedReceiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let (sender, heads) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        loop {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut head = String::new();
+            while stream.read_line(&mut head).await.unwrap() > 2 {}
+            sender.send(head).unwrap();
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    (address, heads)
+}
+
+async fn get(proxy: &str, url: &str) -> Result<Vec<u8>, Error> {
+    let tls = Authorities::only(Vec::new()).client().with_no_client_auth();
+    let proxies = Proxies::from_variables(|name| name.starts_with("HTTP").then(|| proxy.to_owned()));
+    let client = Client::with_proxies(tls, OPTIONS, proxies)?;
+    let response = client.send(client.request(Method::GET, url)).await?;
+    Ok(client.read(response, 4).await?.into_body())
+}
+
+#[tokio::test]
+async fn a_refused_tunnel_names_the_proxy_and_its_status_and_no_secret() {
+    let (proxy, mut heads) = serve("HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n").await;
+    let refused = get(&format!("http://me:p@ss@{proxy}"), "https://a.test/x?signature").await;
+    assert_eq!(
+        refused.unwrap_err().to_string(),
+        format!("connect to a.test through the proxy {proxy}: the proxy answered 403 Forbidden")
+    );
+    for _ in 0..2 {
+        let head = heads.recv().await.unwrap();
+        assert!(head.starts_with("CONNECT a.test:443 "), "{head}");
+        assert!(head.contains("Basic bWU6cEBzcw=="), "{head}");
+    }
+}
+
+#[tokio::test]
+async fn a_broken_connection_names_the_proxy() {
+    let (proxy, _heads) = serve("").await;
+    for url in ["https://a.test/?signature", "http://a.test/?signature"] {
+        let error = get(&proxy, url).await.unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("a.test through the proxy {proxy}: ")),
+            "{error}"
+        );
+        assert!(!error.contains("signature"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_proxy_of_another_protocol_is_not_bypassed() {
+    let refused = get("socks5://me:word@127.0.0.1:1", "https://a.test").await;
+    assert!(matches!(refused, Err(Error::ProxyScheme(proxy)) if proxy == "socks5://127.0.0.1:1"));
+}
+
+#[tokio::test]
+async fn a_body_is_limited() {
+    let (server, _heads) = serve("HTTP/1.1 200 \r\n\r\nlarge").await;
+    let refused = get("", &format!("http://{server}")).await;
+    assert!(matches!(refused, Err(Error::TooLong { limit: 4, .. })));
+}
