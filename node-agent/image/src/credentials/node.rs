@@ -137,8 +137,12 @@ mod tests {
     #[tokio::test]
     async fn a_helper_has_the_ids_of_the_user() {
         let mut command = command_as("sh", Some(HostUser { uid: 7, gid: 8 }));
-        let output = command.args(["-c", "id -u; id -g"]).output().await.unwrap();
-        assert_eq!(output.stdout, b"7\n8\n");
+        match command.args(["-c", "id -u; id -g"]).output().await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                skiff_test_skip::unmet("this user cannot create a user namespace");
+            }
+            output => assert_eq!(output.unwrap().stdout, b"7\n8\n"),
+        }
     }
 
     #[test]
