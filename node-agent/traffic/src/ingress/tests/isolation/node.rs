@@ -150,13 +150,7 @@ impl Node {
             http: Some(http.port()),
             https: Some(https.port()),
         });
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let mut tls = ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .dangerous()
-            .with_custom_certificate_verifier(skiff_socket::tls::any_server(provider))
-            .with_no_client_auth();
+        let mut tls = skiff_socket::tls::unverified_client().with_no_client_auth();
         tls.resumption = rustls::client::Resumption::disabled();
         Self {
             _server: proxy.serve(vec![plain, secure]).unwrap(),
