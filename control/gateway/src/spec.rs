@@ -301,13 +301,9 @@ impl Reference {
 
 impl Selector {
     pub fn matches(&self, labels: &Labels) -> bool {
-        self.match_labels
-            .iter()
-            .all(|(key, value)| labels.get(key) == Some(value))
-            && self.match_expressions.iter().all(|term| {
-                let actual = labels.get(&term.key).map(String::as_str);
-                skiff_protocol::placement::requirement_matches(&term.operator, &term.values, actual)
-            })
+        let expressions = self.match_expressions.iter();
+        let expressions = expressions.map(|one| (&*one.key, &*one.operator, &*one.values));
+        skiff_protocol::selector::matches(Some(&self.match_labels), expressions, labels)
     }
 }
 

@@ -5,6 +5,7 @@ use serde_json::Value;
 use skiff_formats::quantity::Quantity;
 use skiff_protocol::gateway::SERVICE_ANNOTATION;
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
+pub use skiff_protocol::selector::matches_json as selects;
 use skiff_protocol::sleep::{CONDITION, Reason, SAVED_REPLICAS};
 
 /// The API group of the Gateway API.
@@ -110,24 +111,6 @@ pub fn plain(value: &Value) -> String {
         Value::Null => String::new(),
         other => other.to_string(),
     }
-}
-
-/// Whether a `LabelSelector` matches. A missing selector matches nothing.
-pub fn selects(selector: &Value, labels: &Value) -> bool {
-    let holds = |term: &Value| {
-        let value = &labels[term.text("key")];
-        match term.text("operator") {
-            "In" => term.items("values").contains(value),
-            "NotIn" => !term.items("values").contains(value),
-            "Exists" => !value.is_null(),
-            _ => value.is_null(),
-        }
-    };
-    selector.is_object()
-        && selector
-            .entries("matchLabels")
-            .all(|(key, value)| labels[key] == *value)
-        && selector.items("matchExpressions").iter().all(holds)
 }
 
 /// Returns the field selector for one name.
@@ -346,15 +329,4 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn selectors_match_by_labels_and_expressions() {
-        let labels = json!({"app": "web"});
-        let term =
-            |operator| json!({"matchExpressions": [{"key": "app", "operator": operator, "values": ["web"]}]});
-        assert!(selects(&json!({"matchLabels": labels}), &labels));
-        assert!(selects(&term("In"), &labels) && selects(&term("Exists"), &labels));
-        assert!(!selects(&term("NotIn"), &labels) && !selects(&term("DoesNotExist"), &labels));
-        assert!(!selects(&Value::Null, &labels));
-    }
 }

@@ -10,5 +10,6 @@ pub mod image;
 pub mod ingress;
 pub mod names;
 pub mod placement;
+pub mod selector;
 pub mod sleep;
 pub mod volume;

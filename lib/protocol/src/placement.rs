@@ -3,22 +3,13 @@
 //!
 //! Source: Kubernetes, "Assigning Pods to Nodes" and "Taints and Tolerations".
 
+use crate::selector::Operator;
+
 /// Whether a node satisfies a NodeSelectorRequirement. `actual` is the node's value of the requirement's label or field, if it has one.
 ///
 /// `Gt` and `Lt` compare `actual` with the first of `values` as integers. An unknown operator matches nothing.
-pub fn requirement_matches(operator: &str, values: &[impl AsRef<str>], actual: Option<&str>) -> bool {
-    let mut values = values.iter().map(|value| value.as_ref());
-    match operator {
-        "In" => values.any(|value| Some(value) == actual),
-        "NotIn" => values.all(|value| Some(value) != actual),
-        "Exists" => actual.is_some(),
-        "DoesNotExist" => actual.is_none(),
-        _ => compares(
-            actual.unwrap_or_default(),
-            operator,
-            values.next().unwrap_or_default(),
-        ),
-    }
+pub fn requirement_matches(operator: &str, values: &[String], actual: Option<&str>) -> bool {
+    Operator::of_node_selector(operator).is_some_and(|operator| operator.holds(values, actual))
 }
 
 /// A taint of a node.
@@ -87,8 +78,9 @@ mod tests {
             ("Equal", &["8"], [false; 3]),
         ];
         for (operator, values, expected) in cases {
+            let values: Vec<String> = values.iter().map(|value| (*value).to_owned()).collect();
             let found =
-                [Some("8"), Some("ssd"), None].map(|actual| requirement_matches(operator, values, actual));
+                [Some("8"), Some("ssd"), None].map(|actual| requirement_matches(operator, &values, actual));
             assert_eq!(found, expected, "{operator} {values:?}");
         }
     }

@@ -357,37 +357,12 @@ fn resolve<'a>(
     for (other, object) in roles {
         if selectors
             .iter()
-            .any(|selector| selects(selector, &object["metadata"]["labels"]))
+            .any(|selector| skiff_protocol::selector::matches_json(selector, &object["metadata"]["labels"]))
         {
             rules.extend(resolve(other, roles, seen));
         }
     }
     rules
-}
-
-/// Whether a LabelSelector matches the labels.
-fn selects(selector: &Value, labels: &Value) -> bool {
-    let matches_labels = selector["matchLabels"]
-        .as_object()
-        .is_none_or(|wanted| wanted.iter().all(|(key, value)| labels.get(key) == Some(value)));
-    let matches_expressions = selector["matchExpressions"].as_array().is_none_or(|expressions| {
-        expressions.iter().all(|e| {
-            let label = labels.get(text(e, "key"));
-            let listed = || {
-                e["values"]
-                    .as_array()
-                    .is_some_and(|v| label.is_some_and(|l| v.contains(l)))
-            };
-            match text(e, "operator") {
-                "In" => listed(),
-                "NotIn" => !listed(),
-                "Exists" => label.is_some(),
-                "DoesNotExist" => label.is_none(),
-                _ => false,
-            }
-        })
-    });
-    matches_labels && matches_expressions
 }
 
 #[cfg(test)]

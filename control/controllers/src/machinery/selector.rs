@@ -2,44 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+pub use skiff_protocol::selector::{Labels, matches_map};
 
-pub type Labels = BTreeMap<String, String>;
-
-/// Whether `labels` match. An empty selector matches everything, and an unknown operator nothing.
+/// Whether `labels` match. An empty selector matches everything, and an invalid expression nothing.
 pub fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
-    selector
-        .match_labels
-        .as_ref()
-        .is_none_or(|wanted| matches_map(wanted, labels))
-        && selector
-            .match_expressions
-            .iter()
-            .flatten()
-            .all(|r| requirement(r, labels))
-}
-
-/// Whether `labels` contain all of `wanted`.
-pub fn matches_map(wanted: &Labels, labels: &Labels) -> bool {
-    wanted.iter().all(|(k, v)| labels.get(k) == Some(v))
+    let expressions = selector.match_expressions.iter().flatten();
+    let expressions = expressions.map(|one| {
+        (
+            &*one.key,
+            &*one.operator,
+            one.values.as_deref().unwrap_or_default(),
+        )
+    });
+    skiff_protocol::selector::matches(selector.match_labels.as_ref(), expressions, labels)
 }
 
 /// Whether the selector selects everything.
 pub fn is_empty(selector: &LabelSelector) -> bool {
     selector.match_labels.as_ref().is_none_or(BTreeMap::is_empty)
         && selector.match_expressions.as_ref().is_none_or(Vec::is_empty)
-}
-
-fn requirement(requirement: &LabelSelectorRequirement, labels: &Labels) -> bool {
-    let value = labels.get(&requirement.key);
-    let listed = |v: &String| requirement.values.iter().flatten().any(|x| x == v);
-    match requirement.operator.as_str() {
-        "In" => value.is_some_and(listed),
-        "NotIn" => !value.is_some_and(listed),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        _ => false,
-    }
 }
 
 #[cfg(test)]

@@ -3,30 +3,10 @@
 use std::{collections::BTreeSet, fmt};
 
 use serde_json::Value;
+pub use skiff_protocol::selector::Operator;
 
 use super::{SelectorError, parse};
 use crate::{validate::names, value};
-
-/// How a requirement compares.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operator {
-    /// `key`
-    Exists,
-    /// `!key`
-    DoesNotExist,
-    /// `key=value`
-    Equals,
-    /// `key!=value`: also true without the label.
-    NotEquals,
-    /// `key in (a,b)`
-    In,
-    /// `key notin (a,b)`: also true without the label.
-    NotIn,
-    /// `key>1`
-    GreaterThan,
-    /// `key<1`
-    LessThan,
-}
 
 /// One condition on one label.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,22 +74,6 @@ impl Requirement {
     /// The values to compare with.
     pub fn values(&self) -> &BTreeSet<String> {
         &self.values
-    }
-
-    fn holds(&self, value: Option<&str>) -> bool {
-        let listed = |v: &str| self.values.contains(v);
-        let order = || {
-            let bound: i64 = self.values.first()?.parse().ok()?;
-            Some(value?.parse::<i64>().ok()?.cmp(&bound))
-        };
-        match self.operator {
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::Equals | Operator::In => value.is_some_and(listed),
-            Operator::NotEquals | Operator::NotIn => !value.is_some_and(listed),
-            Operator::GreaterThan => order().is_some_and(|order| order.is_gt()),
-            Operator::LessThan => order().is_some_and(|order| order.is_lt()),
-        }
     }
 }
 
@@ -185,17 +149,9 @@ impl LabelSelector {
             requirements.push(Requirement::new(key, Operator::Equals, values)?);
         }
         for expression in value::list(selector, "matchExpressions") {
-            let operator = match value::text(expression, "operator") {
-                "In" => Operator::In,
-                "NotIn" => Operator::NotIn,
-                "Exists" => Operator::Exists,
-                "DoesNotExist" => Operator::DoesNotExist,
-                other => {
-                    return Err(SelectorError(format!(
-                        "{other:?} is not a valid label selector operator"
-                    )));
-                }
-            };
+            let name = value::text(expression, "operator");
+            let operator = Operator::of_label_selector(name)
+                .ok_or_else(|| SelectorError(format!("{name:?} is not a valid label selector operator")))?;
             let values = value::list(expression, "values")
                 .iter()
                 .filter_map(Value::as_str)
@@ -241,7 +197,11 @@ impl LabelSelector {
 
     /// Whether labels, looked up by key, are selected.
     pub fn matches_with<'a>(&self, label: impl Fn(&str) -> Option<&'a str>) -> bool {
-        !self.nothing && self.requirements.iter().all(|r| r.holds(label(&r.key)))
+        !self.nothing
+            && self
+                .requirements
+                .iter()
+                .all(|r| r.operator.holds(&r.values, label(&r.key)))
     }
 
     /// Whether an object is selected by its `metadata.labels`.
