@@ -10,6 +10,7 @@ pub mod image;
 pub mod ingress;
 pub mod names;
 pub mod placement;
+pub mod pod_resources;
 pub mod selector;
 pub mod sleep;
 pub mod volume;

@@ -6,6 +6,8 @@ use k8s_openapi::{
     api::core::v1::{Container, Pod, PodSpec, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
+use skiff_protocol::pod_resources;
+pub use skiff_protocol::pod_resources::Bound;
 
 use crate::{huge_pages::Pool, quantity};
 
@@ -48,63 +50,39 @@ impl Capacity {
     }
 }
 
-/// Returns `Guaranteed`, `Burstable` or `BestEffort`, from the pod-level resources or else from those of all containers.
-/// Source: Kubernetes, "Pod Quality of Service Classes".
+/// Returns `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn qos(pod: &Pod) -> &'static str {
     let Some(spec) = &pod.spec else {
         return "BestEffort";
     };
-    let whole = spec.resources.as_ref();
-    let is_set =
-        |name| amount(whole, Bound::Limit, name).is_some() || amount(whole, Bound::Request, name).is_some();
-    let all = if ["cpu", "memory"].into_iter().any(is_set) {
-        vec![whole]
-    } else {
-        let init = spec.init_containers.iter().flatten();
-        let containers = spec.containers.iter().chain(init);
-        containers.map(|container| container.resources.as_ref()).collect()
-    };
-    let mut any = false;
-    let mut guaranteed = true;
-    for resources in all {
-        for name in ["cpu", "memory"] {
-            let limit = amount(resources, Bound::Limit, name);
-            let request = request(resources, name);
-            any |= limit.is_some() || request.is_some();
-            guaranteed &= limit.is_some() && request == limit;
-        }
-    }
-    match (any, guaranteed) {
-        (false, _) => "BestEffort",
-        (true, true) => "Guaranteed",
-        (true, false) => "Burstable",
-    }
-}
-
-/// Selects one of the two amounts of a resource.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Bound {
-    /// The amount in `requests`.
-    Request,
-    /// The amount in `limits`.
-    Limit,
+    let containers = spec
+        .containers
+        .iter()
+        .chain(spec.init_containers.iter().flatten());
+    let containers = containers.map(|container| container.resources.as_ref());
+    pod_resources::qos_class(spec.resources.as_ref(), containers, &0, effective)
 }
 
 /// Returns a limit or request that is set and not zero, in millicores or bytes.
 pub fn amount(resources: Option<&ResourceRequirements>, bound: Bound, name: &str) -> Option<i64> {
-    let map = match bound {
-        Bound::Request => resources?.requests.as_ref(),
-        Bound::Limit => resources?.limits.as_ref(),
-    };
-    positive(map?.get(name)?, name)
+    positive(stated(resources, bound, name)?, name)
 }
 
 /// Returns a request that is not zero. An absent one defaults to the limit; an explicit zero does not.
 pub fn request(resources: Option<&ResourceRequirements>, name: &str) -> Option<i64> {
-    let requests = resources.and_then(|resources| resources.requests.as_ref());
-    match requests.and_then(|all| all.get(name)) {
-        Some(request) => positive(request, name),
-        None => amount(resources, Bound::Limit, name),
+    effective(resources, Bound::Request, name).filter(|value| *value > 0)
+}
+
+/// Returns a limit or request, which may be zero. An absent request defaults to the limit.
+fn effective(resources: Option<&ResourceRequirements>, bound: Bound, name: &str) -> Option<i64> {
+    let quantity = stated(resources, bound, name).or_else(|| stated(resources, Bound::Limit, name))?;
+    number(quantity, name)
+}
+
+fn stated<'a>(resources: Option<&'a ResourceRequirements>, bound: Bound, name: &str) -> Option<&'a Quantity> {
+    match bound {
+        Bound::Request => resources?.requests.as_ref()?.get(name),
+        Bound::Limit => resources?.limits.as_ref()?.get(name),
     }
 }
 
@@ -174,24 +152,22 @@ fn workload(spec: &PodSpec, bound: Bound, name: &str) -> Option<i64> {
         None if bound == Bound::Request => Some(0),
         amount => amount,
     };
-    // An init container runs beside the sidecars that were started before it.
-    let (mut sidecars, mut most) = (0_i64, 0);
-    for container in spec.init_containers.iter().flatten() {
-        let own = of_container(container)?;
-        most = most.max(sidecars.saturating_add(own));
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars = sidecars.saturating_add(own);
-        }
-    }
-    let mut main = spec.containers.iter().map(of_container);
-    Some(most.max(main.try_fold(sidecars, |sum, own| Some(sum.saturating_add(own?)))?))
+    let init_containers = spec.init_containers.iter().flatten();
+    pod_resources::total(
+        spec.containers.iter().map(of_container),
+        init_containers.map(|container| (of_container(container), container.restart_policy.as_deref())),
+    )
 }
 
 fn positive(quantity: &Quantity, name: &str) -> Option<i64> {
-    let value = if name == "cpu" {
+    number(quantity, name).filter(|value| *value > 0)
+}
+
+/// Returns millicores of `cpu`, or whole units of any other resource.
+fn number(quantity: &Quantity, name: &str) -> Option<i64> {
+    if name == "cpu" {
         quantity::milli(quantity)
     } else {
         quantity::value(quantity)
-    };
-    value.filter(|value| *value > 0)
+    }
 }

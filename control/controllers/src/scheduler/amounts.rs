@@ -6,6 +6,7 @@ use k8s_openapi::{
     api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
+use skiff_protocol::pod_resources;
 
 use crate::machinery::pods;
 
@@ -93,9 +94,26 @@ impl Amounts {
     }
 }
 
-/// Returns a pod's effective requests: the larger of its containers together and each init container with the sidecars started before it,
-/// plus the overhead (Kubernetes, "Init containers", resource sharing; "Sidecar containers"). Pod-level requests replace the sum. During a
-/// resize, a container or pod counts as the maximum of its request and its node's allocation.
+impl pod_resources::Amount for Amounts {
+    const ZERO: Self = Self {
+        cpu_milli: 0,
+        memory: 0,
+        ephemeral: 0,
+        other: BTreeMap::new(),
+    };
+
+    fn add(&mut self, other: &Self) {
+        self.combine(other, i64::saturating_add);
+    }
+
+    fn raise(&mut self, other: &Self) {
+        self.max(other);
+    }
+}
+
+/// Returns a pod's effective requests: the total of its containers, or else its pod-level requests, plus the
+/// overhead. During a resize, a container or pod counts as the maximum of its request and its node's
+/// allocation.
 pub fn requests(pod: &Pod) -> Amounts {
     let Some(spec) = &pod.spec else {
         return Amounts::default();
@@ -114,25 +132,11 @@ pub fn requests(pod: &Pod) -> Amounts {
         }
         amounts
     };
-    let mut running = Amounts::default();
-    for container in &spec.containers {
-        running.add(&of_container(container));
-    }
-    let mut sidecars = Amounts::default();
-    let mut starting = Amounts::default();
-    for container in spec.init_containers.iter().flatten() {
-        let own = of_container(container);
-        if container.restart_policy.as_deref() == Some("Always") {
-            sidecars.add(&own);
-            starting.max(&sidecars);
-        } else {
-            let mut with_sidecars = sidecars.clone();
-            with_sidecars.add(&own);
-            starting.max(&with_sidecars);
-        }
-    }
-    running.add(&sidecars);
-    running.max(&starting);
+    let init_containers = spec.init_containers.iter().flatten();
+    let mut running = pod_resources::total(
+        spec.containers.iter().map(of_container),
+        init_containers.map(|container| (of_container(container), container.restart_policy.as_deref())),
+    );
     if let Some(list) = spec.resources.as_ref().and_then(|r| r.requests.as_ref()) {
         let mut whole = Amounts::of(status.and_then(|s| s.allocated_resources.as_ref()));
         whole.max(&requested(status.and_then(|s| s.resources.as_ref())));

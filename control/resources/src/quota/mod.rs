@@ -9,15 +9,13 @@ mod tests;
 use std::borrow::Borrow;
 
 use serde_json::Value;
+use skiff_protocol::pod_resources::Amount as _;
 
 pub use crate::kinds::pod::resources::Amounts;
 pub use pods::released_at;
 
 use crate::{
-    kinds::{
-        persistent_volume,
-        pod::resources::{add, amounts},
-    },
+    kinds::{persistent_volume, pod::resources::amounts},
     quantity::Quantity,
     value::{entries, get, int, list, text},
 };
@@ -134,7 +132,7 @@ impl<'a> Evaluator<'a> {
         for object in objects.filter(|object| scopes::select(quota, self.core(), object)) {
             let mut usage = self.usage(object, now);
             usage.retain(|name, _| total.contains_key(name));
-            add(&mut total, &usage);
+            total.add(&usage);
         }
         total
     }
@@ -185,7 +183,7 @@ pub fn used(quota: &Value) -> Amounts {
 pub fn charge(quota: &Value, used: &Amounts, requested: &Amounts) -> Result<Amounts, String> {
     let hard = amounts(get(quota, "spec.hard"));
     let mut sum = used.clone();
-    add(&mut sum, requested);
+    sum.add(requested);
     let is_exceeded = |name: &&String| hard.get(*name).is_some_and(|limit| sum[*name] > *limit);
     let exceeded: Vec<&String> = requested.keys().filter(is_exceeded).collect();
     if exceeded.is_empty() {

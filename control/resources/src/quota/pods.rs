@@ -3,10 +3,11 @@
 use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
+use skiff_protocol::pod_resources::Amount as _;
 
 use crate::{
     age,
-    kinds::pod::resources::{Amounts, add, amounts, pod_limits, pod_requests, raise, to_value},
+    kinds::pod::resources::{Amounts, amounts, pod_limits, pod_requests, to_value},
     quantity::Quantity,
     validate::quantity::is_standard_for_containers,
     value::{entries, get, int, list, text},
@@ -46,10 +47,10 @@ pub(super) fn usage(pod: &Value, now: i64) -> Amounts {
     apply_pod_level(&mut requests, pod, "resources.requests");
     apply_pod_level(&mut limits, pod, "resources.limits");
     let mut overhead = amounts(get(pod, "spec.overhead"));
-    add(&mut requests, &overhead);
+    requests.add(&overhead);
     // Overhead does not give a limit to a pod that has none.
     overhead.retain(|name, _| limits.contains_key(name));
-    add(&mut limits, &overhead);
+    limits.add(&overhead);
 
     let mut usage = Amounts::from([("pods".to_owned(), Quantity::units(1))]);
     for (name, amount) in requests {
@@ -90,7 +91,7 @@ fn held(pod: &Value, containers: &str, statuses: &str) -> Vec<Value> {
         let status = statuses.get(text(container, "name"));
         let larger = |path| {
             let mut larger = amounts(get(container, path));
-            raise(&mut larger, &amounts(status.and_then(|status| get(status, path))));
+            larger.raise(&amounts(status.and_then(|status| get(status, path))));
             to_value(&larger)
         };
         json!({

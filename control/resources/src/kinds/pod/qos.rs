@@ -1,72 +1,24 @@
 //! The quality-of-service class of a pod.
 
-use std::collections::BTreeMap;
-
 use serde_json::Value;
+use skiff_protocol::pod_resources::{self, Bound};
 
-use crate::{
-    quantity::Quantity,
-    validate::quantity::whole_bytes,
-    value::{entries, get, list},
-};
+use crate::{quantity::Quantity, validate::quantity::whole_bytes, value::list};
 
-/// `Guaranteed`, `Burstable` or `BestEffort`, from cpu and memory requests and limits of all containers (or those
-/// of the pod as a whole when it has them). Source: Kubernetes documentation, "Pod Quality of Service Classes".
+/// Returns `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn qos_class(pod: &Value) -> &'static str {
-    let mut requests = BTreeMap::new();
-    let mut limits = BTreeMap::new();
-    let mut guaranteed = true;
-    let whole = get(pod, "spec.resources").filter(|r| {
-        ["requests", "limits"]
-            .iter()
-            .any(|field| entries(r, field).any(|(name, _)| counts(name)))
-    });
-    let mut add = |resources: Option<&Value>| {
-        let mut limited = 0;
-        if let Some(resources) = resources {
-            sum(resources, "requests", &mut requests);
-            limited = sum(resources, "limits", &mut limits);
-        }
-        guaranteed &= limited == 2;
-    };
-    match whole {
-        Some(resources) => add(Some(resources)),
-        None => {
-            for container in list(pod, "spec.containers")
-                .iter()
-                .chain(list(pod, "spec.initContainers"))
-            {
-                add(get(container, "resources"));
-            }
-        }
-    }
-    if requests.is_empty() && limits.is_empty() {
-        "BestEffort"
-    } else if guaranteed && requests == limits {
-        "Guaranteed"
-    } else {
-        "Burstable"
-    }
-}
-
-fn counts(name: &str) -> bool {
-    matches!(name, "cpu" | "memory")
-}
-
-/// Adds the positive amounts, and returns their number.
-fn sum(resources: &Value, field: &str, into: &mut BTreeMap<String, Quantity>) -> usize {
-    let mut found = 0;
-    for (name, amount) in entries(resources, field).filter(|(name, _)| counts(name)) {
-        let Ok(amount) = Quantity::from_value(amount).map(|amount| whole_bytes(name, amount)) else {
-            continue;
+    let spec = &pod["spec"];
+    let containers = list(spec, "containers")
+        .iter()
+        .chain(list(spec, "initContainers"));
+    pod_resources::qos_class(spec, containers, &Quantity::ZERO, |owner, bound, name| {
+        let field = match bound {
+            Bound::Request => "requests",
+            Bound::Limit => "limits",
         };
-        if amount > Quantity::ZERO {
-            found += 1;
-            let total = into.entry(name.to_owned()).or_insert(Quantity::ZERO);
-            *total = *total + amount;
-        }
-    }
-    found
+        let amount = Quantity::from_value(owner["resources"][field].get(name)?).ok()?;
+        Some(whole_bytes(name, amount))
+    })
 }
 
 #[cfg(test)]

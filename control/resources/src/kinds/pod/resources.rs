@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use skiff_protocol::pod_resources;
 
 use crate::{
     quantity::Quantity,
-    value::{entries, list, text},
+    value::{entries, list},
 };
 
 /// Amounts by resource name.
@@ -23,9 +24,7 @@ pub(crate) fn canonicalize(amounts: &mut Value) {
     }
 }
 
-/// Returns a pod's requests: the sum over its containers and sidecars or, if larger, the peak of an init container with
-/// the sidecars started before it. Excludes overhead and pod-level requests. Source: Kubernetes documentation, "Sidecar
-/// Containers", resource sharing within containers.
+/// Returns the total of the requests of a pod's containers, without overhead and pod-level requests.
 pub fn pod_requests(spec: &Value) -> Amounts {
     total(spec, "requests")
 }
@@ -36,31 +35,12 @@ pub fn pod_limits(spec: &Value) -> Amounts {
 }
 
 fn total(spec: &Value, field: &str) -> Amounts {
-    let mut sum = Amounts::new();
-    for container in list(spec, "containers") {
-        add(&mut sum, &of(container, field));
-    }
-    let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
-    for container in list(spec, "initContainers") {
-        let own = of(container, field);
-        // Only the resources that this container names can reach a new peak.
-        let beside = own
-            .keys()
-            .filter_map(|name| Some((name.clone(), *sidecars.get(name)?)));
-        let mut now: Amounts = beside.collect();
-        add(&mut now, &own);
-        raise(&mut peak, &now);
-        if text(container, "restartPolicy") == "Always" {
-            add(&mut sidecars, &own);
-            add(&mut sum, &own);
-        }
-    }
-    raise(&mut sum, &peak);
-    sum
-}
-
-fn of(container: &Value, field: &str) -> Amounts {
-    amounts(container["resources"].get(field))
+    let of = |container: &Value| amounts(container["resources"].get(field));
+    let init_containers = list(spec, "initContainers").iter();
+    pod_resources::total(
+        list(spec, "containers").iter().map(of),
+        init_containers.map(|container| (of(container), container["restartPolicy"].as_str())),
+    )
 }
 
 /// Parses a resource list, and skips entries that are not quantities.
@@ -77,22 +57,6 @@ pub fn to_value(amounts: &Amounts) -> Value {
     entries
         .map(|(name, amount)| (name.as_str(), amount.to_string()))
         .collect()
-}
-
-/// Adds `more`, name by name.
-pub(crate) fn add(to: &mut Amounts, more: &Amounts) {
-    for (name, amount) in more {
-        let total = to.entry(name.clone()).or_insert(Quantity::ZERO);
-        *total = *total + *amount;
-    }
-}
-
-/// Takes the maximum, name by name.
-pub(crate) fn raise(to: &mut Amounts, at_least: &Amounts) {
-    for (name, amount) in at_least {
-        let current = to.entry(name.clone()).or_insert(*amount);
-        *current = (*current).max(*amount);
-    }
 }
 
 #[cfg(test)]
