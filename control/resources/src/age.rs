@@ -1,6 +1,7 @@
 //! Ages as kubectl prints them, in one or two units.
 
 use jiff::Timestamp;
+use skiff_support::age::{self, Style};
 
 /// Seconds since the epoch of an RFC 3339 time (with or without fractions); `None` when it is not one.
 pub fn parse(time: &str) -> Option<i64> {
@@ -10,27 +11,9 @@ pub fn parse(time: &str) -> Option<i64> {
 /// A duration in seconds as kubectl prints ages: `90s`, `5m3s`, `3h20m`, `47h`, `5d2h`, `400d`, `2y10d`, `9y`.
 /// Up to one second in the future is `0s` (clocks differ), more is `<invalid>`.
 pub fn human(seconds: i64) -> String {
-    /// Two units, the smaller one only when it is not zero.
-    fn two(large: i64, large_unit: char, small: i64, small_unit: char) -> String {
-        if small == 0 {
-            format!("{large}{large_unit}")
-        } else {
-            format!("{large}{large_unit}{small}{small_unit}")
-        }
-    }
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86400);
     match seconds {
         ..-1 => "<invalid>".to_owned(),
-        -1 => "0s".to_owned(),
-        _ if seconds < 120 => format!("{seconds}s"),
-        _ if minutes < 10 => two(minutes, 'm', seconds % 60, 's'),
-        _ if minutes < 180 => format!("{minutes}m"),
-        _ if hours < 8 => two(hours, 'h', minutes % 60, 'm'),
-        _ if hours < 48 => format!("{hours}h"),
-        _ if hours < 192 => two(days, 'd', hours % 24, 'h'),
-        _ if days < 730 => format!("{days}d"),
-        _ if days < 2920 => two(days / 365, 'y', days % 365, 'd'),
-        _ => format!("{}y", days / 365),
+        _ => age::format(seconds.max(0).unsigned_abs(), Style::Kubectl),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Formats ages and counts for display.
 
 use jiff::Timestamp;
+use skiff_support::age::{self, Style};
 
 /// Formats the time since `time`, or nothing for `None`.
 pub fn age(time: Option<Timestamp>) -> String {
@@ -11,12 +12,7 @@ pub fn age(time: Option<Timestamp>) -> String {
 
 /// Formats a duration in one unit, such as `90s` or `3h`.
 pub fn span(seconds: i64) -> String {
-    match seconds {
-        ..120 => format!("{}s", seconds.max(0)),
-        120..7200 => format!("{}m", seconds / 60),
-        7200..172_800 => format!("{}h", seconds / 3600),
-        _ => format!("{}d", seconds / 86_400),
-    }
+    age::format(seconds.max(0).unsigned_abs(), Style::Short)
 }
 
 /// Returns "1 pod" or "2 pods".

@@ -1,11 +1,13 @@
 //! Small helpers for every process. They need no async runtime, so the OCI runtime can use them too.
 //!
+//! - [`age`] formats ages.
 //! - [`atomic_file`] and [`versioned`] write and read state files.
 //! - [`backoff`] spaces the attempts of a retry loop.
 //! - [`duration`] parses Go's durations.
 //! - [`error_chain`] prints and inspects the causes of an error.
 //! - [`mod@remedy`] renders the commands that messages advise.
 
+pub mod age;
 pub mod atomic_file;
 pub mod backoff;
 pub mod duration;
