@@ -11,14 +11,15 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use skiff_control::members::identity::Identity;
 use skiff_support::atomic_file::rename_synced;
 use skiff_support::remedy;
+use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     output::{self, say},
-    paths::{Paths, is_mount_point, names},
+    paths::{Paths, names},
     process,
     systemd::{self, units},
 };
@@ -55,13 +56,10 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         "`skiff up` is running the server: run {} first, which keeps the data",
         remedy!("down")
     );
-    if let Some(mounted) = STATE
-        .iter()
-        .map(|name| data.join(name))
-        .find(|path| is_mount_point(path))
-    {
-        bail!(
-            "{mounted:?} is a mount point, which cannot be moved: unmount it first, and empty its disk before you mount it again"
+    for path in STATE.iter().map(|name| data.join(name)) {
+        ensure!(
+            !is_mount_point(&path).with_context(|| format!("inspect {path:?}"))?,
+            "{path:?} is a mount point, which cannot be moved: unmount it first, and empty its disk before you mount it again"
         );
     }
     let _lock = lock(paths)?;

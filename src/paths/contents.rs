@@ -7,8 +7,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use skiff_control::members::identity::Identity;
+use skiff_sys::mount_point::is_mount_point;
 
 use super::{entries, names, run_dir};
 use crate::process;
@@ -177,12 +177,6 @@ fn is_made(name: &str, path: &Path) -> bool {
         || markers(name).iter().any(|marker| path.join(marker).exists())
 }
 
-/// Whether a filesystem is mounted at `path`, which then can be neither moved nor removed.
-pub fn is_mount_point(path: &Path) -> bool {
-    statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())
-        .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
-}
-
 /// Whether skiff made an entry of `logs` or `snapshots`, where users put files too.
 fn is_made_in(parent: &str, name: &str) -> bool {
     match parent {
@@ -217,7 +211,8 @@ pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
         }
         if is_made(&name, path) {
             // The markers go last, so that a retry still recognizes the directory.
-            for entry in entries(path).filter(|_| !is_mount_point(path)) {
+            let is_mounted = is_mount_point(path).with_context(|| format!("inspect {path:?}"))?;
+            for entry in entries(path).filter(|_| !is_mounted) {
                 if !markers(&name).iter().any(|marker| entry.file_name() == *marker) {
                     skiff_sys::tree::remove(entry.path())?;
                 }

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-pub use self::contents::{IN_DATA, IN_RUN, check_own, is_marked, is_mount_point, remove};
+pub use self::contents::{IN_DATA, IN_RUN, check_own, is_marked, remove};
 use self::run_dir::RunDirLocator;
 use crate::output::shell_word;
 

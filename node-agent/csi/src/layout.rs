@@ -159,7 +159,7 @@ pub(crate) fn prune_pod(kubelet: &Path, pod: &str) {
 
 /// Returns whether `path` is known to be a mount point.
 pub(crate) fn is_mounted(path: &Path) -> bool {
-    skiff_host_paths::is_mount_point(path).unwrap_or(false)
+    skiff_sys::mount_point::is_mount_point(path).unwrap_or(false)
 }
 
 /// Treats one kind of error as success.

@@ -10,7 +10,6 @@
 //! Paths are absolute and clean. All functions that take one may block.
 
 pub mod log_links;
-mod mount_point;
 mod redirect;
 #[cfg(test)]
 mod tests;
@@ -25,7 +24,6 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
-    mount_point::is_mount_point,
     redirect::{Create, Notice, Placed},
     view::{Part, is_above_kubelet_paths},
 };

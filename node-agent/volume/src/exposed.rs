@@ -10,8 +10,9 @@ use std::{
 use k8s_openapi::api::core::v1::Volume;
 use parking_lot::Mutex;
 use rustix::mount::MountPropagationFlags;
-use skiff_host_paths::{HostPaths, is_above_kubelet_paths, is_mount_point};
+use skiff_host_paths::{HostPaths, is_above_kubelet_paths};
 use skiff_pod_spec::{dirs::SCRATCH, pod};
+use skiff_sys::mount_point::is_mount_point;
 use skiff_tasks::offload::on_path;
 use tracing::warn;
 

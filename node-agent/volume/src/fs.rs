@@ -2,10 +2,7 @@
 
 use std::{
     fs, io,
-    os::{
-        fd::{AsFd as _, OwnedFd},
-        unix::fs::MetadataExt as _,
-    },
+    os::fd::{AsFd as _, OwnedFd},
     path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering},
 };
@@ -18,7 +15,10 @@ use rustix::{
     fs::{AtFlags, CWD, FileType, StatxFlags, statx},
     mount::{MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree},
 };
-use skiff_sys::mount::{MountAttr, mount_setattr};
+use skiff_sys::{
+    mount::{MountAttr, mount_setattr},
+    mount_point::is_mount_point,
+};
 use skiff_tasks::offload::blocking;
 
 /// The extension of a directory that holds peers of other mounts; see `propagation.rs`.
@@ -56,11 +56,6 @@ pub(crate) async fn unblock<T: Send + 'static>(work: impl FnOnce() -> T + Send +
     blocking(move || Ok(work()))
         .await
         .expect("a volume operation panicked")
-}
-
-/// Returns whether another file system is mounted at the directory `path`.
-pub(crate) fn is_mount_point(path: &Path) -> io::Result<bool> {
-    Ok(fs::metadata(path)?.dev() != fs::metadata(path.parent().unwrap_or(path))?.dev())
 }
 
 /// Mounts a tmpfs unless there is one already.

@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::{Container, Volume};
 use rustix::mount::{MountFlags, mount_remount};
 use skiff_image_pull::{PullFailure, Source};
 use skiff_pod_spec::pod;
+use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     error::Error,
-    fs::is_mount_point,
     plugin::{Plugin, Ready, Request, Teardown},
 };
 

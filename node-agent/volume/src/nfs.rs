@@ -9,8 +9,8 @@ use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Container, NFSVolumeSource, PersistentVolume, Pod, Volume};
 use kube::ResourceExt as _;
 use rustix::fs::{Mode, OFlags, open};
-use skiff_host_paths::is_mount_point;
 use skiff_pod_spec::{PodDirs, dirs::SCRATCH};
+use skiff_sys::mount_point::is_mount_point;
 use skiff_tasks::shares::{Limiter, Limits};
 use tokio::{process::Command, time::timeout};
 

@@ -19,10 +19,11 @@ use rustix::{
     fs::{AtFlags, CWD, StatxFlags, statx},
     mount::{MountPropagationFlags as Flags, mount_change},
 };
+use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     error::Error,
-    fs::{HOLDER, attach, clone_tree, entries, is_mount_point, tmpfs, unmount},
+    fs::{HOLDER, attach, clone_tree, entries, tmpfs, unmount},
     plugin::Request,
 };
 
@@ -119,7 +120,7 @@ pub(crate) async fn confine(request: &Request<'_>, path: PathBuf) -> Result<Path
 
 fn share(dir: &Path, name: &str, leaf: &str, volume: &Path) -> io::Result<PathBuf> {
     let at = dir.join(format!("{name}.{HOLDER}")).join(leaf);
-    if !is_mount_point(&at).unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound) {
+    if !is_mount_point(&at)? {
         holder(dir, name)?;
         attach(&clone_tree(volume, Some(Flags::PRIVATE))?, &at)?;
     }

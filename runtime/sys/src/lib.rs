@@ -13,6 +13,7 @@ pub mod file;
 pub mod idmap;
 pub mod keyring;
 pub mod mount;
+pub mod mount_point;
 pub mod mount_table;
 pub mod names;
 pub mod net;
