@@ -106,6 +106,10 @@ pub fn write_archive(
 }
 
 /// Writes the two files into `dir`. The archive chooses no path.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "skiff writes these two files without pax records or holes"
+)]
 pub fn unpack(input: impl Read, dir: &Path) -> Result<Manifest> {
     let mut archive = tar::Archive::new(input);
     // The reader's message would quote the bytes of a file that is no archive.

@@ -28,6 +28,7 @@ mod registry;
 mod remove;
 mod scratch;
 mod stack;
+pub mod tar_reader;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

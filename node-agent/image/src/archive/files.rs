@@ -77,6 +77,10 @@ pub enum Files {
 
 impl Files {
     /// Lists a tar archive. A stream or a compressed file is copied to an unnamed file in `spool`, which no crash leaves behind.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "it seeks past the blobs, and uses no attributes of files"
+    )]
     pub fn of_archive(mut input: File, spool: &Path, progress: &Progress) -> Result<Self> {
         let whole = Section::whole(input.try_clone()?)?;
         if input.metadata()?.is_file() && input.stream_position()? == 0 && !is_compressed(&whole.magic()?) {

@@ -3,7 +3,6 @@
 //! A layer is untrusted: nothing in it may reach outside of its directory. Every path is resolved with
 //! `openat2(RESOLVE_IN_ROOT)`, so that a symbolic link made by an earlier entry stays within the layer.
 
-mod archive;
 mod stream;
 mod times;
 
@@ -28,10 +27,8 @@ use rustix::{
 use tar::EntryType;
 
 pub use self::stream::{GZIP_MAGIC, Hashing, ZSTD_MAGIC, decompress, is_compressed};
-use self::{
-    archive::{Archive, Entry},
-    times::DirectoryTimes,
-};
+use self::times::DirectoryTimes;
+use crate::tar_reader::{Dialect, Entry, Reader, invalid};
 
 /// The id that the kernel shows for owners that a user namespace does not map.
 const NOBODY: u32 = 65534;
@@ -64,7 +61,7 @@ pub fn unpack(compressed: impl Read + Send, dir: &Path, options: Options) -> io:
         replaced_owners: 0,
     };
     stream::read_ahead(compressed, |tar| {
-        let mut archive = Archive::new(tar);
+        let mut archive = Reader::new(tar, Dialect::Layer);
         while let Some(entry) = archive.next_entry()? {
             let path = relative(&entry.path);
             unpacker
@@ -97,7 +94,7 @@ struct Unpacker<'a> {
 }
 
 impl Unpacker<'_> {
-    fn entry(&mut self, archive: &mut Archive<impl BufRead>, entry: &Entry, path: &Path) -> io::Result<()> {
+    fn entry(&mut self, archive: &mut Reader<impl BufRead>, entry: &Entry, path: &Path) -> io::Result<()> {
         if path.as_os_str().is_empty() {
             return self.owner_and_mode(self.root, OsStr::new("."), entry);
         }
@@ -138,7 +135,7 @@ impl Unpacker<'_> {
             }
             _ => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-                archive.copy_content(entry, &mut openat(&parent, name, flags, mode)?.into())?;
+                archive.copy_content(&mut openat(&parent, name, flags, mode)?.into())?;
             }
         }
         self.owner_and_mode(parent.as_fd(), name, entry)?;
@@ -361,7 +358,11 @@ fn remove(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
 
 /// Sets extended attributes, file capabilities among them.
 fn set_xattrs(entry: &Entry, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    for (xattr, value) in entry.xattrs.iter().filter(|(xattr, _)| !is_reserved_xattr(xattr)) {
+    for (xattr, value) in entry
+        .records
+        .below("SCHILY.xattr.")
+        .filter(|(xattr, _)| !is_reserved_xattr(xattr))
+    {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let xattr = OsStr::from_bytes(xattr);
         // ext4 also says ENOSPC when the attributes of one file exceed a block.
@@ -391,10 +392,6 @@ pub fn set_time(parent: impl AsFd, name: &OsStr, time: Timespec) -> Result<(), E
         last_modification: time,
     };
     utimensat(parent, name, &times, AtFlags::SYMLINK_NOFOLLOW)
-}
-
-fn invalid(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what.to_owned())
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! The records of a pax header, `LENGTH KEY=VALUE\n`, with GNU tar's keys for extended attributes and ACLs.
+//! The pax records of a volume's archive: skiff's comments, and GNU tar's keys for attributes and ACLs.
 
 use std::io;
 
 use rustix::fs::Timespec;
+use skiff_image::tar_reader::Records;
 use skiff_mirror::xattr::{Xattrs, is_portable};
 use skiff_protocol::volume::Lineage;
 
@@ -49,66 +50,37 @@ pub fn encode(mtime: Timespec, xattrs: &Xattrs, comment: Option<&[u8]>) -> Vec<u
     out
 }
 
-pub struct Records<'a>(Vec<(&'a [u8], &'a [u8])>);
+/// Returns the volume and the lineage that an export has named.
+pub fn origin(records: &Records) -> Option<(String, Lineage)> {
+    let text = str::from_utf8(records.get("comment")?)
+        .ok()?
+        .strip_prefix(LINEAGE)?;
+    let (name, lineage) = text.strip_prefix(' ')?.split_once(' ')?;
+    Some((name.into(), lineage.parse().ok()?))
+}
 
-impl<'a> Records<'a> {
-    pub fn parse(mut bytes: &'a [u8]) -> io::Result<Self> {
-        let take = |bytes: &mut &'a [u8]| {
-            let length = number(cut(bytes, b' ')?.0).ok()?.try_into().ok()?;
-            let record = bytes.split_off(..length)?.strip_suffix(b"\n")?;
-            let (_length, pair) = cut(record, b' ')?;
-            cut(pair, b'=')
-        };
-        let mut records = Vec::new();
-        while bytes.first().is_some_and(|byte| *byte != 0) {
-            records.push(take(&mut bytes).ok_or_else(damaged)?);
+/// Returns the portable extended attributes and the ACLs.
+pub fn xattrs(records: &Records) -> io::Result<Xattrs> {
+    let mut xattrs: Xattrs = records
+        .below(XATTR)
+        .map(|(key, value)| (unescape(key), value.into()))
+        .collect();
+    xattrs.retain(|name, _| is_portable(name) && NAMESPACES.iter().any(|prefix| name.starts_with(prefix)));
+    for kind in ["access", "default"] {
+        let name = format!("system.posix_acl_{kind}").into_bytes();
+        if let Some(text) = records
+            .get(&format!("SCHILY.acl.{kind}"))
+            .filter(|_| !xattrs.contains_key(&name))
+        {
+            let refusal = || {
+                invalid(
+                    "its ACL has names instead of IDs; create the archive with `tar --xattrs` and without `--acls`, or pass --no-xattrs",
+                )
+            };
+            xattrs.insert(name, parse_acl(text).ok_or_else(refusal)?);
         }
-        Ok(Self(records))
     }
-
-    /// Returns a key's last value, unless that is empty.
-    pub fn get(&self, key: &str) -> Option<&'a [u8]> {
-        let (_, value) = self.0.iter().rfind(|record| record.0 == key.as_bytes())?;
-        (!value.is_empty()).then_some(value)
-    }
-
-    /// Yields the records whose keys start with `prefix`, with the prefix removed.
-    pub fn below(&self, prefix: &str) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        self.0
-            .iter()
-            .filter_map(|&(key, value)| Some((key.strip_prefix(prefix.as_bytes())?, value)))
-    }
-
-    /// Returns the volume and the lineage that an export has named.
-    pub fn origin(&self) -> Option<(String, Lineage)> {
-        let text = str::from_utf8(self.get("comment")?).ok()?.strip_prefix(LINEAGE)?;
-        let (name, lineage) = text.strip_prefix(' ')?.split_once(' ')?;
-        Some((name.into(), lineage.parse().ok()?))
-    }
-
-    pub fn xattrs(&self) -> io::Result<Xattrs> {
-        let mut xattrs: Xattrs = self
-            .below(XATTR)
-            .map(|(key, value)| (unescape(key), value.into()))
-            .collect();
-        xattrs
-            .retain(|name, _| is_portable(name) && NAMESPACES.iter().any(|prefix| name.starts_with(prefix)));
-        for kind in ["access", "default"] {
-            let name = format!("system.posix_acl_{kind}").into_bytes();
-            if let Some(text) = self
-                .get(&format!("SCHILY.acl.{kind}"))
-                .filter(|_| !xattrs.contains_key(&name))
-            {
-                let refusal = || {
-                    invalid(
-                        "its ACL has names instead of IDs; create the archive with `tar --xattrs` and without `--acls`, or pass --no-xattrs",
-                    )
-                };
-                xattrs.insert(name, parse_acl(text).ok_or_else(refusal)?);
-            }
-        }
-        Ok(xattrs)
-    }
+    Ok(xattrs)
 }
 
 fn unescape(mut key: &[u8]) -> Vec<u8> {
@@ -153,31 +125,4 @@ fn parse_acl(text: &[u8]) -> Option<Vec<u8>> {
         .into_iter()
         .flat_map(|(tag, id, rights)| [rights << 16 | tag, id]);
     Some([2].into_iter().chain(words).flat_map(u32::to_le_bytes).collect())
-}
-
-pub fn parse_time(text: &[u8]) -> io::Result<Timespec> {
-    let (sign, text) = text.strip_prefix(b"-").map_or((1, text), |rest| (-1, rest));
-    let (seconds, fraction) = cut(text, b'.').unwrap_or((text, b""));
-    let fraction = number(&[fraction, b"000000000"].concat()[..9])?;
-    let nanos = sign * (i128::from(number(seconds)?) * NANOS + i128::from(fraction));
-    Ok(Timespec {
-        tv_sec: nanos.div_euclid(NANOS).try_into().map_err(|_| damaged())?,
-        tv_nsec: nanos.rem_euclid(NANOS) as _,
-    })
-}
-
-pub fn number(text: &[u8]) -> io::Result<u64> {
-    str::from_utf8(text)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .ok_or_else(damaged)
-}
-
-fn cut(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
-    let index = bytes.iter().position(|byte| *byte == separator)?;
-    Some((&bytes[..index], &bytes[index + 1..]))
-}
-
-fn damaged() -> io::Error {
-    invalid("a pax header is damaged")
 }

@@ -119,6 +119,10 @@ fn a_device_0_0_that_no_export_has_marked_is_refused() {
 
 /// Release 0.2.0 used the writer and the reader of the `tar` crate.
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "it stands for the reader of that release"
+)]
 fn archives_pass_to_and_from_release_0_2_0() {
     let (dir, store, volume) = fixture();
     shell(&volume.path(), "rm fifo* hard whiteout; touch -h soft hole");
