@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::{
+    api::{apps::v1::ControllerRevision, core::v1::Pod},
+    apimachinery::pkg::apis::meta::v1::LabelSelector,
+};
 
-use super::{Cached, Caches, Key, Object, Queue, selector};
+use super::{Cached, Caches, Key, Object, Queue, history::Revisioned, selector};
 
 /// Queues the key of each object of a kind that changes or is deleted.
 pub fn own_keys<T: Cached>(caches: &Caches, queue: &Arc<Queue<Key>>) {
@@ -58,6 +61,16 @@ pub fn keys_of_selecting_parents<P: Cached, C: Cached>(
             }
         }
     });
+}
+
+/// Returns the queue of a StatefulSet's or DaemonSet's controller, which gets the key of each set that
+/// changes, or whose pods or revisions do.
+pub fn revisioned<T: Revisioned>(caches: &Arc<Caches>) -> Arc<Queue<Key>> {
+    let queue = Arc::default();
+    own_keys::<T>(caches, &queue);
+    keys_of_parents::<T, Pod>(caches, &queue, T::selector);
+    keys_of_parents::<T, ControllerRevision>(caches, &queue, T::selector);
+    queue
 }
 
 /// Queues the keys that `keys` derives from each change of an object, given its state before and after.

@@ -95,10 +95,7 @@ impl Strategy for Deployment {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        super::job::name_warning(object)
-            .into_iter()
-            .chain(pod::warnings::template(object))
-            .collect()
+        workload_warnings(object)
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -226,6 +223,14 @@ pub(super) fn workload_update(
     metadata::update(errors, new, old);
     errors.immutable_field("spec.selector", new, old);
     errors.append(kind.validate(new));
+}
+
+/// Returns the warnings about the name and the template of a Deployment or ReplicaSet.
+pub(super) fn workload_warnings(object: &Value) -> Vec<String> {
+    super::job::name_warning(object)
+        .into_iter()
+        .chain(pod::warnings::template(object))
+        .collect()
 }
 
 /// Validates the counts in a status.

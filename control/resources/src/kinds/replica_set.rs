@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    deployment::{CONTAINERS, IMAGES, SCALE, SELECTOR, workload, workload_update},
+    deployment::{CONTAINERS, IMAGES, SCALE, SELECTOR, workload, workload_update, workload_warnings},
     pod,
 };
 use crate::{
@@ -67,10 +67,7 @@ impl Strategy for ReplicaSet {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        super::job::name_warning(object)
-            .into_iter()
-            .chain(pod::warnings::template(object))
-            .collect()
+        workload_warnings(object)
     }
 
     fn columns(&self) -> &'static [Column] {

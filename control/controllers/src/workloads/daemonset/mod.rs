@@ -70,14 +70,7 @@ impl Revisioned for DaemonSet {
 
 impl Controller {
     pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::default();
-        listen::own_keys::<DaemonSet>(&client.caches, &queue);
-        listen::keys_of_parents::<DaemonSet, Pod>(&client.caches, &queue, Revisioned::selector);
-        listen::keys_of_parents::<DaemonSet, ControllerRevision>(
-            &client.caches,
-            &queue,
-            Revisioned::selector,
-        );
+        let queue = listen::revisioned::<DaemonSet>(&client.caches);
         listen::related::<Node>(&client.caches, &queue, |caches, old, new| {
             if old.zip(new).is_none_or(|(old, new)| affects_placement(old, new)) {
                 caches.daemon_sets.keys()

@@ -64,14 +64,7 @@ impl Revisioned for StatefulSet {
 
 impl Controller {
     pub fn new(client: Client) -> Self {
-        let queue: Arc<Queue<Key>> = Arc::default();
-        listen::own_keys::<StatefulSet>(&client.caches, &queue);
-        listen::keys_of_parents::<StatefulSet, Pod>(&client.caches, &queue, Revisioned::selector);
-        listen::keys_of_parents::<StatefulSet, ControllerRevision>(
-            &client.caches,
-            &queue,
-            Revisioned::selector,
-        );
+        let queue = listen::revisioned::<StatefulSet>(&client.caches);
         // A pod of another owner, such as an earlier set of the same name, may have held a name that the set needs.
         listen::related::<Pod>(&client.caches, &queue, |_, old, new| {
             let (Some(pod), None) = (old, new) else {
