@@ -426,6 +426,7 @@ fn part(subresource: &str) -> Part {
 
 fn error(status: Status) -> ApiError {
     ApiError {
+        is_namespace_terminating: status.is_namespace_terminating(),
         code: status.code,
         reason: status.reason.to_owned(),
         message: status.message,

@@ -339,15 +339,24 @@ impl Status {
         Self::new(503, "ServiceUnavailable", message)
     }
 
+    /// The reason of the cause with which a namespace that is being deleted refuses new objects.
+    pub(crate) const NAMESPACE_TERMINATING: &str = "NamespaceTerminating";
+
+    /// Whether a create was refused because its namespace is being deleted.
+    pub fn is_namespace_terminating(&self) -> bool {
+        let mut causes = self.details.iter().flat_map(|details| &details.causes);
+        causes.any(|cause| cause.reason == Self::NAMESPACE_TERMINATING)
+    }
+
     /// A patch that can't be applied.
     pub fn patch(error: PatchError) -> Self {
         match error {
             PatchError::BadRequest(message) => Self::bad_request(message),
             PatchError::Schema(message) => Self::unclassified(message),
             PatchError::TooLarge(message) => Self::too_large(message),
-            PatchError::Invalid(message) => {
+            PatchError::Invalid(_) | PatchError::TestFailed { .. } => {
                 // No kind and no name: with them kubectl would not print the message.
-                Self::new(422, "Invalid", message).about("", "", "")
+                Self::new(422, "Invalid", error.to_string()).about("", "", "")
             }
             PatchError::Conflicts(ref conflicts) => {
                 let message = error.to_string();

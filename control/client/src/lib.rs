@@ -32,6 +32,8 @@ pub struct ApiError {
     pub reason: String,
     /// The human-readable description.
     pub message: String,
+    /// Whether the status has the cause `NamespaceTerminating`.
+    pub is_namespace_terminating: bool,
 }
 
 /// One watch event. Objects are JSON that shares the store's bytes, so keeping them costs no memory.

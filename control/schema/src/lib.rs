@@ -102,10 +102,16 @@ pub enum PatchError {
     /// The patch or the object is not well-formed: 400.
     #[error("{0}")]
     BadRequest(String),
-    /// The patch is well-formed but can't be applied to this object (a JSON patch `test` that fails, a missing
-    /// path): 422.
+    /// The patch is well-formed but can't be applied to this object, for example because a path is missing:
+    /// 422.
     #[error("{0}")]
     Invalid(String),
+    /// A `test` operation of a JSON patch found another value: 422.
+    #[error("testing value {path} failed: test failed")]
+    TestFailed {
+        /// The operation's JSON pointer.
+        path: String,
+    },
     /// The patch does not fit the schema. Kubernetes has no `Status` for these errors, and answers 500 without a reason.
     #[error("{0}")]
     Schema(String),

@@ -37,7 +37,7 @@ pub(crate) fn guard(
             format!("unable to create new content in namespace {namespace} because it is being terminated");
         let mut status = Status::forbidden(resource, name, &why);
         status.details.get_or_insert_default().causes = vec![Cause {
-            reason: "NamespaceTerminating".into(),
+            reason: Status::NAMESPACE_TERMINATING.into(),
             message: format!("namespace {namespace} is being terminated"),
             field: "metadata.namespace".into(),
         }];

@@ -69,8 +69,7 @@ impl Error {
 
     /// Whether a create was refused because the namespace is being deleted, which is harmless.
     pub fn is_namespace_terminating(&self) -> bool {
-        self.api()
-            .is_some_and(|e| e.code == 403 && e.message.contains("being terminated"))
+        self.api().is_some_and(|e| e.is_namespace_terminating)
     }
 }
 

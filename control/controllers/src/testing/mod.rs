@@ -75,6 +75,7 @@ fn error(code: u16, reason: &str, message: impl Into<String>) -> ApiError {
         code,
         reason: reason.to_owned(),
         message: message.into(),
+        is_namespace_terminating: false,
     }
 }
 
@@ -251,7 +252,10 @@ impl MemoryApi {
             let text = format!(
                 "unable to create new content in namespace {namespace} because it is being terminated"
             );
-            return Err(error(403, "Forbidden", text));
+            return Err(ApiError {
+                is_namespace_terminating: true,
+                ..error(403, "Forbidden", text)
+            });
         }
         state.revision += 1;
         state.writes += 1;

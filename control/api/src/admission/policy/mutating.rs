@@ -216,9 +216,7 @@ fn patched(
             match skiff_schema::json_patch(object, &evaluator.evaluate(expression)?) {
                 Ok(patched) => Ok(patched),
                 // A `test` that fails makes the patch conditional.
-                Err(PatchError::Invalid(message)) if message.starts_with("testing value") => {
-                    Ok(object.clone())
-                }
+                Err(PatchError::TestFailed { .. }) => Ok(object.clone()),
                 Err(error) => Err(PolicyError::JsonPatch(error)),
             }
         }

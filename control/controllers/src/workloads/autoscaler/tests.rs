@@ -65,6 +65,7 @@ fn down() -> AutoscaleError {
         code: 503,
         reason: "ServiceUnavailable".into(),
         message: "down".into(),
+        is_namespace_terminating: false,
     })
 }
 

@@ -115,9 +115,9 @@ impl Document {
                     self.get(path)?
                 };
                 if found != value {
-                    return Err(PatchError::Invalid(format!(
-                        "testing value {path} failed: test failed"
-                    )));
+                    return Err(PatchError::TestFailed {
+                        path: path.to_owned(),
+                    });
                 }
                 Ok(())
             }

@@ -21,7 +21,8 @@ fn json_patch_applies_operations_in_order() {
 fn json_patch_that_does_not_apply_is_invalid_and_malformed_one_a_bad_request() {
     let object = json!({"a": 1});
     let test = json!([{"op": "test", "path": "/a", "value": 2}]);
-    let expected = PatchError::Invalid("testing value /a failed: test failed".into());
+    let expected = PatchError::TestFailed { path: "/a".into() };
+    assert_eq!(expected.to_string(), "testing value /a failed: test failed");
     assert_eq!(json_patch(&object, &test), Err(expected));
     let without_value = json_patch(&json!({}), &json!([{"op": "add", "path": "/a"}]));
     assert_eq!(without_value, Ok(json!({"a": null})));
