@@ -11,12 +11,14 @@ use crate::{
 /// The columns after the name.
 pub(super) struct Columns {
     pub(super) definitions: Vec<Column<String>>,
-    /// A path that does not parse leaves its cells empty.
-    paths: Vec<Option<JsonPath>>,
+    paths: Vec<JsonPath>,
 }
 
 impl Columns {
     /// The columns of an item of `spec.versions`; the age if it has none.
+    ///
+    /// As in Kubernetes, a definition may have a path that does not parse. Its table then ends before that
+    /// column.
     pub(super) fn new(version: &Value) -> Self {
         let age = [json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"})];
         let columns = match list(version, "additionalPrinterColumns") {
@@ -35,12 +37,13 @@ impl Columns {
                 description => description.to_owned(),
             },
         };
+        let paths = columns
+            .iter()
+            .map_while(|column| JsonPath::parse(text(column, "jsonPath")));
+        let paths: Vec<JsonPath> = paths.collect();
         Self {
-            definitions: columns.iter().map(define).collect(),
-            paths: columns
-                .iter()
-                .map(|column| JsonPath::parse(text(column, "jsonPath")))
-                .collect(),
+            definitions: columns[..paths.len()].iter().map(define).collect(),
+            paths,
         }
     }
 
@@ -50,10 +53,7 @@ impl Columns {
             .iter()
             .zip(&self.paths)
             .map(move |(column, path)| {
-                let value = path
-                    .as_ref()
-                    .and_then(|path| path.first(object))
-                    .unwrap_or(&Value::Null);
+                let value = path.first(object).unwrap_or(&Value::Null);
                 match (column.kind.as_str(), value) {
                     (_, Value::Null) => Value::Null,
                     ("date", Value::String(time)) => age::since(time, now).into(),
@@ -68,5 +68,19 @@ impl Columns {
                     _ => Value::Null,
                 }
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_ends_before_a_path_that_does_not_parse() {
+        let columns =
+            [".a", ".a[", ".a"].map(|path| json!({"name": "A", "type": "string", "jsonPath": path}));
+        let columns = Columns::new(&json!({"additionalPrinterColumns": columns}));
+        assert_eq!(columns.definitions.len(), 1);
+        assert_eq!(Vec::from_iter(columns.cells(&json!({"a": "x"}), 0)), ["x"]);
     }
 }
