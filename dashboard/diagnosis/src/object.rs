@@ -323,10 +323,3 @@ pub fn ingress_rules(ingress: &Value) -> impl Iterator<Item = IngressRule<'_>> {
     });
     rules.chain([default]).filter(|rule| !rule.service.is_empty())
 }
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-}
