@@ -42,13 +42,7 @@ struct Setup {
 }
 
 fn client_tls() -> Arc<ClientConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
-    let builder = builder
-        .unwrap()
-        .dangerous()
-        .with_custom_certificate_verifier(skiff_socket::tls::any_server(provider));
-    Arc::new(builder.with_no_client_auth())
+    Arc::new(skiff_socket::tls::unverified_client().with_no_client_auth())
 }
 
 async fn serve(
