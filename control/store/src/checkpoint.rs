@@ -54,12 +54,12 @@ impl Image {
         }
     }
 
-    /// Rebases the state onto a new group of `member` alone, whose log is at `index` and `term`. Drops the history and adds `ahead` to
-    /// the revision, so that clients that saw more of the old group never see revisions go back.
-    pub fn of_new_group(mut self, member: u64, (index, term): (u64, u64), ahead: u64) -> Self {
+    /// Rebases the state onto a new group of `member` alone, whose log is at `index` and `term`. Drops the history, and
+    /// continues at `revision`.
+    pub fn of_new_group(mut self, member: u64, (index, term): (u64, u64), revision: Revision) -> Self {
         let members = members_of_one(member);
         self.at = Position { index, term, members };
-        self.revision += ahead;
+        self.revision = revision;
         self.floor = self.revision;
         self.events.clear();
         self

@@ -9,6 +9,7 @@ use std::{
     io::{self, BufReader, BufWriter, Write},
     path::{Path, PathBuf},
     sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -23,9 +24,29 @@ use crate::{
     watch::Watched,
 };
 
-/// The jump in revisions when a snapshot is restored or a member recovers alone: more than a cluster writes between a snapshot and
-/// its loss. Clients that saw later revisions have to list again, and never mistake old state for new.
-pub const REVISIONS_AHEAD: Revision = 1_000_000_000;
+/// The jump in revisions if the clock is behind: more than a cluster writes between a snapshot and its loss.
+const REVISIONS_AHEAD: Revision = 1_000_000_000;
+/// The start of 2020 in microseconds. A clock before that has not been set.
+const EARLIEST_CLOCK: Revision = 1_577_836_800_000_000;
+
+/// Returns the revision at which a restored or recovered store continues. It is above all that the cluster has used, so
+/// clients that saw later revisions have to list again, and never mistake old state for new.
+///
+/// The revision is the time in microseconds, which no store's writes overtake. A fixed jump would repeat its revisions
+/// when one snapshot is restored twice.
+fn revision_after(stored: Revision, now: SystemTime) -> Revision {
+    let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
+    match Revision::try_from(since_epoch.as_micros()) {
+        Ok(clock) if clock > stored.max(EARLIEST_CLOCK) => clock,
+        _ => stored + REVISIONS_AHEAD,
+    }
+}
+
+/// Rebases an image onto a group of `member` alone, whose log is at `position`.
+fn of_new_group(image: Image, member: u64, position: (u64, u64)) -> Image {
+    let revision = revision_after(image.revision(), SystemTime::now());
+    image.of_new_group(member, position, revision)
+}
 
 /// A state to be written to a file.
 pub struct Snapshot(Image);
@@ -133,12 +154,12 @@ fn select<'a>(entries: impl Iterator<Item = &'a crate::StoredEntry>, prefix: &st
         .collect()
 }
 
-/// Creates a store in `dir`, a group of one, from a snapshot. The revision advances by [`REVISIONS_AHEAD`]. Blocks.
+/// Creates a store in `dir`, a group of one, from a snapshot. The revision jumps ahead. Blocks.
 ///
 /// # Errors
 /// The snapshot is invalid, or the directory holds a store. Nothing was changed.
 pub fn restore(path: &Path, dir: &Path, member: u64) -> Result<Summary, OpenError> {
-    let image = read(path)?.of_new_group(member, INITIAL_POSITION, REVISIONS_AHEAD);
+    let image = of_new_group(read(path)?, member, INITIAL_POSITION);
     let directory = Directory::open(dir)?;
     if !directory.is_empty() {
         return Err(OpenError::NotEmpty { dir: dir.into() });
@@ -211,7 +232,7 @@ impl Offline {
         self.replayed.lost
     }
 
-    /// Turns the store into a group of one that keeps everything on this disk. The revision advances by [`REVISIONS_AHEAD`]. The
+    /// Turns the store into a group of one that keeps everything on this disk. The revision jumps ahead. The
     /// change is one atomic, durable step. The [lost](Self::lost) records are given up after it; if interrupted between the two,
     /// call this again. Blocks.
     ///
@@ -219,11 +240,8 @@ impl Offline {
     /// The checkpoint can't be written.
     pub fn force_single_member(self) -> Result<PathBuf, OpenError> {
         let log = (self.replayed.at.index, self.replayed.at.term);
-        let image = Image::of(&self.watched.state.read(), self.replayed.at).of_new_group(
-            self.member,
-            log,
-            REVISIONS_AHEAD,
-        );
+        let image = Image::of(&self.watched.state.read(), self.replayed.at);
+        let image = of_new_group(image, self.member, log);
         let path = self.directory.checkpoint();
         CheckpointStorage::replace(&*self.directory, &|out| image.write(out))
             .map_err(failed("write", &path))?;
@@ -261,4 +279,20 @@ pub fn prune(dir: &Path, prefix: &str, keep: usize) -> io::Result<()> {
         std::fs::remove_file(old).ok();
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_wrong_clock_still_moves_the_revision_ahead() {
+        let at = |micros| UNIX_EPOCH + Duration::from_micros(micros);
+        let now = EARLIEST_CLOCK * 2;
+        assert_eq!(revision_after(7, at(now)), now);
+        assert_eq!(revision_after(7, at(30_000_000)), 7 + REVISIONS_AHEAD);
+        assert_eq!(revision_after(now, at(now - 1)), now + REVISIONS_AHEAD);
+    }
 }

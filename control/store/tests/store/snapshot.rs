@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use skiff_store::{
     Config, Error, OpenError, Range, Store,
-    snapshot::{self, Offline, REVISIONS_AHEAD},
+    snapshot::{self, Offline},
 };
 
 use super::{put, wires::Wires};
@@ -60,7 +60,8 @@ async fn a_snapshot_of_a_running_store_is_restored_with_later_revisions() {
     })
     .await
     .unwrap();
-    assert_eq!(restored.revision(), seen - 1 + REVISIONS_AHEAD);
+    let first = restored.revision();
+    assert!(first > seen + 1_000_000_000);
     assert_eq!(all(&restored).len(), 41);
     // Watchers of the old store must list again, whatever their position.
     assert!(matches!(
@@ -68,11 +69,14 @@ async fn a_snapshot_of_a_running_store_is_restored_with_later_revisions() {
         Some(Error::Compacted { .. })
     ));
     let committed = restored.commit(put("/a", "b")).await.unwrap();
-    assert_eq!(committed.revision, seen + REVISIONS_AHEAD);
+    assert_eq!(committed.revision, first + 1);
     restored.close().await.unwrap();
     drop(restored);
     let again = snapshot::restore(&file, &new, 7);
     assert!(matches!(again, Err(OpenError::NotEmpty { .. })), "{again:?}");
+    // A second restore of the snapshot repeats no revision of the first.
+    let second = snapshot::restore(&file, &dir.path().join("second"), 7).unwrap();
+    assert!(second.revision > committed.revision);
 }
 
 #[tokio::test]
@@ -180,10 +184,9 @@ async fn the_last_of_three_members_goes_on_alone_with_all_it_has() {
     };
     let store = Store::open(config.clone()).await.unwrap();
     assert!(store.members().borrow().is_only(2));
-    assert_eq!(
-        (all(&store), store.revision()),
-        (before, revision + REVISIONS_AHEAD)
-    );
+    let ahead = store.revision();
+    assert_eq!(all(&store), before);
+    assert!(ahead > revision + 1_000_000_000);
     // A client that saw revisions that only the others had must list again, whatever this member writes later.
     for seen in [revision, revision + 5] {
         let watch = store.watch(b"/", seen).err();
@@ -193,7 +196,7 @@ async fn the_last_of_three_members_goes_on_alone_with_all_it_has() {
     // The revision stays ahead after a restart.
     drop(store);
     let store = Store::open(config).await.unwrap();
-    assert_eq!(store.revision(), revision + REVISIONS_AHEAD + 1);
+    assert_eq!(store.revision(), ahead + 1);
 }
 
 #[test]
