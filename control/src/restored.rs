@@ -1,13 +1,14 @@
 //! Protects volumes from the deletions that were pending in a restored state. A user may have rescued the data since.
 //!
 //! Each affected PersistentVolume gets the policy `Retain`, and is no longer being deleted. The deletions of claims, their owners
-//! and namespaces go on. This writes to the store itself, before the API serves, so no node or controller sees the earlier state.
+//! and namespaces go on. The retention of every claim's backups is paused. This writes to the store itself, before the API serves, so no node or controller sees the earlier state.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde_json::{Value, json};
-use skiff_controllers::{RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, withdraw_volume_orders};
-use skiff_protocol::volume::{INVENTORY, INVENTORY_PENDING};
+use skiff_backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
+use skiff_controllers::{RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, pause_retention, withdraw_volume_orders};
+use skiff_protocol::volume::{BACKUP_KEEP, INVENTORY, INVENTORY_PENDING};
 use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, Txn, key};
 
 /// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and requests. No pod mounts a volume
@@ -25,11 +26,13 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
         .map(StoredEntry::into_entry)
         .collect();
     let state = State::new(&entries);
+    let repositories = key::object("", "secrets", SECRET_NAMESPACE, SECRET_PREFIX);
+    let has_repository = entries.iter().any(|entry| entry.key.starts_with(&repositories));
     let volumes = key::prefix("", "persistentvolumes", None);
     for entry in entries.iter().filter(|entry| entry.key.starts_with(&volumes)) {
         let Some(old) = parse(entry) else { continue };
         let mut volume = old.clone();
-        state.withdraw_orders(&mut volume);
+        state.withdraw_orders(&mut volume, has_repository);
         if state.is_losing_data(&volume) {
             tracing::warn!(
                 volume = text(&volume["metadata"]["name"]),
@@ -41,8 +44,13 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
             put(store, entry, "PersistentVolume", volume).await?;
         }
     }
-    // Nodes must report their copies even if there are only claims: a claim may have got its volume since the backup.
     let claims = key::prefix("", "persistentvolumeclaims", None);
+    for entry in entries.iter().filter(|entry| entry.key.starts_with(&claims)) {
+        if let Some(claim) = parse(entry).and_then(|claim| state.with_paused_retention(claim)) {
+            put(store, entry, "PersistentVolumeClaim", claim).await?;
+        }
+    }
+    // Nodes must report their copies even if there are only claims: a claim may have got its volume since the backup.
     let is_surveying = entries
         .iter()
         .any(|entry| entry.key.starts_with(&volumes) || entry.key.starts_with(&claims));
@@ -89,7 +97,33 @@ impl<'a> State<'a> {
         parse(self.named(name).find(|entry| entry.key == key)?)
     }
 
-    fn withdraw_orders(&self, volume: &mut Value) {
+    /// Returns the claim with its retention paused, if it has one that is not paused yet.
+    fn with_paused_retention(&self, mut claim: Value) -> Option<Value> {
+        let spec = &claim["spec"];
+        let inherited = match self.get("", "persistentvolumes", "", text(&spec["volumeName"])) {
+            Some(mut volume) => volume["metadata"]["annotations"].take(),
+            None => self
+                .get(
+                    "storage.k8s.io",
+                    "storageclasses",
+                    "",
+                    text(&spec["storageClassName"]),
+                )
+                .map_or(Value::Null, |mut class| class["parameters"].take()),
+        };
+        let inherited = inherited[BACKUP_KEEP]
+            .as_str()
+            .map(|keep| (BACKUP_KEEP.into(), keep.into()));
+        let before: Option<BTreeMap<String, String>> =
+            serde_json::from_value(claim["metadata"]["annotations"].clone()).ok()?;
+        let before = before.unwrap_or_default();
+        let mut annotations = before.clone();
+        pause_retention(&mut annotations, &BTreeMap::from_iter(inherited));
+        claim["metadata"]["annotations"] = json!(annotations);
+        (annotations != before).then_some(claim)
+    }
+
+    fn withdraw_orders(&self, volume: &mut Value, has_repository: bool) {
         let reference = &volume["spec"]["claimRef"];
         let claim = self.get(
             "",
@@ -102,6 +136,7 @@ impl<'a> State<'a> {
             withdraw_volume_orders(
                 &mut annotations,
                 &claim.as_ref().and_then(read).unwrap_or_default(),
+                has_repository,
             );
             volume["metadata"]["annotations"] = json!(annotations);
         }

@@ -35,7 +35,9 @@ pub use network::gateway::resolve_gateways;
 pub use network::loadbalancer::{Pool, PoolError};
 pub use registration::Scope;
 pub use storage::{
-    localvolume::RETAINED_BY_RESTORE, record::withdraw_volume_orders, snapshot::SNAPSHOT_CONTENT,
+    localvolume::RETAINED_BY_RESTORE,
+    record::{pause_retention, withdraw_volume_orders},
+    snapshot::SNAPSHOT_CONTENT,
 };
 
 /// Settings of the controllers.

@@ -38,5 +38,6 @@ pub fn backup_origin(text: &str) -> Option<Origin> {
     (names::dns1123_subdomain(claim).is_empty() && backup.is_none_or(is_id)).then(|| Origin::Backup {
         claim: claim.into(),
         backup: backup.map(str::to_lowercase),
+        repository: None,
     })
 }

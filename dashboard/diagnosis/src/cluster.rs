@@ -4,7 +4,11 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
-use skiff_volume_plan::summary::{Summary, claim_status};
+use skiff_protocol::volume::CopyKind;
+use skiff_volume_plan::{
+    inventory::{Inventory, Remedy, Sight},
+    summary::{Summary, claim_status},
+};
 
 use super::{Case, Report, Subject, binding, is_recent};
 use crate::{
@@ -79,52 +83,40 @@ pub fn claims(case: &Case, report: &mut Report) {
                 report.add(claim, Tone::Warn, kind, condition.text("message"));
             }
         }
-        let status = claim_status(&claim.object);
-        let summary = Summary::of(&status, &claim.object.key(), Timestamp::now());
-        volume_node(case, claim, &summary, report);
-        for problem in summary.problems {
-            report.add(claim, Tone::Warn, problem.reason, problem.message);
-        }
+        volume(case, claim, report);
     }
 }
 
-/// Reports a volume whose node is down, and whether a standby copy can take its place.
-fn volume_node(case: &Case, claim: &Subject, summary: &Summary, report: &mut Report) {
-    let Some(owner) = summary
-        .node
-        .as_ref()
-        .filter(|_| claim.object.at("status.phase") == "Bound")
-    else {
-        return;
-    };
-    let Some(nodes) = case.evidence.read("nodes", case.evidence.cache.nodes()) else {
-        return;
-    };
-    let is_ready = |name: &str| nodes.get("", name).is_some_and(|node| node.is_ready());
-    if is_ready(owner) {
-        return;
-    }
-    let usable = summary.standbys.iter().filter(|standby| is_ready(&standby.node));
-    let down = format!("Its volume is on node {owner}, which is not ready.");
-    match usable
-        .filter(|standby| standby.time.is_some())
-        .max_by_key(|standby| standby.time)
+/// Reports the verdict on a claim's data, and the other problems of its copies.
+fn volume(case: &Case, claim: &Subject, report: &mut Report) {
+    let mut status = claim_status(&claim.object);
+    // The Nodes may be newer than the controller's copy of the status.
+    if !status.owner.is_empty()
+        && claim.object.at("status.phase") == "Bound"
+        && let Some(nodes) = case.evidence.read("nodes", case.evidence.cache.nodes())
     {
-        Some(standby) => {
-            let (age, claim_name) = (format::age(standby.time), claim.object.key());
-            let why = format!(
-                "{down} A standby copy on {} is {age} old: `skiff volume failover {claim_name}` puts it in use.",
-                standby.node
-            );
-            report.add(claim, Tone::Bad, "FailoverAvailable", why);
-        }
-        None => {
-            report.add(
-                claim,
-                Tone::Bad,
-                "VolumeNodeDown",
-                format!("{down} No ready node has a standby copy."),
-            );
+        status.note_nodes(|name| nodes.get("", name).map(|node| node.is_ready()));
+    }
+    let inventory = Inventory::of(&status, Sight::Records);
+    let name = claim.object.key();
+    for problem in Summary::of(&inventory, &name, Timestamp::now()).problems {
+        match (problem.reason, inventory.verdict().remedy) {
+            ("VolumeNodeDown", Remedy::Recover(copy)) if copy.kind == CopyKind::Standby => {
+                let why = format!(
+                    "Its volume is on node {}, which is not ready. A standby copy on {} is {} old: \
+                     `skiff volume failover {name}` puts it in use.",
+                    status.owner,
+                    copy.node,
+                    format::age(Some(copy.time))
+                );
+                report.add(claim, Tone::Bad, "FailoverAvailable", why);
+            }
+            (reason @ ("VolumeNodeDown" | "VolumeMissing"), _) => {
+                report.add(claim, Tone::Bad, reason, problem.message);
+            }
+            (reason, _) => {
+                report.add(claim, Tone::Warn, reason, problem.message);
+            }
         }
     }
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use jiff::Timestamp;
 use maud::{Markup, html};
 use serde_json::Value;
-use skiff_volume_plan::summary::{Summary, age, claim_status};
+use skiff_volume_plan::{
+    inventory::{Inventory, Sight},
+    summary::{Summary, age, claim_status},
+};
 
 use super::{
     Context, kinds,
@@ -31,7 +34,11 @@ impl<'a> Claim<'a> {
         let now = Timestamp::now();
         Self {
             object,
-            summary: Summary::of(&claim_status(object), &object.key(), now),
+            summary: Summary::of(
+                &Inventory::of(&claim_status(object), Sight::Records),
+                &object.key(),
+                now,
+            ),
             now,
         }
     }

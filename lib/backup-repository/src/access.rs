@@ -7,6 +7,9 @@ use crate::{ClaimKey, Location, MARKER, Marker, catalog::Shape};
 /// The path to which a node posts an [`AccessRequest`]. The answer is a [`Grant`], or for an operation a permit: a signed URL, or an empty
 /// string for a directory.
 pub const ACCESS_PATH: &str = "/skiff/v1/volume-backups/access";
+/// The path to which a node posts an [`AccessRequest`], to learn the names of the repositories that the volume's
+/// namespace may use. Servers up to release 0.4.0 lack it.
+pub const REPOSITORIES_PATH: &str = "/skiff/v1/volume-backups/repositories";
 /// The path that serves a [`crate::catalog::Listing`]. The parameters `repository`, `namespace` and `claim` narrow it.
 pub const LIST_PATH: &str = "/skiff/v1/volume-backups";
 
@@ -19,6 +22,9 @@ pub struct AccessRequest {
     /// Whether the access is for the volume's backup order. Otherwise it only reads: the source of the volume's fill, or else the claim's
     /// own backups.
     pub is_backup: bool,
+    /// The repository in which to read the claim's own backups; that of the volume's order or settings if `None`.
+    #[serde(default)]
+    pub repository: Option<String>,
     /// [`Grant::scope`], and the operation to permit.
     pub operation: Option<(String, Operation)>,
     /// The `Content-MD5` of an upload.
@@ -31,6 +37,9 @@ pub struct AccessRequest {
 pub struct Grant {
     /// An identifier that changes with the owner and the location, so that no job continues in another repository.
     pub scope: String,
+    /// The name of the repository. A server of release 0.4.0 names none, and grants only that of the volume's settings.
+    #[serde(default)]
+    pub repository: Option<String>,
     /// The base of the repository.
     pub location: Location,
     /// The marker that the base must have.

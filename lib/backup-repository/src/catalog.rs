@@ -1,4 +1,4 @@
-//! Lists the backups in a repository, and chooses the one to restore.
+//! Lists the backups in a repository. `skiff-volume-plan` compares them.
 
 use std::{
     cmp::Reverse,
@@ -6,11 +6,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use skiff_protocol::volume::{Ancestry, Candidate, Generation, Lineage};
+use skiff_protocol::volume::{
+    Ancestry, Content, CopyKind, Generation, HeldCopy, Lineage, Namesake, Provenance, SourceKind, Succession,
+    UnknownSource,
+};
+use skiff_volume_plan::inventory::{Backups, backup_id};
 
-use crate::{ClaimKey, Definition, Depth, Error, MAX_RECORD_BYTES, Store, is_name};
+use crate::{ClaimKey, Definition, Depth, Error, MAX_RECORD_BYTES, Store, is_name, rejections};
 
 /// The prefix of the snapshot tag that holds [`Backup::volume`].
 pub const VOLUME_TAG: &str = "volume=";
@@ -24,7 +28,6 @@ const MAX_LISTED: usize = 20_000;
 const MAX_PROBLEMS: usize = 20;
 /// The time after which a listing starts on no further claim.
 const LIST_TIME: Duration = Duration::from_secs(40);
-const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(15);
 
 /// A restic snapshot.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -52,6 +55,12 @@ pub struct Backup {
     /// Whether another backup of the same volume continues this one.
     #[serde(default)]
     pub superseded: bool,
+    /// Whether a recovery of the volume has given this backup up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rejected: bool,
+    /// See [`Description::succession`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub succession: Option<Succession>,
     /// See [`Description::earlier`].
     #[serde(skip)]
     pub earlier: Vec<Generation>,
@@ -78,16 +87,43 @@ pub struct Description {
     pub earlier: Vec<Generation>,
     /// See [`Backup::shape`].
     pub shape: Shape,
+    /// The volume's place among those that have borne the claim's name. Release 0.4.0 recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub succession: Option<Succession>,
 }
 
 impl Backup {
-    /// Returns the backup as a candidate for a comparison with other copies.
-    pub fn candidate(&self) -> Candidate {
-        Candidate::of_backup(&self.id, self.lineage.clone(), self.time)
+    /// Returns the lineage of the backup's files. That of a backup of release 0.3.0 follows from its time.
+    pub fn history(&self) -> Lineage {
+        self.lineage
+            .clone()
+            .unwrap_or_else(|| Lineage::of_old_copy(self.time))
+    }
+
+    /// Describes the backup for the inventory of the claim whose present volume is `volume`.
+    pub fn held(&self, volume: &str) -> HeldCopy {
+        let namesake = (self.volume != volume).then(|| Namesake {
+            volume: self.volume.clone(),
+            succession: self.succession,
+        });
+        HeldCopy {
+            kind: CopyKind::Backup,
+            id: backup_id(&self.id),
+            content: Some(Content {
+                lineage: self.history(),
+                time: self.time,
+            }),
+            provenance: Provenance {
+                repository: Some(self.repository.clone()).filter(|name| !name.is_empty()),
+                namesake,
+                is_rejected: self.rejected,
+                is_superseded: self.superseded,
+            },
+        }
     }
 
     fn add_to(&self, ancestry: &mut Ancestry) {
-        ancestry.add_lineage(&self.candidate().lineage);
+        ancestry.add_lineage(&self.history());
         ancestry.add(self.earlier.iter().copied());
     }
 }
@@ -95,10 +131,10 @@ impl Backup {
 /// Returns the `backups` of one volume that content with this lineage provably continues, the latest first.
 pub fn ancestors<'a>(backups: impl Iterator<Item = &'a Backup>, lineage: &Lineage) -> Vec<&'a Backup> {
     let (mut backups, mut ancestry) = (Vec::from_iter(backups), Ancestry::default());
-    backups.sort_by_cached_key(|backup| Reverse(backup.candidate().lineage.depth()));
+    backups.sort_by_cached_key(|backup| Reverse(backup.history().depth()));
     ancestry.add_lineage(lineage);
     backups.retain(|backup| {
-        let is_ancestor = ancestry.covers(&backup.candidate().lineage);
+        let is_ancestor = ancestry.covers(&backup.history());
         if is_ancestor {
             backup.add_to(&mut ancestry);
         }
@@ -109,11 +145,11 @@ pub fn ancestors<'a>(backups: impl Iterator<Item = &'a Backup>, lineage: &Lineag
 
 fn mark_superseded(backups: &mut [Backup]) {
     let mut latest_first = Vec::from_iter(backups.iter_mut().rev());
-    latest_first.sort_by_cached_key(|backup| Reverse(backup.candidate().lineage.depth()));
+    latest_first.sort_by_cached_key(|backup| Reverse(backup.history().depth()));
     let mut by_volume = HashMap::<String, Ancestry>::new();
     for backup in latest_first {
         let ancestry = by_volume.entry(backup.volume.clone()).or_default();
-        backup.superseded = ancestry.covers(&backup.candidate().lineage);
+        backup.superseded = ancestry.covers(&backup.history());
         backup.add_to(ancestry);
     }
 }
@@ -128,6 +164,19 @@ pub struct Listing {
 }
 
 impl Listing {
+    /// Describes a listing of one claim for the inventory of that claim, whose present volume is `volume`.
+    pub fn held(&self, volume: &str) -> Backups {
+        let unknown = |(name, cause): &(String, String)| UnknownSource {
+            kind: SourceKind::Repository,
+            name: name.clone(),
+            cause: cause.clone(),
+        };
+        Backups {
+            found: self.backups.iter().map(|backup| backup.held(volume)).collect(),
+            unknown: self.problems.iter().map(unknown).collect(),
+        }
+    }
+
     /// Adds the backups of a repository. An empty `namespace` or `claim` means all.
     pub fn add(&mut self, repository: &str, definition: &Definition, namespace: &str, claim: &str) {
         if let Err(error) = self.try_add(repository, definition, namespace, claim) {
@@ -207,8 +256,8 @@ pub fn backups(
         let description = snapshot
             .description
             .and_then(|text| serde_json::from_str::<Description>(&text).ok());
-        let (lineage, earlier, shape) = match description {
-            Some(found) => (Some(found.lineage), found.earlier, found.shape),
+        let (lineage, earlier, shape, succession) = match description {
+            Some(found) => (Some(found.lineage), found.earlier, found.shape, found.succession),
             None => Default::default(),
         };
         // Tags are checked, because nodes write them and terminals show them.
@@ -233,12 +282,15 @@ pub fn backups(
             shape,
             lineage,
             superseded: false,
+            rejected: false,
+            succession,
             earlier,
         });
     })?;
     backups.sort_by_key(|backup| backup.time);
     mark_superseded(&mut backups);
-    Ok((backups, corrupt))
+    let corrupt_rejection = rejections::mark(store, claim_dir, key, &mut backups)?;
+    Ok((backups, corrupt.or(corrupt_rejection)))
 }
 
 /// Passes each file of a directory to `found`, and returns the error of a corrupt one.
@@ -286,27 +338,12 @@ pub fn in_parallel<T: Sync, U: Send>(items: &[T], map: impl Fn(&T) -> U + Sync) 
     })
 }
 
-/// Returns the backup whose ID starts with `id`, or else the latest. There is no latest among the backups of several volumes, because
-/// the newer claim of that name may be an empty replacement. Times decide only between backups whose lineages do not.
-pub fn choose<'a>(backups: &'a [Backup], id: Option<&str>) -> Result<&'a Backup, Error> {
-    let mut matching = backups
-        .iter()
-        .filter(|backup| id.is_none_or(|id| backup.id.starts_with(id)));
-    let latest = matching
-        .clone()
-        .max_by_key(|backup| (!backup.superseded, backup.time))
-        .ok_or(Error::NoBackup)?;
-    let is_proven =
-        latest.lineage.is_some() && matching.clone().filter(|backup| !backup.superseded).count() == 1;
-    match id {
-        Some(_) if matching.any(|other| other.id != latest.id) => Err(Error::Ambiguous("several backups")),
-        None if matching.any(|other| other.volume != latest.volume) => Err(Error::Ambiguous(
-            "the backups of several claims that had this name",
-        )),
-        // Either clock may be the wrong one, so the previous backup is no safer a choice.
-        None if !is_proven && latest.time.duration_since(Timestamp::now()) > MAX_CLOCK_SKEW => {
-            Err(Error::Future(format!("{}/snapshots/{}", latest.claim, latest.id)))
-        }
-        _ => Ok(latest),
+/// Returns the only backup whose ID starts with `id`.
+pub fn named<'a>(backups: &'a [Backup], id: &str) -> Result<&'a Backup, Error> {
+    let mut matching = backups.iter().filter(|backup| backup.id.starts_with(id));
+    let first = matching.next().ok_or(Error::NoBackup)?;
+    match matching.any(|other| other.id != first.id) {
+        true => Err(Error::Ambiguous),
+        false => Ok(first),
     }
 }

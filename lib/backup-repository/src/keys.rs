@@ -126,7 +126,7 @@ impl ClaimKey {
         (hex::encode(Sha256::digest(&self.file)), &self.file)
     }
 
-    /// Encrypts a lock.
+    /// Encrypts a lock or a record of rejections.
     pub(crate) fn seal(&self, record: &impl Serialize) -> Vec<u8> {
         let (nonce, text) = (rand::random::<[u8; NONCE_BYTES]>(), json!(record).to_string());
         let sealed =

@@ -3,6 +3,7 @@
 //! ```text
 //! BASE/skiff-backups.json    the marker: the repository's ID, and a check of its password
 //! BASE/NAMESPACE/CLAIM/      a restic repository with a key of its own
+//!     rejected/              the backups that recoveries have given up, which restic does not read
 //! ```
 //!
 //! Only servers and administrators see a [`Definition`]. A node gets a [`Grant`] for one claim, and a permit for each [`Operation`]. The
@@ -13,6 +14,7 @@ pub mod catalog;
 mod definition;
 mod keys;
 mod lock;
+pub mod rejections;
 pub mod s3;
 mod store;
 #[cfg(test)]
@@ -51,10 +53,6 @@ pub enum Error {
     Corrupt(String),
     #[error("{0} is corrupt; move that file out of the repository to go on without its backup")]
     UnreadableRecord(String),
-    #[error(
-        "the latest backup is dated in the future: correct this clock, name a backup, or move {0} out of the repository"
-    )]
-    Future(String),
     #[error("{0} is too large")]
     TooLarge(String),
     #[error("{action} {path:?}")]
@@ -89,8 +87,8 @@ pub enum Error {
     Denied(String),
     #[error("there is no such backup; see `skiff volume backups`")]
     NoBackup,
-    #[error("{0} match; choose one from `skiff volume backups`, as CLAIM@ID")]
-    Ambiguous(&'static str),
+    #[error("several backups match; choose one from `skiff volume backups`, as CLAIM@ID")]
+    Ambiguous,
     #[error("the list is incomplete, because it is too long: name a claim")]
     TooMany,
 }

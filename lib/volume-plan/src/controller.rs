@@ -1,12 +1,18 @@
 //! The controller's transitions. The caller chooses the nodes, and stops the pods.
 
 use skiff_protocol::volume::{
-    Answer, Cause, CopyKind, Fill, Handover, Id, Installed, MAX_ABANDONED, Phase, Placement, Report, Retired,
-    Standby, Status, Task,
+    Answer, Cause, CopyKind, Fill, Handover, Id, Installed, MAX_ABANDONED, Origin, Phase, Placement, Report,
+    Retired, Standby, Status, Task, VOLUME_ID,
 };
+
+use crate::inventory::{Inventory, Remedy, Sight, State};
 
 /// No move starts and no standby copy is added while this many retired copies wait for their nodes.
 const MAX_RETIRED: usize = 16;
+
+/// The most copies that rollbacks may set aside on a node. A report can list them all, and the placement can record that
+/// they were given up.
+const MAX_SET_ASIDE: usize = 48;
 
 /// The reason why a transition is not possible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -24,16 +30,28 @@ pub enum Refusal {
         "the copy {0} may have writes that this would lose; `skiff volume recover` compares all copies and backups, and its --from chooses one"
     )]
     MayLose(String),
+    #[error(
+        "the standby copy {0} has the writes that the last recovery gave up; `skiff volume recover` compares all \
+         copies and backups, and its --from chooses one"
+    )]
+    GivenUp(String),
     #[error("the volume is waiting for a choice among its copies; `skiff volume recover` shows them")]
     Disputed,
     #[error("node {0} has no such complete copy; see `skiff volume status`")]
     NoCopy(String),
+    #[error("the node is putting the new data in place already; `skiff volume recover --from` can undo that")]
+    Installing,
     #[error("the volume is not moving")]
     NotMoving,
     #[error(
         "{MAX_RETIRED} earlier copies of the volume are still to be removed; start or delete their nodes"
     )]
     TooManyRetired,
+    #[error(
+        "node {0} keeps {MAX_SET_ASIDE} copies of the volume that were set aside; `skiff volume list` there shows them, \
+         and `skiff volume delete` removes one"
+    )]
+    TooManySetAside(String),
 }
 
 /// Begins a move. `id` must be new.
@@ -68,11 +86,15 @@ pub fn start_move(
 /// Begins a failover to the newest standby copy, which may lose the later writes on the owner and nothing else.
 pub fn start_failover(status: &mut Status, id: Id, request: Option<Id>) -> Result<(), Refusal> {
     check_unfinished_move(status)?;
-    let candidates = status.choices();
-    let (standby, lost) = status.failover(&candidates).ok_or(Refusal::NoStandby)?;
+    let inventory = Inventory::of(status, Sight::Records);
+    let (standby, lost) = inventory.failover().ok_or(Refusal::NoStandby)?;
     if let Some(other) = lost.first() {
         return Err(Refusal::MayLose(other.name()));
     }
+    if standby.is_given_up {
+        return Err(Refusal::GivenUp(standby.name()));
+    }
+    let standby = standby.clone();
     start_takeover(status, id, (&standby.node, standby.id), request, &[])
 }
 
@@ -85,9 +107,10 @@ pub fn start_takeover(
     request: Option<Id>,
     abandons: &[Id],
 ) -> Result<(), Refusal> {
+    drop_dead_handover(status);
     check_unfinished_move(status)?;
-    if !status
-        .choices()
+    if !Inventory::of(status, Sight::Records)
+        .copies
         .iter()
         .any(|known| known.node == node && known.id == copy)
     {
@@ -111,6 +134,18 @@ pub fn start_takeover(
     Ok(())
 }
 
+/// Forgets a handover whose target is down. That node keeps whatever it has.
+fn drop_dead_handover(status: &mut Status) {
+    let placement = &mut status.placement;
+    if placement
+        .handover
+        .take_if(|handover| status.down.contains(&handover.to))
+        .is_some()
+    {
+        placement.abandoning.clear();
+    }
+}
+
 fn check_unfinished_move(status: &Status) -> Result<(), Refusal> {
     match &status.placement.handover {
         Some(handover) if reachable_step(status) >= Some(Step::Install) => {
@@ -120,11 +155,26 @@ fn check_unfinished_move(status: &Status) -> Result<(), Refusal> {
     }
 }
 
-/// Assigns the volume to a node, which is to fill it. A former owner is fenced.
-pub fn start_recovery(status: &mut Status, to: &str, fill: Fill, abandons: &[Id]) -> Result<(), Refusal> {
-    if let Some(handover) = &status.placement.handover {
-        return Err(Refusal::Moving(handover.to.clone()));
+/// Refuses to replace a healthy volume while its node keeps too many earlier ones. A real recovery is never refused.
+fn check_room_for_rollback(status: &Status) -> Result<(), Refusal> {
+    let copies = status.owner_report().and_then(|report| report.copies.as_ref());
+    let set_aside = copies
+        .into_iter()
+        .flatten()
+        .filter(|copy| copy.kind == CopyKind::Aside);
+    if set_aside.count() >= MAX_SET_ASIDE && is_intact(status) {
+        return Err(Refusal::TooManySetAside(status.owner.clone()));
     }
+    Ok(())
+}
+
+/// Assigns the volume to a node, which is to fill it. A former owner is fenced, and a move is cancelled
+/// as by [`start_takeover`].
+pub fn start_recovery(status: &mut Status, to: &str, fill: Fill, abandons: &[Id]) -> Result<(), Refusal> {
+    drop_dead_handover(status);
+    check_unfinished_move(status)?;
+    check_room_for_rollback(status)?;
+    cancel(status, "a recovery began").ok();
     abandon(status, abandons);
     if status.owner != to {
         change_owner(status, to.into(), fill.id, Cause::Fenced);
@@ -135,23 +185,77 @@ pub fn start_recovery(status: &mut Status, to: &str, fill: Fill, abandons: &[Id]
 
 /// Refuses a recovery from the latest backup if a reachable node has a copy that this backup is not known to continue.
 pub fn check_backup_is_newest(status: &Status) -> Result<(), Refusal> {
-    let candidates = status.choices();
-    let mut on_nodes = candidates
-        .iter()
-        .filter(|copy| copy.kind != CopyKind::Backup && !status.down.contains(&copy.node));
-    match (status.newest(&candidates), on_nodes.next()) {
-        (Some(newest), _) if newest.kind == CopyKind::Backup => Ok(()),
-        (Some(copy), _) | (None, Some(copy)) => Err(Refusal::MayLose(copy.name())),
-        (None, None) => Ok(()),
+    let inventory = Inventory::of(status, Sight::Records);
+    let mut copies = inventory.copies.iter();
+    let on_node = copies.find(|copy| copy.kind != CopyKind::Backup && inventory.is_reachable(copy));
+    match (inventory.verdict().remedy, on_node) {
+        (Remedy::Recover(newest), _) if newest.kind == CopyKind::Backup => Ok(()),
+        (Remedy::Recover(copy), _) | (_, Some(copy)) => Err(Refusal::MayLose(copy.name())),
+        (_, None) => Ok(()),
+    }
+}
+
+/// Whether the owner has reported a volume whose verdict is healthy.
+pub fn is_intact(status: &Status) -> bool {
+    let inventory = Inventory::of(status, Sight::Records);
+    inventory.volume().is_some() && inventory.verdict().state == State::Healthy
+}
+
+/// Fails if the owner is replacing its volume already, so that a cancellation would come too late.
+pub fn check_cancellable(status: &Status) -> Result<(), Refusal> {
+    let placement = &status.placement;
+    let (task, id) = match (&placement.handover, &placement.fill) {
+        (Some(handover), _) => (Task::Handover, handover.id),
+        (None, Some(fill)) => (Task::Fill, fill.id),
+        (None, None) => return Ok(()),
+    };
+    let is_installing = status
+        .owner_report()
+        .is_some_and(|report| report.installing == Some(id) && !report.failures.contains_key(&task));
+    if is_installing && !status.down.contains(&status.owner) {
+        return Err(Refusal::Installing);
+    }
+    Ok(())
+}
+
+/// Withdraws the order to recover the volume from a backup. The owner goes on with the volume that it has.
+pub fn cancel_recovery(status: &mut Status) {
+    status.placement.fill = None;
+    status.placement.abandoning.clear();
+}
+
+/// Ends a recovery that cannot succeed, if the owner still has the volume that it was to replace.
+fn end_failed_rollback(status: &mut Status) {
+    let Some((fill, report)) = status.placement.fill.as_ref().zip(status.owner_report()) else {
+        return;
+    };
+    let failure = report.failures.get(&Task::Fill);
+    let Some(failure) = failure.filter(|failure| failure.id == fill.id && failure.is_permanent) else {
+        return;
+    };
+    let has_volume = Inventory::of(status, Sight::Records).volume().is_some();
+    if fill.replaces && has_volume && !report.is_unreadable {
+        status.placement.answer = Some(Answer {
+            request: status.placement.handled,
+            is_success: false,
+            message: format!(
+                "The recovery failed, and the volume keeps its data: {}",
+                failure.message
+            ),
+            data_time: None,
+        });
+        cancel_recovery(status);
     }
 }
 
 /// Records what a failover or recovery that begins gives up: the later writes on the owner, and the IDs in `abandons`, which the user has
 /// named.
 fn abandon(status: &mut Status, abandons: &[Id]) {
+    // An unfinished recovery has given up the earlier owner's writes. Its own node may have a directory that no user was shown.
     let own = status
         .lineage()
-        .filter(|_| status.may_be_written())
+        .filter(|_| status.placement.fill.is_none())
+        .filter(|_| Inventory::of(status, Sight::Records).may_be_written())
         .map(|lineage| lineage.tenure);
     let abandoning = &mut status.placement.abandoning;
     for id in abandons.iter().copied().chain(own) {
@@ -159,6 +263,14 @@ fn abandon(status: &mut Status, abandons: &[Id]) {
             abandoning.push(id);
         }
     }
+}
+
+/// Records the volume that `node` has just installed as the content that a user has chosen.
+fn record_basis(status: &mut Status, node: &str) {
+    let copies = status.reports.get(node).and_then(|report| report.copies.as_ref());
+    let volume = copies.into_iter().flatten().find(|copy| copy.id == VOLUME_ID);
+    status.placement.is_basis_restored = false;
+    status.placement.basis = volume.and_then(|copy| Some(copy.content.as_ref()?.lineage.clone()));
 }
 
 fn confirm_abandonment(placement: &mut Placement) {
@@ -175,6 +287,13 @@ fn confirm_abandonment(placement: &mut Placement) {
 /// Withdraws the orders of a restored placement that may have been revoked since, and makes all reports stale. `id` must be new.
 pub fn restore(status: &mut Status, id: Id) -> Option<Handover> {
     status.placement.survey = Some(id);
+    // A node may read the placement before the controller has seen that the claim's retention is paused.
+    status.placement.settings.backup_keep.clear();
+    status.placement.is_basis_restored = status.placement.basis.is_some();
+    // A recovery may have been cancelled or undone since. If it was completed, the user is asked again.
+    if status.placement.fill.as_ref().is_some_and(|fill| fill.replaces) {
+        cancel_recovery(status);
+    }
     let withdrawn = status
         .placement
         .handover
@@ -260,9 +379,13 @@ pub fn advance(status: &mut Status, limit: Step) {
     if let Some(fill) = &status.placement.fill
         && installed(status, &status.owner, fill.id).is_some()
     {
+        if matches!(fill.origin, Origin::Backup { .. }) {
+            record_basis(status, &status.owner.clone());
+        }
         status.placement.fill = None;
         confirm_abandonment(&mut status.placement);
     }
+    end_failed_rollback(status);
     if status.is_disputed() && reachable_step(status) < Some(Step::Install) {
         cancel(status, &Refusal::Disputed.to_string()).ok();
     }
@@ -301,7 +424,7 @@ pub fn advance(status: &mut Status, limit: Step) {
 /// Retires the incoming and standby copies that the placement does not list, as after a restore. Their nodes keep any copy that is newer
 /// than the volume.
 fn retire_unassigned(status: &mut Status) {
-    if !status.is_intact() || !status.is_owner_current() || status.placement.handover.is_some() {
+    if !is_intact(status) || !status.is_owner_current() || status.placement.handover.is_some() {
         return;
     }
     let placement = &mut status.placement;
@@ -353,8 +476,12 @@ fn keep_holders(status: &mut Status) {
     status.placement.holders = holders;
 }
 
-/// Makes a node a member, because its inventory names the volume.
-pub fn add_holder(status: &mut Status, node: &str) {
+/// Makes a node a member, because its inventory names the volume. `id` must be new.
+pub fn add_holder(status: &mut Status, node: &str, id: Id) {
+    // The owner of a volume without a placement writes no report, so the volume gets one.
+    if status.placement == Placement::default() {
+        status.placement.scan = Some(id);
+    }
     if !status.nodes().contains(node) {
         status.placement.holders.push(node.into());
         status.placement.holders.sort_unstable();
@@ -415,6 +542,9 @@ fn switch(status: &mut Status) {
         data_time,
     });
     confirm_abandonment(&mut status.placement);
+    if standby.is_some() {
+        record_basis(status, &to);
+    }
     let cause = match seal {
         Some(seal) if standby.is_none() => Cause::Moved(seal),
         _ => Cause::Fenced,
@@ -423,8 +553,7 @@ fn switch(status: &mut Status) {
 }
 
 fn change_owner(status: &mut Status, to: String, id: Id, cause: Cause) {
-    // Only an owner inspects the backups. So the next owner must do that before its pods start, unless this owner has done so and found
-    // none.
+    // Only an owner inspects the backups, and one of release 0.4.0 lets its pods wait for that only in a survey.
     let mut found = status
         .owner_report()
         .into_iter()
@@ -438,6 +567,7 @@ fn change_owner(status: &mut Status, to: String, id: Id, cause: Cause) {
         status.placement.retired.push(Retired { id, node, cause });
     }
     status.placement.epoch += 1;
+    status.is_owner_deleted = false;
 }
 
 fn retire_standbys(status: &mut Status, is_ended: impl Fn(&Standby) -> bool) {

@@ -11,6 +11,7 @@
 //! its disk. No pod runs from `Stop` until the handover ends, so a handover can be abandoned at any step without a loss. A failover can
 //! install any copy that a node reports, and so is also how a user chooses among copies that have diverged.
 //!
+//! [`inventory`] has the only comparison of a claim's copies, and [`recovery`] turns its verdict into a request.
 //! [`summary`] derives from the same records what the commands and the dashboard show.
 //!
 //! [`skiff_protocol::volume`] defines the records and their terms: owner, epoch, placement, report, handover, seal, lineage and others.
@@ -18,7 +19,9 @@
 //! the volume. A *member* is a node that has a part in the volume, and a *holder* is a member that only stores a copy.
 
 pub mod controller;
+pub mod inventory;
 pub mod node;
+pub mod recovery;
 #[cfg(test)]
 mod simulation;
 pub mod summary;

@@ -16,7 +16,12 @@ fn held(kind: CopyKind, id: Id, lineage: &str) -> Vec<HeldCopy> {
         lineage,
         time: Default::default(),
     });
-    vec![HeldCopy { kind, id, content }]
+    vec![HeldCopy {
+        kind,
+        id,
+        content,
+        provenance: Default::default(),
+    }]
 }
 
 /// Returns a status in which `a` has the volume, and `b` a standby copy that no placement assigns to it.
@@ -102,7 +107,7 @@ fn an_unassigned_copy_is_retired_only_if_it_can_be_compared_with_a_reported_volu
 fn a_failover_from_an_unreadable_disk_gives_up_its_volume() {
     let mut status = status("7 0 7:9", "7 0 7:4");
     status.reports.get_mut("a").unwrap().is_unreadable = true;
-    assert!(!status.is_intact());
+    assert!(!controller::is_intact(&status));
     controller::start_takeover(&mut status, Id(6), ("b", STANDBY), None, &[]).unwrap();
     assert_eq!(status.placement.abandoning, [Id(7)]);
 }
@@ -125,4 +130,52 @@ fn no_copy_is_made_until_the_end_of_a_dispute_is_reported() {
         };
         assert_eq!(view.jobs().len(), usize::from(is_reported));
     }
+}
+
+#[test]
+fn only_the_rollback_of_a_healthy_volume_is_refused_for_too_many_earlier_ones() {
+    let copy = |kind: &str, id: u64| serde_json::json!({"kind": kind, "id": Id(id), "content": {"lineage": "7 0 7:1", "time": jiff::Timestamp::UNIX_EPOCH}});
+    for (set_aside, has_volume, is_refused) in [(47, true, false), (48, true, true), (48, false, false)] {
+        let volume = has_volume.then(|| copy("volume", 0));
+        let copies = Vec::from_iter((1..=set_aside).map(|id| copy("aside", id)).chain(volume));
+        let status = serde_json::json!({"owner": "a", "reports": {"a": {"copies": copies}}});
+        let fill = skiff_protocol::volume::Fill {
+            id: Id(99),
+            origin: skiff_protocol::volume::Origin::Backup {
+                claim: "c".into(),
+                backup: None,
+                repository: None,
+            },
+            replaces: true,
+        };
+        let result = controller::start_recovery(&mut serde_json::from_value(status).unwrap(), "a", fill, &[]);
+        assert_eq!(result.is_err(), is_refused, "{result:?}");
+    }
+}
+
+#[test]
+fn a_failover_does_not_undo_a_rollback() {
+    let mut status = Status {
+        owner: "a".into(),
+        ..Status::default()
+    };
+    controller::set_standby(&mut status, Some("b"), STANDBY);
+    let seal = serde_json::json!({"epoch": 0, "time": jiff::Timestamp::UNIX_EPOCH});
+    let of_standby = Report {
+        copies: Some(held(CopyKind::Standby, STANDBY, "7 0 7:9")),
+        sealed: [(STANDBY, serde_json::from_value(seal).unwrap())].into(),
+        ..Report::default()
+    };
+    status.reports.insert("b".into(), of_standby);
+    assert_eq!(
+        controller::start_failover(&mut status.clone(), Id(9), None),
+        Ok(())
+    );
+    status.placement.abandoned = vec![Id(7)];
+    status.placement.basis = Some("8 0 7:2".parse().unwrap());
+    let refused = controller::start_failover(&mut status, Id(9), None);
+    assert!(
+        matches!(refused, Err(controller::Refusal::GivenUp(_))),
+        "{refused:?}"
+    );
 }

@@ -9,17 +9,18 @@
 mod engine;
 mod worker;
 
-use std::{collections::BTreeMap, io, path::Path, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use skiff_backup_repository::{ACCESS_PATH, AccessRequest, Grant, Operation};
+use skiff_backup_repository::{ACCESS_PATH, AccessRequest, Grant, Operation, REPOSITORIES_PATH};
 use skiff_node_client::NodeContext;
 use skiff_protocol::{
     events::Severity,
-    volume::{Content, HeldCopy, Lineage},
+    volume::{Content, Lineage, Status},
 };
+use skiff_volume_plan::inventory::Backups;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout},
@@ -35,6 +36,30 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A job outlasts an outage of the servers up to this length.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long an inspection waits for the first sign of a repository. Pods may be waiting too.
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an inspection may take to list a repository that it has reached.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The volume that a job is for.
+#[derive(Clone, Copy)]
+pub struct Subject<'a> {
+    /// The node that owns the volume.
+    pub node: &'a Arc<NodeContext>,
+    /// The name of the PersistentVolume.
+    pub volume: &'a str,
+    /// The volume's records.
+    pub status: &'a Status,
+}
+
+/// The repository that an inspection reads.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Inspected {
+    /// The repository of this name.
+    Named(String),
+    /// The repository of the volume's settings, which must also be ready for a backup.
+    BeforeBackup,
+}
 
 /// A backup that is complete and verified.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -63,7 +88,7 @@ pub struct Restored {
     pub snapshot: String,
     /// The time of the data. The backup has every write before it.
     pub time: Timestamp,
-    /// The backup's lineage, if it belongs to the same volume.
+    /// The lineage that the restored files have in this volume, if the backup records one.
     pub lineage: Option<Lineage>,
 }
 
@@ -79,6 +104,12 @@ pub enum Error {
     Died(std::process::ExitStatus),
     #[error("the backup process made no progress for {STALL_TIMEOUT:?}")]
     Stalled,
+    #[error("it did not answer within {CONTACT_TIMEOUT:?}")]
+    Silent,
+    #[error("its backups could not be listed within {LISTING_TIMEOUT:?}")]
+    Slow,
+    #[error("a server of an earlier release gives no access to it")]
+    OldServer,
     #[error("{message}")]
     Failed { message: String, is_permanent: bool },
 }
@@ -96,44 +127,76 @@ impl Error {
     }
 }
 
-/// Returns the latest backups of a PersistentVolume that content with the lineage `own` does not continue.
+/// Returns the names of the repositories that may have backups of a volume's claim.
 ///
 /// # Errors
-/// Fails if the repository cannot be read. With `is_for_backup`, also fails if a backup would have to wait for a lock.
-pub async fn inspect(
-    node: &Arc<NodeContext>,
-    volume: &str,
-    own: Option<Lineage>,
-    is_for_backup: bool,
-) -> Result<Vec<HeldCopy>, Error> {
-    let task = Task::Inspect { own, is_for_backup };
-    Worker::start(node, volume, task, Path::new("/"), None)
-        .await?
-        .result(&|_, _| ())
-        .await
+/// Fails if no server answers.
+pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
+    let request = AccessRequest {
+        volume: subject.volume.into(),
+        is_backup: false,
+        repository: None,
+        operation: None,
+        checksum: None,
+    };
+    let mut names = match post(subject.node, REPOSITORIES_PATH, &request).await {
+        // A server of an earlier release lacks the path. It and any other server explain a refusal at the next request.
+        Err(Error::Failed { .. }) => Vec::new(),
+        names => names?,
+    };
+    let own = subject.status.placement.settings.backup_repository.clone();
+    names.extend(own.filter(|own| !names.contains(own)));
+    Ok(names)
 }
 
-/// Backs up `tree`, which must not change meanwhile, as a state of a PersistentVolume. Then expires the backups beyond `keep` that this one
-/// continues; if that fails, the claim only gets an event. `rate` is in bytes per second.
+/// Returns the latest backups of a volume's claim in one repository. Also records there which of them a user has given
+/// up; if that fails, the next inspection tries again.
+///
+/// # Errors
+/// Fails if the repository cannot be read. Before a backup, also fails if that would have to wait for a lock.
+pub async fn inspect(subject: Subject<'_>, inspected: Inspected) -> Result<Backups, Error> {
+    let of_settings = subject.status.placement.settings.backup_repository.as_ref();
+    let is_other = matches!(&inspected, Inspected::Named(name) if Some(name) != of_settings);
+    let is_awaited = matches!(inspected, Inspected::Named(_));
+    let mut worker = Worker::start(subject, Task::Inspect(inspected), Path::new("/"), None).await?;
+    if is_other && worker.job.grant.repository.is_none() {
+        return Err(Error::OldServer);
+    }
+    let contact_timeout = if is_awaited {
+        CONTACT_TIMEOUT
+    } else {
+        STALL_TIMEOUT
+    };
+    let listing_timeout = if is_awaited {
+        LISTING_TIMEOUT
+    } else {
+        STALL_TIMEOUT
+    };
+    let contact = timeout(contact_timeout, worker.result::<()>(&|_, _| ())).await;
+    contact.map_err(|_| Error::Silent)??;
+    let listed = timeout(listing_timeout, worker.result(&|_, _| ())).await;
+    let backups = listed.map_err(|_| Error::Slow)??;
+    let recorded = timeout(CONTACT_TIMEOUT, worker.result::<()>(&|_, _| ())).await;
+    if let Err(error) = recorded.unwrap_or(Err(Error::Silent)) {
+        tracing::warn!(
+            volume = subject.volume,
+            error = skiff_support::chain(&error),
+            "cannot record in the repository which backups were given up"
+        );
+    }
+    Ok(backups)
+}
+
+/// Backs up `tree`, which must not change meanwhile, as a state of a volume. Then expires the backups that this one
+/// continues, as the volume's settings say; if that fails, the claim only gets an event. `rate` is in bytes per second.
 pub async fn back_up(
-    node: &Arc<NodeContext>,
-    volume: &str,
+    subject: Subject<'_>,
     tree: &Path,
     content: Content,
-    keep: &BTreeMap<String, u16>,
     rate: Option<u64>,
 ) -> Result<Saved, Error> {
-    let mut worker = Worker::start(
-        node,
-        volume,
-        Task::BackUp {
-            content,
-            keep: keep.clone(),
-        },
-        tree,
-        rate,
-    )
-    .await?;
+    let keep = subject.status.placement.settings.backup_keep.clone();
+    let mut worker = Worker::start(subject, Task::BackUp { content, keep }, tree, rate).await?;
     let saved = worker.result(&|_, _| ()).await?;
     if let Err(error) = worker.result::<()>(&|_, _| ()).await {
         let Grant {
@@ -154,7 +217,9 @@ pub async fn back_up(
             "The backup succeeded, but old data was not removed: {}",
             skiff_support::chain(&error)
         );
-        node.events
+        subject
+            .node
+            .events
             .record(about, Severity::Warning, "BackupPruneFailed", message);
     }
     Ok(saved)
@@ -163,14 +228,13 @@ pub async fn back_up(
 /// Creates the directory `into` from a backup, or completes it if an earlier attempt has begun the same backup. The caller syncs the
 /// directory, or removes its parent. `progress` gets the bytes so far, and the total.
 pub async fn restore(
-    node: &Arc<NodeContext>,
-    volume: &str,
+    subject: Subject<'_>,
     backup: Selection,
     into: &Path,
     rate: Option<u64>,
     progress: &(dyn Fn(u64, u64) + Sync),
 ) -> Result<Restored, Error> {
-    Worker::start(node, volume, Task::Restore(backup), into, rate)
+    Worker::start(subject, Task::Restore(backup), into, rate)
         .await?
         .result(progress)
         .await
@@ -186,8 +250,7 @@ struct Worker<'a> {
 
 impl<'a> Worker<'a> {
     async fn start(
-        node: &'a NodeContext,
-        volume: &str,
+        Subject { node, volume, status }: Subject<'a>,
         task: Task,
         tree: &Path,
         rate: Option<u64>,
@@ -196,6 +259,7 @@ impl<'a> Worker<'a> {
         let job = Job {
             grant,
             volume: volume.into(),
+            status: status.clone(),
             task,
             tree: tree.into(),
             rate,
@@ -268,29 +332,36 @@ async fn ask<T: DeserializeOwned>(
     operation: Option<(String, Operation)>,
     checksum: Option<String>,
 ) -> Result<T, Error> {
-    let body = worker::line(&AccessRequest {
+    let request = AccessRequest {
         volume: volume.into(),
-        is_backup: matches!(
-            task,
-            Task::BackUp { .. }
-                | Task::Inspect {
-                    is_for_backup: true,
-                    ..
-                }
-        ),
+        is_backup: matches!(task, Task::BackUp { .. } | Task::Inspect(Inspected::BeforeBackup)),
+        repository: match task {
+            Task::Inspect(Inspected::Named(name)) => Some(name.clone()),
+            _ => None,
+        },
         operation,
         checksum,
-    })?;
+    };
+    post(node, ACCESS_PATH, &request).await
+}
+
+/// Posts a request to a server, and repeats it during an outage.
+async fn post<T: DeserializeOwned>(
+    node: &NodeContext,
+    path: &str,
+    request: &AccessRequest,
+) -> Result<T, Error> {
+    let body = worker::line(request)?;
     let start = Instant::now();
     loop {
-        let request = http::Request::post(ACCESS_PATH)
+        let request = http::Request::post(path)
             .body(body.clone())
             .map_err(io::Error::other)?;
         // The answer is read as text, because kube logs an answer that it cannot parse.
         let answer = timeout(REQUEST_TIMEOUT, node.client.request_text(request)).await;
         match answer.unwrap_or_else(|elapsed| Err(kube::Error::Service(elapsed.into()))) {
             Ok(text) => return Ok(serde_json::from_str(&text).map_err(io::Error::from)?),
-            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 409 | 422) => {
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404 | 409 | 422) => {
                 return Err(Error::Failed {
                     message: status.message,
                     is_permanent: status.code != 409,

@@ -18,11 +18,11 @@ use rustix::{process, thread};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use skiff_backup_repository::{Grant, Operation, Permits};
-use skiff_protocol::volume::{Content, Lineage};
+use skiff_protocol::volume::{Content, Status};
 use skiff_sys::process::exit;
 
 use crate::{
-    Selection,
+    Inspected, Selection,
     engine::{At as _, Engine, Error, prepare_restore},
 };
 
@@ -45,6 +45,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Job {
     pub grant: Grant,
     pub volume: String,
+    pub status: Status,
     pub task: Task,
     pub tree: OsString,
     pub rate: Option<u64>,
@@ -58,10 +59,8 @@ pub(crate) enum Task {
         keep: BTreeMap<String, u16>,
     },
     Restore(Selection),
-    Inspect {
-        own: Option<Lineage>,
-        is_for_backup: bool,
-    },
+    /// An inspection, which has three steps: reaching the repository, listing it, and recording the rejected backups.
+    Inspect(Inspected),
 }
 
 /// A line of the worker's output.
@@ -135,15 +134,21 @@ fn run(job: Job, permits: Permits) -> Result<(), Error> {
             send(&Message::Progress(bytes, total_bytes));
         }
     });
-    let engine = Engine::open(job.grant, job.volume, job.rate, permits, progress)?;
+    let engine = Engine::open(job.grant, job.volume, job.status, job.rate, permits, progress)?;
     // With relative paths, a restore takes paths as long as the backup did, and a dying worker cannot write to its successor's tree.
     let (tree, here) = (Path::new(&job.tree), Path::new("."));
     match job.task {
-        Task::Inspect { own, is_for_backup } => {
-            if is_for_backup {
+        Task::Inspect(inspected) => {
+            if matches!(inspected, Inspected::BeforeBackup) {
                 engine.prepare_backup()?;
             }
-            send(&Message::Done(json!(engine.other_backups(own.as_ref())?)));
+            send(&Message::Done(Value::Null));
+            let (latest, rejected) = engine.inspect()?;
+            send(&Message::Done(json!(latest)));
+            if let Some(rejected) = rejected {
+                engine.reject(rejected)?;
+            }
+            send(&Message::Done(Value::Null));
         }
         Task::BackUp { content, keep } => {
             env::set_current_dir(tree).at("open", tree)?;

@@ -12,7 +12,10 @@ use skiff_protocol::names::local_volume::NODE_LABEL;
 use skiff_protocol::volume::{Id, Lineage, Status, TRANSFER_RATE};
 use skiff_tasks::offload::Lane;
 use skiff_volume::{Volumes, local::Store};
-use tokio::sync::{Notify, OwnedMutexGuard, watch};
+use tokio::{
+    sync::{OwnedMutexGuard, watch},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -39,8 +42,8 @@ pub(crate) struct Context {
     pub floor: Box<dyn Fn() -> Floor + Send + Sync>,
     /// Tells each volume's worker whether this node is a member. A worker removes its own entry, so two never run at once.
     pub workers: Mutex<HashMap<String, watch::Sender<bool>>>,
-    /// Asks for a new inventory.
-    pub membership_changed: Notify,
+    /// When each repository last failed to answer an inspection.
+    pub silent_repositories: Mutex<HashMap<String, Instant>>,
     pub outgoing: Arc<Pacer>,
     pub incoming: Arc<Pacer>,
     pub slots: Slots,
@@ -65,7 +68,7 @@ impl Context {
             store: volumes.store(),
             floor,
             workers: Mutex::default(),
-            membership_changed: Notify::new(),
+            silent_repositories: Mutex::default(),
             outgoing: pacer(),
             incoming: pacer(),
             slots,
@@ -78,6 +81,13 @@ impl Context {
 
     pub fn control(&self) -> Arc<Control> {
         Arc::new(Control::above((self.floor)()))
+    }
+
+    /// Makes the worker of a volume run a round, if there is one.
+    pub fn wake(&self, volume: &str) {
+        if let Some(worker) = self.workers.lock().get(volume) {
+            worker.send_modify(|_| {});
+        }
     }
 
     pub fn api(&self) -> Api<PersistentVolume> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 use skiff_mirror::Replica;
 use skiff_protocol::volume::{Content, Id, Installed, Lineage, Seal, VOLUME_ID};
 use skiff_sys::tree;
-use skiff_volume::local::{CopyKind, Label, Role, Store, StoreError, Volume};
+use skiff_volume::local::{Label, Role, Scan, Store, StoreError, Subject, Volume};
 use skiff_volume_plan::node::{Change, Disk};
 
 use crate::error::Error;
@@ -14,57 +14,42 @@ pub(crate) fn checkpoint_dir(volume: &Volume) -> PathBuf {
     volume.dir().join("checkpoint")
 }
 
-/// Whether an owner may still be sending to this copy.
-fn is_updated(copy: &Volume) -> bool {
-    copy.copy_of().is_some_and(|(_, kind, _)| kind != CopyKind::Aside)
+/// Frees the checkpoint of a volume that was set aside.
+fn without_checkpoint(aside: Volume) -> Volume {
+    // A failure is ignored, because a checkpoint that stays only wastes space.
+    tree::remove(checkpoint_dir(&aside)).ok();
+    aside
 }
 
 /// A node's directories for one volume.
 pub(crate) struct Copies {
     pub disk: Disk,
-    name: String,
+    subject: Subject,
     volume: Option<Volume>,
     others: BTreeMap<Id, Volume>,
 }
 
 impl Copies {
-    /// Finds the volume and its copies in the store. See [`Volume::held`] for `role` and `epoch`.
-    pub fn find(store: &Store, name: &str, role: Role, epoch: u64) -> Result<Self, Error> {
-        let (volume, others) = store.copies(name)?;
-        let copies = volume
-            .iter()
-            .chain(others.values())
-            .map(|copy| copy.held(role, epoch));
-        let updated = others.iter().filter(|(_, copy)| is_updated(copy));
-        let disk = Disk {
-            copies: copies.collect::<Result<_, _>>()?,
-            sealed: updated
-                .filter_map(|(id, copy)| Some((*id, copy.label()?.seal)))
-                .collect(),
-            installed: volume.as_ref().map_or(Ok(None), Volume::installed)?,
-            closed: volume.as_ref().map_or(Ok(None), Volume::closed)?,
-        };
+    /// Finds the volume and its copies in the store. `is_new` says that this node is yet to create the volume.
+    ///
+    /// # Errors
+    /// Fails if one of them is another node's, or if none is found while a disk is not mounted.
+    pub fn find(store: &Store, subject: Subject, is_new: bool) -> Result<Self, Error> {
+        let scan = store.scan(&subject)?;
+        store.check_changeable(&scan)?;
+        let Scan { disk, volume, others } = scan;
+        if disk.copies.is_empty()
+            && !is_new
+            && let Some(unavailable) = store.unavailable()?.pop()
+        {
+            return Err(unavailable.into());
+        }
         Ok(Self {
             disk,
-            name: name.into(),
+            subject,
             volume,
             others,
         })
-    }
-
-    /// Hides the content of copies that were set aside while the volume belonged to a namespace other than that of `claim`.
-    pub fn without_strangers(mut self, claim: &str) -> Self {
-        let is_stranger = |copy: &Volume| {
-            let earlier = copy.info().unwrap_or_default().claim;
-            let namespaces = earlier.split_once('/').zip(claim.split_once('/'));
-            !is_updated(copy) && namespaces.is_some_and(|(earlier, current)| earlier.0 != current.0)
-        };
-        for copy in &mut self.disk.copies {
-            if copy.content.is_some() && self.others.get(&copy.id).is_some_and(is_stranger) {
-                copy.content = None;
-            }
-        }
-        self
     }
 
     /// Applies a change, and returns the volume if that was set aside.
@@ -89,11 +74,9 @@ impl Copies {
                 other(id)?.set_content(content.as_ref())?;
                 return Ok(Some(store.set_aside(other(id)?)?));
             }
-            Change::SetAside => {
-                let aside = store.set_aside(volume?)?;
-                // A failure is ignored, because a checkpoint that stays only wastes space.
-                tree::remove(checkpoint_dir(&aside)).ok();
-                return Ok(Some(aside));
+            Change::SetAside => return Ok(Some(without_checkpoint(store.set_aside(volume?)?))),
+            Change::InstallStaged => {
+                return Ok(store.install_staged(&self.subject.name)?.map(without_checkpoint));
             }
             Change::Install {
                 copy: VOLUME_ID,
@@ -106,14 +89,14 @@ impl Copies {
 
     fn install(&self, store: &Store, copy: &Volume, id: Id, epoch: u64) -> Result<(), Error> {
         // Opening a replica finishes its committed update, and locks out the next one.
-        let replica = if is_updated(copy) {
+        let replica = if copy.is_updated() {
             Some(Replica::open(copy.dir())?)
         } else {
             None
         };
-        let mut content = match (&replica, copy.copy_of()) {
-            (None, None) => self.disk.copy(VOLUME_ID).and_then(|copy| copy.content.clone()),
-            _ => copy.held(Role::Other, u64::MAX)?.content,
+        let mut content = match copy.name == self.subject.name {
+            true => self.disk.copy(VOLUME_ID).and_then(|copy| copy.content.clone()),
+            false => copy.held(Role::Other, u64::MAX)?.content,
         }
         .ok_or(Error::NoCopy)?;
         let label = replica
@@ -131,7 +114,14 @@ impl Copies {
             },
             |label| label.seal,
         );
-        let volume = store.install_copy(copy, &self.name, Installed { id, seal }, content)?;
+        if copy.volume_name() != self.subject.name {
+            store.reassign(copy, &self.subject.info)?;
+            content.lineage = content
+                .lineage
+                .in_other_volume()
+                .unwrap_or_else(|| Lineage::new(Id(rand::random())));
+        }
+        let volume = store.install_copy(copy, &self.subject.name, Installed { id, seal }, content)?;
         tree::remove(volume.dir().join("mirror")).ok();
         Ok(())
     }

@@ -40,8 +40,6 @@ pub(crate) enum Error {
         "{0} in the volume is a mount point, whose files would stay behind; move them into the volume and unmount it"
     )]
     MountPoint(String),
-    #[error("the source volume is still being filled, or waits for a choice among its copies")]
-    SourceBusy,
     #[error("the source volume no longer belongs to this namespace")]
     SourceRebound,
     #[error("this node has no complete copy of the volume")]
@@ -91,14 +89,18 @@ impl Error {
     }
 
     pub fn failure(&self, id: Id) -> Failure {
-        let message = skiff_support::chain(self)
-            .chars()
-            .take(MAX_MESSAGE_CHARS)
-            .collect();
         Failure {
             id,
-            message,
+            message: shortened(self),
             is_permanent: self.is_permanent(),
         }
     }
+}
+
+/// Returns the text of an error for a report.
+pub(crate) fn shortened(error: &(impl std::error::Error + 'static)) -> String {
+    skiff_support::chain(error)
+        .chars()
+        .take(MAX_MESSAGE_CHARS)
+        .collect()
 }

@@ -1,29 +1,42 @@
-//! Tells the controller which volumes have a directory on this node, although no placement makes the node their member.
+//! Tells the controller about the volumes for which this node has something to report, although no placement makes it
+//! their member: it has a directory of another node's volume, or its own volume is missing or has a second directory.
 //!
-//! The controller makes the node a member of each, and its worker then reports what the directory holds. The node takes its inventory at
-//! each start, when a restore asks for it, and when it joins or leaves a volume. An unchanged inventory is not written.
+//! The controller makes the node a member of each, and its worker then reports what the directories hold. The node takes
+//! its inventory at each start, when a restore asks for it, when it joins or leaves a volume, and when its directories
+//! change. An unchanged inventory is not written.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kube::{
     Api, ResourceExt as _,
     api::{ListParams, Patch, PatchParams},
+    core::PartialObjectMeta,
 };
 use serde_json::json;
-use skiff_protocol::names::local_volume::NODE_LABEL;
+use skiff_protocol::names::local_volume::{CREATED, NODE_LABEL};
 use skiff_protocol::volume::{INVENTORY, MEMBER_PREFIX, NODE_LINEAGE};
 use skiff_support::Backoff;
 use skiff_support::chain;
-use tokio::time::{sleep, timeout};
+use skiff_volume::local::Presence;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     context::{API_TIMEOUT, Context, unblock},
     error::Error,
 };
 
-/// The most names in an inventory, which keeps the annotation below 48 KiB.
-const MAX_NAMES: usize = 1000;
+/// The longest inventory, which leaves room for a Node's other annotations.
+const MAX_BYTES: usize = 48 << 10;
+/// The shortest time between two looks at the directories. Only a node that has volumes looks.
+const LOOK_PERIOD: Duration = Duration::from_secs(5);
+/// A node with many volumes looks less often: the period is at least this multiple of the last look's duration.
+const LOOK_BACKOFF: u32 = 200;
 /// The minimum time between two inventories, so that many changes share one.
 const SPACING: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
@@ -33,9 +46,10 @@ pub(crate) async fn keep(context: Arc<Context>) {
     let mut node = context.node.object.subscribe();
     let mut backoff = Backoff::new(SPACING / 4, LONGEST_RETRY);
     node.wait_for(Option::is_some).await.ok();
+    let mut seen = BTreeMap::new();
     loop {
-        let published = match publish(&context).await {
-            Ok(published) => published,
+        let (published, has_volumes) = match publish(&context, &mut seen).await {
+            Ok(outcome) => outcome,
             Err(error) => {
                 tracing::debug!(error = chain(&error), "cannot take the inventory of volumes");
                 sleep(backoff.next_delay()).await;
@@ -46,8 +60,27 @@ pub(crate) async fn keep(context: Arc<Context>) {
         sleep(SPACING).await;
         tokio::select! {
             _ = node.wait_for(|node| annotation(node.as_deref()) != published.as_ref()) => {}
-            () = context.membership_changed.notified() => {}
+            () = context.volumes.inventory_wanted().notified() => {}
+            () = changed(&context, &seen), if has_volumes => {}
         }
+    }
+}
+
+/// Resolves when the node's directories differ from `seen`.
+async fn changed(context: &Context, seen: &BTreeMap<String, Presence>) {
+    let mut pause = LOOK_PERIOD;
+    loop {
+        sleep(pause).await;
+        let began = Instant::now();
+        let store = context.store.clone();
+        // An error is logged by the next inventory, and by the workers of the volumes.
+        if unblock(move || store.presence())
+            .await
+            .is_ok_and(|present| present != *seen)
+        {
+            return;
+        }
+        pause = LOOK_PERIOD.max(began.elapsed() * LOOK_BACKOFF);
     }
 }
 
@@ -55,26 +88,71 @@ fn annotation(node: Option<&Node>) -> Option<&String> {
     node?.annotations().get(INVENTORY)
 }
 
-/// Takes the inventory, writes it to the Node if it has changed, and returns the annotation's value.
-async fn publish(context: &Context) -> Result<Option<String>, Error> {
+/// Takes the inventory, writes it to the Node if it has changed, and wakes the workers of the volumes whose
+/// directories differ from `seen`, which it updates. Returns the annotation's value, and whether the node has a part in
+/// any volume.
+async fn publish(
+    context: &Context,
+    seen: &mut BTreeMap<String, Presence>,
+) -> Result<(Option<String>, bool), Error> {
     // The Node is read before the lists, so that no restore falls between them and the write.
-    let (node, known) = (&context.node.name, context.node.object.borrow().clone());
+    let node = &context.node.name;
+    let known = context.node.object.borrow().clone();
+    // A directory is created after its PersistentVolume, and before that gets the annotation `CREATED`. So the strays are
+    // read before the objects, and the missing directories after them.
     let store = context.store.clone();
-    let mut names = unblock(move || store.own_names()).await.unwrap_or_else(|error| {
-        tracing::warn!(error = chain(&error), "cannot list this node's volumes");
-        BTreeSet::new()
-    });
-    // The memberships are listed even without any directory: the cluster may still count on a copy that a reinstallation has removed.
+    let mut strays = unblock(move || store.own_volumes())
+        .await
+        .unwrap_or_else(|error| {
+            tracing::warn!(error = chain(&error), "cannot list this node's volumes");
+            BTreeMap::new()
+        });
+    // The memberships are listed even without any directory: the cluster may still count on a copy that a reinstallation
+    // has removed.
     let memberships = list(context, &format!("{MEMBER_PREFIX}{node}")).await?;
-    names.retain(|name| !memberships.contains(name));
-    if !names.is_empty() {
-        let owned = list(context, &format!("{NODE_LABEL}={node}")).await?;
-        names.retain(|name| !owned.contains(name));
+    let owned = list(context, &format!("{NODE_LABEL}={node}")).await?;
+    let store = context.store.clone();
+    // A node that cannot list its directories names all its volumes, whose workers then report the error.
+    let present = unblock(move || store.presence()).await.unwrap_or_default();
+    for name in seen.keys().chain(present.keys()) {
+        if seen.get(name) != present.get(name) {
+            context.wake(name);
+        }
     }
-    if !memberships.is_empty() || !names.is_empty() {
+    *seen = present;
+
+    strays.retain(|name, _| !memberships.contains_key(name) && !owned.contains_key(name));
+    let is_in_doubt = |(name, volume): &(&String, &PartialObjectMeta<PersistentVolume>)| {
+        let directories = seen.get(*name).into_iter().flatten();
+        let is_plain = match Vec::from_iter(directories)[..] {
+            [] => !volume.annotations().contains_key(CREATED),
+            [(dir, has_files)] => *has_files && dir.ends_with(name),
+            _ => false,
+        };
+        !is_plain && !memberships.contains_key(*name) && volume.metadata.deletion_timestamp.is_none()
+    };
+    let in_doubt = BTreeSet::from_iter(owned.iter().filter(is_in_doubt).map(|(name, _)| name.clone()));
+    if !memberships.is_empty() || !strays.is_empty() || !in_doubt.is_empty() {
         context.volumes.has_placement().cancel();
     }
-    let value = (!names.is_empty()).then(|| Vec::from_iter(names.into_iter().take(MAX_NAMES)).join(" "));
+    // If there is no room for all strays, the latest come first.
+    let mut strays = Vec::from_iter(strays);
+    strays.sort_by_key(|(_, stray)| {
+        let succession = stray.as_ref().and_then(|stray| stray.namesake.succession);
+        Reverse(succession.map(|succession| succession.revision))
+    });
+    let described = strays
+        .iter()
+        .filter_map(|(_, stray)| Some(stray.as_ref()?.to_string()));
+    let names = in_doubt
+        .into_iter()
+        .chain(strays.iter().map(|(name, _)| name.clone()));
+    let mut bytes = 0;
+    let words = Vec::from_iter(names.chain(described).take_while(|word| {
+        bytes += word.len() + 1;
+        bytes <= MAX_BYTES
+    }));
+    let value = (!words.is_empty()).then(|| words.join(" "));
     if annotation(known.as_deref()) != value.as_ref() {
         // The patch also sets `NODE_LINEAGE`, because a restored Node may be from before this agent was upgraded.
         let version = known.and_then(|node| node.resource_version());
@@ -84,11 +162,20 @@ async fn publish(context: &Context) -> Result<Option<String>, Error> {
         let nodes: Api<Node> = Api::all(context.node.client.clone());
         timeout(API_TIMEOUT, nodes.patch(node, &PatchParams::default(), &patch)).await??;
     }
-    Ok(value)
+    Ok((
+        value,
+        !seen.is_empty() || !memberships.is_empty() || !owned.is_empty(),
+    ))
 }
 
-async fn list(context: &Context, selector: &str) -> Result<BTreeSet<String>, Error> {
+async fn list(
+    context: &Context,
+    selector: &str,
+) -> Result<BTreeMap<String, PartialObjectMeta<PersistentVolume>>, Error> {
     let params = ListParams::default().labels(selector);
     let listed = timeout(API_TIMEOUT, context.api().list_metadata(&params)).await??;
-    Ok(listed.iter().map(|volume| volume.name_any()).collect())
+    Ok(listed
+        .into_iter()
+        .map(|volume| (volume.name_any(), volume))
+        .collect())
 }

@@ -7,13 +7,10 @@ use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Replica};
-use skiff_protocol::volume::{
-    Backup, Candidate, Content, Id, Installed, Origin, Quiesce, Seal, Status, Verification,
-};
-use skiff_volume::local::{Label, Pinned, Staging, StoreError};
-use skiff_volume_backup::{Restored, Selection};
+use skiff_protocol::volume::{Backup, Content, Id, Installed, Origin, Quiesce, Seal, Status, Verification};
+use skiff_volume::local::{Label, Pinned, Staging};
+use skiff_volume_backup::{Restored, Selection, Subject};
 use skiff_volume_plan::node::Job;
-use tokio::time::timeout;
 use tracing::info;
 
 use crate::{
@@ -22,6 +19,7 @@ use crate::{
     disk::checkpoint_dir,
     error::Error,
     findings::Results,
+    inspection,
     offer::Offer,
     send::send,
     slots::Slot,
@@ -32,8 +30,6 @@ use crate::{
 const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The stall timeout of a final copy, which is shorter because pods are down.
 const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(180);
-/// The timeout of an inspection, for which pods may be waiting.
-const INSPECTION_TIMEOUT: Duration = Duration::from_secs(60);
 const SPACE_CHECK_PERIOD: Duration = Duration::from_millis(200);
 
 /// The fate of the files that an earlier attempt left in the staging directory.
@@ -91,9 +87,6 @@ impl Attempt {
             Job::Fill(id, origin) => self.fill(*id, origin).await?,
             Job::Backup(order) => self.back_up(*order).await?,
             Job::Verify(order) => self.verify(*order).await?,
-            Job::Inspect => {
-                timeout(INSPECTION_TIMEOUT, self.inspect()).await??;
-            }
         }
         Ok(())
     }
@@ -153,38 +146,27 @@ impl Attempt {
         Ok((pinned, replica, label))
     }
 
-    /// Looks for backups that the volume does not continue. Returns whether one of them keeps it from being used.
-    async fn inspect(&self) -> Result<bool, Error> {
-        let (name, is_for_backup) = (self.object.name_any(), self.job != Job::Inspect);
-        let own = self.context.lineage(name.clone()).await?;
-        let found =
-            skiff_volume_backup::inspect(&self.context.node, &name, own.clone(), is_for_backup).await?;
-        let mut others = found.iter().filter_map(|copy| Candidate::of("", copy));
-        let is_disputed = others.any(|other| {
-            own.as_ref()
-                .is_none_or(|own| !self.status.is_given_up(&other, own))
-        });
-        self.results.lock().other_backups = Some(found);
-        Ok(is_disputed)
+    fn subject<'a>(&'a self, volume: &'a str) -> Subject<'a> {
+        Subject {
+            node: &self.context.node,
+            volume,
+            status: &self.status,
+        }
     }
 
     async fn back_up(&self, order: Id) -> Result<(), Error> {
         // The repository is inspected first, so that no pod is paused for one that is locked or unreachable.
-        if self.inspect().await? {
-            return Err(StoreError::Disputed(self.object.name_any()).into());
-        }
+        let name = self.object.name_any();
+        inspection::refresh(&self.context, self.subject(&name)).await?;
+        self.context.volumes.check_healthy(&self.object).await?;
         let (pinned, _replica, Label { seal, lineage }) = self.checkpoint().await?;
         let (node, tree) = (&self.context.node, checkpoint_dir(&pinned.volume).join("data"));
         let content = Content {
             lineage: lineage.clone().ok_or(Error::NoCopy)?,
             time: seal.time,
         };
-        let (keep, rate) = (
-            &self.status.placement.settings.backup_keep,
-            context::rate_share(node),
-        );
-        let saved =
-            skiff_volume_backup::back_up(node, &pinned.volume.name, &tree, content, keep, rate).await?;
+        let rate = context::rate_share(node);
+        let saved = skiff_volume_backup::back_up(self.subject(&name), &tree, content, rate).await?;
         self.results.lock().backup = Some(Backup {
             order,
             snapshot: saved.snapshot,
@@ -199,7 +181,7 @@ impl Attempt {
     async fn verify(&self, order: Id) -> Result<(), Error> {
         let staging = self.stage(Leftovers::Clear).await?;
         let restored = self.restore(Selection::LatestOwn, &staging).await;
-        unblock(move || skiff_sys::tree::remove(&staging.dir).map_err(StoreError::Remove)).await?;
+        unblock(move || staging.remove()).await?;
         let snapshot = restored?.snapshot;
         self.results.lock().verified = Some(Verification {
             order,
@@ -225,7 +207,7 @@ impl Attempt {
         let (node, name, data) = (&self.context.node, self.object.name_any(), staging.data());
         let progress = |bytes, total_bytes| self.control.set_progress(bytes, total_bytes);
         tokio::select! {
-            restored = skiff_volume_backup::restore(node, &name, backup, &data, context::rate_share(node), &progress) => Ok(restored?),
+            restored = skiff_volume_backup::restore(self.subject(&name), backup, &data, context::rate_share(node), &progress) => Ok(restored?),
             error = self.shortage(staging) => Err(error),
         }
     }
@@ -253,21 +235,21 @@ impl Attempt {
         };
         // A pass that outlasted its pause may still run.
         self.control.cancel();
-        let (store, name, info) = (
-            self.context.store.clone(),
-            self.object.name_any(),
-            skiff_volume::info(&self.object),
-        );
+        let store = self.context.store.clone();
+        let info = skiff_volume::info(&self.object);
         unblock(move || {
-            let installed = filled.and_then(|(seal, content)| {
-                Ok(store.install_staged(&staging, &name, &info, Installed { id, seal }, content)?)
+            let sealed = filled.and_then(|(seal, content)| {
+                Ok(store.seal_staged(&staging, &info, Installed { id, seal }, content)?)
             });
             // The next attempt at a restore resumes with the staged files, unless they may be filling the disk.
-            if is_clone || installed.as_ref().err().is_none_or(Error::is_permanent) {
+            if sealed
+                .as_ref()
+                .is_err_and(|error| is_clone || error.is_permanent())
+            {
                 // If this removal fails, the next attempt or the deletion of the volume repeats it.
-                skiff_sys::tree::remove(&staging.dir).ok();
+                staging.remove().ok();
             }
-            installed
+            sealed
         })
         .await
     }
@@ -287,16 +269,13 @@ impl Attempt {
 
     async fn clone_volume(&self, source: &str, staging: &Staging) -> Result<Seal, Error> {
         let (object, status) = self.context.read(source).await?;
-        let is_waiting = status.is_disputed() || status.awaits_survey();
         let (mut placement, own) = (status.placement, &self.status.placement.settings);
         let namespace =
             |volume: &PersistentVolume| volume.spec.as_ref()?.claim_ref.as_ref()?.namespace.clone();
         if namespace(&object).is_none_or(|source| Some(source) != namespace(&self.object)) {
             return Err(Error::SourceRebound);
         }
-        if placement.fill.is_some() || is_waiting {
-            return Err(Error::SourceBusy);
-        }
+        self.context.volumes.check_healthy(&object).await?;
         if own.quiesce != Quiesce::default() {
             placement.settings.quiesce = own.quiesce;
         }

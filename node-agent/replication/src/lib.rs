@@ -2,8 +2,8 @@
 //!
 //! `skiff-volume-plan` decides, and this crate acts. The main path is in `worker.rs`, which runs one task for each volume of which this
 //! node is a member. A worker changes the disk (`disk.rs`), runs the owner's jobs (`jobs.rs`) and writes the node's report. Data leaves
-//! through `send.rs` and arrives through `receive.rs`. `inventory.rs` finds the volumes of which the node has a copy without being a
-//! member. The crate's terms:
+//! through `send.rs` and arrives through `receive.rs`. `inspection.rs` asks the repositories for backups, and `inventory.rs` finds
+//! the volumes about which the node has something to report without being a member. The crate's terms:
 //! - A *member* is a node that a volume's placement names, and the *owner* is the member that stores the volume.
 //! - An *offer* is the owner's request to send data, and a *reception* is the other node's side of that transfer.
 //! - A *checkpoint* is a local copy of a volume at one instant, which a standby copy or a backup is made from.
@@ -13,6 +13,7 @@ mod context;
 mod disk;
 mod error;
 mod findings;
+mod inspection;
 mod inventory;
 mod jobs;
 mod offer;
@@ -80,16 +81,16 @@ async fn follow(context: Arc<Context>) {
             Event::Init => unlisted = workers.keys().cloned().collect(),
             Event::InitDone => {
                 unlisted.iter().for_each(leave);
-                context.membership_changed.notify_one();
+                context.volumes.inventory_wanted().notify_one();
             }
             Event::Delete(volume) => {
                 leave(&volume.name_any());
-                context.membership_changed.notify_one();
+                context.volumes.inventory_wanted().notify_one();
             }
             Event::InitApply(volume) | Event::Apply(volume) => {
                 unlisted.remove(&volume.name_any());
                 let worker = workers.entry(volume.name_any()).or_insert_with_key(|name| {
-                    context.membership_changed.notify_one();
+                    context.volumes.inventory_wanted().notify_one();
                     let (sender, is_member) = watch::channel(true);
                     tokio::spawn(worker::run(Arc::clone(&context), name.clone(), is_member));
                     sender

@@ -8,7 +8,7 @@ use skiff_mirror::Replica;
 use skiff_protocol::volume::{Lineage, encode};
 use skiff_streaming::transfer::{Body, Caller, Handler, empty, json_response};
 use skiff_support::chain;
-use skiff_volume::local::{CopyKind, Info, Role};
+use skiff_volume::local::{CopyKind, Info};
 use skiff_volume_plan::node::{Acceptance, View};
 use tracing::{Instrument as _, debug, info_span};
 
@@ -40,11 +40,9 @@ impl Handler for Receiver {
 async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(CopyKind, Info)>, Error> {
     let (object, status) = context.read(&offer.volume).await?;
     context.volumes.has_placement().cancel();
-    let (store, name) = (context.store.clone(), offer.volume.clone());
-    let epoch = status.placement.epoch;
-    let disk = unblock(move || Copies::find(&store, &name, Role::Other, epoch))
-        .await?
-        .disk;
+    let store = context.store.clone();
+    let subject = skiff_volume::subject(&object, &status, &context.node.name);
+    let disk = unblock(move || Copies::find(&store, subject, false)).await?.disk;
     let view = View {
         node: &context.node.name,
         status: &status,
@@ -114,9 +112,7 @@ async fn receive(
         if let Err(error) = receiving.await {
             debug!(error = chain(&error), "a reception failed; its sender reports it");
         }
-        if let Some(worker) = context.workers.lock().get(&offer.volume) {
-            worker.send_modify(|_| {});
-        }
+        context.wake(&offer.volume);
     };
     tokio::spawn(reception.instrument(span));
     Ok(Response::new(body))

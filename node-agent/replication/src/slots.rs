@@ -25,7 +25,6 @@ impl Kind {
             Job::Fill(_, Origin::Volume(_)) => Self::Clone,
             Job::Standby(..) => Self::Standby,
             Job::Backup(_) | Job::Verify(_) | Job::Fill(_, Origin::Backup { .. }) => Self::Backup,
-            Job::Inspect => Self::Inspect,
         }
     }
 

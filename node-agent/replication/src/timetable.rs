@@ -81,11 +81,6 @@ impl Timetable {
         })
     }
 
-    /// Drops a job's entry, so that the job is due at once if it is wanted again.
-    pub fn forget(&mut self, job: &Job) {
-        self.entries.retain(|entry| entry.job != *job);
-    }
-
     pub fn wants(&self, job: &Job) -> bool {
         self.entries.iter().any(|entry| entry.job == *job)
     }
@@ -110,7 +105,7 @@ impl Timetable {
             (Job::Precopy(..), _) => backoff(100, 5),
             (Job::Standby(..), _) => backoff(1000, interval.as_secs().max(10)),
             (Job::Verify(_), Some(failure)) if failure.is_permanent => VERIFY_RETRY,
-            (Job::Fill(..) | Job::Backup(_) | Job::Verify(_) | Job::Inspect, _) => backoff(1000, 900),
+            (Job::Fill(..) | Job::Backup(_) | Job::Verify(_), _) => backoff(1000, 900),
         };
         entry.due = now + wait.max(pause * PAUSE_SPACING);
         entry.has_succeeded |= failure.is_none();
@@ -126,7 +121,6 @@ impl Timetable {
     pub fn failures(&self) -> impl Iterator<Item = (Task, Failure)> {
         self.entries
             .iter()
-            .filter(|entry| entry.job != Job::Inspect)
             .filter_map(|entry| Some((entry.job.task().0, entry.failure.clone()?.0)))
     }
 

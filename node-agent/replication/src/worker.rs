@@ -12,12 +12,12 @@ use kube::{
 use serde_json::json;
 use skiff_protocol::{
     events::Severity,
-    volume::{CopyKind, Id, Lineage, Progress, REPORT_PREFIX, Report, Seal, Status, Task, VOLUME_ID, encode},
+    volume::{Id, Lineage, Progress, REPORT_PREFIX, Report, Seal, Status, Task, VOLUME_ID, encode},
 };
 use skiff_streaming::transfer;
 use skiff_support::chain;
-use skiff_volume::local::{Role, StoreError};
-use skiff_volume_plan::node::{Change, Disk, Job, View};
+use skiff_volume::local::StoreError;
+use skiff_volume_plan::node::{Change, Disk, Job, View, unreadable_report};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
@@ -28,8 +28,9 @@ use tracing::{Instrument as _, debug, info, info_span, warn};
 use crate::{
     context::{API_TIMEOUT, Context, unblock},
     disk::Copies,
-    error::Error,
-    findings::{Findings, Occasion, shorten},
+    error::{Error, shortened},
+    findings::{Findings, shorten},
+    inspection::Inspector,
     jobs::Attempt,
     offer::Offer,
     send,
@@ -37,7 +38,7 @@ use crate::{
     timetable::Timetable,
 };
 
-/// The time between rounds when nothing happens. Such a round notices a copy that a user has deleted.
+/// The time between rounds when nothing happens.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
 /// How often the lineage of a disputed volume is read. An import can end the dispute, and a pod that has just started can have missed it.
 const LINEAGE_POLL: Duration = Duration::from_millis(200);
@@ -49,7 +50,6 @@ const HOLD_POLL: Duration = Duration::from_millis(25);
 
 struct Running {
     attempt: Arc<Attempt>,
-    occasion: Option<Occasion>,
     task: AbortOnDropHandle<Result<(), Error>>,
     progress: Option<Progress>,
     progress_due: Instant,
@@ -63,6 +63,7 @@ struct Worker {
     /// The slots that due jobs wait for.
     wanted: Vec<(Kind, String)>,
     findings: Findings,
+    inspector: Inspector,
     /// Whether a change waits for pods to release the volume.
     is_blocked: bool,
     /// While the volume is disputed, its lineage if it has one.
@@ -79,6 +80,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         running: None,
         wanted: Vec::new(),
         findings: Findings::default(),
+        inspector: Inspector::new(Arc::clone(&context), name.clone()),
         is_blocked: false,
         disputed: None,
         reminders: Vec::new(),
@@ -89,6 +91,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
             let mut workers = context.workers.lock();
             if !*is_member.borrow_and_update() {
                 workers.remove(&name);
+                worker.inspector.forget();
                 return;
             }
         }
@@ -105,6 +108,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         tokio::select! {
             _ = is_member.changed() => {}
             () = sleep_until(next) => {}
+            () = worker.inspector.ended() => {}
             taken = context.slots.take(&worker.wanted), if !worker.wanted.is_empty() => slot = Some(taken),
             () = released(&context, &name), if worker.is_blocked => {}
             Some(()) = OptionFuture::from(worker.disputed.take().map(|known| changed(&context, &name, known))) => {}
@@ -150,17 +154,16 @@ impl Worker {
         let node = context.node.name.as_str();
         if !status.nodes().contains(node) {
             self.running = None;
+            self.inspector.forget();
             return Ok(Instant::now() + IDLE_PERIOD);
         }
         let (is_owner, earlier) = (
             status.owner == node,
             status.reports.get(node).cloned().unwrap_or_default(),
         );
-        let (mut disk, failure) = self.change_disk(&object, &status).await;
-        match &mut disk {
-            Some(disk) if is_owner => disk.copies.extend(self.findings.other_backups(&earlier)),
-            _ if !is_owner => self.findings = Findings::default(),
-            _ => {}
+        let (disk, failure) = self.change_disk(&object, &status).await;
+        if !is_owner {
+            self.findings = Findings::default();
         }
         let is_deleted = skiff_volume::is_discarded(&object);
         let view = disk.as_ref().map(|disk| View {
@@ -169,33 +172,29 @@ impl Worker {
             disk,
             is_deleted,
         });
-        let mut report = view.map_or_else(|| unreadable(&earlier, &status), |view| view.report());
+        let mut report = match view {
+            Some(view) => view.report(),
+            None => {
+                let cause = failure.as_ref().map(|(_, error)| shortened(error));
+                unreadable_report(node, &status, cause.unwrap_or_default())
+            }
+        };
 
         // A job would delay the deletion of a released volume.
-        let is_released =
-            object.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Released");
+        let phase = object.status.as_ref().and_then(|status| status.phase.as_deref());
+        let is_released = phase == Some("Released");
+        let stops_pods = view.is_some_and(|view| view.stops_pods()) || (!is_owner && status.is_surveying);
         let view = view.filter(|_| is_owner && !is_released);
-        let occasion = view.and_then(|view| Occasion::of(&status, view.disk));
         let mut jobs = view.map(|view| view.jobs()).unwrap_or_default();
         jobs.retain(|job| !self.findings.has_done(job));
-        let has_other_backups = report
-            .copies
-            .iter()
-            .flatten()
-            .any(|copy| copy.kind == CopyKind::Backup);
-        if !self.findings.has_inspected(occasion.as_ref()) {
-            report.survey = earlier.survey;
-            jobs.retain(|job| job.task().0 == Task::Handover || !status.awaits_survey());
-            let moves = jobs.iter().filter(|job| job.task().0 == Task::Handover);
-            jobs.insert(moves.count(), Job::Inspect);
-        } else if occasion.is_some()
-            && self
-                .findings
-                .is_inspection_due(report.is_disputed && has_other_backups)
-        {
-            jobs.push(Job::Inspect);
+        // The repositories are closed to a volume without a claim, and the refusal must not count as its inspection.
+        let claimed = view.filter(|_| phase != Some("Available"));
+        self.inspector.follow(claimed, namespace_of(&object));
+        // A scan is answered once the repositories have been asked again too.
+        if self.inspector.is_running() {
+            report.scan = Some(earlier.scan.unwrap_or_default());
         }
-        let mut next = self.schedule(jobs, slot, &object, &status, occasion);
+        let mut next = self.schedule(jobs, slot, &object, &status);
         self.remind(&status);
 
         self.complete(&mut report, &earlier, &status);
@@ -203,11 +202,7 @@ impl Worker {
             .as_ref()
             .filter(|_| report.is_disputed)
             .map(|disk| disk.lineage(VOLUME_ID).cloned());
-        let is_outdated = match is_owner {
-            true => report.is_disputed || (self.is_blocked && status.placement.is_replacing()),
-            false => status.is_surveying,
-        };
-        if is_outdated {
+        if stops_pods {
             let (store, name) = (context.store.clone(), self.name.clone());
             report.pods_to_stop = unblock(move || store.holders(&name)).await?;
             report.pods_to_stop.sort_unstable();
@@ -249,19 +244,20 @@ impl Worker {
             self.context.preempt(&self.name, id).await;
         }
         loop {
-            let (store, name) = (self.context.store.clone(), self.name.clone());
+            let store = self.context.store.clone();
             let is_owner = status.owner == node;
-            let role = if is_owner { Role::Owner } else { Role::Other };
-            let (epoch, claim) = (placement.epoch, skiff_volume::info(object).claim);
-            let copies = match unblock(move || {
-                Ok(Copies::find(&store, &name, role, epoch)?.without_strangers(&claim))
-            })
-            .await
-            {
+            let subject = skiff_volume::subject(object, status, node);
+            let is_new = is_owner && status.is_unused;
+            let copies = match unblock(move || Copies::find(&store, subject, is_new)).await {
                 Ok(copies) => copies,
                 Err(error) => return (None, Some((None, error))),
             };
-            let (store, name, disk) = (self.context.store.clone(), self.name.clone(), copies.disk.clone());
+            let store = self.context.store.clone();
+            let name = self.name.clone();
+            let disk = Disk {
+                inspection: self.context.volumes.inspection(&self.name),
+                ..copies.disk.clone()
+            };
             let view = View {
                 node,
                 status,
@@ -337,7 +333,6 @@ impl Worker {
         mut slot: Option<Slot>,
         object: &PersistentVolume,
         status: &Status,
-        occasion: Option<Occasion>,
     ) -> Instant {
         let now = Instant::now();
         self.timetable.set(jobs, &status.placement.settings, now);
@@ -346,13 +341,9 @@ impl Worker {
             .take_if(|running| !self.timetable.wants(&running.attempt.job))
         {
             let results = std::mem::take(&mut *ended.attempt.results.lock());
-            self.findings.add(&ended.attempt.job, None, results);
+            self.findings.add(&ended.attempt.job, results);
         }
-        let namespace = object
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.claim_ref.as_ref()?.namespace.clone())
-            .unwrap_or_default();
+        let namespace = namespace_of(object).to_owned();
         for job in self
             .timetable
             .due(self.running.as_ref().map(|running| &running.attempt.job), now)
@@ -378,7 +369,6 @@ impl Worker {
             let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&attempt).run().instrument(span)));
             self.running = Some(Running {
                 attempt,
-                occasion,
                 task,
                 progress: None,
                 progress_due: now + PROGRESS_PERIOD,
@@ -409,10 +399,7 @@ impl Worker {
     }
 
     fn finish(&mut self, outcome: Result<(), Error>) {
-        let Some(Running {
-            attempt, occasion, ..
-        }) = self.running.take()
-        else {
+        let Some(Running { attempt, .. }) = self.running.take() else {
             return;
         };
         let (results, (task, id)) = (std::mem::take(&mut *attempt.results.lock()), attempt.job.task());
@@ -431,10 +418,7 @@ impl Worker {
             results.pause.unwrap_or_default(),
             Instant::now(),
         );
-        if attempt.job == Job::Inspect {
-            self.timetable.forget(&Job::Inspect);
-        }
-        self.findings.add(&attempt.job, occasion, results);
+        self.findings.add(&attempt.job, results);
     }
 
     /// Adds the state of the jobs to a report.
@@ -493,14 +477,11 @@ impl Worker {
     }
 }
 
-/// Returns the report of a node that cannot read its disk. Its copies may come back, so they still count.
-fn unreadable(earlier: &Report, status: &Status) -> Report {
-    Report {
-        copies: earlier.copies.clone(),
-        is_unreadable: true,
-        survey: status.placement.survey,
-        ..Report::default()
-    }
+fn namespace_of(object: &PersistentVolume) -> &str {
+    let claim = object.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
+    claim
+        .and_then(|claim| claim.namespace.as_deref())
+        .unwrap_or_default()
 }
 
 /// Returns a node's tasks with their IDs, or only the given one.

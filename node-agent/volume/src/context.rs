@@ -7,7 +7,8 @@ use skiff_host_paths::HostPaths;
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{Capacity, NodeDirs};
-use tokio::sync::OwnedMutexGuard;
+use skiff_volume_plan::node::Inspection;
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -51,6 +52,10 @@ pub(crate) struct Context {
     pub stats: Stats,
     /// Cancelled when a volume of this node first has a placement.
     pub has_placement: CancellationToken,
+    /// The latest inspection of each volume's repositories, by the volume's name.
+    pub inspections: watch::Sender<HashMap<String, Inspection>>,
+    /// Asks for a new inventory of the node's directories.
+    pub inventory_wanted: Notify,
     /// The lock of each volume. See [`Context::lock_holds`].
     pub hold_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }

@@ -89,9 +89,7 @@ pub enum Error {
     Moving(String, String),
     #[error("PersistentVolume {0:?} is still being filled from its data source")]
     Filling(String),
-    #[error(
-        "PersistentVolume {0:?} waits until the nodes have looked for newer copies, as they do after a restore"
-    )]
+    #[error("PersistentVolume {0:?} waits until the nodes have looked for newer copies and backups")]
     Surveying(String),
     #[error(transparent)]
     Nfs(#[from] crate::nfs::NfsError),

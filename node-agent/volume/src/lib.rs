@@ -50,6 +50,8 @@ use skiff_csi::Csi;
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
 use skiff_tasks::Tasks;
+use skiff_volume_plan::node::Inspection;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
@@ -65,7 +67,7 @@ pub use self::{
     nfs::{NfsError, check_nfs_servers},
     projected::Refresher,
     propagation::HostMounts,
-    provisioned::{info, is_discarded},
+    provisioned::{info, is_discarded, subject},
     remove::{remove, tear_down},
     setup::SetUpFailure,
 };
@@ -87,6 +89,8 @@ impl Volumes {
             exposed: Default::default(),
             mirrors: std::sync::Once::new(),
             has_placement: CancellationToken::new(),
+            inspections: Default::default(),
+            inventory_wanted: Default::default(),
             hold_locks: Default::default(),
             config,
             node,
@@ -141,6 +145,35 @@ impl Volumes {
             return Err(Error::NodeAffinity(kube::ResourceExt::name_any(volume)));
         }
         provisioned::open(&self.0, volume).await.map(drop)
+    }
+
+    /// Fails unless this node owns a provisioned volume, and the verdict on its claim is healthy.
+    pub async fn check_healthy(&self, volume: &PersistentVolume) -> Result<(), Error> {
+        if !provisioned::is_stored_on(volume, &self.0.node.name) {
+            return Err(Error::NodeAffinity(kube::ResourceExt::name_any(volume)));
+        }
+        provisioned::admit::await_verdict(&self.0, volume).await
+    }
+
+    /// Returns the latest inspection of a volume's repositories.
+    pub fn inspection(&self, volume: &str) -> Option<Inspection> {
+        self.0.inspections.borrow().get(volume).cloned()
+    }
+
+    /// Records or forgets the inspection that the pods of a volume wait for.
+    pub fn set_inspection(&self, volume: &str, inspection: Option<Inspection>) {
+        self.0.inspections.send_if_modified(|all| match inspection {
+            Some(inspection) => {
+                all.insert(volume.into(), inspection);
+                true
+            }
+            None => all.remove(volume).is_some(),
+        });
+    }
+
+    /// Returns the signal that asks for a new inventory of the node's directories.
+    pub fn inventory_wanted(&self) -> &Notify {
+        &self.0.inventory_wanted
     }
 
     /// Makes further pods wait with mounting a volume, until the result is dropped.

@@ -3,15 +3,10 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use jiff::Timestamp;
-use skiff_backup_repository::{
-    Definition, LIST_PATH, Location,
-    catalog::{Backup, Listing},
-    is_name,
-};
+use skiff_backup_repository::{Definition, LIST_PATH, Location, catalog::Listing};
 use skiff_protocol::volume::{Action, Task};
 use skiff_support::remedy;
-use skiff_volume_plan::summary::{dispute, failures, left_out};
+use skiff_volume_plan::summary::{failures, left_out};
 
 use super::{
     claim::{Claim, split},
@@ -117,36 +112,13 @@ pub async fn verify(api: &Connection, args: &ClaimArgs) -> Result<()> {
     .await
 }
 
-/// Fails if the owner has stopped working on the claim's backups, because they were turned off or the volume is disputed.
+/// Fails if the owner has stopped working on the claim's backups, because they were turned off or the volume is not usable.
 fn check_repository(claim: &Claim) -> Result<()> {
     ensure!(
         claim.status.placement.settings.backup_repository.is_some(),
         "backups of {claim} were turned off"
     );
-    match dispute(&claim.status, &claim.to_string(), Timestamp::now()) {
-        Some(problem) => bail!("{claim}: {}", problem.message),
-        None => Ok(()),
-    }
-}
-
-/// Returns all backups of a claim's volume, and none if it has no repository.
-pub async fn of_volume(api: &Connection, claim: &Claim) -> Result<Vec<Backup>> {
-    let Some(repository) = claim
-        .status
-        .placement
-        .settings
-        .backup_repository
-        .as_deref()
-        .filter(|name| is_name(name))
-    else {
-        return Ok(Vec::new());
-    };
-    let mut listing = find(api, repository, claim.namespace(), claim.name()).await?;
-    ensure_complete(&listing)?;
-    listing
-        .backups
-        .retain(|backup| backup.volume == claim.text("/spec/volumeName"));
-    Ok(listing.backups)
+    claim.check_data()
 }
 
 /// Asks a server for backups; an empty argument means all. If the server cannot read a repository's directory, an administrator reads it

@@ -12,6 +12,10 @@ use serde_json::{Value, json};
 use skiff_protocol::names::local_volume::PROVISIONER;
 use skiff_protocol::volume::{Action, Answer, Id, REQUEST, Request, Status, encode};
 use skiff_support::remedy;
+use skiff_volume_plan::{
+    inventory::{Inventory, Sight, State},
+    summary::advise,
+};
 
 use super::connection::{Connection, code};
 use crate::progress::Steps;
@@ -86,13 +90,30 @@ impl Claim {
             claim.is_bound(),
             "claim {claim} has no volume yet; it gets one with its first pod"
         );
-        // A claim that was bound to a retained volume names no provisioner, so the controller decides about it.
-        let provisioner = claim.annotation("volume.kubernetes.io/storage-provisioner");
         ensure!(
-            volume.starts_with("pvc-") && provisioner.is_none_or(|name| name == PROVISIONER),
+            claim.may_be_local(),
             "volume {volume} of claim {claim} was not provisioned by {PROVISIONER}, so skiff cannot move or copy it"
         );
         Ok(claim)
+    }
+
+    /// Whether the volume may be of the built-in provisioner. A claim that was bound to a retained volume names no
+    /// provisioner, so the controller decides about it.
+    pub fn may_be_local(&self) -> bool {
+        let provisioner = self.annotation("volume.kubernetes.io/storage-provisioner");
+        self.text("/spec/volumeName").starts_with("pvc-")
+            && provisioner.is_none_or(|name| name == PROVISIONER)
+    }
+
+    /// Fails with the verdict's advice if the records show that the claim's data cannot be used.
+    pub fn check_data(&self) -> Result<()> {
+        let inventory = Inventory::of(&self.status, Sight::Records);
+        match advise(&inventory, &self.to_string(), Timestamp::now()) {
+            Some(problem) if inventory.verdict().state != State::Unknown => {
+                bail!("{self}: {}", problem.message)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the string at a JSON pointer, or an empty one.

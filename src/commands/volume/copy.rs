@@ -46,6 +46,7 @@ pub async fn run(api: &Connection, args: &CopyArgs, kind: Kind) -> Result<()> {
     if let Some(activity) = Activity::of(&source.status) {
         bail!("{source} is {activity}; wait until that has ended");
     }
+    source.check_data()?;
     // The node cannot tell the default method from none, and would use the source's.
     ensure!(
         args.quiesce.as_deref() != Some("freeze")

@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use jiff::Timestamp;
-use skiff_protocol::volume::{Action, CopyKind, Phase, STANDBY, Task};
+use skiff_protocol::volume::{Action, Phase, STANDBY, Task};
 use skiff_support::remedy;
-use skiff_volume_plan::summary::{Activity, Summary, age, describe, failures};
-
-use super::{backups, claim::Claim, connection::Connection, interruptible};
-use crate::{
-    args::ClaimArgs,
-    output::{confirm_change, error_chain, printable, say},
-    progress::Steps,
+use skiff_volume_plan::{
+    inventory::{Inventory, Sight},
+    summary::{Activity, Summary, age, describe, failures},
 };
 
-/// How long a failover waits for the list of backups, which may have been on the machine that is lost.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+use super::{claim::Claim, connection::Connection, interruptible, sources};
+use crate::{
+    args::ClaimArgs,
+    output::{confirm_change, printable, say},
+    progress::Steps,
+};
 
 /// Moves a volume to the node `to`, or follows such a move if it has already begun.
 pub async fn move_to(api: &Connection, args: &ClaimArgs, to: &str) -> Result<()> {
@@ -96,8 +96,14 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
             printable(&standby.node),
             data_of(seal.time)
         );
-        check_standby_is_newest(api, &claim).await?;
-        for problem in Summary::of(status, &claim.to_string(), Timestamp::now()).problems {
+        let backups = sources::list_backups(api, &claim, sources::SHORT_LISTING).await;
+        let inventory = Inventory::of(status, Sight::Listing(&backups));
+        check_standby_is_newest(&inventory, &claim)?;
+        let problems = Summary::of(&inventory, &claim.to_string(), Timestamp::now()).problems;
+        // The owner's absence is the reason for the failover.
+        let is_owner_absent = inventory.unknown_node(&status.owner).is_some();
+        let is_news = |reason| !(is_owner_absent && matches!(reason, "VolumeNodeDown" | "VolumeMissing"));
+        for problem in problems.iter().filter(|problem| is_news(problem.reason)) {
             eprintln!("skiff: warning: {}", printable(&problem.message));
         }
         let question = format!(
@@ -134,31 +140,14 @@ pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<
 }
 
 /// Fails if a backup or another copy has writes that the standby copy lacks.
-async fn check_standby_is_newest(api: &Connection, claim: &Claim) -> Result<()> {
-    let (status, now) = (&claim.status, Timestamp::now());
-    let mut candidates = status.choices();
-    let listed = tokio::time::timeout(LISTING_TIMEOUT, backups::of_volume(api, claim)).await;
-    match listed.context("the repository does not answer").flatten() {
-        Ok(backups) => {
-            candidates.retain(|candidate| candidate.kind != CopyKind::Backup);
-            candidates.extend(
-                backups
-                    .iter()
-                    .filter(|backup| !backup.superseded)
-                    .map(|backup| backup.candidate()),
-            );
-        }
-        Err(error) => eprintln!(
-            "skiff: warning: the backups were not compared: {}",
-            printable(&error_chain(&error))
-        ),
-    }
-    let Some((standby, lost)) = status.failover(&candidates).filter(|(_, lost)| !lost.is_empty()) else {
+fn check_standby_is_newest(inventory: &Inventory<'_>, claim: &Claim) -> Result<()> {
+    let now = Timestamp::now();
+    let Some((standby, lost)) = inventory.failover().filter(|(_, lost)| !lost.is_empty()) else {
         return Ok(());
     };
     let lost = Vec::from_iter(
         lost.iter()
-            .map(|other| describe(status, other, Some(standby), now)),
+            .map(|other| describe(inventory, other, Some(standby), now)),
     );
     let recover = remedy!("volume recover {claim}");
     bail!(

@@ -11,6 +11,7 @@ mod local;
 mod recover;
 mod repository;
 mod restore;
+mod sources;
 mod status;
 
 use anyhow::{Result, anyhow, bail, ensure};

@@ -1,29 +1,40 @@
 //! `skiff volume recover` compares the copies and backups of existing claims, and makes the newest or the chosen one the volume.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
-use skiff_protocol::volume::{Action, Candidate, Choice, CopyKind, Status};
+use skiff_protocol::volume::{Action, Choice, CopyKind, Id, Relative, SourceKind};
 use skiff_support::remedy;
-use skiff_volume_plan::summary::describe;
+use skiff_volume_plan::{
+    inventory::{Backups, Inventory, Remedy, Sight},
+    recovery::{self, Plan, Refusal},
+    summary::{advise, describe, describe_relative, describe_unknown},
+};
 
 use super::{
-    backups,
     claim::{Claim, collection},
     connection::Connection,
     fill, handover, interruptible,
     restore::{data_of, items},
+    sources,
 };
 use crate::{
     args::RecoverVolumeArgs,
     output::{confirm_change, error_chain, printable, say},
 };
 
+/// The most claims whose sources are asked at once.
+const PARALLEL_CLAIMS: usize = 32;
+
 /// Recovers each volume that it can, and then fails if there were others.
 pub async fn run(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
     let claims = match &args.claim {
         Some(claim) => vec![Claim::find_bound(api, claim).await?],
-        None => claims_with_copies(api).await?,
+        None => local_claims(api).await?,
     };
+    if claims.is_empty() {
+        say!("no claim has a volume that skiff stores");
+    }
     let (total, mut failed) = (claims.len(), 0);
     let mut fail = |claim: &Claim, error: anyhow::Error| {
         let (name, text) = (format!("{claim}: "), printable(&error_chain(&error)));
@@ -32,8 +43,13 @@ pub async fn run(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
         failed += 1;
     };
     let (mut planned, mut ordered) = (Vec::new(), Vec::new());
-    for mut claim in claims {
-        match plan(api, &mut claim, args).await {
+    let ask = async |mut claim: Claim| {
+        let answers = ask_sources(api, &mut claim).await;
+        (claim, answers)
+    };
+    let mut asked = std::pin::pin!(stream::iter(claims).map(ask).buffered(PARALLEL_CLAIMS));
+    while let Some((claim, answers)) = asked.next().await {
+        match answers.and_then(|(backups, scan)| plan(&claim, Sight::Scan(&backups, scan), args)) {
             Ok(Some(action)) => planned.push((claim, action)),
             Ok(None) => {}
             Err(error) => fail(&claim, error),
@@ -79,173 +95,106 @@ fn is_takeover(action: &Action) -> bool {
     )
 }
 
-async fn claims_with_copies(api: &Connection) -> Result<Vec<Claim>> {
+/// Returns the claims that are bound to a volume of the built-in provisioner.
+async fn local_claims(api: &Connection) -> Result<Vec<Claim>> {
     let path = api
         .given_namespace
         .as_deref()
         .map_or("/api/v1/persistentvolumeclaims".into(), collection);
     let listed = api.get(&path).await.context("list the claims")?;
     let claims = items(&listed["items"]).cloned().map(Claim::new);
-    let claims =
-        claims.filter(|claim| claim.is_bound() && claim.text("/metadata/deletionTimestamp").is_empty());
-    let (with, without): (Vec<_>, _) = claims.partition(|claim| has_copies(&claim.status));
-    for claim in without {
-        eprintln!(
-            "skiff: warning: {claim} has no backup repository and no other known copy, and is left out"
-        );
-    }
-    ensure!(
-        !with.is_empty(),
-        "no claim has a backup repository or another copy"
-    );
-    Ok(with)
+    let is_live = |claim: &Claim| claim.is_bound() && claim.text("/metadata/deletionTimestamp").is_empty();
+    Ok(claims.filter(is_live).filter(Claim::may_be_local).collect())
 }
 
-fn has_copies(status: &Status) -> bool {
-    status.placement.settings.backup_repository.is_some() || status.nodes().len() > 1 || status.is_disputed()
-}
-
-/// Prints the candidates of a claim, and returns the request that uses the right one. `None` if the volume needs no recovery.
-async fn plan(api: &Connection, claim: &mut Claim, args: &RecoverVolumeArgs) -> Result<Option<Action>> {
+/// Lists the backups, and then asks the owner. In that order, the owner's answer covers all backups that it has taken.
+async fn ask_sources(api: &Connection, claim: &mut Claim) -> Result<(Backups, Id)> {
     claim.await_survey(api).await?;
-    let (status, from) = (&claim.status, args.from.as_deref());
-    let (owner, is_ready) = (printable(&status.owner), !status.down.contains(&status.owner));
-    let from_latest = Action::Recover {
-        node: args.on.clone(),
-    };
-    if from.is_none() && status.placement.fill.is_some() {
-        say!("{claim} on {owner}: its unfinished restore starts again");
-        return Ok(Some(from_latest));
-    }
-    if from.is_none() && is_ready && status.is_intact() {
-        say!("{claim} on {owner}: the node has its data, and no copy is known to be newer; nothing changes");
-        return Ok(None);
-    }
-    let (candidates, earlier) = candidates(api, claim, from).await?;
-    let chosen = match from {
-        Some(name) => find(&candidates, name),
-        None => status.newest(&candidates),
-    };
+    let backups = sources::list_backups(api, claim, sources::FULL_LISTING).await;
+    Ok((backups, sources::scan(api, claim).await?))
+}
+
+/// Prints the inventory of a claim, and returns the request that uses the right copy. `None` if the volume needs no
+/// recovery.
+fn plan(claim: &Claim, sight: Sight<'_>, args: &RecoverVolumeArgs) -> Result<Option<Action>> {
+    let inventory = Inventory::of(&claim.status, sight);
+    let owner = printable(&claim.status.owner);
     let now = Timestamp::now();
-    let show = |other: &Candidate| printable(&describe(status, other, chosen, now));
-    let Some(chosen) = chosen else {
-        // A recovery without a source would only fence the owner, which may have the last copy.
-        let is_reachable = |copy: &Candidate| !status.down.contains(&copy.node);
-        ensure!(
-            !candidates.is_empty(),
-            "its volume has no backup and no other copy; see {}",
-            remedy!("volume backups")
-        );
-        say!("{claim} on {owner} has these copies:");
-        candidates.iter().for_each(|copy| say!("  {}", show(copy)));
-        ensure!(
-            from.is_none(),
-            "--from must name exactly one of them, or a backup as @ID"
-        );
-        ensure!(
-            candidates.iter().any(is_reachable),
-            "none is within reach; start one of these nodes"
-        );
-        bail!(
-            "none is known to have every write of the others; choose one with {}",
-            remedy!("volume recover {claim} --from COPY")
-        );
-    };
-    ensure!(
-        !status.down.contains(&chosen.node),
-        "node {} is not ready",
-        chosen.node
-    );
-    say!("{claim} on {owner}: using {}", show(chosen));
-    for other in candidates.iter().filter(|other| *other != chosen) {
-        say!("  not {}", show(other));
-    }
-    if from.is_none() && is_ready && !status.reports_copies(&status.owner) {
-        say!("  {owner} has not reported its copies; if it has the volume, that stays as it is");
-        return Ok(Some(from_latest));
-    }
-    let choice = match chosen.kind {
-        CopyKind::Backup => Choice::Backup {
-            id: chosen.id,
-            node: args.on.clone(),
-        },
-        _ => Choice::Copy {
-            node: chosen.node.clone(),
-            id: chosen.id,
-        },
-    };
-    if chosen.kind != CopyKind::Backup && args.on.as_ref().is_some_and(|node| *node != chosen.node) {
-        eprintln!(
-            "skiff: warning: --on places only backups; {} can move {claim} afterwards",
-            remedy!("volume move")
-        );
-    }
-    let abandons = status.abandoned_by(
-        chosen,
-        &[candidates.clone(), status.candidates(), earlier].concat(),
-    );
-    Ok(Some(Action::Choose { choice, abandons }))
-}
-
-/// Returns the copies on nodes, the latest backups and the backup that `from` names. The second list has all other backups.
-async fn candidates(
-    api: &Connection,
-    claim: &Claim,
-    from: Option<&str>,
-) -> Result<(Vec<Candidate>, Vec<Candidate>)> {
-    let mut earlier = Vec::new();
-    let mut candidates = claim.status.choices();
-    let wanted = from
-        .and_then(|name| name.strip_prefix('@'))
-        .filter(|id| !id.is_empty());
-    match backups::of_volume(api, claim).await {
-        Ok(backups) => {
-            // The repository's list replaces the backups that nodes remember.
-            candidates.retain(|candidate| candidate.kind != CopyKind::Backup);
-            for backup in backups.iter().rev() {
-                let is_shown =
-                    !backup.superseded || wanted.is_some_and(|wanted| backup.id.starts_with(wanted));
-                match is_shown {
-                    true => candidates.push(backup.candidate()),
-                    false => earlier.push(backup.candidate()),
-                }
-            }
-        }
-        Err(error) if from.is_some() && wanted.is_none() => {
-            eprintln!(
-                "skiff: warning: the backups of {claim} were not compared: {}",
-                printable(&error_chain(&error))
-            );
-        }
-        Err(error) => {
-            let copies = candidates
-                .iter()
-                .filter(|copy| copy.kind != CopyKind::Backup && !claim.status.down.contains(&copy.node));
-            let remedy = copies
-                .map(|copy| format!("; `--from {}` uses that copy without them", copy.name()))
-                .next();
-            return Err(error.context(format!(
-                "cannot compare its backups{}",
-                remedy.unwrap_or_default()
-            )));
-        }
-    }
-    Ok((candidates, earlier))
-}
-
-/// Returns the only candidate with this name. An ID may have any length.
-fn find<'a>(candidates: &'a [Candidate], name: &str) -> Option<&'a Candidate> {
-    let mut matching = candidates
+    for source in inventory
+        .unknown
         .iter()
-        .filter(|copy| match (copy.kind, name.split_once(['/', '@'])) {
-            (CopyKind::Volume, _) => copy.node == name,
-            (_, Some((node, id))) => {
-                let start = id.get(..16).unwrap_or(id);
-                node == copy.node && !start.is_empty() && copy.id.to_string().starts_with(start)
+        .filter(|source| source.kind != SourceKind::Node)
+    {
+        let cause = printable(&describe_unknown(source));
+        eprintln!("skiff: warning: some copies of {claim} were not compared, because {cause}");
+    }
+    let show = |copy, other| printable(&describe(&inventory, copy, other, now));
+    let relatives = claim.status.relatives.iter();
+    let relatives = relatives.map(|relative| {
+        (
+            relative,
+            printable(&describe_relative(relative, &claim.to_string())),
+        )
+    });
+    match recovery::plan(&inventory, args.from.as_deref(), args.on.as_deref()) {
+        Ok(Plan::Nothing) => {
+            match inventory.volume() {
+                Some(_) => say!(
+                    "{claim} on {owner}: the node has its data, and no copy is known to be newer; nothing changes"
+                ),
+                None => say!("{claim} on {owner}: no pod has used it yet; nothing changes"),
             }
-            (_, None) => false,
-        });
-    matching.next().filter(|_| matching.next().is_none())
+            for copy in inventory.copies.iter().filter(|copy| copy.is_unrelated) {
+                say!("  `--from` could choose {}", show(copy, None));
+            }
+            for (_, text) in relatives.filter(|(relative, _)| matches!(relative, Relative::Volume { .. })) {
+                say!("  there is also {text}");
+            }
+            Ok(None)
+        }
+        Ok(Plan::Resume(action)) => {
+            say!("{claim} on {owner}: its unfinished restore starts again");
+            Ok(Some(action))
+        }
+        Ok(Plan::KeepOrRestore(action)) => {
+            say!("{claim} on {owner}: using its latest backup");
+            say!("  {owner} has not reported its copies; if it has the volume, that stays as it is");
+            Ok(Some(action))
+        }
+        Ok(Plan::Use(chosen, action)) => {
+            say!("{claim} on {owner}: using {}", show(chosen, Some(chosen)));
+            for other in inventory.copies.iter().filter(|other| *other != chosen) {
+                say!("  not {}", show(other, Some(chosen)));
+            }
+            for (_, text) in relatives.filter(|(relative, _)| !matches!(relative, Relative::Backup(_))) {
+                say!("  not {text}");
+            }
+            if chosen.kind != CopyKind::Backup && args.on.as_ref().is_some_and(|node| *node != chosen.node) {
+                eprintln!(
+                    "skiff: warning: --on places only backups; {} can move {claim} afterwards",
+                    remedy!("volume move")
+                );
+            }
+            Ok(Some(action))
+        }
+        Err(Refusal::OtherRemedy) => match advise(&inventory, &claim.to_string(), now) {
+            Some(problem) => bail!("{}", problem.message),
+            None if inventory.verdict().remedy == Remedy::Wait => {
+                bail!(
+                    "its nodes are still at work; see {}",
+                    remedy!("volume status {claim}")
+                )
+            }
+            None => bail!("node {owner} has not reported whether it has the data, and no backup is known"),
+        },
+        Err(refusal) => {
+            say!("{claim} on {owner} has these copies:");
+            for copy in &inventory.copies {
+                say!("  {}", show(copy, inventory.volume()));
+            }
+            Err(refusal.into())
+        }
+    }
 }
 
 async fn follow(api: &Connection, claim: &mut Claim, action: &Action, epoch: u64) -> Result<()> {
@@ -266,11 +215,12 @@ async fn follow(api: &Connection, claim: &mut Claim, action: &Action, epoch: u64
             .get(&claim.status.owner)
             .and_then(|report| report.installed);
         let installed = installed.filter(|installed| order.is_none_or(|id| id == installed.id));
-        let cancelled = || {
-            format!(
+        let cancelled = || match &claim.status.placement.answer {
+            Some(answer) if !answer.is_success => answer.message.clone(),
+            _ => format!(
                 "the recovery was cancelled or replaced; see {}",
                 remedy!("volume status {claim}")
-            )
+            ),
         };
         installed.with_context(cancelled)?.seal.time
     };
@@ -284,34 +234,4 @@ async fn follow(api: &Connection, claim: &mut Claim, action: &Action, epoch: u64
         _ => say!("recovered {claim} on {node}, with {}", data_of(time)),
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use skiff_protocol::volume::{Id, Lineage};
-
-    use super::*;
-
-    #[test]
-    fn every_name_that_is_shown_chooses_its_copy_and_no_other_text_chooses_one() {
-        let copy = |node: &str, kind, id| Candidate {
-            node: node.into(),
-            kind,
-            id: Id(id),
-            lineage: Lineage::new(Id(9)),
-            time: Timestamp::UNIX_EPOCH,
-        };
-        let all = [
-            copy("a", CopyKind::Volume, 0),
-            copy("a", CopyKind::Aside, 0xab << 56),
-            copy("a", CopyKind::Standby, 0xac << 56),
-            copy("", CopyKind::Backup, 0xab << 56),
-        ];
-        all.iter()
-            .for_each(|copy| assert_eq!(find(&all, &copy.name()), Some(copy)));
-        assert_eq!(find(&all, &format!("@ab{}", "0".repeat(62))), Some(&all[3]));
-        for name in ["", "@", "a/", "a/a", "b", "ab", "b/ab"] {
-            assert_eq!(find(&all, name), None, "{name}");
-        }
-    }
 }

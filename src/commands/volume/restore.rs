@@ -5,11 +5,15 @@ use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_backup_repository::{
-    catalog::{Shape, choose},
+    catalog::{Backup, Listing, Shape, named},
     is_name,
 };
-use skiff_protocol::volume::{BACKUP_REPOSITORY, RESTORE_FROM};
-use skiff_volume_plan::summary::{SELECTED_NODE, age};
+use skiff_protocol::volume::{BACKUP_REPOSITORY, RESTORE_FROM, Status};
+use skiff_support::remedy;
+use skiff_volume_plan::{
+    inventory::{Inventory, Scope, Sight},
+    summary::{SELECTED_NODE, age},
+};
 
 use super::{
     backups,
@@ -34,16 +38,21 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
     ensure!(is_name(name), "--to must name a claim in namespace {namespace}");
     let repository = args.repository.as_deref().unwrap_or_default();
     let listing = backups::find(api, repository, namespace, source).await?;
-    let backup = choose(&listing.backups, id);
-    if id.is_none() || backup.is_err() {
-        backups::ensure_complete(&listing)?;
-    }
-    let backup = backup.with_context(|| format!("restore {given}"))?;
-
     let original = match Claim::find(api, &format!("{namespace}/{source}")).await {
         Err(error) if code(&error) == Some(404) => None,
         found => Some(found?),
     };
+    let backup = choose(&listing, id, original.as_ref());
+    if id.is_none() || backup.is_err() {
+        backups::ensure_complete(&listing)?;
+    }
+    let backup = backup.with_context(|| format!("restore {given}"))?;
+    if let Some(existing) = original.as_ref().filter(|_| name == source) {
+        bail!(
+            "claim {existing} already exists; choose another name, or put the backup in its place with {}",
+            remedy!("volume recover {existing} --from @{:.8}", backup.id)
+        );
+    }
     let mut spec = match &original {
         Some(original) => fill::spec_like(original),
         None => spec_of(&backup.shape),
@@ -83,6 +92,40 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
     Ok(())
 }
 
+/// Returns the backup with this ID, or else the latest in the inventory of the claim that was backed up.
+fn choose<'a>(listing: &'a Listing, id: Option<&str>, original: Option<&Claim>) -> Result<&'a Backup> {
+    if let Some(id) = id {
+        return Ok(named(&listing.backups, id)?);
+    }
+    let no_records = Status::default();
+    let status = original.map_or(&no_records, |claim| &claim.status);
+    let backups = listing.held(original.map_or("", |claim| claim.text("/spec/volumeName")));
+    let inventory = Inventory::of(status, Sight::Listing(&backups));
+    ensure!(
+        !status.is_disputed() || inventory.volume().is_none() || inventory.backups().count() < 2,
+        "the claim's copies are in dispute; choose one from {}, as CLAIM@ID",
+        remedy!("volume backups")
+    );
+    let latest = inventory.latest_backup(Scope::Name, Timestamp::now())?;
+    if let Some(volume) = latest.namesake().filter(|_| original.is_some()) {
+        eprintln!(
+            "skiff: warning: the backup {} is not of the claim's present volume, but of {}, which had its name",
+            latest.name(),
+            printable(volume)
+        );
+    }
+    if let Some(later) = inventory
+        .backups()
+        .find(|other| other.is_given_up && other.continues(latest))
+    {
+        eprintln!(
+            "skiff: the later backup {} is not used, because a recovery gave it up",
+            later.name()
+        );
+    }
+    Ok(named(&listing.backups, &latest.id.to_string())?)
+}
+
 /// Returns the spec of a claim that no longer exists, without its class and size.
 fn spec_of(shape: &Shape) -> Value {
     let mut spec = json!({"accessModes": ["ReadWriteOnce"]});
@@ -112,11 +155,8 @@ async fn choose_node(
         Err(error) if code(&error) == Some(403) => return Ok(wanted.cloned()),
         nodes => nodes?,
     };
-    let is_ready = |node: &&Value| {
-        items(&node["status"]["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True")
-    };
     let usable = items(&nodes["items"])
-        .filter(is_ready)
+        .filter(|node| is_ready(node))
         .filter(|node| node["spec"]["unschedulable"] != true);
     let mut usable: Vec<_> = usable
         .filter_map(|node| node["metadata"]["name"].as_str().map(String::from))
@@ -127,6 +167,10 @@ async fn choose_node(
         None if usable.len() == 1 => usable.pop(),
         None => original.filter(|name| usable.contains(name)),
     })
+}
+
+pub fn is_ready(node: &Value) -> bool {
+    items(&node["status"]["conditions"]).any(|it| it["type"] == "Ready" && it["status"] == "True")
 }
 
 pub fn items(list: &Value) -> impl Iterator<Item = &Value> {

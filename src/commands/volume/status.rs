@@ -1,28 +1,41 @@
 //! `skiff volume status`, and the volumes' lines in `skiff status`.
 
 use anyhow::{Context as _, Result};
+use futures::{StreamExt as _, stream};
 use http::Request;
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skiff_protocol::names::local_volume::NODE_LABEL;
-use skiff_protocol::volume::Status;
-use skiff_volume_plan::summary::{Problem, Summary, age};
+use skiff_protocol::volume::{Relative, Status};
+use skiff_resources::local_volume::is_local;
+use skiff_volume_plan::{
+    inventory::{Inventory, Sight, State},
+    summary::{Problem, Summary, age, describe_relative},
+};
 
 use super::{
     claim::{Claim, collection},
-    connection::Connection,
-    restore::items,
+    connection::{Connection, code},
+    restore::{is_ready, items},
+    sources,
 };
 use crate::{
     args::Format,
-    output::{aligned, amount, printable, say},
+    output::{aligned, amount, error_chain, printable, say},
 };
 
-/// A claim with the state of its volume.
+/// The most claims whose backups are listed at once.
+const PARALLEL_LISTINGS: usize = 32;
+
+/// A claim with the state of its volume, or a volume that has no claim.
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Described {
+    /// `NAMESPACE/NAME`; empty for a volume without a claim.
     claim: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    former_claim: Option<String>,
     volume: String,
     phase: String,
     #[serde(flatten)]
@@ -30,32 +43,70 @@ pub struct Described {
 }
 
 impl Described {
-    fn of_claim(claim: Claim) -> Self {
+    fn of_claim(claim: &Claim, sight: Sight<'_>) -> Self {
+        let inventory = Inventory::of(&claim.status, sight);
         Self {
             claim: claim.to_string(),
+            former_claim: None,
             volume: claim.text("/spec/volumeName").into(),
             phase: claim.text("/status/phase").into(),
-            summary: Summary::of(&claim.status, &claim.to_string(), Timestamp::now()),
+            summary: Summary::of(&inventory, &claim.to_string(), Timestamp::now()),
         }
     }
 
-    fn of_volume(volume: &Value) -> Option<Self> {
-        let (metadata, claim) = (&volume["metadata"], &volume["spec"]["claimRef"]);
+    /// Describes a claim, and lists its backups if the owner cannot report them.
+    async fn with_backups(api: &Connection, claim: Claim) -> Self {
+        if !claim.status.down.contains(&claim.status.owner) {
+            return Self::of_claim(&claim, Sight::Records);
+        }
+        let backups = sources::list_backups(api, &claim, sources::SHORT_LISTING).await;
+        Self::of_claim(&claim, Sight::Listing(&backups))
+    }
+
+    /// Describes a PersistentVolume, if it is of the built-in provisioner. `nodes` is the list of all Nodes.
+    fn of_volume(volume: &Value, nodes: &Value) -> Option<Self> {
+        let metadata = &volume["metadata"];
+        if !is_local(volume) {
+            return None;
+        }
         let annotations = serde_json::from_value(metadata["annotations"].clone()).ok()?;
         let status = Status::of_volume(metadata["labels"][NODE_LABEL].as_str()?, &annotations);
         let invalid = status.as_ref().err().map(|error| Problem {
             reason: "InvalidRecord",
             message: error.to_string(),
         });
-        let claim = format!("{}/{}", claim["namespace"].as_str()?, claim["name"].as_str()?);
-        let mut summary = Summary::of(&status.unwrap_or_default(), &claim, Timestamp::now());
+        let mut status = status.unwrap_or_default();
+        if invalid.is_none() {
+            let node = |name: &str| items(&nodes["items"]).find(|node| node["metadata"]["name"] == name);
+            status.note_nodes(|name| node(name).map(is_ready));
+        }
+        let reference = &volume["spec"]["claimRef"];
+        let names = reference["namespace"].as_str().zip(reference["name"].as_str());
+        let claim = names.map(|(namespace, name)| format!("{namespace}/{name}"));
+        let inventory = Inventory::of(&status, Sight::Records);
+        let mut summary = Summary::of(&inventory, claim.as_deref().unwrap_or_default(), Timestamp::now());
         summary.problems.extend(invalid);
+        let phase = volume["status"]["phase"].as_str()?;
+        let has_claim = matches!(phase, "Bound" | "Pending");
+        if !has_claim {
+            // The remedies are commands for a claim, so only the state is told.
+            summary.problems = Vec::from_iter(unclaimed(&inventory));
+        }
         Some(Self {
-            claim,
+            claim: claim.clone().filter(|_| has_claim).unwrap_or_default(),
+            former_claim: claim.filter(|_| !has_claim),
             volume: metadata["name"].as_str()?.into(),
-            phase: volume["status"]["phase"].as_str()?.into(),
+            phase: phase.into(),
             summary,
         })
+    }
+
+    fn name(&self) -> &str {
+        if self.claim.is_empty() {
+            &self.volume
+        } else {
+            &self.claim
+        }
     }
 
     /// Returns a line for the work in progress, and one for each problem.
@@ -75,24 +126,42 @@ impl Described {
             .map(|problem| problem.message.clone());
         activity
             .chain(problems)
-            .map(|note| format!("{}: {note}", self.claim))
+            .map(|note| format!("{}: {note}", self.name()))
     }
 
     /// Returns a line for each copy that the volume does not use, unless a problem has named them.
     fn other_copies(&self) -> impl Iterator<Item = String> {
-        let is_named = self
-            .summary
-            .problems
-            .iter()
-            .any(|problem| matches!(problem.reason, "VolumeDisputed" | "VolumeMissing"));
+        let is_named = self.summary.problems.iter().any(|problem| {
+            matches!(
+                problem.reason,
+                "VolumeDisputed" | "VolumeMissing" | "VolumeNodeDown"
+            )
+        });
         let copies = self.summary.other_copies.iter().filter(move |_| !is_named);
-        copies.map(|copy| format!("{}: keeps {}", self.claim, copy.description))
+        let copies = copies.map(|copy| format!("keeps {}", copy.description));
+        let earlier = self
+            .summary
+            .relatives
+            .iter()
+            .filter(|it| matches!(it, Relative::Volume { .. }));
+        let earlier =
+            earlier.map(|volume| format!("there is also {}", describe_relative(volume, &self.claim)));
+        let former = self
+            .former_claim
+            .iter()
+            .map(|claim| format!("has no claim; it belonged to {claim}"));
+        former
+            .chain(copies)
+            .chain(earlier)
+            .map(|note| format!("{}: {note}", self.name()))
     }
 
     fn row(&self) -> [String; 6] {
         let (summary, now) = (&self.summary, Timestamp::now());
         let state = match &summary.activity {
             Some(activity) => format!("{:?}", activity.step),
+            None if summary.verdict == Some(State::Lost) => "Lost".into(),
+            None if self.claim.is_empty() => "Retained".into(),
             None if summary.is_snapshot => "Snapshot".into(),
             None => self.phase.clone(),
         };
@@ -101,7 +170,7 @@ impl Described {
             None => format!("{} (incomplete)", standby.node),
         });
         let cells = [
-            Some(self.claim.clone()),
+            Some(self.name().into()),
             Some(state),
             summary.node.clone(),
             standbys.reduce(|first, next| format!("{first}, {next}")),
@@ -115,6 +184,23 @@ impl Described {
     }
 }
 
+/// Returns the problem of a volume without a claim, if its data is gone or out of reach.
+fn unclaimed(inventory: &Inventory<'_>) -> Option<Problem> {
+    let owner = &inventory.status.owner;
+    let is_lost = inventory.verdict().state == State::Lost;
+    let message = match inventory.unknown_node(owner) {
+        Some(source) => format!("its data is on {owner}, which {}", source.cause),
+        None if is_lost => format!("its data is missing on {owner}"),
+        None => return None,
+    };
+    let reason = if is_lost {
+        "VolumeMissing"
+    } else {
+        "VolumeNodeDown"
+    };
+    Some(Problem { reason, message })
+}
+
 /// Prints one claim, or those of one or all namespaces.
 pub async fn run(
     api: &Connection,
@@ -122,8 +208,8 @@ pub async fn run(
     all_namespaces: bool,
     format: Option<Format>,
 ) -> Result<()> {
-    let claims: Vec<_> = match given {
-        Some(given) => vec![Described::of_claim(Claim::find(api, given).await?)],
+    let claims = match given {
+        Some(given) => vec![Claim::find(api, given).await?],
         None => {
             let path = if all_namespaces {
                 "/api/v1/persistentvolumeclaims".into()
@@ -131,13 +217,23 @@ pub async fn run(
                 collection(api.namespace())
             };
             let list = api.get(&path).await.context("list claims")?;
-            items(&list["items"])
-                .cloned()
-                .map(Claim::new)
-                .map(Described::of_claim)
-                .collect()
+            items(&list["items"]).cloned().map(Claim::new).collect()
         }
     };
+    let described = stream::iter(claims).map(|claim| Described::with_backups(api, claim));
+    let mut claims: Vec<_> = described.buffered(PARALLEL_LISTINGS).collect().await;
+    if all_namespaces {
+        match volumes(api.client()).await {
+            Ok(volumes) => claims.extend(volumes.into_iter().filter(|volume| volume.claim.is_empty())),
+            Err(error) if code(&error) == Some(403) => {
+                eprintln!(
+                    "skiff: warning: volumes without a claim are left out: {}",
+                    error_chain(&error)
+                );
+            }
+            Err(error) => return Err(error),
+        }
+    }
     let single = claims.first().filter(|_| given.is_some());
     if format == Some(Format::Json) {
         say!("{:#}", single.map_or_else(|| json!(claims), |claim| json!(claim)));
@@ -167,12 +263,32 @@ pub async fn run(
     Ok(())
 }
 
-/// Returns the bound volumes that have notes. Reads PersistentVolumes, because a tenant can edit the status on a claim.
+/// Describes the volumes of the built-in provisioner that are not being deleted.
+async fn volumes(client: &kube::Client) -> Result<Vec<Described>> {
+    let list = async |path: &str| {
+        anyhow::Ok(
+            client
+                .request::<Value>(Request::get(path).body(Vec::new())?)
+                .await?,
+        )
+    };
+    let volumes = list(&format!("/api/v1/persistentvolumes?labelSelector={NODE_LABEL}")).await;
+    let volumes = volumes.context("list PersistentVolumes")?;
+    if items(&volumes["items"]).next().is_none() {
+        return Ok(Vec::new());
+    }
+    let nodes = list("/api/v1/nodes").await.context("list Nodes")?;
+    let live = items(&volumes["items"]).filter(|volume| {
+        volume["metadata"]["deletionTimestamp"].is_null() || volume["status"]["phase"] == "Bound"
+    });
+    Ok(live
+        .filter_map(|volume| Described::of_volume(volume, &nodes))
+        .collect())
+}
+
+/// Returns the bound volumes that have notes. Reads PersistentVolumes, which also have the records that no claim shows.
 pub async fn noteworthy(client: &kube::Client) -> Result<Vec<Described>> {
-    let request =
-        Request::get(format!("/api/v1/persistentvolumes?labelSelector={NODE_LABEL}")).body(Vec::new())?;
-    let list: Value = client.request(request).await.context("list PersistentVolumes")?;
-    let mut volumes: Vec<_> = items(&list["items"]).filter_map(Described::of_volume).collect();
+    let mut volumes = volumes(client).await?;
     volumes.retain(|volume| volume.phase == "Bound" && volume.notes().next().is_some());
     volumes.sort_by(|a, b| a.claim.cmp(&b.claim));
     Ok(volumes)
@@ -188,6 +304,6 @@ mod tests {
     fn a_forged_status_cannot_control_the_terminal() {
         let status = json!({"owner": "a\x1b[2J\n\u{9b}\u{202e}b"}).to_string();
         let claim = Claim::new(json!({"metadata": {"annotations": {STATUS: status}}}));
-        assert_eq!(Described::of_claim(claim).row()[2], "a [2J   b");
+        assert_eq!(Described::of_claim(&claim, Sight::Records).row()[2], "a [2J   b");
     }
 }

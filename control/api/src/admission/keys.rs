@@ -49,6 +49,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/cluster-access",
             // These keys are settings and requests of claims. A repository lists the namespaces that may use it.
             "skiff.dev/volume-request",
+            "skiff.dev/volume-scan",
             "skiff.dev/snapshot",
             "skiff.dev/restore-from",
             "skiff.dev/follow-pod",
@@ -59,6 +60,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/backup-repository",
             "skiff.dev/backup-schedule",
             "skiff.dev/backup-keep",
+            "skiff.dev/backup-keep-paused",
             "skiff.dev/backup-verify-schedule",
             "skiff.dev/creation-id",
             // These keys are settings of Ingresses and Gateways, and the first also of Services. They count only for the hosts and
@@ -166,6 +168,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/directory-created",
             "skiff.dev/placement",
             "skiff.dev/placement-notes",
+            "skiff.dev/succession",
             "skiff.dev/volume-copies",
             "skiff.dev/volume-survey",
             "skiff.dev/drain",

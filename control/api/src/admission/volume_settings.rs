@@ -95,6 +95,16 @@ fn problem(object: &Value, key: &str, value: &str) -> Option<String> {
             Ok(Action::Choose { abandons, .. }) if abandons.len() > MAX_ABANDONED => {
                 Some(format!("must give up at most {MAX_ABANDONED} copies"))
             }
+            Ok(Action::Choose {
+                choice:
+                    Choice::Backup {
+                        repository: Some(name),
+                        ..
+                    },
+                ..
+            }) if !names::dns1123_subdomain(&name).is_empty() => {
+                Some("must have a valid repository name".into())
+            }
             Ok(
                 Action::Move(node)
                 | Action::Recover { node: Some(node) }

@@ -7,9 +7,10 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use skiff_auth::Attributes;
 use skiff_backup_repository::{
-    ACCESS_PATH, AccessRequest, Definition, Error, Grant, LIST_PATH, SECRET_NAMESPACE, SECRET_PREFIX,
+    ACCESS_PATH, AccessRequest, Definition, Error, Grant, LIST_PATH, Operation, REPOSITORIES_PATH,
+    SECRET_NAMESPACE, SECRET_PREFIX,
     catalog::{Listing, Shape},
-    is_name,
+    is_name, rejections,
 };
 use skiff_formats::json::text;
 use skiff_protocol::names::local_volume::NODE_LABEL;
@@ -34,7 +35,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(55);
 pub(crate) fn is_ours(info: &RequestInfo) -> bool {
     matches!(
         (info.verb, &*info.path),
-        ("post", ACCESS_PATH) | ("get", LIST_PATH)
+        ("post", ACCESS_PATH | REPOSITORIES_PATH) | ("get", LIST_PATH)
     )
 }
 
@@ -47,12 +48,18 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
         .user
         .node()
         .ok_or_else(|| authz::refusal(&call.user, &call.info, "only nodes may use backup repositories"))?;
+    let wants_names = call.info.path == REPOSITORIES_PATH;
     let request = serde_json::from_slice(&body::read(call.request.into_body()).await?);
     let request = request.map_err(|error| Status::bad_request(error.to_string()))?;
-    access(app, node, request).await
+    access(app, node, request, wants_names).await
 }
 
-async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Response<Body>, Status> {
+async fn access(
+    app: &App,
+    node: &str,
+    request: AccessRequest,
+    wants_names: bool,
+) -> Result<Response<Body>, Status> {
     // A stale member would still serve a fenced owner.
     app.registry.fresh(None).await?;
     let volume = app
@@ -72,7 +79,15 @@ async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Respons
             "node {node} has no order to back up or restore this volume"
         ))
     })?;
-    let name = placement.settings.backup_repository.unwrap_or_default();
+    if wants_names {
+        let names = admitting(app, namespace).await?.into_iter().map(|(name, _)| name);
+        return response::json(&Vec::from_iter(names));
+    }
+    let name = repository(&placement, &request).ok_or_else(|| {
+        Status::denied(format!(
+            "node {node} may use only the repository that the volume's order names"
+        ))
+    })?;
     let definition = definition(app, &name, namespace)?;
     let dir = format!("{namespace}/{claim}");
     let scope = format!(
@@ -89,7 +104,10 @@ async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Respons
                 "the volume's owner or backup repository has changed",
             ));
         }
-        if !operation.is_within(&dir, request.is_backup) {
+        // An owner without a backup order may still record which of its volume's backups a user has given up.
+        let is_own_record = placement.fill.is_none()
+            && matches!(&operation, Operation::Write(path) if *path == rejections::path(&dir, &request.volume));
+        if !operation.is_within(&dir, request.is_backup || is_own_record) {
             return Err(Status::denied(format!(
                 "the operation is outside the node's access to {dir}"
             )));
@@ -107,6 +125,7 @@ async fn access(app: &App, node: &str, request: AccessRequest) -> Result<Respons
         .unwrap_or_default();
     response::json(&Grant {
         scope,
+        repository: Some(name),
         location,
         marker: root.marker(),
         key: root.claim_key(&dir),
@@ -140,6 +159,44 @@ fn assignment(volume: &Value, claim: &Value, node: &str, is_backup: bool) -> Opt
     let is_claimed = claim["metadata"]["uid"].as_str()? == text(volume, "spec.claimRef.uid");
     (volume["metadata"]["labels"][NODE_LABEL] == node && is_claimed && is_name(&name))
         .then_some((placement, name))
+}
+
+/// Returns the repository of a request. Only an owner that reads its own claim's backups may choose one.
+fn repository(placement: &Placement, request: &AccessRequest) -> Option<String> {
+    let of_settings = placement.settings.backup_repository.as_ref();
+    let name = match (
+        placement.fill.as_ref().map(|fill| &fill.origin),
+        &request.repository,
+    ) {
+        (Some(Origin::Backup { repository, .. }), None) => repository.as_ref().or(of_settings),
+        (_, None) => of_settings,
+        (None, Some(wanted)) if !request.is_backup => Some(wanted),
+        (_, Some(_)) => return None,
+    };
+    Some(name.cloned().unwrap_or_default())
+}
+
+/// Returns the repositories that a namespace may use. One whose Secret is invalid has no definition.
+async fn admitting(app: &App, namespace: &str) -> Result<Vec<(String, Option<Definition>)>, Status> {
+    let secrets = app
+        .registry
+        .any_version("", "secrets")
+        .ok_or_else(Status::no_such_path)?;
+    let mut found = Vec::new();
+    for secret in app
+        .registry
+        .list_metadata(secrets, SECRET_NAMESPACE)
+        .await?
+        .iter()
+    {
+        if let Some(name) = text(secret, "metadata.name").strip_prefix(SECRET_PREFIX) {
+            match definition(app, name, namespace) {
+                Err(status) if status.code == 403 => {}
+                defined => found.push((name.to_owned(), defined.ok())),
+            }
+        }
+    }
+    Ok(found)
 }
 
 /// Returns a repository's definition. Fails unless it admits `namespace`, or `namespace` is empty.
@@ -178,21 +235,10 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
     app.registry.fresh(None).await?;
     let (mut listing, mut definitions) = (Listing::default(), Vec::new());
     if only.is_empty() {
-        let secrets = app
-            .registry
-            .any_version("", "secrets")
-            .ok_or_else(Status::no_such_path)?;
-        let secrets = app.registry.list_metadata(secrets, SECRET_NAMESPACE).await?;
-        for name in secrets
-            .iter()
-            .filter_map(|secret| text(secret, "metadata.name").strip_prefix(SECRET_PREFIX))
-        {
-            match definition(app, name, &namespace) {
-                Ok(definition) => definitions.push((name.to_owned(), definition)),
-                Err(status) if status.code == 403 => {}
-                Err(_) => listing
-                    .problems
-                    .push((name.into(), "its Secret is invalid".into())),
+        for (name, definition) in admitting(app, &namespace).await? {
+            match definition {
+                Some(definition) => definitions.push((name, definition)),
+                None => listing.problems.push((name, "its Secret is invalid".into())),
             }
         }
     } else {
@@ -257,6 +303,22 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_node_chooses_the_repository_only_to_read_its_own_claim() {
+        let chosen = |fill: Value, is_backup, wanted: Option<&str>| {
+            let placement = json!({"settings": {"backupRepository": "own"}, "fill": fill});
+            let request = json!({"volume": "v", "isBackup": is_backup, "repository": wanted});
+            let placement = serde_json::from_value(placement).unwrap();
+            repository(&placement, &serde_json::from_value(request).unwrap())
+        };
+        let fill = || json!({"id": "1", "origin": {"backup": {"claim": "old", "repository": "far"}}});
+        assert_eq!(chosen(Value::Null, true, None).unwrap(), "own");
+        assert_eq!(chosen(Value::Null, false, Some("other")).unwrap(), "other");
+        assert_eq!(chosen(fill(), false, None).unwrap(), "far");
+        assert_eq!(chosen(Value::Null, true, Some("other")), None);
+        assert_eq!(chosen(fill(), false, Some("other")), None);
+    }
 
     #[test]
     fn only_the_owner_of_a_claimed_volume_gets_access_and_writes_only_for_its_order() {

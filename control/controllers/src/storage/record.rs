@@ -8,16 +8,18 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, VolumeNodeAffinity,
 };
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 use skiff_protocol::names::local_volume::{NODE_LABEL, PROVISIONER, VOLUME_DIR};
 use skiff_protocol::volume::{
-    Answer, BackupOrder, INVENTORY, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, Origin, PLACEMENT,
-    Placement, QUIESCE, REPORT_PREFIX, REQUEST, Request, SURVEY, Settings, Status, decode, encode,
+    Answer, BACKUP_KEEP, BackupOrder, INVENTORY, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, Origin,
+    PLACEMENT, Placement, QUIESCE, REPORT_PREFIX, REQUEST, RETENTION_PAUSED, Request, SUCCESSION, SURVEY,
+    Settings, Status, Succession, decode, encode,
 };
 use skiff_resources::local_volume::DRAIN;
 use skiff_volume_plan::controller;
 
 use super::volume::matching::{self, PROVISIONED_BY};
-use crate::machinery::Object;
+use crate::machinery::{Caches, Object};
 
 /// Annotation of a PersistentVolume: its [`Notes`].
 const NOTES: &str = "skiff.dev/placement-notes";
@@ -139,8 +141,47 @@ pub fn settings(
         // A clone's class must not override how the source's pods are paused.
         let is_inherited = fill_source(placement).is_none() || ![QUIESCE, MAX_PAUSE].contains(&key);
         let inherited = volume.annotations().get(key).filter(|_| is_inherited);
-        claim.annotations().get(key).or(inherited).map(String::as_str)
+        let value = claim.annotations().get(key).or(inherited).map(String::as_str);
+        value.filter(|_| key != BACKUP_KEEP || !is_retention_paused(claim, volume))
     })
+}
+
+/// Returns the text of a claim's retention. `inherited` has the parameters of its class.
+fn retention<'a>(claim: &'a Annotations, inherited: &'a Annotations) -> Option<&'a String> {
+    let text = claim.get(BACKUP_KEEP).or(inherited.get(BACKUP_KEEP));
+    text.filter(|text| !matches!(text.trim(), "" | "off"))
+}
+
+/// Whether the claim's retention is the one that a restore has brought back, and no user has confirmed since.
+pub fn is_retention_paused(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+    let paused = claim.annotations().get(RETENTION_PAUSED);
+    paused.is_some() && paused == retention(claim.annotations(), volume.annotations())
+}
+
+/// Pauses the retention of a claim in a restored state, because a user may have changed it since. `inherited` has the
+/// annotations of the claim's volume, or the parameters of its class.
+pub fn pause_retention(claim: &mut Annotations, inherited: &Annotations) {
+    if let Some(text) = retention(claim, inherited).cloned() {
+        claim.insert(RETENTION_PAUSED.into(), text);
+    }
+}
+
+/// Records a bound volume's place among those of its claim's name. The UID of the namespace `kube-system` identifies the
+/// cluster.
+pub fn stamp_succession(volume: &mut PersistentVolume, caches: &Caches) {
+    let succession = || {
+        let claim = matching::claim_ref(volume).filter(|claim| claim.uid.is_some())?;
+        let hash = Sha256::digest(caches.namespaces.get("", "kube-system")?.uid());
+        Some(Succession {
+            cluster: Id(u64::from_be_bytes(std::array::from_fn(|index| hash[index]))),
+            revision: claim.resource_version.as_ref()?.parse().ok()?,
+        })
+    };
+    if let Some(succession) = succession() {
+        volume
+            .annotations_mut()
+            .insert(SUCCESSION.into(), succession.into());
+    }
 }
 
 /// Returns the names of the volumes in a node's inventory.
@@ -203,14 +244,15 @@ pub fn store(volume: &mut PersistentVolume, status: &Status, notes: &Notes) {
 }
 
 /// Withdraws the orders that were pending for a volume in a restored state, because they may have been carried out or revoked since. Also
-/// starts a survey of the volume's copies. The arguments are the annotations of the volume and of its claim.
-pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations) {
+/// starts a survey of the volume's copies. The arguments are the annotations of the volume and of its claim, and whether the
+/// cluster has a backup repository, which then is part of the survey.
+pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations, has_repository: bool) {
     let request = decode::<Request>(claim, REQUEST).ok().flatten();
     let is_ours = names_our_provisioner(volume);
     if is_ours {
         volume.insert(SURVEY.into(), String::new());
     }
-    let has_orders = volume.contains_key(PLACEMENT) || (request.is_some() && is_ours);
+    let has_orders = volume.contains_key(PLACEMENT) || (is_ours && (request.is_some() || has_repository));
     let Some(mut status) = Status::of_volume("", volume).ok().filter(|_| has_orders) else {
         return;
     };

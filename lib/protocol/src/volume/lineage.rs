@@ -165,6 +165,20 @@ impl Lineage {
         Self { tenure: id, ..self }
     }
 
+    /// Returns the history with which this content continues in another volume, or `None` if only its time is known.
+    ///
+    /// The result covers no copy of an earlier release, because those are ordered by time only within one volume.
+    pub fn in_other_volume(mut self) -> Option<Self> {
+        let is_old = |generation: &Generation| [UNRECORDED, UNVERIFIED, LATER_OWNER].contains(&generation.0);
+        if is_old(&self.head()) {
+            return None;
+        }
+        for generation in self.timelines.iter_mut().filter(|generation| is_old(generation)) {
+            generation.1 = 0;
+        }
+        Some(self)
+    }
+
     fn branched(mut self, id: Id) -> Self {
         self.timelines.push(Generation(id, 1));
         if self.timelines.len() > MAX_TIMELINES {

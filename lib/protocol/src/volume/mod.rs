@@ -14,12 +14,13 @@
 //! - A [`Seal`] marks a copy as complete, with the epoch and time of its data.
 //! - A [`Lineage`] is the history of a copy's content. A copy *continues* another if it has all of that copy's writes. The *tenure*
 //!   in a lineage names the directory that pods last wrote to.
-//! - A [`Candidate`] is a complete copy that could become the volume. It is a *rival* if it has writes that the volume lacks and no user
-//!   has *abandoned* them. A volume with rivals is *disputed*, and its pods wait.
+//! - A complete copy is a *rival* if it has writes that the volume lacks and no user has *abandoned* them. A volume
+//!   with rivals is *disputed*, and its pods wait.
+//! - A [`Namesake`] is another volume that has borne the claim's name. Its [`Succession`] tells whether it came later.
 //! - A *retired* copy is one that its node must dispose of. A copy that is *set aside* is renamed, and only a user deletes it.
 //! - In a *survey*, as after a restore of the control plane, all nodes scan their disks and report their copies again.
 
-mod candidate;
+mod copy;
 mod id;
 mod lineage;
 mod placement;
@@ -32,9 +33,7 @@ use std::collections::BTreeMap;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::{
-    candidate::*, id::*, lineage::*, placement::*, report::*, request::*, settings::*, status::*,
-};
+pub use self::{copy::*, id::*, lineage::*, placement::*, report::*, request::*, settings::*, status::*};
 
 /// Annotation of a PersistentVolume: its [`Placement`].
 pub const PLACEMENT: &str = "skiff.dev/placement";
@@ -42,6 +41,13 @@ pub const PLACEMENT: &str = "skiff.dev/placement";
 pub const REQUEST: &str = "skiff.dev/volume-request";
 /// Annotation of a claim: its [`Status`].
 pub const STATUS: &str = "skiff.dev/volume-status";
+/// Annotation of a claim: an [`Id`]. A new value asks the owner to look at its disk again.
+pub const SCAN: &str = "skiff.dev/volume-scan";
+/// Annotation that a restore of the control plane puts on a claim: its [`BACKUP_KEEP`]. No backup expires while that
+/// setting has this value.
+pub const RETENTION_PAUSED: &str = "skiff.dev/backup-keep-paused";
+/// Annotation of a PersistentVolume: its [`Succession`].
+pub const SUCCESSION: &str = "skiff.dev/succession";
 /// Annotation of a new claim whose `dataSource` is a claim: with `true`, the new claim is filled at once, and is read-only.
 pub const SNAPSHOT: &str = "skiff.dev/snapshot";
 /// Annotation of a new claim: `CLAIM` or `CLAIM@BACKUP`, the backup of its namespace that it starts from.
@@ -52,7 +58,8 @@ pub const NODE_VERSION: &str = "skiff.dev/volume-protocol";
 pub const VERSION: &str = "1";
 /// Annotation of a Node whose agent records a [`Lineage`] and keeps an [`INVENTORY`]. Its value is `1`.
 pub const NODE_LINEAGE: &str = "skiff.dev/volume-lineage";
-/// Annotation of a Node: the volumes of which it has a directory that no placement assigns to it, separated by spaces.
+/// Annotation of a Node, with words that are separated by spaces. It names the volumes about which the node has
+/// something to report although no placement makes it a member, and describes each [`Stray`].
 pub const INVENTORY: &str = "skiff.dev/volume-inventory";
 /// The value that a restore gives to [`INVENTORY`], until the agent has scanned its disk again.
 pub const INVENTORY_PENDING: &str = "pending";

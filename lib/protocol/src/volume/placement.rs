@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::volume::{Answer, Id, Seal, Settings, Verification};
+use crate::volume::{Answer, Id, Lineage, Seal, Settings, Verification};
 
 /// The most entries of [`Placement::abandoned`].
 pub const MAX_ABANDONED: usize = 128;
@@ -32,6 +32,16 @@ pub struct Placement {
     /// The IDs that are added to [`Self::abandoned`] when the failover or recovery in progress succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoning: Vec<Id>,
+    /// The content with which the latest failover, recovery or restore began. None of its writes counts as abandoned.
+    pub basis: Option<Lineage>,
+    /// Whether the basis is from before a restore of the control plane, so that a repository may know a later choice.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_basis_restored: bool,
+    /// The latest value of the claim's annotation [`crate::volume::SCAN`].
+    pub scan: Option<Id>,
+    /// Whether the settings lack the claim's retention, because of [`crate::volume::RETENTION_PAUSED`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_retention_paused: bool,
     /// The ID of the latest survey. It changes when all nodes must scan their copies again, as after a restore. A report with another value
     /// is stale.
     pub survey: Option<Id>,
@@ -143,7 +153,7 @@ pub struct Fill {
     pub id: Id,
     /// The source of the content.
     pub origin: Origin,
-    /// Whether the owner sets an existing volume aside. Otherwise an existing volume ends the order.
+    /// Whether the owner sets an existing volume aside, once the new one is built. Otherwise an existing volume ends the order.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces: bool,
 }
@@ -154,12 +164,15 @@ pub struct Fill {
 pub enum Origin {
     /// The PersistentVolume of this name, which has the same owner.
     Volume(String),
-    /// A backup in the repository of the [`Settings`].
+    /// A backup.
     Backup {
         /// The claim that was backed up, in the namespace of this volume's claim.
         claim: String,
         /// The ID of a restic snapshot; the latest if `None`.
         backup: Option<String>,
+        /// The repository; that of the [`Settings`] if `None`.
+        #[serde(default)]
+        repository: Option<String>,
     },
 }
 

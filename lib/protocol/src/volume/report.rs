@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::volume::{HeldCopy, Id, Lineage};
+use crate::volume::{HeldCopy, Id, Lineage, UnknownSource};
 
 /// The longest encoded [`Report`] that servers accept.
 pub const MAX_REPORT_BYTES: usize = 16 << 10;
@@ -25,10 +25,28 @@ pub struct Report {
     /// Whether the node cannot read its disk. [`Self::copies`] is then as it was before.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unreadable: bool,
-    /// Whether the owner has found that its volume has [rivals](crate::volume::Status::rivals). The owner decides, because only it knows
+    /// Whether the owner has found that its volume has rivals. The owner decides, because only it knows
     /// the volume's latest generation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_disputed: bool,
+    /// Whether the owner has found that the files of a volume which has been in use are gone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_missing: bool,
+    /// The value of [`crate::volume::Placement::scan`] that this report answers, or else the default ID. `None` in a
+    /// report of releases up to 0.4.0.
+    pub scan: Option<Id>,
+    /// Whether the owner has asked the repositories, since its agent started and the volume's situation last changed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_inspected: bool,
+    /// The directories and repositories that the node could not read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unknown: Vec<UnknownSource>,
+    /// The latest backups of earlier volumes of the claim's name. In [`Self::copies`], release 0.4.0 would take them for
+    /// rivals.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unrelated: Vec<HeldCopy>,
+    /// The recovery for which the owner is about to set its volume aside. The recovery cannot be cancelled any more.
+    pub installing: Option<Id>,
     /// The UIDs of the pods that hold a volume which is disputed, is to be replaced, or is unassigned during a survey.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pods_to_stop: Vec<String>,

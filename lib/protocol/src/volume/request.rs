@@ -40,7 +40,7 @@ pub enum Action {
     Choose {
         /// The content.
         choice: Choice,
-        /// The [candidates](crate::volume::Candidate::abandonment) that the user was shown and gives up, besides the owner's volume.
+        /// The tenures and backups that the user was shown and gives up, besides the owner's volume.
         abandons: Vec<Id>,
     },
     /// Orders a verification of the latest backup, with the request's ID.
@@ -64,6 +64,9 @@ pub enum Choice {
         id: Id,
         /// The next owner; the controller chooses if `None`.
         node: Option<String>,
+        /// The repository; that of the volume's settings if `None`.
+        #[serde(default)]
+        repository: Option<String>,
     },
 }
 

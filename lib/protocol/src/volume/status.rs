@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::volume::{
-    Backup, CopyKind, InvalidRecord, Lineage, PLACEMENT, Placement, REPORT_PREFIX, Report, SURVEY, Seal,
-    Standby, decode,
+use crate::{
+    names::local_volume::CREATED,
+    volume::{
+        Backup, CopyKind, InvalidRecord, Lineage, PLACEMENT, Placement, REPORT_PREFIX, Report, SURVEY, Seal,
+        Standby, Succession, decode,
+    },
 };
 
 /// The records of a PersistentVolume. The controller copies them to the claim, for users who may not read volumes. A tenant can edit
@@ -27,6 +30,34 @@ pub struct Status {
     /// may not read nodes.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub down: BTreeSet<String>,
+    /// Whether the owner's Node has been deleted. The controller adds this as it does [`Self::down`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_owner_deleted: bool,
+    /// Whether the volume lacks the annotation [`CREATED`], so that its first pod creates it empty.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unused: bool,
+    /// The volume's place among those that have borne its claim's name.
+    pub succession: Option<Succession>,
+    /// The other places that have data of the claim. The controller adds them as it does [`Self::down`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub relatives: Vec<Relative>,
+}
+
+/// Data of a claim that cannot become its volume in place.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Relative {
+    /// A healthy snapshot that was taken of the claim, or that the claim was cloned from. The text is its name.
+    Snapshot(String),
+    /// The backup that the claim was restored from, as `CLAIM` or `CLAIM@ID`.
+    Backup(String),
+    /// An earlier volume of the claim's name, which is retained or unknown to the cluster.
+    Volume {
+        /// The name of its PersistentVolume.
+        name: String,
+        /// The node that stores it.
+        node: String,
+    },
 }
 
 impl Status {
@@ -43,8 +74,18 @@ impl Status {
             placement: decode(annotations, PLACEMENT)?.unwrap_or_default(),
             reports: annotations.keys().filter_map(report).collect(),
             is_surveying: annotations.contains_key(SURVEY),
-            down: BTreeSet::new(),
+            is_unused: !annotations.contains_key(CREATED),
+            succession: Succession::of_volume(annotations),
+            ..Self::default()
         })
+    }
+
+    /// Sets [`Self::down`] and [`Self::is_owner_deleted`]. `is_ready` returns `None` for a Node that does not exist.
+    pub fn note_nodes(&mut self, is_ready: impl Fn(&str) -> Option<bool>) {
+        let nodes = self.nodes().into_iter();
+        let down = nodes.filter(|node| is_ready(node) != Some(true) || self.is_unreadable(node));
+        self.down = down.map(String::from).collect();
+        self.is_owner_deleted = is_ready(&self.owner).is_none();
     }
 
     /// Returns the nodes that have a part in the volume.
@@ -119,15 +160,7 @@ impl Status {
         self.is_surveying || (self.placement.survey.is_some() && !has_reported)
     }
 
-    /// Whether the owner has reported a volume that no other copy disputes.
-    pub fn is_intact(&self) -> bool {
-        self.reports_copies(&self.owner)
-            && !self.is_unreadable(&self.owner)
-            && self.lineage().is_some()
-            && !self.is_disputed()
-    }
-
-    /// Whether pods and backups wait until a user has chosen among the copies.
+    /// Whether the owner has reported that pods and backups wait until a user has chosen among the copies.
     pub fn is_disputed(&self) -> bool {
         self.owner_report().is_some_and(|report| report.is_disputed) && !self.placement.is_replacing()
     }

@@ -1,14 +1,21 @@
-//! A simulated node: its disk, its pod, and an agent that carries out the decisions of [`crate::node`].
+//! A simulated node: its pod, and an agent that carries out the decisions of [`crate::node`].
 
 use jiff::Timestamp;
 use rand::RngExt as _;
 use skiff_protocol::volume::{
-    Backup as SavedBackup, Content, CopyKind, Failure, Generation, HeldCopy, Id, Installed, Lineage, Origin,
-    Seal, Status, Task, VOLUME_ID,
+    Backup as SavedBackup, Content, CopyKind, Failure, Generation, Id, Installed, Lineage, Origin, Seal,
+    Status, Task, VOLUME_ID,
 };
 
-use super::{Backup, NAMES, Rows, World, index};
-use crate::node::{self, Acceptance, Change, Job, View};
+use super::{
+    Flaw, NAMES, Rows, World,
+    disk::{Backup, Directory, Disk, REPOSITORIES},
+    index,
+};
+use crate::{
+    inventory::{Inventory, Remedy, Sight, State},
+    node::{self, Acceptance, Change, Inspection, Job, View},
+};
 
 #[derive(Clone, Copy, Default, PartialEq)]
 pub enum Pod {
@@ -29,35 +36,19 @@ pub struct Offer {
     rows: Rows,
 }
 
-#[derive(Clone)]
-pub struct Directory {
-    pub kind: CopyKind,
-    pub id: Id,
-    pub content: Option<Content>,
-    pub seal: Seal,
-    pub rows: Rows,
-}
-
-#[derive(Clone, Default)]
-pub struct Disk {
-    pub directories: Vec<Directory>,
-    pub installed: Option<Installed>,
-    pub closed: Option<(Id, Seal)>,
-}
-
 /// The state that a crash loses.
 #[derive(Default)]
 pub struct Agent {
     /// The status that the agent has read, and the rows whose loss that status does not show.
     pub read: Option<(Status, Rows)>,
-    receiving: Option<Offer>,
+    pub receiving: Option<Offer>,
     copied: Option<Id>,
-    pub failed: Option<Id>,
+    /// The handover or fill that has failed for good.
+    pub failed: Option<(Task, Id)>,
     written: Option<Generation>,
-    /// The survey and the tenure for which the repository was inspected.
-    inspected: Option<(Option<Id>, Option<Id>)>,
-    /// The backups that the volume does not continue.
-    found: Option<Vec<HeldCopy>>,
+    pub inspection: Option<Inspection>,
+    /// Whether each repository was down at the latest inspection.
+    pub has_missed: [bool; 2],
     saved: Option<SavedBackup>,
 }
 
@@ -67,6 +58,7 @@ pub struct Node {
     pub agent: Agent,
     pub pod: Pod,
     pub is_cut_off: bool,
+    pub is_unmounted: bool,
     /// Whether the node has had the chance to report its disk as it is now.
     pub is_known: bool,
     /// The rows that the node's disk has lost since its last report.
@@ -76,92 +68,28 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn volume(&self) -> Option<&Directory> {
-        self.directory(VOLUME_ID)
-    }
-
-    pub fn directory(&self, id: Id) -> Option<&Directory> {
-        self.disk.directories.iter().find(|copy| copy.id == id)
-    }
-
-    fn directory_mut(&mut self, id: Id) -> Option<&mut Directory> {
-        self.disk.directories.iter_mut().find(|copy| copy.id == id)
-    }
-
-    pub fn lineage(&self) -> Option<&Lineage> {
-        Some(&self.volume()?.content.as_ref()?.lineage)
-    }
-
-    /// Returns the rows of the node's complete copies.
-    pub fn rows(&self) -> Rows {
-        let complete = self.disk.directories.iter().filter(|copy| copy.content.is_some());
+    /// Returns the rows of the node's complete copies of this volume and all later ones.
+    pub fn rows_from(&self, volume: u64) -> Rows {
+        let directories = self.disk.directories.iter();
+        let complete = directories.filter(|copy| copy.content.is_some() && copy.volume >= volume);
         complete.fold(0, |rows, copy| rows | copy.rows)
+    }
+
+    pub fn rows(&self) -> Rows {
+        self.rows_from(0)
     }
 
     pub fn is_held(&self) -> bool {
         matches!(self.pod, Pod::Holding | Pod::Running)
     }
+}
 
-    fn scan(&self, backups: &[HeldCopy]) -> node::Disk {
-        let directories = self.disk.directories.iter();
-        let held = |copy: &Directory| HeldCopy {
-            kind: copy.kind,
-            id: copy.id,
-            content: copy.content.clone(),
-        };
-        let is_sealed = |copy: &&Directory| {
-            matches!(copy.kind, CopyKind::Incoming | CopyKind::Standby) && copy.content.is_some()
-        };
-        node::Disk {
-            copies: directories
-                .clone()
-                .map(held)
-                .chain(backups.iter().cloned())
-                .collect(),
-            sealed: directories
-                .filter(is_sealed)
-                .map(|copy| (copy.id, copy.seal))
-                .collect(),
-            installed: self.disk.installed,
-            closed: self.disk.closed,
-        }
-    }
-
-    pub fn set_lineage(&mut self, lineage: Lineage, time: Timestamp) {
-        self.directory_mut(VOLUME_ID).unwrap().content = Some(Content { lineage, time });
-    }
-
-    fn advance(&mut self, id: Id, time: Timestamp) {
-        let next = self.lineage().unwrap().clone().next(self.agent.written, id);
-        self.agent.written = Some(next.head());
-        self.set_lineage(next, time);
-    }
-
-    fn checkpoint(&mut self, id: Id, time: Timestamp) -> Lineage {
-        let (copy, volume) = self.lineage().unwrap().clone().fork(self.agent.written, id);
-        self.agent.written = Some(volume.head());
-        self.set_lineage(volume, time);
-        copy
-    }
-
-    fn set_aside(&mut self, id: Id, new_id: Id) {
-        let copy = self.remove(id);
-        self.disk.directories.push(Directory {
-            kind: CopyKind::Aside,
-            id: new_id,
-            ..copy
-        });
-    }
-
-    fn remove(&mut self, id: Id) -> Directory {
-        if id == VOLUME_ID {
-            (self.disk.installed, self.disk.closed) = (None, None);
-        }
-        self.disk
-            .directories
-            .extract_if(.., |copy| copy.id == id)
-            .next()
-            .unwrap()
+fn view<'a>(at: usize, status: &'a Status, disk: &'a node::Disk) -> View<'a> {
+    View {
+        node: NAMES[at],
+        status,
+        disk,
+        is_deleted: false,
     }
 }
 
@@ -174,33 +102,40 @@ impl World {
         self.nodes[at].agent = Agent::default();
     }
 
-    /// Gives a node a new volume, with a tenure of its own.
-    pub fn create_volume(&mut self, at: usize, lineage: Lineage, rows: Rows) {
-        let (lineage, time) = (lineage.with_tenure(self.new_id()), self.clock(at));
-        self.tenures.insert(lineage.tenure, rows);
-        let content = Some(Content { lineage, time });
-        let volume = Directory {
-            kind: CopyKind::Volume,
-            id: VOLUME_ID,
-            content,
-            seal: Seal::default(),
-            rows,
-        };
-        self.nodes[at].disk.directories.push(volume);
+    /// Changes the lineage of a node's volume as the agent does.
+    fn update<T>(
+        &mut self,
+        at: usize,
+        change: impl FnOnce(Lineage, Option<Generation>, Id) -> (T, Lineage),
+    ) -> T {
+        let id = self.new_id();
+        let time = self.clock(at);
+        let written = self.nodes[at].agent.written;
+        let volume = self.directory_mut(at, VOLUME_ID).unwrap();
+        let (result, lineage) = change(volume.lineage().clone(), written, id);
+        let head = lineage.head();
+        volume.set_lineage(lineage, time);
+        self.nodes[at].agent.written = Some(head);
+        result
+    }
+
+    fn advance(&mut self, at: usize) {
+        self.update(at, |lineage, written, id| ((), lineage.next(written, id)));
     }
 
     /// Simulates the pod that mounts the claim. A pod may run on for long after it should have stopped.
     pub fn pod(&mut self, at: usize) {
-        let (status, node) = (&self.control.status, &self.nodes[at]);
+        let status = &self.control.status;
+        let node = &self.nodes[at];
         let is_owner = status.owner == NAMES[at];
-        let is_admitted =
-            is_owner && status.placement.admits_pods() && !node.is_cut_off && !status.awaits_survey();
+        let is_scheduled =
+            is_owner && status.placement.admits_pods() && !node.is_cut_off && !node.is_unmounted;
         let must_stop = !is_owner || !status.placement.admits_pods() || status.is_disputed();
         self.nodes[at].pod = match node.pod {
-            Pod::Absent if is_admitted => Pod::Admitted,
+            Pod::Absent if is_scheduled => Pod::Admitted,
             Pod::Admitted if self.rng.random_bool(0.5) => Pod::Admitted,
             Pod::Admitted => Pod::Holding,
-            Pod::Holding if is_admitted && status.rivals(node.lineage()).is_empty() => self.mount(at),
+            Pod::Holding if is_scheduled && self.admits(at) => self.mount(at),
             Pod::Running if node.is_cut_off || (self.is_calm && !must_stop) || self.rng.random_bool(0.7) => {
                 self.write_row(at);
                 Pod::Running
@@ -209,19 +144,31 @@ impl World {
         };
     }
 
+    fn admits(&self, at: usize) -> bool {
+        let status = &self.control.status;
+        let disk = self.scan(at);
+        let inventory = Inventory::of(status, Sight::Owner(&disk));
+        let verdict = inventory.verdict();
+        let only_waits =
+            verdict.state == State::Unknown && verdict.remedy == Remedy::Wait && !status.awaits_survey();
+        verdict.state == State::Healthy || (only_waits && self.flaw == Some(Flaw::StartsBeforeInspection))
+    }
+
     fn mount(&mut self, at: usize) -> Pod {
-        let (id, time) = (self.new_id(), self.clock(at));
-        if self.nodes[at].volume().is_none() {
-            if self.control.is_created {
-                return Pod::Absent;
-            }
-            self.create_volume(at, Lineage::new(id), 0);
+        if self.volume(at).is_none() {
+            assert!(
+                self.control.status.is_unused,
+                "seed {}: a lost volume is admitted",
+                self.seed
+            );
+            let lineage = Lineage::new(self.new_id());
+            let volume = self.new_volume(at, lineage, 0);
+            self.nodes[at].disk.directories.push(volume);
             self.nodes[at].is_known = false;
         }
-        self.control.is_created = true;
-        let id = self.new_id();
-        self.nodes[at].disk.closed = None;
-        self.nodes[at].advance(id, time);
+        self.control.status.is_unused = false;
+        self.directory_mut(at, VOLUME_ID).unwrap().closed = None;
+        self.advance(at);
         self.assert_newest(at);
         self.count("mount");
         Pod::Running
@@ -233,9 +180,10 @@ impl World {
         }
         let row = 1 << self.written.len();
         self.written.push(self.now);
-        let tenure = self.nodes[at].lineage().unwrap().tenure;
+        let volume = self.directory_mut(at, VOLUME_ID).unwrap();
+        volume.rows |= row;
+        let tenure = volume.lineage().tenure;
         *self.tenures.get_mut(&tenure).unwrap() |= row;
-        self.nodes[at].directory_mut(VOLUME_ID).unwrap().rows |= row;
         if at == self.owner() {
             self.expected = self.expected.map(|rows| rows | row);
         }
@@ -244,17 +192,17 @@ impl World {
     /// Lets the agent read the status, act on what it has read, or update its inventory.
     pub fn work(&mut self, at: usize) {
         if let Some((status, lost)) = self.nodes[at].agent.read.take() {
-            return self.act(at, &status, lost);
-        }
-        let lost = self.nodes.iter().fold(0, |rows, node| rows | node.lost);
-        let (node, is_member) = (
-            &mut self.nodes[at],
-            self.control.status.nodes().contains(NAMES[at]),
-        );
-        if node.is_cut_off {
+            self.act(at, &status, lost);
             return;
         }
-        self.control.inventories[at] = Some(!is_member && !node.disk.directories.is_empty());
+        if self.nodes[at].is_cut_off {
+            return;
+        }
+        let lost = self.nodes.iter().fold(0, |rows, node| rows | node.lost);
+        let is_member = self.control.status.nodes().contains(NAMES[at]);
+        let has_copy = !self.nodes[at].is_unmounted && self.visible(at).next().is_some();
+        self.control.inventories[at] = Some(!is_member && has_copy);
+        let node = &mut self.nodes[at];
         if is_member {
             node.agent.read = Some((self.control.status.clone(), lost));
         } else {
@@ -262,42 +210,39 @@ impl World {
                 written: node.agent.written,
                 ..Agent::default()
             };
-            node.is_known |= node.disk.directories.is_empty();
+            node.is_known |= !has_copy && !node.is_unmounted;
         }
     }
 
     fn act(&mut self, at: usize, status: &Status, lost: Rows) {
-        let (placement, is_owner) = (&status.placement, status.owner == NAMES[at]);
-        let node = &mut self.nodes[at];
+        let placement = &status.placement;
+        let is_owner = status.owner == NAMES[at];
+        let is_current = !self.nodes[at].is_cut_off && self.control.status == *status;
+        if self.nodes[at].is_unmounted {
+            self.nodes[at].agent.inspection = None;
+            if is_current {
+                let report = node::unreadable_report(NAMES[at], status, "it is not mounted".into());
+                self.control.status.reports.insert(NAMES[at].into(), report);
+            }
+            return;
+        }
+        let agent = &mut self.nodes[at].agent;
         let failover = placement.handover.as_ref().and_then(|handover| handover.standby);
         let is_ended = |id| Some(id) == failover || placement.retired.iter().any(|retired| retired.id == id);
-        node.agent.receiving.take_if(|offer| is_ended(offer.id));
+        agent.receiving.take_if(|offer| is_ended(offer.id));
         if !is_owner {
-            (node.agent.inspected, node.agent.found, node.agent.saved) = (None, None, None);
+            agent.inspection = None;
+            agent.saved = None;
         }
-        let earlier = status.reports.get(NAMES[at]).cloned().unwrap_or_default();
-        let backups = earlier
-            .copies
-            .iter()
-            .flatten()
-            .filter(|copy| is_owner && copy.kind == CopyKind::Backup);
-        let disk = node.scan(
-            &node
-                .agent
-                .found
-                .clone()
-                .unwrap_or_else(|| backups.cloned().collect()),
-        );
-        let view = View {
-            node: NAMES[at],
-            status,
-            disk: &disk,
-            is_deleted: false,
-        };
-        let inspection = (placement.survey, node.lineage().map(|lineage| lineage.tenure));
-        let is_inspected = !is_owner || node.agent.inspected == Some(inspection);
-
-        if let Some(change) = view.change() {
+        let disk = self.scan(at);
+        let view = view(at, status, &disk);
+        let is_hasty = self.flaw == Some(Flaw::SetsAsideFirst)
+            && is_owner
+            && self.volume(at).is_some_and(|volume| {
+                let fill = placement.fill.as_ref();
+                fill.is_some_and(|fill| volume.installed.is_none_or(|installed| installed.id != fill.id))
+            });
+        if let Some(change) = view.change().or(is_hasty.then_some(Change::SetAside)) {
             let before = self.existing();
             let is_applied = self.apply(at, change, placement.epoch);
             self.assert_nothing_destroyed(before, lost, &(change, status));
@@ -305,147 +250,194 @@ impl World {
                 return;
             }
         }
-        let (mut report, node) = (view.report(), &mut self.nodes[at]);
-        report.copied = node.agent.copied;
-        report.backup = node.agent.saved.clone().or_else(|| status.last_backup().cloned());
-        report.failures.extend(node.agent.failed.map(|id| {
-            (
-                Task::Handover,
-                Failure {
-                    id,
-                    message: String::new(),
-                    is_permanent: true,
-                },
-            )
-        }));
-        if !is_inspected {
-            report.survey = earlier.survey;
+        if placement.fill.is_none() {
+            self.nodes[at].disk.staged = None;
         }
-        if !node.is_cut_off && self.control.status == *status {
-            (node.is_known, node.lost) = (true, 0);
-            self.is_repository_known |= is_owner && is_inspected && self.nodes[at].agent.found.is_some();
-            if report.is_disputed {
-                self.count("dispute");
-            }
-            self.control.status.reports.insert(NAMES[at].into(), report);
+        // A scan also repeats an incomplete inspection, and is answered after that.
+        let answered = status.owner_report().and_then(|report| report.scan);
+        let has_missed = self.nodes[at].agent.has_missed.contains(&true);
+        let is_repeated = has_missed && placement.scan.is_some() && answered != placement.scan;
+        if is_owner && is_repeated && !self.nodes[at].is_cut_off {
+            self.inspect(at, status);
         }
-        if !is_inspected && !self.nodes[at].is_cut_off {
-            self.inspect(at);
-            self.nodes[at].agent.inspected = Some(inspection);
+        let disk = self.scan(at);
+        let view = self::view(at, status, &disk);
+        if is_current {
+            self.report(at, view);
+        }
+        if is_owner && disk.awaits_inspection(status) && !self.nodes[at].is_cut_off {
+            self.inspect(at, status);
         }
         for job in view.jobs() {
             self.run_job(at, job, placement.epoch);
         }
     }
 
-    /// Returns the backups that no other one covers.
-    pub fn latest_backups(&self) -> impl Iterator<Item = &Backup> {
-        let covers = |one: &Backup, other: &Backup| {
-            one.id != other.id && one.content.lineage.covers(&other.content.lineage)
-        };
-        self.repository
-            .iter()
-            .filter(move |other| !self.repository.iter().any(|one| covers(one, other)))
+    fn report(&mut self, at: usize, view: View<'_>) {
+        let mut report = view.report();
+        let node = &mut self.nodes[at];
+        report.copied = node.agent.copied;
+        report.backup = node
+            .agent
+            .saved
+            .clone()
+            .or_else(|| view.status.last_backup().cloned());
+        report.is_missing &= self.flaw != Some(Flaw::SilentAbsence);
+        if let Some((task, id)) = node.agent.failed {
+            let failure = Failure {
+                id,
+                message: String::new(),
+                is_permanent: true,
+            };
+            report.failures.insert(task, failure);
+        }
+        node.is_known = true;
+        node.lost = 0;
+        if report.is_disputed {
+            self.count("dispute");
+        }
+        self.control.status.reports.insert(NAMES[at].into(), report);
+        let status = &self.control.status;
+        if at == self.owner()
+            && self.volume(at).is_none()
+            && !status.is_unused
+            && !status.placement.is_replacing()
+            && status.placement.handover.is_none()
+            && !status.down.contains(NAMES[at])
+        {
+            let state = Inventory::of(status, Sight::Records).verdict().state;
+            assert_eq!(
+                state,
+                State::Lost,
+                "seed {}: a lost volume is not reported",
+                self.seed
+            );
+        }
     }
 
-    fn inspect(&mut self, at: usize) {
-        let own = self.nodes[at].lineage();
-        let found = self
-            .latest_backups()
-            .filter(|backup| own.is_none_or(|own| !own.covers(&backup.content.lineage)));
-        let held = |backup: &Backup| HeldCopy {
-            kind: CopyKind::Backup,
-            id: backup.id,
-            content: Some(backup.content.clone()),
+    /// Lists the repositories, and records in them which backups were given up.
+    fn inspect(&mut self, at: usize, status: &Status) {
+        let Some(occasion) = self.scan(at).occasion(status) else {
+            return;
         };
-        self.nodes[at].agent.found = Some(found.map(held).collect());
+        let listing = self.list_backups();
+        let inventory = Inventory::of(status, Sight::Listing(&listing));
+        let rejected = Vec::from_iter(inventory.rejected_backups().map(|backup| backup.id));
+        for backup in &mut self.backups {
+            if backup.volume == self.control.volume && !self.is_repository_down[backup.repository] {
+                backup.is_rejected =
+                    rejected.contains(&backup.id) && self.flaw != Some(Flaw::ForgetsRejections);
+            }
+        }
+        let agent = &mut self.nodes[at].agent;
+        agent.has_missed = self.is_repository_down;
+        agent.inspection = Some(Inspection {
+            occasion,
+            backups: listing,
+        });
     }
 
     fn run_job(&mut self, at: usize, job: Job, epoch: u64) {
-        let (fresh, time) = (self.new_id(), self.clock(at));
-        let (now, node) = (Seal { epoch, time }, &mut self.nodes[at]);
+        let time = self.clock(at);
+        let now = Seal { epoch, time };
         let (id, to, seal, lineage) = match job {
             Job::Fill(id, Origin::Backup { backup, .. }) => return self.fill(at, id, &backup.unwrap(), now),
-            _ if node.volume().is_none() => {
-                if let (Task::Handover, id) = job.task() {
-                    node.agent.failed = Some(id);
+            _ if self.volume(at).is_none() => {
+                if job.task().0 == Task::Handover {
+                    self.nodes[at].agent.failed = Some(job.task());
                 }
                 return;
             }
             Job::Precopy(id, to) => (id, to, now, None),
-            Job::FinalCopy(id, to, seal) => (id, to, seal, node.lineage().cloned()),
-            Job::Standby(id, to) => (id, to, now, Some(node.checkpoint(fresh, time))),
+            Job::FinalCopy(id, to, seal) => (id, to, seal, self.volume(at).map(|own| own.lineage().clone())),
+            Job::Standby(id, to) => (id, to, now, Some(self.update(at, Lineage::fork))),
             Job::Backup(order) => return self.back_up(at, order),
-            Job::Fill(..) | Job::Verify(_) | Job::Inspect => unreachable!("none is ordered"),
+            Job::Fill(..) | Job::Verify(_) => unreachable!("none is ordered"),
         };
-        let rows = node.volume().unwrap().rows;
         self.offers.push(Offer {
             from: at,
             to: index(&to),
             id,
             seal,
             lineage,
-            rows,
+            rows: self.volume(at).unwrap().rows,
         });
         if self.offers.len() > 4 {
             self.offers.remove(0);
         }
     }
 
+    /// Stages a backup. That takes several attempts, and fails for good if the backup is gone or the disk is full.
     fn fill(&mut self, at: usize, id: Id, backup: &str, seal: Seal) {
-        if let Some(backup) = self
-            .repository
-            .iter()
-            .find(|known| known.id.to_string() == backup)
-        {
-            self.create_volume(at, backup.content.lineage.clone(), backup.rows);
-            self.nodes[at].disk.installed = Some(Installed { id, seal });
-            self.count("fill");
+        let found = self.backups.iter().find(|known| known.id.to_string() == backup);
+        let found = found.filter(|found| !self.is_repository_down[found.repository]);
+        let Some((content, rows)) = found.map(|found| (found.content.clone(), found.rows)) else {
+            self.nodes[at].agent.failed = Some((Task::Fill, id));
+            return;
+        };
+        match self.rng.random_range(0..8) {
+            0 if !self.is_calm => self.nodes[at].agent.failed = Some((Task::Fill, id)),
+            0..4 => {}
+            _ => {
+                let mut staged = self.new_volume(at, content.lineage, rows);
+                staged.installed = Some(Installed { id, seal });
+                self.nodes[at].disk.staged = Some(staged);
+                self.nodes[at].agent.failed = None;
+            }
         }
     }
 
-    /// Takes a backup and expires all that it covers, as `backup-keep=last=1` does.
+    /// Takes a backup. With a retention, it expires all that it covers, as `backup-keep=last=1` does.
     fn back_up(&mut self, at: usize, order: Id) {
-        let is_done = self.nodes[at]
+        let status = self.control.status.clone();
+        let settings = &status.placement.settings;
+        let named = |name: &&str| Some(*name) == settings.backup_repository.as_deref();
+        let repository = REPOSITORIES.iter().position(named).unwrap();
+        let node = &self.nodes[at];
+        let is_done = node
             .agent
             .saved
             .as_ref()
             .is_some_and(|saved| saved.order == order);
         // A server checks each write to the repository.
-        if is_done
-            || self.nodes[at].is_cut_off
-            || self.owner() != at
-            || self.control.status.placement.is_replacing()
-        {
+        let is_refused = node.is_cut_off || self.owner() != at || status.placement.is_replacing();
+        if is_done || is_refused || self.is_repository_down[repository] {
             return;
         }
-        self.inspect(at);
-        let node = &self.nodes[at];
-        let disk = node.scan(node.agent.found.as_ref().unwrap());
-        let view = View {
-            node: NAMES[at],
-            status: &self.control.status,
-            disk: &disk,
-            is_deleted: false,
-        };
-        if view.is_disputed() {
+        self.inspect(at, &status);
+        if !self.admits(at) {
             return;
         }
-        let (id, time, before) = (self.new_id(), self.clock(at), self.existing());
-        let (lineage, rows) = (
-            self.nodes[at].checkpoint(id, time),
-            self.nodes[at].volume().unwrap().rows,
-        );
-        self.repository
-            .retain(|backup| !lineage.covers(&backup.content.lineage));
+        let before = self.existing();
+        let own = self.control.volume;
+        let time = self.clock(at);
+        let lineage = self.update(at, Lineage::fork);
+        if !settings.backup_keep.is_empty() {
+            let is_expired = |backup: &mut Backup| {
+                backup.volume == own
+                    && backup.repository == repository
+                    && lineage.covers(&backup.content.lineage)
+            };
+            if self.backups.extract_if(.., is_expired).count() > 0 {
+                assert!(
+                    self.is_retention_wanted,
+                    "seed {}: a revoked retention expired a backup",
+                    self.seed
+                );
+                self.count("expiry");
+            }
+        }
         let id = self.new_id();
-        self.repository.push(Backup {
+        self.backups.push(Backup {
             id,
+            volume: own,
+            repository,
             content: Content {
                 lineage: lineage.clone(),
                 time,
             },
-            rows,
+            rows: self.volume(at).unwrap().rows,
+            is_rejected: false,
         });
         self.nodes[at].agent.saved = Some(SavedBackup {
             order,
@@ -454,45 +446,61 @@ impl World {
             added_bytes: 0,
             lineage: Some(lineage),
         });
-        // The cluster learns of this backup from the node's next report.
-        self.is_repository_known = false;
         self.assert_nothing_destroyed(before, 0, &"retention");
         self.count("backup");
     }
 
     /// Applies a change to a node's disk. Returns whether the change was made.
     fn apply(&mut self, at: usize, change: Change, epoch: u64) -> bool {
-        let (fresh, time) = (self.new_id(), self.clock(at));
-        let (now, node) = (Seal { epoch, time }, &mut self.nodes[at]);
+        let time = self.clock(at);
+        let now = Seal { epoch, time };
+        let is_held = self.nodes[at].is_held() && self.volume(at).is_some();
         match change {
-            Change::SetCopyAside(id) => node.set_aside(id, fresh),
-            Change::Close(_) | Change::Delete(_) | Change::SetAside if node.is_held() => return false,
-            Change::SetAside => node.set_aside(VOLUME_ID, fresh),
-            Change::Close(id) => {
-                node.advance(fresh, time);
-                node.disk.closed = Some((id, now));
+            Change::SetCopyAside(id) => self.set_aside(at, id),
+            Change::Close(_) | Change::Delete(_) | Change::SetAside | Change::InstallStaged if is_held => {
+                return false;
             }
-            Change::Reopen => node.disk.closed = None,
-            Change::Keep(id) => node.disk.installed = Some(Installed { id, seal: now }),
+            Change::SetAside => self.set_aside(at, VOLUME_ID),
+            Change::InstallStaged => {
+                if self.volume(at).is_some() {
+                    self.set_aside(at, VOLUME_ID);
+                }
+                let disk = &mut self.nodes[at].disk;
+                disk.directories.extend(disk.staged.take());
+                self.count("fill");
+            }
+            Change::Close(id) => {
+                self.advance(at);
+                self.directory_mut(at, VOLUME_ID).unwrap().closed = Some((id, now));
+            }
+            Change::Reopen => self.directory_mut(at, VOLUME_ID).unwrap().closed = None,
+            Change::Keep(id) => {
+                self.directory_mut(at, VOLUME_ID).unwrap().installed = Some(Installed { id, seal: now });
+            }
             Change::Install { copy, handover } => {
-                if node.directory(copy).is_none_or(|copy| copy.content.is_none()) {
-                    node.agent.failed = Some(handover);
+                if self.directory(at, copy).is_none_or(|copy| copy.content.is_none()) {
+                    self.nodes[at].agent.failed = Some((Task::Handover, handover));
                     return false;
                 }
-                assert!(copy == VOLUME_ID || node.volume().is_none(), "seed {}", self.seed);
-                let Directory { content, rows, .. } = node.remove(copy);
+                assert!(
+                    copy == VOLUME_ID || self.volume(at).is_none(),
+                    "seed {}",
+                    self.seed
+                );
+                let Directory { content, rows, .. } = self.remove(at, copy);
                 let Content { lineage, time } = content.unwrap();
-                node.disk.installed = Some(Installed {
+                let mut volume = self.new_volume(at, lineage, rows);
+                volume.installed = Some(Installed {
                     id: handover,
                     seal: Seal { epoch, time },
                 });
-                self.create_volume(at, lineage, rows);
+                self.nodes[at].disk.directories.push(volume);
             }
             Change::Discard(id) => {
-                node.remove(id);
+                self.remove(at, id);
             }
             Change::Delete(_) => {
-                node.remove(VOLUME_ID);
+                self.remove(at, VOLUME_ID);
             }
         }
         true
@@ -506,23 +514,19 @@ impl World {
         let offer = self
             .offers
             .swap_remove(self.rng.random_range(0..self.offers.len()));
-        let node = &mut self.nodes[offer.to];
         // A new offer ends the reception of an earlier one, and is judged after that.
-        node.agent.receiving = None;
-        let disk = node.scan(&[]);
-        let view = View {
-            node: NAMES[offer.to],
-            status: &self.control.status,
-            disk: &disk,
-            is_deleted: false,
-        };
+        self.nodes[offer.to].agent.receiving = None;
+        if self.nodes[offer.to].is_cut_off || self.nodes[offer.to].is_unmounted {
+            return;
+        }
+        let disk = self.scan(offer.to);
+        let view = view(offer.to, &self.control.status, &disk);
         let kind = match view.accept(
             NAMES[offer.from],
             offer.seal.epoch,
             offer.id,
             offer.lineage.as_ref(),
         ) {
-            _ if node.is_cut_off => return,
             Ok(Acceptance::Incoming) => CopyKind::Incoming,
             Ok(Acceptance::Standby) => CopyKind::Standby,
             Ok(Acceptance::Complete) => {
@@ -531,46 +535,31 @@ impl World {
             }
             Err(_) => return,
         };
-        if node.directory(offer.id).is_none() {
-            node.disk.directories.push(Directory {
-                kind,
-                id: offer.id,
-                content: None,
-                seal: offer.seal,
-                rows: 0,
-            });
+        if self.directory(offer.to, offer.id).is_none() {
+            let copy = Directory::new(self.control.volume, kind, offer.id);
+            self.nodes[offer.to].disk.directories.push(copy);
         }
-        node.agent.receiving = Some(offer);
+        let to = offer.to;
+        self.nodes[to].agent.receiving = Some(offer);
     }
 
     pub fn receive(&mut self, at: usize) {
         let before = self.existing();
-        let node = &mut self.nodes[at];
-        let Some(Offer {
-            from,
-            id,
-            seal,
-            lineage,
-            rows,
-            ..
-        }) = node.agent.receiving.take()
-        else {
+        let Some(offer) = self.nodes[at].agent.receiving.take() else {
             return;
         };
         // A copy that is being received is pinned, so a worker that renames it has ended the reception.
-        let Some(copy) = node.directory_mut(id) else {
+        let Some(copy) = self.directory_mut(at, offer.id) else {
             return;
         };
-        (copy.content, copy.seal, copy.rows) = (
-            lineage.map(|lineage| Content {
-                lineage,
-                time: seal.time,
-            }),
-            seal,
-            rows,
-        );
+        copy.content = offer.lineage.map(|lineage| Content {
+            lineage,
+            time: offer.seal.time,
+        });
+        copy.seal = offer.seal;
+        copy.rows = offer.rows;
         if copy.content.is_none() {
-            self.nodes[from].agent.copied = Some(id);
+            self.nodes[offer.from].agent.copied = Some(offer.id);
         }
         self.nodes[at].is_known = false;
         self.assert_nothing_destroyed(before, 0, &"an update");

@@ -3,36 +3,81 @@
 //! A volume's content is a set of rows. A read and the act that follows from it are separate steps, so every actor works on stale state.
 
 mod agent;
+mod commands;
+mod disk;
 mod operator;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use skiff_protocol::volume::{BackupOrder, Content, CopyKind, Id, Status, VOLUME_ID, encode};
+use skiff_protocol::volume::{BackupOrder, CopyKind, Id, Lineage, Status, Task, VOLUME_ID, encode};
 
-use self::agent::{Node, Offer, Pod};
-use crate::controller::{self, Step};
+use self::{
+    agent::{Node, Offer, Pod},
+    disk::{Backup, REPOSITORIES},
+};
+use crate::{
+    controller::{self, Step},
+    inventory::Sight,
+};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// A set of rows, with one bit for each.
 type Rows = u128;
 
+/// A mistake that the simulation can make in gathering facts or ordering work, to show that its rules notice.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Flaw {
+    /// Of two directories with one name, a node sees only the newly adopted one.
+    HidesTwin,
+    /// Nodes and commands see only the directories and backups of the claim's present volume.
+    IgnoresOtherVolumes,
+    /// Commands see only the backups that no other continues, and not which ones were given up.
+    ForgetsRejections,
+    /// An owner reports missing files only if it knows of another copy.
+    SilentAbsence,
+    /// A restore of the control plane does not pause the retention.
+    RevivesRetention,
+    /// A pod waits for the repositories only during a survey.
+    StartsBeforeInspection,
+    /// A recovery relies on the owner's last report.
+    TrustsStaleReport,
+    /// A rollback sets the volume aside before it has built the new one.
+    SetsAsideFirst,
+}
+
 /// The state that a backup of the control plane has.
 #[derive(Clone)]
 struct ControlPlane {
+    /// The number of the claim's PersistentVolume.
+    volume: u64,
     status: Status,
-    /// Whether the owner has recorded that it created the volume.
-    is_created: bool,
+    /// Whether the claim asks for its backups to expire.
+    has_retention: bool,
+    is_retention_paused: bool,
     /// Whether each node's inventory names the volume; `None` while it is pending.
     inventories: [Option<bool>; 3],
 }
 
-struct Backup {
-    id: Id,
-    content: Content,
-    rows: Rows,
+impl ControlPlane {
+    fn new(volume: u64, owner: &str) -> Self {
+        let mut status = Status {
+            owner: owner.into(),
+            is_unused: true,
+            succession: disk::succession(volume),
+            ..Status::default()
+        };
+        status.placement.settings.backup_repository = Some(REPOSITORIES[0].into());
+        Self {
+            volume,
+            status,
+            has_retention: volume.is_multiple_of(2),
+            is_retention_paused: false,
+            inventories: [Some(false); 3],
+        }
+    }
 }
 
 struct World {
@@ -42,7 +87,11 @@ struct World {
     control: ControlPlane,
     nodes: [Node; 3],
     offers: Vec<Offer>,
-    repository: Vec<Backup>,
+    backups: Vec<Backup>,
+    is_repository_down: [bool; 2],
+    /// The number of the latest PersistentVolume, which no restore takes back.
+    last_volume: u64,
+    flaw: Option<Flaw>,
     /// When each row was written.
     written: Vec<i64>,
     /// The rows that the owner must have; `None` if an operator interferes.
@@ -51,10 +100,18 @@ struct World {
     tenures: BTreeMap<Id, Rows>,
     /// The tenures and rows that the operator was shown, and chose to go on without.
     waived: (Vec<Id>, Rows),
-    /// The rows that the operator has discarded with `import --replace`.
+    /// The rows that the operator has discarded with `import --replace`, or deleted with a claim.
     discarded: Rows,
-    /// Whether the owner has had the chance to learn of all backups.
-    is_repository_known: bool,
+    /// The backups that the operator has rejected.
+    rejected: BTreeSet<Id>,
+    /// The recovery in progress, and the backups that it rejects if it succeeds.
+    choice: Option<(Id, BTreeSet<Id>)>,
+    /// The fill that is to roll back a healthy volume, whose disk the operator has not touched since.
+    rollback: Option<Id>,
+    /// Whether the operator's latest order lets backups expire.
+    is_retention_wanted: bool,
+    /// The status whose advice was checked last.
+    checked: Status,
     /// Whether pods stop only when they are told to.
     is_calm: bool,
     /// How often each kind of event has happened, so that a test can tell that it has tested something.
@@ -67,29 +124,27 @@ fn index(name: &str) -> usize {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let mut status = Status {
-            owner: "a".into(),
-            ..Status::default()
-        };
-        status.placement.settings.backup_repository = Some("r".into());
         Self {
             seed,
             rng: StdRng::seed_from_u64(seed),
             now: 0,
-            control: ControlPlane {
-                status,
-                is_created: false,
-                inventories: [Some(false); 3],
-            },
+            control: ControlPlane::new(1, "a"),
             nodes: Default::default(),
             offers: Vec::new(),
-            repository: Vec::new(),
+            backups: Vec::new(),
+            is_repository_down: [false; 2],
+            last_volume: 1,
+            flaw: None,
             written: Vec::new(),
             expected: Some(0),
             tenures: BTreeMap::new(),
             waived: (Vec::new(), 0),
             discarded: 0,
-            is_repository_known: true,
+            rejected: BTreeSet::new(),
+            choice: None,
+            rollback: None,
+            is_retention_wanted: false,
+            checked: Status::default(),
             is_calm: false,
             counts: BTreeMap::new(),
         }
@@ -107,15 +162,10 @@ impl World {
         index(&self.control.status.owner)
     }
 
-    fn backed_up(&self) -> Rows {
-        self.repository.iter().fold(0, |rows, backup| rows | backup.rows)
-    }
-
     /// Returns the rows that any complete copy or backup has.
     fn existing(&self) -> Rows {
-        self.nodes
-            .iter()
-            .fold(self.backed_up(), |rows, node| rows | node.rows())
+        let backed_up = self.backups.iter().fold(0, |rows, backup| rows | backup.rows);
+        self.nodes.iter().fold(backed_up, |rows, node| rows | node.rows())
     }
 
     /// Checks that skiff has destroyed no row. `lost` are those of a disk whose loss it could not know of when it decided.
@@ -128,16 +178,19 @@ impl World {
     /// Checks that a node's volume has every row that is within reach, except those that the operator has chosen to lose.
     #[track_caller]
     fn assert_newest(&self, at: usize) {
-        let known = self.nodes.iter().filter(|node| node.is_known && !node.is_cut_off);
-        let backed_up = if self.is_repository_known {
-            self.backed_up()
-        } else {
-            0
+        let own = self.control.volume;
+        let is_readable = |repository: usize| {
+            !self.is_repository_down[repository] && !self.nodes[at].agent.has_missed[repository]
         };
-        let reachable = known.fold(backed_up, |rows, node| rows | node.rows());
+        let backups = self.backups.iter();
+        let backups = backups.filter(|backup| backup.volume >= own && is_readable(backup.repository));
+        let backed_up = backups.fold(0, |rows, backup| rows | backup.rows);
+        let known = (0..3)
+            .filter(|other| *other == at || (self.nodes[*other].is_known && !self.nodes[*other].is_cut_off));
+        let reachable = known.fold(backed_up, |rows, other| rows | self.nodes[other].rows_from(own));
         let waived = self.waived.0.iter().filter_map(|tenure| self.tenures.get(tenure));
         let waived = waived.fold(self.waived.1 | self.discarded, |rows, more| rows | more);
-        let missing = reachable & !waived & !self.nodes[at].volume().unwrap().rows;
+        let missing = reachable & !waived & !self.volume(at).unwrap().rows;
         assert_eq!(
             missing,
             0,
@@ -159,9 +212,15 @@ impl World {
                 let _ = controller::cancel(status, "cancelled");
             }
             6 => {
-                let tenure = status.lineage().map(|lineage| lineage.tenure);
-                if controller::start_failover(status, id, None).is_ok() {
-                    self.waived.0.extend(tenure);
+                let reported = status.lineage();
+                if controller::start_failover(status, id, None).is_ok()
+                    && let Some(reported) = reported
+                {
+                    // The owner's later writes include those in a tenure that it has not reported yet.
+                    let actual = self.volume(self.owner()).map(|volume| volume.lineage().clone());
+                    let grown = actual.filter(|actual| actual.covers(&reported));
+                    self.waived.0.extend(grown.map(|grown| grown.tenure));
+                    self.waived.0.push(reported.tenure);
                 }
             }
             7..13 => controller::set_standby(status, self.rng.random_bool(0.8).then_some(NAMES[at]), id),
@@ -169,7 +228,13 @@ impl World {
                 node.is_cut_off = self.rng.random_bool(0.15);
                 node.is_known &= !node.is_cut_off;
             }
-            20 => node.agent.failed = status.placement.handover.as_ref().map(|handover| handover.id),
+            20 => {
+                node.agent.failed = status
+                    .placement
+                    .handover
+                    .as_ref()
+                    .map(|handover| (Task::Handover, handover.id))
+            }
             // A failover asks about a backup that had ended unreported, so backups need an operator.
             21..23 if self.expected.is_none() => {
                 status.placement.backup = Some(BackupOrder {
@@ -191,33 +256,37 @@ impl World {
             5 => self.receive(at),
             _ => self.work(at),
         }
+        if self.expected.is_none() && self.checked != self.control.status {
+            self.checked = self.control.status.clone();
+            self.assert_advice_works(Sight::Records);
+        }
     }
 
     fn control(&mut self) {
+        let id = self.new_id();
+        let has_retention = self.control.has_retention && !self.control.is_retention_paused;
         let ControlPlane {
-            status,
-            inventories,
-            is_created,
+            status, inventories, ..
         } = &mut self.control;
+        let keep = has_retention.then(|| ("last".into(), 1));
+        status.placement.settings.backup_keep = keep.into_iter().collect();
         let epoch = status.placement.epoch;
-        let down = NAMES
-            .into_iter()
-            .filter(|name| self.nodes[index(name)].is_cut_off);
-        status.down = down.map(String::from).collect();
+        let had_fill = status.placement.fill.is_some();
         controller::advance(status, Step::Switch);
         for (name, _) in NAMES
             .into_iter()
             .zip(*inventories)
             .filter(|(_, names)| *names == Some(true))
         {
-            controller::add_holder(status, name);
+            controller::add_holder(status, name, id);
         }
+        status.note_nodes(|name| Some(!self.nodes[index(name)].is_cut_off));
         let pending = NAMES
             .into_iter()
             .filter(|name| inventories[index(name)].is_none());
         let is_awaited = pending
             .chain(controller::unsurveyed(status))
-            .any(|name| !status.down.contains(name));
+            .any(|name| !self.nodes[index(name)].is_cut_off);
         status.is_surveying &= is_awaited;
         let data_time = status
             .placement
@@ -225,12 +294,14 @@ impl World {
             .as_ref()
             .and_then(|answer| answer.data_time);
         let has_switched = epoch != status.placement.epoch;
-        *is_created |= has_switched;
+        status.is_unused &= !has_switched && had_fill == status.placement.fill.is_some();
+        self.note_outcome();
+        self.recover_unprompted();
         if has_switched {
             self.count(if data_time.is_some() { "failover" } else { "move" });
         }
         let Some(mut expected) = self.expected else { return };
-        let rows = self.nodes[self.owner()].volume().map_or(0, |volume| volume.rows);
+        let rows = self.volume(self.owner()).map_or(0, |volume| volume.rows);
         if let Some(time) = data_time.filter(|_| has_switched) {
             let earlier = self
                 .written
@@ -247,6 +318,38 @@ impl World {
         }
         assert_eq!(rows, expected, "seed {}: the owner lacks rows", self.seed);
         self.expected = Some(expected);
+    }
+
+    /// Notes the end of the recovery that the operator has ordered.
+    fn note_outcome(&mut self) {
+        let status = &self.control.status;
+        if status.placement.is_replacing() {
+            return;
+        }
+        let installed = status
+            .owner_report()
+            .and_then(|report| Some(report.installed?.id));
+        // A node that was cut off may have installed a choice that was cancelled.
+        let tenure = |lineage: &Lineage| lineage.tenure;
+        if let Some((id, rejected)) = self.choice.take()
+            && installed == Some(id)
+            && status.placement.basis.as_ref().map(tenure) == status.lineage().as_ref().map(tenure)
+        {
+            if !rejected.is_empty() {
+                self.count("rejection");
+            }
+            self.rejected = rejected;
+        }
+        if self.rollback.take().is_some_and(|id| installed != Some(id)) && self.expected.is_none() {
+            let volume = self.volume(self.owner());
+            assert!(
+                volume.is_some(),
+                "seed {}: a rollback has ended without the volume: {}",
+                self.seed,
+                encode(&self.control.status)
+            );
+            self.count("undone rollback");
+        }
     }
 
     fn run(&mut self, steps: u32) {
@@ -267,20 +370,17 @@ impl World {
             self.step();
             controller::set_standby(&mut self.control.status, None, Id(0));
             let (status, owner) = (&self.control.status, self.owner());
-            let is_tidy = |(at, node): (usize, &Node)| {
-                let mut others = node
-                    .disk
-                    .directories
-                    .iter()
-                    .filter(|copy| copy.id != VOLUME_ID || at != owner);
-                node.is_known && node.disk.closed.is_none() && others.all(|copy| copy.kind == CopyKind::Aside)
+            let is_tidy = |at: usize| {
+                let own = self.visible(at).filter(|copy| copy.volume == self.control.volume);
+                let mut others = own.filter(|copy| copy.id != VOLUME_ID || at != owner);
+                let is_open = self.volume(at).is_none_or(|volume| volume.closed.is_none());
+                self.nodes[at].is_known && is_open && others.all(|copy| copy.kind == CopyKind::Aside)
             };
             status.assigned_nodes().len() == 1
                 && status.placement.admits_pods()
                 && !status.is_disputed()
-                && self.is_repository_known
                 && self.nodes[owner].pod == Pod::Running
-                && self.nodes.iter().enumerate().all(is_tidy)
+                && (0..3).all(is_tidy)
         });
         assert!(
             has_settled,

@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 use serde::Serialize;
-use skiff_protocol::volume::{Candidate, CopyKind, Id, Status};
+use skiff_protocol::volume::{CopyKind, Id, Status};
 
-use crate::summary::{Problem, age};
-
-/// The most copies that one message names.
-const MAX_NAMED: usize = 6;
+use crate::{
+    inventory::{Candidate, Inventory, backup_id},
+    summary::{Problem, age},
+};
 
 /// How a copy compares with another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -73,15 +73,35 @@ pub struct OtherCopy {
 }
 
 /// Returns a candidate's name, kind and age, and how it compares with `other`.
-pub fn describe(status: &Status, candidate: &Candidate, other: Option<&Candidate>, now: Timestamp) -> String {
-    let kind = match candidate.kind {
-        CopyKind::Volume if status.is_volume(candidate) => "the volume",
+pub fn describe(
+    inventory: &Inventory<'_>,
+    candidate: &Candidate,
+    other: Option<&Candidate>,
+    now: Timestamp,
+) -> String {
+    let status = inventory.status;
+    let mut kind = String::from(match candidate.kind {
+        CopyKind::Volume if inventory.is_volume(candidate) => "the volume",
         CopyKind::Volume => "an unassigned volume",
         CopyKind::Incoming => "the copy of a move",
         CopyKind::Standby => "a standby copy",
+        CopyKind::Aside if candidate.namesake().is_some() => "a directory",
         CopyKind::Aside => "a copy that was set aside",
         CopyKind::Backup => "a backup",
-    };
+    });
+    if let Some(volume) = candidate.namesake() {
+        let order = match candidate.is_of_later_volume(status) {
+            true => "a later",
+            false => "another",
+        };
+        kind += &format!(" of {volume}, {order} volume of this claim's name");
+    }
+    let repository = inventory.repository_of(candidate);
+    if candidate.kind == CopyKind::Backup
+        && Some(repository) != status.placement.settings.backup_repository.as_deref()
+    {
+        kind += &format!(", in repository {repository}");
+    }
     let age = match (candidate.kind, age(candidate.time, now)) {
         _ if candidate.time == Timestamp::UNIX_EPOCH => "of unknown age".into(),
         // Pods may have written to a volume, or to a copy that was set aside, since its time was recorded.
@@ -89,31 +109,38 @@ pub fn describe(status: &Status, candidate: &Candidate, other: Option<&Candidate
         (_, age) => format!("{age} old"),
     };
     let mut text = format!("{} ({kind}, {age}", candidate.name());
-    if status.is_unreadable(&candidate.node) {
-        text += ", on a disk that its node cannot read";
-    } else if status.down.contains(&candidate.node) {
-        text += ", on a node that is not ready";
-    } else if status.is_volume(candidate) && status.is_intact() {
+    if candidate.is_given_up {
+        text += ", given up";
+    }
+    if let Some(source) = inventory.unknown_node(&candidate.node) {
+        text += &format!(", on a node that {}", source.cause);
+    } else if inventory.is_volume(candidate) && !inventory.verdict().stops_pods() {
         // The reported lineage of a volume in use can lag behind that of its latest copy, so a comparison would call the volume earlier.
         text += ", with the latest writes of its pods";
     } else if let Some(other) = other.filter(|other| *other != candidate) {
-        text += &format!(", {} {}", Relation::of(candidate, other).words(), other.name());
+        let is_lagging = inventory.is_volume(other)
+            && !inventory.verdict().stops_pods()
+            && candidate.lineage.tenure == other.lineage.tenure
+            && candidate.continues(other);
+        text += &match is_lagging {
+            true => format!(", taken from {}, which may have later writes", other.name()),
+            false => format!(", {} {}", Relation::of(candidate, other).words(), other.name()),
+        };
     }
     text + ")"
 }
 
 /// Returns the copies that a user should know of, besides the standby copies and the backups that the volume continues.
-pub(crate) fn other_copies(status: &Status, now: Timestamp) -> Vec<OtherCopy> {
-    let candidates = status.candidates();
-    let own = candidates.iter().find(|candidate| status.is_volume(candidate));
-    let last_backup = status
-        .last_backup()
-        .map(|backup| Candidate::of_backup(&backup.snapshot, None, backup.time).id);
+pub(crate) fn other_copies(inventory: &Inventory<'_>, now: Timestamp) -> Vec<OtherCopy> {
+    let status = inventory.status;
+    let own = inventory.volume();
+    let last_backup = status.last_backup().map(|backup| backup_id(&backup.snapshot));
     let is_other = |other: &&Candidate| match other.kind {
-        _ if status.is_volume(other) || status.placement.is_replacing() => false,
+        _ if inventory.is_volume(other) || status.placement.is_replacing() => false,
         _ if status.is_disputed() => true,
         CopyKind::Volume | CopyKind::Aside => true,
-        CopyKind::Backup => Some(other.id) != last_backup || status.placement.abandoned.contains(&other.id),
+        CopyKind::Backup if other.is_given_up => true,
+        CopyKind::Backup => Some(other.id) != last_backup && !inventory.is_continued(other),
         CopyKind::Incoming | CopyKind::Standby => !is_assigned(status, other.id),
     };
     let summarize = |other: &Candidate| OtherCopy {
@@ -121,9 +148,9 @@ pub(crate) fn other_copies(status: &Status, now: Timestamp) -> Vec<OtherCopy> {
         kind: other.kind,
         time: other.time,
         relation: own.map_or(Relation::Unknown, |own| Relation::of(other, own)),
-        description: describe(status, other, own, now),
+        description: describe(inventory, other, own, now),
     };
-    candidates.iter().filter(is_other).map(summarize).collect()
+    inventory.copies.iter().filter(is_other).map(summarize).collect()
 }
 
 fn is_assigned(status: &Status, copy: Id) -> bool {
@@ -134,46 +161,6 @@ fn is_assigned(status: &Status, copy: Id) -> bool {
         .is_some_and(|handover| handover.id == copy)
         || placement.standbys.iter().any(|standby| standby.id == copy)
         || placement.retired.iter().any(|retired| retired.id == copy)
-}
-
-/// Returns the problem of a volume whose pods wait for a choice. Of its remedies, the one that loses least comes first.
-pub fn dispute(status: &Status, claim: &str, now: Timestamp) -> Option<Problem> {
-    if !status.is_disputed() {
-        return None;
-    }
-    let (candidates, rivals) = (status.candidates(), status.rivals(status.lineage().as_ref()));
-    let own = candidates.iter().find(|candidate| status.is_volume(candidate));
-    let (reason, cause) = match own {
-        Some(_) => (
-            "VolumeDisputed",
-            format!("another copy has writes that the one on {} lacks", status.owner),
-        ),
-        None => (
-            "VolumeMissing",
-            format!("its data is missing on {}", status.owner),
-        ),
-    };
-    let named = Vec::from_iter(
-        rivals
-            .iter()
-            .take(MAX_NAMED)
-            .chain(own)
-            .map(|copy| describe(status, copy, own, now)),
-    );
-    let is_complete = rivals.iter().all(|rival| !status.down.contains(&rival.node));
-    let remedy = match status.newest(&candidates) {
-        _ if !is_complete => "Start the nodes that are not ready, or choose a copy with".into(),
-        Some(newest) => format!(
-            "`skiff volume recover {claim}` takes the newest, {}. Choose another with",
-            newest.name()
-        ),
-        None => "Choose one, and the others are kept, with".into(),
-    };
-    let message = format!(
-        "pods and backups wait, because {cause}. The copies are {}. {remedy} `skiff volume recover {claim} --from COPY`",
-        named.join(", ")
-    );
-    Some(Problem { reason, message })
 }
 
 /// Returns the problem of a volume whose copies lack the files below a mount point.

@@ -6,13 +6,19 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
 use skiff_protocol::names::local_volume::PROVISIONER;
-use skiff_protocol::volume::{Failure, Phase, STATUS, Status, Task};
+use skiff_protocol::volume::{Failure, Phase, RETENTION_PAUSED, Relative, STATUS, SourceKind, Status, Task};
+use skiff_support::age::Style;
 
+mod advice;
 mod copies;
 #[cfg(test)]
 mod tests;
 
-pub use self::copies::{OtherCopy, Relation, describe, dispute, left_out};
+pub use self::{
+    advice::{advise, describe_relative, describe_unknown},
+    copies::{OtherCopy, Relation, describe, left_out},
+};
+use crate::inventory::{Inventory, State};
 
 /// Annotation of a claim: the node on which its volume is to be provisioned.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
@@ -61,6 +67,8 @@ pub fn failures(status: &Status, task: Task) -> impl Iterator<Item = &Failure> {
 pub struct Summary {
     /// The node on which pods use the volume, if that is known.
     pub node: Option<String>,
+    /// The verdict on the claim's data, if skiff stores it.
+    pub verdict: Option<State>,
     /// Whether the volume is a snapshot, which pods get read-only.
     pub is_snapshot: bool,
     /// The time at which a snapshot was taken. It is known until the snapshot changes its node.
@@ -75,6 +83,8 @@ pub struct Summary {
     pub last_verified: Option<LastBackup>,
     /// The copies that the volume does not use.
     pub other_copies: Vec<OtherCopy>,
+    /// The snapshots and earlier volumes of the claim, and the backup that it was restored from.
+    pub relatives: Vec<Relative>,
     /// How long the latest copy paused the writers.
     pub pause_millis: Option<u64>,
     /// The outcome of the latest request, move or failover.
@@ -138,8 +148,9 @@ pub struct Problem {
 }
 
 impl Summary {
-    /// Summarizes the status of the claim `NAMESPACE/NAME` at the time `now`.
-    pub fn of(status: &Status, claim: &str, now: Timestamp) -> Self {
+    /// Summarizes the inventory of the claim `NAMESPACE/NAME` at the time `now`.
+    pub fn of(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Self {
+        let status = inventory.status;
         let placement = &status.placement;
         let installed = status.owner_report().and_then(|report| report.installed);
         let standbys = placement.standbys.iter().map(|standby| StandbyCopy {
@@ -148,6 +159,7 @@ impl Summary {
         });
         Self {
             node: Some(status.owner.clone()).filter(|owner| !owner.is_empty()),
+            verdict: (!status.owner.is_empty()).then(|| inventory.verdict().state),
             is_snapshot: placement.is_snapshot,
             snapshot_time: installed
                 .filter(|_| placement.is_snapshot && placement.epoch == 0)
@@ -162,11 +174,14 @@ impl Summary {
                 id: verified.snapshot.clone(),
                 time: verified.time,
             }),
-            other_copies: copies::other_copies(status, now),
+            other_copies: copies::other_copies(inventory, now),
+            relatives: status.relatives.clone(),
             pause_millis: status.owner_report().and_then(|report| report.pause_millis),
             last_outcome: placement.answer.as_ref().map(|answer| answer.message.clone()),
-            problems: dispute(status, claim, now)
+            problems: advise(inventory, claim, now)
                 .into_iter()
+                .chain(unknown_sources(inventory))
+                .chain(paused_retention(status, claim))
                 .chain(problems(status, now))
                 .chain(left_out(status))
                 .collect(),
@@ -209,19 +224,38 @@ impl fmt::Display for Activity {
 
 /// Formats the time from `then` to `now`, rounded up so that no copy seems newer than it is. A future time gives `?`.
 pub fn age(then: Timestamp, now: Timestamp) -> String {
-    let seconds = now.duration_since(then).as_secs_f64().ceil() as u64;
-    let (minutes, hours) = (seconds.div_ceil(60), seconds.div_ceil(3600));
-    match seconds {
-        _ if is_ahead(then, now) => "?".into(),
-        ..120 => format!("{seconds}s"),
-        120..7200 => format!("{minutes}m"),
-        7200..172_800 => format!("{}h{}m", minutes / 60, minutes % 60),
-        _ => format!("{}d{}h", hours / 24, hours % 24),
+    if is_ahead(then, now) {
+        return "?".into();
     }
+    let seconds = now.duration_since(then).as_secs_f64().ceil() as u64;
+    skiff_support::age::format(seconds, Style::RoundedUp)
 }
 
 fn is_ahead(time: Timestamp, now: Timestamp) -> bool {
     time.duration_since(now).as_secs() > MAX_SKEW_SECONDS
+}
+
+/// Returns a problem for each directory and repository that could not be read. Other problems name the nodes.
+fn unknown_sources<'a>(inventory: &'a Inventory<'_>) -> impl Iterator<Item = Problem> + 'a {
+    let sources = inventory.unknown.iter();
+    sources
+        .filter(|source| source.kind != SourceKind::Node)
+        .map(|source| Problem {
+            reason: "CopiesUnknown",
+            message: format!("some copies may be unknown, because {}", describe_unknown(source)),
+        })
+}
+
+/// Returns the problem of the claim `NAMESPACE/NAME` if a restore has paused its retention.
+pub fn paused_retention(status: &Status, claim: &str) -> Option<Problem> {
+    let (namespace, name) = claim.split_once('/')?;
+    status.placement.is_retention_paused.then(|| Problem {
+        reason: "RetentionPaused",
+        message: format!(
+            "no backup expires, because the retention dates from before a restore of the cluster; confirm it with \
+             `kubectl annotate pvc {name} -n {namespace} {RETENTION_PAUSED}-`"
+        ),
+    })
 }
 
 fn problems(status: &Status, now: Timestamp) -> Vec<Problem> {

@@ -1,6 +1,7 @@
 use serde_json::json;
 
 use super::*;
+use crate::inventory::{Remedy, Sight};
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
@@ -46,12 +47,9 @@ fn a_standby_copy_on_an_earlier_release_is_compared_with_a_backup_by_time() {
             "placement": {"settings": {"backupRepository": "r"}, "standbys": [{"id": "1", "node": "b"}]},
             "reports": {"a": {"backup": backup}, "b": {"sealed": {"1": {"epoch": 0, "time": at(standby_time)}}}}}))
         .unwrap();
-        let candidates = status.choices();
-        assert_eq!(status.newest(&candidates).unwrap().name(), newest);
-        assert_eq!(
-            status.failover(&candidates).unwrap().1.is_empty(),
-            standby_time > 10
-        );
+        let inventory = Inventory::of(&status, Sight::Records);
+        assert!(matches!(inventory.verdict().remedy, Remedy::Recover(copy) if copy.name() == newest));
+        assert_eq!(inventory.failover().unwrap().1.is_empty(), standby_time > 10);
     }
 }
 
@@ -68,7 +66,10 @@ fn a_dispute_names_the_copies_and_first_the_remedy_that_loses_nothing() {
         let reports = json!({"a": {"isDisputed": true, "copies": copy("volume", "0", own)},
             "b": {"copies": copy("standby", "abcdef0123456789", "7 0 7:4")}});
         let status = serde_json::from_value(json!({"owner": "a", "reports": reports, "down": down})).unwrap();
-        Summary::of(&status, "n/c", at(70)).problems.remove(0).message
+        Summary::of(&Inventory::of(&status, Sight::Records), "n/c", at(70))
+            .problems
+            .remove(0)
+            .message
     };
     let behind = message("7 0 7:1", &[]);
     assert!(
@@ -86,7 +87,7 @@ fn a_dispute_names_the_copies_and_first_the_remedy_that_loses_nothing() {
             && !diverged.contains("newest")
             && diverged.ends_with("n/c --from COPY`")
     );
-    assert!(message("7 0 7:1", &["b"]).contains("Start the nodes that are not ready, or"));
+    assert!(message("7 0 7:1", &["b"]).contains("first bring back node b with its disks. Choose one"));
 }
 
 #[test]
@@ -99,8 +100,73 @@ fn only_a_disputed_volume_is_called_earlier_than_its_backup() {
             "placement": {"settings": {"backupRepository": "r"}},
             "reports": {"a": {"isDisputed": is_disputed, "copies": [volume], "backup": backup}}}))
         .unwrap();
-        let copies = status.candidates();
-        let text = describe(&status, &copies[0], Some(&copies[1]), at(20));
+        let inventory = Inventory::of(&status, Sight::Records);
+        let copies = &inventory.copies;
+        let text = describe(&inventory, &copies[0], Some(&copies[1]), at(20));
         assert!(text.contains(expected), "{text}");
     }
+}
+
+fn held(kind: &str, id: &str, lineage: &str) -> Value {
+    json!({"kind": kind, "id": id, "content": {"lineage": lineage, "time": at(10)}})
+}
+
+fn advice(status: Value) -> String {
+    let status = serde_json::from_value(status).unwrap();
+    let problem = advise(&Inventory::of(&status, Sight::Records), "n/c", at(70));
+    problem.unwrap().message
+}
+
+#[test]
+fn a_copy_that_a_forgotten_rollback_may_have_rejected_is_never_the_newest() {
+    let mut rejected = held("backup", "bad", "7 0 7:3");
+    rejected["isRejected"] = json!(true);
+    let volume = || held("volume", "0", "8 0 7:1");
+    for copies in [
+        json!([volume(), held("aside", "1", "7 0 7:4")]),
+        json!([held("backup", "2", "7 0 7:1"), held("aside", "1", "7 0 7:4")]),
+        json!([volume(), held("standby", "1", "7 0 7:4"), rejected]),
+    ] {
+        let text = advice(
+            json!({"owner": "a", "placement": {"settings": {"backupRepository": "r"}},
+            "reports": {"a": {"isDisputed": true, "copies": copies}}}),
+        );
+        assert!(text.contains("Choose one"), "{text}");
+    }
+}
+
+#[test]
+fn the_advice_for_an_unreadable_disk_has_its_cause_and_promises_no_lossless_backup() {
+    let copies = json!([held("volume", "0", "7 0 7:1"), held("backup", "2", "7 0 7:2")]);
+    let mut status = json!({"owner": "a", "down": ["a"], "placement": {"settings": {"backupRepository": "r"}},
+        "reports": {"a": {"copies": copies}}});
+    let earlier = serde_json::from_value(status.clone()).unwrap();
+    status["reports"]["a"] = json!(crate::node::unreadable_report(
+        "a",
+        &earlier,
+        "mount /disk".into()
+    ));
+    let text = advice(status);
+    for part in [
+        "says: mount /disk.",
+        "needs another node",
+        "taken from a, which may have later writes",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+}
+
+#[test]
+fn a_backup_that_cannot_be_read_hides_no_earlier_one() {
+    let mut earlier = held("backup", "1", "7 0 7:2");
+    earlier["repository"] = json!("old");
+    let text = advice(
+        json!({"owner": "a", "placement": {"settings": {"backupRepository": "r"}},
+        "reports": {"a": {"isMissing": true, "isInspected": true, "copies": [earlier, held("backup", "2", "7 0 7:4")],
+            "unknown": [{"kind": "repository", "name": "r", "cause": "it is gone"}]}}}),
+    );
+    assert!(
+        text.contains("in repository old") && text.contains("Choose one"),
+        "{text}"
+    );
 }

@@ -36,7 +36,7 @@ impl Engine {
     }
 
     fn describe(&self, content: &Content, ancestors: &[&Backup]) -> String {
-        let lineages = ancestors.iter().map(|backup| backup.candidate().lineage);
+        let lineages = ancestors.iter().map(|backup| backup.history());
         let mut earlier: Vec<Generation> = lineages
             .filter(|other| !content.lineage.covers(other))
             .map(|other| other.head())
@@ -47,6 +47,7 @@ impl Engine {
             lineage: content.lineage.clone(),
             earlier,
             shape: self.grant.shape.clone(),
+            succession: self.status.succession,
         };
         serde_json::json!(description).to_string()
     }

@@ -14,6 +14,7 @@ mod tests;
 mod tree;
 
 use std::{
+    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -24,8 +25,9 @@ use rustic_core::{
     Credentials, IndexedFullStatus, OpenStatus, Repository, RepositoryBackends, RepositoryOptions,
     RusticError,
 };
-use skiff_backup_repository::{Error as StoreError, Grant, Locks, Permits, Store, catalog};
-use skiff_protocol::volume::{Content, CopyKind, HeldCopy, Lineage};
+use skiff_backup_repository::{Error as StoreError, Grant, Locks, Permits, Store, catalog, rejections};
+use skiff_protocol::volume::{Id, Lineage, Status};
+use skiff_volume_plan::inventory::{Backups, Candidate, Inventory, NoLatest, Sight, backup_id};
 
 use self::backend::{Backend, Progress};
 pub(crate) use self::restore::prepare_restore;
@@ -64,6 +66,8 @@ pub(crate) enum Error {
     TooSparse(u64),
     #[error("the repository has no backup of this volume; see `skiff volume backups`")]
     NoOwnBackup,
+    #[error(transparent)]
+    NoLatest(#[from] NoLatest),
     #[error(
         "a file's content equals restic's record of a directory, which only `restic prune` handles safely"
     )]
@@ -103,6 +107,8 @@ impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
 pub(crate) struct Engine {
     grant: Grant,
     volume: String,
+    /// The volume's records, which have the choices of its users.
+    status: Status,
     backend: Arc<Backend>,
 }
 
@@ -110,6 +116,7 @@ impl Engine {
     pub fn open(
         grant: Grant,
         volume: String,
+        status: Status,
         rate: Option<u64>,
         permits: Permits,
         progress: Progress,
@@ -126,6 +133,7 @@ impl Engine {
         Ok(Self {
             grant,
             volume,
+            status,
             backend,
         })
     }
@@ -169,26 +177,55 @@ impl Engine {
         )
     }
 
-    /// Returns the backups of this volume that neither `own` nor another backup continues.
-    pub fn other_backups(&self, own: Option<&Lineage>) -> Result<Vec<HeldCopy>, Error> {
-        let backups = self.backups()?.0;
-        let ancestors = own.map(|own| self.ancestors(&backups, own)).unwrap_or_default();
-        let latest = backups
-            .iter()
-            .rev()
-            .filter(|backup| backup.volume == self.volume && !backup.superseded);
-        let others = latest.filter(|backup| ancestors.iter().all(|ancestor| ancestor.id != backup.id));
-        let held = |backup: &catalog::Backup| {
-            let candidate = backup.candidate();
-            HeldCopy {
-                kind: CopyKind::Backup,
-                id: candidate.id,
-                content: Some(Content {
-                    lineage: candidate.lineage,
-                    time: backup.time,
-                }),
-            }
+    /// Lists the backups of the claim's name. A corrupt one is a problem of the listing.
+    fn listing(&self) -> Result<catalog::Listing, Error> {
+        let of_settings = self.status.placement.settings.backup_repository.as_ref();
+        let name = self
+            .grant
+            .repository
+            .as_ref()
+            .or(of_settings)
+            .cloned()
+            .unwrap_or_default();
+        let (mut backups, corrupt) = self.backups()?;
+        for backup in &mut backups {
+            backup.repository.clone_from(&name);
+        }
+        let problems = Vec::from_iter(corrupt.map(|error| (name, skiff_support::chain(&error))));
+        Ok(catalog::Listing { backups, problems })
+    }
+
+    /// Returns the latest backups of the claim's name, and the rejections that the repository has yet to record.
+    pub fn inspect(&self) -> Result<(Backups, Option<BTreeSet<Id>>), Error> {
+        let listing = self.listing()?;
+        let all = listing.held(&self.volume);
+        let inventory = Inventory::of(&self.status, Sight::Listing(&all));
+        let mut latest = Vec::from_iter(inventory.backups());
+        latest.sort_by_key(|backup| (backup.is_unrelated, backup.is_given_up));
+        latest.truncate(MAX_OTHER_BACKUPS);
+        let latest = Backups {
+            found: latest.into_iter().map(Candidate::held).collect(),
+            unknown: all.unknown.clone(),
         };
-        Ok(others.take(MAX_OTHER_BACKUPS).map(held).collect())
+        let rejected = inventory.rejected_backups().map(|backup| backup.id);
+        let rejected = BTreeSet::from_iter(rejected.take(rejections::MAX_REJECTED));
+        let recorded = listing
+            .backups
+            .iter()
+            .filter(|backup| backup.rejected && backup.volume == self.volume);
+        let is_recorded = rejected == recorded.map(|backup| backup_id(&backup.id)).collect();
+        Ok((latest, Some(rejected).filter(|_| !is_recorded)))
+    }
+
+    /// Records which backups of this volume a user has given up.
+    pub fn reject(&self, backups: BTreeSet<Id>) -> Result<(), Error> {
+        let Backend { store, dir, .. } = &*self.backend;
+        Ok(rejections::record(
+            store,
+            dir,
+            &self.grant.key,
+            &self.volume,
+            backups,
+        )?)
     }
 }

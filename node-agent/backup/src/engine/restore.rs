@@ -10,11 +10,13 @@ use std::{
     path::Path,
 };
 
+use jiff::Timestamp;
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile};
 use rustix::fs::{CWD, FileType, Mode};
 use sha2::{Digest as _, Sha256};
 use skiff_backup_repository::catalog::{self, Backup};
 use skiff_mirror::Floor;
+use skiff_volume_plan::inventory::{Backups, Inventory, NoLatest, Scope, Sight};
 
 use super::{
     At as _, Engine, Error, Indexed, attributes,
@@ -50,7 +52,10 @@ impl Engine {
     pub fn restore(&self, backup: &Backup, into: &Path, is_resumed: bool) -> Result<Restored, Error> {
         self.extract(backup, into, is_resumed)
             .map_err(|error| self.backend.abort(error))?;
-        let lineage = (backup.volume == self.volume).then(|| backup.candidate().lineage);
+        let lineage = match backup.volume == self.volume {
+            true => Some(backup.history()),
+            false => backup.history().in_other_volume(),
+        };
         Ok(Restored {
             snapshot: backup.id.clone(),
             time: backup.time,
@@ -59,22 +64,29 @@ impl Engine {
     }
 
     pub fn choose(&self, selection: &Selection) -> Result<Backup, Error> {
-        let id = match selection {
-            Selection::Id(id) => Some(id.as_str()),
-            Selection::Latest | Selection::LatestOwn => None,
-        };
-        let (mut backups, corrupt) = self.backups()?;
-        let is_own = |backup: &Backup| backup.volume == self.volume;
-        match (id, corrupt) {
+        let (backups, corrupt) = self.backups()?;
+        let id = match (selection, corrupt) {
+            (Selection::Id(id), _) => id.clone(),
             // The corrupt backup may be the latest.
-            (None, Some(error)) => return Err(error.into()),
-            (None, _) if backups.iter().any(is_own) => backups.retain(is_own),
-            (None, _) if self.grant.is_recovery || matches!(selection, Selection::LatestOwn) => {
-                return Err(Error::NoOwnBackup);
+            (_, Some(error)) => return Err(error.into()),
+            (_, None) => {
+                let listing = Backups {
+                    found: backups.iter().map(|backup| backup.held(&self.volume)).collect(),
+                    unknown: Vec::new(),
+                };
+                let inventory = Inventory::of(&self.status, Sight::Listing(&listing));
+                let is_new_claim = !self.grant.is_recovery && matches!(selection, Selection::Latest);
+                let latest = match inventory.latest_backup(Scope::Volume, Timestamp::now()) {
+                    Err(NoLatest::Empty) if is_new_claim => {
+                        inventory.latest_backup(Scope::Name, Timestamp::now())
+                    }
+                    Err(NoLatest::Empty) => return Err(Error::NoOwnBackup),
+                    latest => latest,
+                };
+                latest?.id.to_string()
             }
-            _ => {}
-        }
-        Ok(catalog::choose(&backups, id)?.clone())
+        };
+        Ok(catalog::named(&backups, &id)?.clone())
     }
 
     fn extract(&self, backup: &Backup, into: &Path, is_resumed: bool) -> Result<(), Error> {

@@ -16,7 +16,7 @@ use rustic_core::{
     repofile::{Metadata, Node, NodeType},
 };
 use skiff_backup_repository::{Definition, Depth, MARKER, Operation, key};
-use skiff_protocol::volume::{Id, MAX_TIMELINES};
+use skiff_protocol::volume::{Content, MAX_TIMELINES};
 use tempfile::TempDir;
 
 use super::*;
@@ -26,6 +26,7 @@ struct Fixture {
     base: TempDir,
     tree: TempDir,
     grant: Grant,
+    status: Status,
     lineage: parking_lot::Mutex<Lineage>,
 }
 
@@ -64,6 +65,7 @@ impl Fixture {
         .unwrap();
         let grant = Grant {
             scope: String::new(),
+            repository: Some("r".into()),
             location: definition.location,
             marker: root.marker(),
             namespace: "n".into(),
@@ -78,6 +80,7 @@ impl Fixture {
             base,
             tree,
             grant,
+            status: Status::default(),
             lineage: Lineage::new(Id(10)).into(),
         }
     }
@@ -92,6 +95,7 @@ impl Fixture {
         Engine::open(
             self.grant.clone(),
             volume.into(),
+            self.status.clone(),
             None,
             Box::new(permits),
             Box::new(|_, _| ()),
@@ -260,13 +264,16 @@ fn a_new_claim_of_the_same_name_neither_expires_nor_shadows_the_earlier_backups(
         ("empty", 3),
         ("empty", 4),
     ] {
+        if at == 99 {
+            *f.lineage.lock() = Lineage::new(Id(20));
+        }
         f.save(&f.engine(volume), at).unwrap();
     }
     f.engine("empty").prune(Span::new()).unwrap();
     assert_eq!(f.restorable(), [1, 3, 4, 99]);
     assert!(matches!(
         f.restore("new", None),
-        Err(Error::Store(StoreError::Ambiguous(_)))
+        Err(Error::NoLatest(NoLatest::SeveralVolumes))
     ));
     f.grant.is_recovery = true;
     assert!(matches!(f.restore("new", None), Err(Error::NoOwnBackup)));
@@ -334,9 +341,11 @@ fn the_latest_is_not_guessed_beside_a_backup_that_is_from_the_future_or_unreadab
     for at in [9_000_000, 1] {
         f.engine("v").back_up_without_lineage(&f, at);
     }
-    let Err(Error::Store(StoreError::Future(file))) = f.restore("v", None) else {
+    let Err(Error::NoLatest(NoLatest::Future(id))) = f.restore("v", None) else {
         panic!("not refused")
     };
+    let future = f.engine("v").choose(&Selection::Id(id.to_string())).unwrap();
+    let file = format!("n/c/snapshots/{}", future.id);
     fs::write(f.base.path().join(&file), "").unwrap();
     assert!(matches!(
         f.restore("v", None),
@@ -361,10 +370,9 @@ fn the_latest_backup_is_the_one_that_continues_the_others_whatever_the_clocks_sa
 fn a_backup_is_expired_only_by_one_that_continues_it() {
     let f = Fixture::new();
     let others = || {
-        f.engine("v")
-            .other_backups(Some(&f.lineage.lock()))
-            .unwrap()
-            .len()
+        let latest = f.engine("v").inspect().unwrap().0.found;
+        let lineages = latest.into_iter().map(|backup| backup.content.unwrap().lineage);
+        lineages.filter(|other| !f.lineage.lock().covers(other)).count()
     };
     f.engine("v").back_up_without_lineage(&f, 1);
     let upgraded = Lineage::of_old_volume().next(None, Id(11));
@@ -377,6 +385,36 @@ fn a_backup_is_expired_only_by_one_that_continues_it() {
     assert_eq!(others(), 1);
     (3..=5).for_each(|at| f.save(&f.engine("v"), at).unwrap());
     assert_eq!((f.restorable(), others()), (vec![2, 4, 5], 1));
+}
+
+#[test]
+fn a_rejected_backup_is_not_the_latest_even_after_its_volume_is_gone() {
+    let mut f = Fixture::new();
+    f.save(&f.engine("v"), 1).unwrap();
+    let good = f.engine("v").choose(&Selection::Latest).unwrap();
+    f.save(&f.engine("v"), 2).unwrap();
+    let ruined = f.engine("v").choose(&Selection::Latest).unwrap();
+    let record = |f: &Fixture| {
+        let engine = f.engine("v");
+        engine.reject(engine.inspect().unwrap().1.unwrap()).unwrap();
+        assert_eq!(engine.inspect().unwrap().1, None);
+    };
+    let latest_of_new_claim = |f: &mut Fixture| {
+        let status = std::mem::take(&mut f.status);
+        let latest = f.engine("new").choose(&Selection::Latest).unwrap();
+        f.status = status;
+        latest.id
+    };
+    f.status.placement.abandoned = vec![backup_id(&ruined.id)];
+    f.status.placement.basis = good.lineage.clone();
+    assert_eq!(f.engine("v").choose(&Selection::LatestOwn).unwrap().id, good.id);
+    record(&f);
+    assert_eq!(latest_of_new_claim(&mut f), good.id);
+
+    // The user undoes the rollback.
+    f.status.placement.basis = ruined.lineage.clone();
+    record(&f);
+    assert_eq!(latest_of_new_claim(&mut f), ruined.id);
 }
 
 #[test]
@@ -521,6 +559,24 @@ fn a_damaged_pack_fails_the_restore_and_a_lost_one_the_next_backup() {
         f.engine("v").back_up(f.tree.path(), &f.content(2)),
         Err(Error::Damaged(_))
     ));
+}
+
+#[test]
+fn the_loss_of_any_pack_fails_a_restore_for_good() {
+    let f = Fixture::new();
+    f.save(&f.engine("v"), 1).unwrap();
+    let packs = f.packs();
+    assert_eq!(
+        packs.len(),
+        2,
+        "one pack has the directories, and one the content"
+    );
+    for pack in packs {
+        let away = f.base.path().join("away");
+        fs::rename(&pack, &away).unwrap();
+        assert!(matches!(f.restore("new", None), Err(Error::Damaged(_))));
+        fs::rename(&away, &pack).unwrap();
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use rustic_core::{
-    FileType, Id, ReadBackend as _, TreeId,
+    FileType, Id, PackedId, ReadBackend as _, TreeId,
     repofile::{BlobType, Node, Tree},
 };
 use sha2::{Digest as _, Sha256};
@@ -25,8 +25,18 @@ pub(super) fn blob(repository: &Indexed, kind: BlobType, id: Id) -> Result<Bytes
     Ok(bytes)
 }
 
+/// Returns the length of a blob's data, after checking that its pack has it. `packs` has the size of each pack.
+fn stored_length(repository: &Indexed, packs: &HashMap<Id, u32>, id: &impl PackedId) -> Result<u64, Error> {
+    let blob = repository.get_index_entry(id).map_err(|_| Error::Incomplete)?;
+    let end = blob.location.offset.saturating_add(blob.location.length);
+    match packs.get(&*blob.pack) {
+        Some(&size) if size >= end => Ok(u64::from(blob.data_length())),
+        _ => Err(Error::Damaged(blob.pack.to_string())),
+    }
+}
+
 pub(super) enum Step {
-    /// A directory, before its entries.
+    /// A directory, before its entries are read.
     Enter,
     /// A directory after its entries, or any other file.
     Complete,
@@ -55,7 +65,9 @@ impl Engine {
         };
         while let Some((step, dir, node)) = pending.pop() {
             self.backend.report_progress();
-            if matches!(step, Step::Enter) {
+            let is_entering = matches!(step, Step::Enter);
+            visit(step, &dir, &node)?;
+            if is_entering {
                 pending.push((Step::Complete, dir.clone(), node.clone()));
                 for child in children(node.subtree, &dir)?.into_iter().rev() {
                     let path = dir.join(child.name());
@@ -70,27 +82,24 @@ impl Engine {
                     pending.push((step, path, child));
                 }
             }
-            visit(step, &dir, &node)?;
         }
         Ok(())
     }
 
-    /// Checks that each file's content is indexed, adds up to its size, and is in packs that exist. Returns the number of entries.
+    /// Checks that each directory and each file's content is indexed and in packs that exist, and that the content adds up
+    /// to the file's size. Returns the number of entries.
     pub(super) fn verify(&self, repository: &Indexed, snapshot: TreeId) -> Result<u64, Error> {
         let packs: HashMap<_, _> = self.backend.list_with_size(FileType::Pack)?.into_iter().collect();
+        stored_length(repository, &packs, &snapshot)?;
         let mut entries = 0;
         self.walk(repository, snapshot, Path::new("."), &mut |step, _, node| {
             entries += u64::from(matches!(step, Step::Complete));
+            if let (Step::Enter, Some(tree)) = (step, &node.subtree) {
+                stored_length(repository, &packs, tree)?;
+            }
             let mut size = 0;
             for id in node.content.iter().flatten() {
-                let blob = repository.get_index_entry(id).map_err(|_| Error::Incomplete)?;
-                if packs
-                    .get(&*blob.pack)
-                    .is_none_or(|&size| size < blob.location.offset.saturating_add(blob.location.length))
-                {
-                    return Err(Error::Damaged(blob.pack.to_string()));
-                }
-                size += u64::from(blob.data_length());
+                size += stored_length(repository, &packs, id)?;
             }
             if node.is_file() && size != node.meta.size {
                 return Err(Error::Incomplete);

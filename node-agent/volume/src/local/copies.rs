@@ -9,10 +9,9 @@
 //! A copy has the layout of a volume, so the commands that list, export and delete volumes work on it. Each step is one rename.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::ErrorKind,
-    os::unix::fs::{DirBuilderExt as _, symlink},
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
 
@@ -23,12 +22,12 @@ use skiff_sys::tree;
 use super::{
     Info, Store, StoreError, Volume,
     files::sync_dir,
-    lineage,
-    store::{DATA, DELETED, IMPORTED, check_name, retire},
+    staging,
+    store::{DELETED, IMPORTED, check_name, retire},
 };
 use crate::fs::entries;
 
-const INSTALLED: &str = "installed";
+pub(super) const INSTALLED: &str = "installed";
 const CLOSED: &str = "closed";
 /// The prefix of the records `installed` and `closed`.
 const VERSION: &str = "1 ";
@@ -65,40 +64,6 @@ pub struct Pinned {
     /// The pinned volume or copy.
     pub volume: Volume,
     _lock: File,
-}
-
-/// The private directory in which a new volume is filled. The deletion of the volume removes it too.
-#[derive(Debug)]
-pub struct Staging {
-    /// The staging directory. The volume's files belong in its subdirectory `data`.
-    pub dir: PathBuf,
-    pub(super) lock: File,
-}
-
-impl Staging {
-    /// Creates and locks the staging directory of the volume `name` in the volume directory `parent`.
-    pub(super) fn open(parent: &Path, name: &str) -> Result<Self, StoreError> {
-        let dir = parent.join(format!("{IMPORTED}{name}"));
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-        let lock = created
-            .and_then(|()| File::open(&dir))
-            .map_err(StoreError::io("create", &dir))?;
-        lock.try_lock().map_err(|_| StoreError::Importing(name.into()))?;
-        Ok(Self { dir, lock })
-    }
-
-    /// Returns the directory for the volume's files.
-    pub fn data(&self) -> PathBuf {
-        self.dir.join(DATA)
-    }
-
-    /// Removes all that an earlier attempt has left.
-    pub fn clear(&self) -> Result<(), StoreError> {
-        entries(&self.dir)
-            .iter()
-            .try_for_each(tree::remove)
-            .map_err(StoreError::Remove)
-    }
 }
 
 impl Volume {
@@ -160,14 +125,18 @@ impl Volume {
 
     /// Fails if replacing the files would disturb a copy or a move.
     pub(crate) fn check_replaceable(&self) -> Result<(), StoreError> {
-        let is_updated = self.copy_of().is_some_and(|(_, kind, _)| kind != CopyKind::Aside);
-        if is_updated || self.closed()?.is_some() {
+        if self.is_updated() || self.closed()?.is_some() {
             return Err(StoreError::Copying(self.name.clone()));
         }
         self.check_unpinned()
     }
 
-    fn rename(&self, name: String) -> Result<Self, StoreError> {
+    /// Gives the directory a name that no PersistentVolume has. The caller holds the store's lock.
+    pub(super) fn rename_aside(&self) -> Result<Self, StoreError> {
+        self.rename(CopyKind::Aside.name(self.volume_name(), Id(rand::random())))
+    }
+
+    pub(super) fn rename(&self, name: String) -> Result<Self, StoreError> {
         check_name(&name)?;
         self.forget_generation();
         let dir = self.dir.with_file_name(&name);
@@ -178,47 +147,6 @@ impl Volume {
 }
 
 impl Store {
-    /// Returns a volume, if this node has it, and its other copies.
-    ///
-    /// # Errors
-    /// Fails if one of them is another node's, or if none is found while a disk is not mounted.
-    pub fn copies(&self, name: &str) -> Result<(Option<Volume>, BTreeMap<Id, Volume>), StoreError> {
-        let (volume, mut copies) = (self.find_assigned(name)?, BTreeMap::new());
-        for found in self.list()? {
-            if let Some((_, kind, id)) = found.copy_of().filter(|(of, ..)| *of == name)
-                && (kind != CopyKind::Aside || self.check_own(&found).is_ok())
-            {
-                copies.insert(id, found);
-            }
-        }
-        for found in volume.iter().chain(copies.values()) {
-            if self.is_borrowed(found)? || self.owner(found)? == super::Owner::OtherNode {
-                self.check_own(found)?;
-            }
-        }
-        match self.unavailable()?.pop() {
-            Some(error) if volume.is_none() && copies.is_empty() => Err(error),
-            _ => Ok((volume, copies)),
-        }
-    }
-
-    /// Returns the names of the volumes of which this node has any directory of its own.
-    pub fn own_names(&self) -> Result<BTreeSet<String>, StoreError> {
-        let mut found = if self.may_have_volumes() {
-            self.list()?
-        } else {
-            Vec::new()
-        };
-        found.retain(|volume| self.check_own(volume).is_ok());
-        let name = |volume: &Volume| {
-            volume
-                .copy_of()
-                .map_or(volume.name.as_str(), |(name, ..)| name)
-                .to_owned()
-        };
-        Ok(found.iter().map(name).collect())
-    }
-
     /// Pins a volume.
     pub fn pin(&self, name: &str) -> Result<Pinned, StoreError> {
         let _lock = self.lock()?;
@@ -245,6 +173,24 @@ impl Store {
         write_record(&volume.dir.join(CLOSED), id, seal)?;
         drop(lock);
         sync_dir(&volume.dir)
+    }
+
+    /// Prepares the directory of another volume of the same claim's name for [`Store::install_copy`].
+    ///
+    /// A reclaim policy that keeps the data stays in the description, so that the older PersistentVolume cannot delete it.
+    pub fn reassign(&self, found: &Volume, info: &Info) -> Result<(), StoreError> {
+        let _lock = self.lock()?;
+        self.check_own(found)?;
+        self.check_unused(&found.name)?;
+        found.check_unpinned()?;
+        let earlier = found.info()?;
+        found.describe(&Info {
+            owner: earlier.owner,
+            binding: earlier.binding.filter(|binding| !binding.deletes()),
+            // The directory stays in the inventory until it has the volume's name. The agent then updates this.
+            succession: earlier.succession,
+            ..info.clone()
+        })
     }
 
     /// Makes a complete copy the volume `name`, unless another directory has that name. The volume begins a new tenure.
@@ -274,8 +220,7 @@ impl Store {
         let _lock = self.lock()?;
         self.check_unused(&volume.name)?;
         volume.check_unpinned()?;
-        let name = volume.copy_of().map_or(volume.name.as_str(), |(name, ..)| name);
-        volume.rename(CopyKind::Aside.name(name, Id(rand::random())))
+        volume.rename_aside()
     }
 
     /// Marks a copy, or a volume that is closed with `seal`, for [`Store::sweep`]. Leaves any other volume, and a copy that was set aside.
@@ -306,7 +251,7 @@ impl Store {
                 && !entries(&staging).is_empty()
                 && lock.try_lock().is_ok()
             {
-                tree::remove(&staging).map_err(StoreError::Remove)?;
+                staging::remove(&staging)?;
             }
         }
         let prefix = format!("{DELETED}{name}");
@@ -319,40 +264,6 @@ impl Store {
             }
         }
         Ok(())
-    }
-
-    /// Returns the directory in which to fill the volume `name`, with whatever an earlier attempt has left there.
-    pub fn stage(&self, name: &str) -> Result<Staging, StoreError> {
-        check_name(name)?;
-        let parent = self.current_dir()?;
-        self.check_available(&parent)?;
-        Staging::open(&parent, name)
-    }
-
-    /// Syncs staged files and makes them the volume `name`. A volume that exists stays as it is. Without `content`, the files
-    /// continue no other copy.
-    pub fn install_staged(
-        &self,
-        staging: &Staging,
-        name: &str,
-        info: &Info,
-        installed: Installed,
-        content: Option<Content>,
-    ) -> Result<(), StoreError> {
-        write_record(&staging.dir.join(INSTALLED), installed.id, installed.seal)?;
-        rustix::fs::syncfs(&staging.lock)
-            .map_err(|errno| StoreError::io("sync", &staging.dir)(errno.into()))?;
-        let _lock = self.lock()?;
-        let take = |data: &Path| {
-            if let Some(Content { lineage, time }) = content {
-                let lineage = lineage.with_tenure(Id(rand::random()));
-                lineage::write(&data.with_file_name(""), Some(&Content { lineage, time }))?;
-            }
-            [DATA, INSTALLED]
-                .iter()
-                .try_for_each(|file| fs::rename(staging.dir.join(file), data.with_file_name(file)))
-        };
-        self.create_locked(name, info, take).map(drop)
     }
 }
 
@@ -460,7 +371,7 @@ mod tests {
             .install_copy(&copy, NAME, installed, content.clone())
             .unwrap();
         assert_eq!(volume.installed().unwrap(), Some(installed));
-        assert_eq!(store.copies(NAME).unwrap().1.len(), 1);
+        assert_eq!(store.list().unwrap().len(), 2);
         let lineage = volume.lineage().unwrap().unwrap();
         assert!(lineage.covers(&content.lineage) && lineage.tenure != content.lineage.tenure);
         store

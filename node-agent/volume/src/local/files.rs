@@ -93,8 +93,7 @@ pub enum StoreError {
     RolledBack(String),
     /// A volume that was created earlier is in none of the directories.
     #[error(
-        "the data of volume {0} is missing on this node. `skiff volume recover` can fail over to its newest copy, or restore a backup. \
-         If there is none, import an export with `skiff volume import`, or else delete the claim"
+        "the data of volume {0} is missing on this node. `skiff volume status` shows its copies and backups, and the way out"
     )]
     Missing(String),
     /// Another copy or a backup has writes that the volume lacks.
@@ -103,6 +102,12 @@ pub enum StoreError {
          chooses one"
     )]
     Disputed(String),
+    /// Several directories have the volume's name, and none could be set aside.
+    #[error(
+        "several directories have the name of volume {0}; {list} shows them. If one is not marked as this node's, take over \
+         its disk with {adopt}", list = remedy!("volume list"), adopt = remedy!("volume adopt")
+    )]
+    Twins(String),
     /// A pod on this node uses the volume.
     #[error("volume {0} is in use by a pod; stop the pod or run {down} first", down = remedy!("down"))]
     InUse(String),

@@ -84,7 +84,12 @@ impl Volume {
             }
             Some((_, CopyKind::Standby, id)) => (protocol::CopyKind::Standby, id, self.label().map(of_label)),
         };
-        Ok(HeldCopy { kind, id, content })
+        Ok(HeldCopy {
+            kind,
+            id,
+            content,
+            provenance: Default::default(),
+        })
     }
 
     /// Returns the lineage of the owner's volume; `None` if its files are gone.

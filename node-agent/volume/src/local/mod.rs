@@ -10,16 +10,20 @@ mod import;
 mod lineage;
 mod owner;
 mod purge;
+mod scan;
+mod staging;
 pub mod stats;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
-    copies::{CopyKind, Pinned, Staging},
+    copies::{CopyKind, Pinned},
     files::StoreError,
     lineage::{Label, Role},
     owner::Owner,
+    scan::{Presence, Scan, Subject},
+    staging::Staging,
     store::{Info, Store, Volume, check_name},
 };
 pub use crate::usage::Usage;

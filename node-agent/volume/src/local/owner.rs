@@ -116,18 +116,20 @@ impl Store {
         Ok(self.owner(volume)? != Owner::ThisNode && self.has_original(&volume.dir.with_file_name(""))?)
     }
 
-    /// Takes over a volume directory and all volumes in it from their previous node. Safe to repeat.
+    /// Takes over a volume directory and all volumes in it from their previous node. A volume that this node
+    /// has already is set aside there. Safe to repeat.
     ///
     /// # Errors
     /// Fails as [`Store::use_dir`] does, and if a volume's description cannot be replaced.
     pub fn adopt(&self, dir: &Path) -> Result<(), StoreError> {
         self.take_dir(dir)?;
-        let _lock = self.lock()?;
+        let lock = self.lock()?;
         for volume in Volume::all_in(dir) {
             let mut info = volume.info()?;
             info.owner = Some(self.signature()?);
             volume.describe(&info)?;
         }
-        Ok(())
+        drop(lock);
+        self.separate_twins(Some(&self.current_dir()?))
     }
 }

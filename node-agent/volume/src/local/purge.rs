@@ -26,6 +26,10 @@ impl Store {
         if let Some(path) = skiff_csi::offline::remains(&self.data_dir).pop() {
             return Err(StoreError::CsiRemains(path));
         }
+        // A name must not stand for a second directory, whose policy may differ.
+        if self.may_have_volumes() {
+            self.separate_twins(None)?;
+        }
         let (doomed, others): (Vec<_>, Vec<_>) = self
             .list()?
             .into_iter()

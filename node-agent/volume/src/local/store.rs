@@ -11,26 +11,26 @@
 //! all. Paths are made from the name alone, never from a PersistentVolume's `spec`.
 
 use std::{
-    collections::BTreeMap,
     fs::{self, File},
     io,
-    os::unix::fs::DirBuilderExt as _,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
 use skiff_pod_spec::NodeDirs;
+use skiff_protocol::volume::Succession;
 use skiff_sys::tree;
 
 use super::{
-    StoreError,
+    Owner, StoreError,
     fence::{Binding, Verdict},
     files::{make_dir, read, sync_dir, write},
-    lineage,
+    lineage, staging,
 };
 use crate::{fs::entries, holds::Hold, usage::Usage};
 
-const INFO: &str = "volume.json";
+pub(crate) const INFO: &str = "volume.json";
 pub(crate) const DATA: &str = "data";
 const NEW: &str = ".new-";
 pub(crate) const DELETED: &str = ".deleted-";
@@ -60,6 +60,9 @@ pub struct Info {
     /// Whether a purge kept the volume, and no cluster has assigned it to this node since.
     #[serde(default, rename = "leftOver", skip_serializing_if = "std::ops::Not::not")]
     pub is_left_over: bool,
+    /// The volume's place among those that have had its claim's name. Releases up to 0.4.0 wrote none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub succession: Option<Succession>,
 }
 
 impl Info {
@@ -86,6 +89,12 @@ impl Volume {
             is_volume.then_some(Self { name, dir })
         };
         entries(dir).into_iter().filter_map(volume).collect()
+    }
+
+    /// Returns whether two paths lead to one directory, as through a symlink or a bind mount.
+    fn is_same_directory(&self, other: &Self) -> bool {
+        let inode = |volume: &Self| fs::metadata(&volume.dir).map(|found| (found.dev(), found.ino()));
+        self.name == other.name && matches!((inode(self), inode(other)), (Ok(one), Ok(other)) if one == other)
     }
 
     /// Returns the directory that pods see.
@@ -149,31 +158,55 @@ impl Store {
         Ok(())
     }
 
-    /// Lists the volumes by name. See also [`Store::unavailable`].
+    /// Lists all directories by name, also several of one name. See also [`Store::unavailable`].
     ///
     /// # Errors
     /// If the list of directories cannot be read.
     pub fn list(&self) -> Result<Vec<Volume>, StoreError> {
-        let mut volumes = BTreeMap::new();
-        for volume in self.dirs()?.iter().flat_map(|dir| Volume::all_in(dir)) {
-            volumes.entry(volume.name.clone()).or_insert(volume);
-        }
-        Ok(volumes.into_values().collect())
-    }
-
-    /// Finds a volume in any of the directories.
-    ///
-    /// # Errors
-    /// If the name is invalid or the volume is of a newer format.
-    pub fn find(&self, name: &str) -> Result<Option<Volume>, StoreError> {
-        check_name(name)?;
-        for dir in self.dirs()?.iter().map(|dir| dir.join(name)) {
-            if read::<Info>(&dir.join(INFO))?.is_some() {
-                let name = name.to_owned();
-                return Ok(Some(Volume { name, dir }));
+        let mut volumes = Vec::from_iter(self.dirs()?.iter().flat_map(|dir| Volume::all_in(dir)));
+        volumes.sort_by(|one, other| one.name.cmp(&other.name));
+        let mut distinct = Vec::<Volume>::new();
+        for volume in volumes {
+            let mut namesakes = distinct
+                .iter()
+                .rev()
+                .take_while(|known| known.name == volume.name);
+            if !namesakes.any(|known| known.is_same_directory(&volume)) {
+                distinct.push(volume);
             }
         }
-        Ok(None)
+        Ok(distinct)
+    }
+
+    /// Finds a volume in any of the directories. One of another node is found only if this node has none.
+    ///
+    /// # Errors
+    /// If the name is invalid, the volume is of a newer format, or its [twins](Store::separate_twins) still have its name.
+    pub fn find(&self, name: &str) -> Result<Option<Volume>, StoreError> {
+        check_name(name)?;
+        let mut found = Vec::<Volume>::new();
+        for dir in self.dirs()?.iter().map(|dir| dir.join(name)) {
+            let name = name.to_owned();
+            let volume = Volume { name, dir };
+            if read::<Info>(&volume.dir.join(INFO))?.is_some()
+                && !found.iter().any(|known| known.is_same_directory(&volume))
+            {
+                found.push(volume);
+            }
+        }
+        if found.len() < 2 {
+            return Ok(found.pop());
+        }
+        let mut own = Vec::new();
+        for volume in &found {
+            if self.owner(volume)? != Owner::OtherNode {
+                own.push(volume.clone());
+            }
+        }
+        match own.len() {
+            0 | 1 => Ok(own.pop().or(found.pop())),
+            _ => Err(StoreError::Twins(name.into())),
+        }
     }
 
     /// Fails if a volume that was not found may be on an unmounted disk. `home` is the directory that it was provisioned in.
@@ -267,7 +300,8 @@ impl Store {
 
     fn remove_remains(&self, name: &str) -> Result<(), StoreError> {
         for dir in self.dirs()? {
-            for prefix in TEMPORARY {
+            staging::remove(&dir.join(format!("{IMPORTED}{name}")))?;
+            for prefix in [NEW, DELETED] {
                 tree::remove(dir.join(format!("{prefix}{name}"))).map_err(StoreError::Remove)?;
             }
         }

@@ -1,17 +1,22 @@
-//! Lets a pod use a provisioned volume only while this node owns it, no move has closed it, and no other copy has writes that it lacks.
+//! Lets a pod use a provisioned volume only while this node owns it, no move has closed it, and the verdict on its claim is healthy.
 //!
 //! The object that led here may be out of date by the time the pod has its hold. So the object is read again afterwards, if the
 //! volume shows any trace of a handover. A move that begins later waits for the hold.
 
-use std::path::PathBuf;
+use std::{collections::HashMap, path::PathBuf, time::Duration};
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, ResourceExt as _};
 use skiff_protocol::volume::{PLACEMENT, Placement, Status, decode};
 use skiff_support::chain;
+use skiff_volume_plan::inventory::{Inventory, Sight, State};
+use tokio::time::{Instant, timeout_at};
 
 use super::is_stored_on;
 use crate::{context::Context, error::Error, fs::unblock, local::StoreError};
+
+/// How long one attempt to mount a volume waits for the inspection of its repositories.
+const INSPECTION_WAIT: Duration = Duration::from_secs(5);
 
 pub(crate) fn placement(volume: &PersistentVolume) -> Result<Placement, Error> {
     Ok(decode(volume.annotations(), PLACEMENT)?.unwrap_or_default())
@@ -27,22 +32,44 @@ pub(crate) async fn check(context: &Context, volume: &PersistentVolume) -> Resul
         Some(handover) => return Err(Error::Moving(name, handover.to.clone())),
         None => return Err(Error::Filling(name)),
     }
-    if status.awaits_survey() {
-        return Err(Error::Surveying(name));
-    }
-    let (store, home) = (context.store(), super::home(volume).unwrap_or_default());
-    unblock(move || {
-        let own = match store.find_assigned(&name)? {
-            Some(found) => found.lineage()?,
-            None => None,
-        };
-        match own {
-            _ if status.rivals(own.as_ref()).is_empty() => Ok(()),
-            Some(_) => Err(StoreError::Disputed(name).into()),
-            None => Ok(store.check_absent(&home).and(Err(StoreError::Missing(name)))?),
+    await_verdict(context, volume).await
+}
+
+/// Fails unless the verdict on the volume's claim is healthy. Waits briefly for an inspection that is under way.
+pub(crate) async fn await_verdict(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
+    let name = volume.name_any();
+    let status = Status::of_volume(&context.node.name, volume.annotations())?;
+    let deadline = Instant::now() + INSPECTION_WAIT;
+    let mut inspections = context.inspections.subscribe();
+    loop {
+        let store = context.store();
+        let subject = super::subject(volume, &status, &context.node.name);
+        let mut disk = unblock(move || store.scan(&subject)).await?.disk;
+        disk.inspection = inspections.borrow_and_update().get(&name).cloned();
+        let inventory = Inventory::of(&status, Sight::Owner(&disk));
+        let verdict = inventory.verdict();
+        if verdict.state == State::Healthy {
+            return Ok(());
         }
-    })
-    .await
+        // The controller and the volume's worker may not know yet what this scan has found.
+        context.inventory_wanted.notify_one();
+        if verdict.state == State::Unknown && disk.awaits_inspection(&status) {
+            let is_new = |all: &HashMap<_, _>| all.get(&name) != disk.inspection.as_ref();
+            if timeout_at(deadline, inspections.wait_for(is_new)).await.is_ok() {
+                continue;
+            }
+        }
+        return Err(match verdict.state {
+            State::Behind | State::Disputed => StoreError::Disputed(name).into(),
+            State::Lost => StoreError::Missing(name).into(),
+            _ if inventory.volume().is_none() && !status.is_unused => {
+                let store = context.store();
+                let unavailable = unblock(move || store.unavailable()).await?.pop();
+                unavailable.map_or(Error::Surveying(name), Error::from)
+            }
+            _ => Error::Surveying(name),
+        });
+    }
 }
 
 /// Confirms a hold, and returns the volume's directory. `was_held` is for a pod that had it before, and may be running.

@@ -16,13 +16,16 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_protocol::names::local_volume::{CREATED, FINALIZER, NODE_LABEL};
+use skiff_protocol::{
+    names::local_volume::{CREATED, FINALIZER, NODE_LABEL},
+    volume::{Status, Succession},
+};
 
 use crate::{
     context::Context,
     error::Error,
     fs::unblock,
-    local::{Info, StoreError, store},
+    local::{Info, Role, StoreError, Subject, store},
 };
 
 /// Whether the provisioner created this volume for this node. Any other `local` volume is mounted by its path and never deleted.
@@ -61,7 +64,24 @@ pub fn info(volume: &PersistentVolume) -> Info {
     Info {
         claim: claim.unwrap_or_default(),
         capacity: capacity.unwrap_or_default(),
+        succession: Succession::of_volume(volume.annotations()),
         ..Info::default()
+    }
+}
+
+/// Returns the subject of a scan for a volume on the node `node`.
+pub fn subject(volume: &PersistentVolume, status: &Status, node: &str) -> Subject {
+    let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
+    Subject {
+        name: volume.name_any(),
+        info: info(volume),
+        is_released: phase == Some("Released"),
+        role: if status.owner == node {
+            Role::Owner
+        } else {
+            Role::Other
+        },
+        epoch: status.placement.epoch,
     }
 }
 

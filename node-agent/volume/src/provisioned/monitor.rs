@@ -15,7 +15,10 @@ use kube::{
 };
 use serde_json::json;
 use skiff_pod_spec::quantity;
-use skiff_protocol::{events::Severity, volume::PLACEMENT};
+use skiff_protocol::{
+    events::Severity,
+    volume::{PLACEMENT, SUCCESSION},
+};
 use skiff_support::Backoff;
 use skiff_support::chain;
 use tokio::sync::watch;
@@ -56,6 +59,7 @@ pub(crate) async fn run(context: Arc<Context>) {
             Event::Delete(volume) => {
                 listed.remove(&volume.uid());
                 tasks.remove(&volume.uid());
+                context.inventory_wanted.notify_one();
             }
             Event::InitApply(volume) | Event::Apply(volume) => {
                 listed.insert(volume.uid());
@@ -68,6 +72,7 @@ pub(crate) async fn run(context: Arc<Context>) {
                 } else {
                     let (uid, (sender, receiver)) = (volume.uid(), watch::channel(volume));
                     tasks.insert(uid, sender);
+                    context.inventory_wanted.notify_one();
                     tokio::spawn(follow(Arc::clone(&context), receiver));
                 }
             }
@@ -78,6 +83,7 @@ pub(crate) async fn run(context: Arc<Context>) {
 /// Returns whether two versions differ in more than the records of moves and copies.
 fn differs(old: &PersistentVolume, new: &PersistentVolume) -> bool {
     !new.annotations().contains_key(PLACEMENT)
+        || old.annotations().get(SUCCESSION) != new.annotations().get(SUCCESSION)
         || new.metadata.deletion_timestamp.is_some()
         || (&old.spec, &old.status, old.annotations().get(CREATED))
             != (&new.spec, &new.status, new.annotations().get(CREATED))

@@ -16,7 +16,7 @@ const FILL: &str = "mkdir d; echo precious >d/f; ln d/f hard; ln -s d/f soft; ch
 const DESCRIBE: &str = "stat -c '%n %u:%g %a %h %Y' . d d/f hard; cat soft";
 
 /// Runs a script in the volume of a claim, and returns its output.
-fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<String> {
+pub(super) fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<String> {
     let mut pod = shell_pod("job", &cluster.image("v1")?, &format!("set -e; cd /v; {script}"));
     pod["spec"]["restartPolicy"] = json!("Never");
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);

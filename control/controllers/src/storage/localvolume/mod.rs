@@ -105,7 +105,11 @@ impl Controller {
             let Some(volume) = volume.filter(|volume| record::is_ours(volume)) else {
                 return Ok(None);
             };
-            if let Some(repaired) = plan::with_real_owner(&volume, caches) {
+            let mut repaired = plan::with_real_owner(&volume, caches).unwrap_or_else(|| (*volume).clone());
+            if !matching::is_released(&volume) {
+                record::stamp_succession(&mut repaired, caches);
+            }
+            if repaired != *volume {
                 self.client.patch(&*volume, &repaired, "").await?;
                 return Ok(None);
             }
@@ -133,8 +137,10 @@ impl Controller {
         }
         let volume = plan::source(claim, caches).and_then(|source| {
             let node = plan::node_name(claim, source.as_deref()).and_then(|name| caches.nodes.get("", name));
-            plan::volume(claim, &class, source.as_deref(), node.as_deref())
-                .map(|volume| plan::surveyed(volume, caches))
+            plan::volume(claim, &class, source.as_deref(), node.as_deref()).map(|mut volume| {
+                record::stamp_succession(&mut volume, caches);
+                plan::surveyed(volume, caches)
+            })
         });
         let failed = |why: String| {
             let message = format!(

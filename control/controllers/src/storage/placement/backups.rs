@@ -52,6 +52,7 @@ impl Pass<'_> {
 
     pub fn order_backup(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
+        let is_unused = volume.status.is_unused;
         let (placement, notes) = (&mut volume.status.placement, &mut volume.notes);
         let has_repository = placement.settings.backup_repository.is_some();
         if volume.claim.is_none() || !has_repository {
@@ -59,7 +60,7 @@ impl Pass<'_> {
         }
         placement.backup_deadline = None;
         let since = notes.scheduled.take().unwrap_or(self.now);
-        let has_data = volume.claim.is_some() && volume.is_created && placement.fill.is_none();
+        let has_data = volume.claim.is_some() && !is_unused && placement.fill.is_none();
         let Some(text) = placement.settings.backup_schedule.as_ref().filter(|_| has_data) else {
             return;
         };

@@ -42,7 +42,7 @@ impl Pass<'_> {
         }
         if record::is_due(&stored) && volume.status.placement.fill.is_some() {
             volume.status.placement.fill = None;
-            volume.is_created = true;
+            volume.status.is_unused = false;
         }
         // The provisioner removes both finalizers at once when the data is to stay. So `COPIES_FINALIZER` alone proves that the owner has
         // deleted its data.

@@ -2,14 +2,21 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Placement};
-use skiff_volume_plan::controller;
+use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Namesake, Placement, Stray, Succession};
+use skiff_volume_plan::{
+    controller,
+    inventory::{Inventory, Remedy, Sight, State},
+    summary,
+};
 
-use super::pass::{Pass, WARNING_PERIOD};
+use super::{
+    nodes::readiness,
+    pass::{Pass, WARNING_PERIOD},
+};
 use crate::{
     lifecycle::node::plan::ready,
     machinery::{Caches, Object, Severity},
-    storage::record::inventory,
+    storage::record::{inventory, new_id},
 };
 
 /// How long pods wait after a restore for a node that is ready but does not report, for example because its disk hangs.
@@ -19,13 +26,15 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct Inventories {
     /// The nodes that have a copy, by volume name.
     holders: HashMap<String, Vec<String>>,
+    /// The volumes of the namespace that nodes have although the cluster does not, with those nodes, by claim name.
+    strays: HashMap<String, Vec<(String, Namesake)>>,
     /// Whether a ready node has yet to take its inventory after the restore.
     is_pending: bool,
 }
 
 impl Inventories {
-    /// Reads the entries for the volumes that `is_wanted` selects.
-    pub fn read(caches: &Caches, is_wanted: impl Fn(&str) -> bool) -> Self {
+    /// Reads the entries for the claims of a namespace, and for the volumes that `is_wanted` selects.
+    pub fn read(caches: &Caches, namespace: &str, is_wanted: impl Fn(&str) -> bool) -> Self {
         let mut all = Self::default();
         for node in caches.nodes.all() {
             for name in inventory(&node) {
@@ -36,9 +45,23 @@ impl Inventories {
                         .or_default()
                         .push(node.name().into());
                 }
+                if let Some(Stray { claim, namesake }) = Stray::parse(name)
+                    && let Some(claim) = claim
+                        .strip_prefix(namespace)
+                        .and_then(|rest| rest.strip_prefix('/'))
+                    && caches.volumes.get("", &namesake.volume).is_none()
+                {
+                    let strays = all.strays.entry(claim.into()).or_default();
+                    strays.push((node.name().into(), namesake));
+                }
             }
         }
         all
+    }
+
+    /// Returns the volumes of a claim's name that the cluster does not know, each with a node that has a directory of it.
+    pub fn strays(&self, claim: &str) -> &[(String, Namesake)] {
+        self.strays.get(claim).map_or(&[], Vec::as_slice)
     }
 }
 
@@ -63,64 +86,62 @@ impl Pass<'_> {
         status.placement.holders.retain(is_kept);
     }
 
-    /// Adds the nodes whose inventories name the volume to its holders, and ends a survey once all ready nodes have reported.
+    /// Adds the nodes whose inventories name the volume or a later one of its claim to its holders, and ends a survey once all ready nodes have reported.
     pub fn survey(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
-        for node in self
+        let holders = self
             .inventories
             .holders
             .get(volume.stored.name())
             .into_iter()
-            .flatten()
-        {
-            controller::add_holder(&mut volume.status, node);
+            .flatten();
+        let later = self.inventories.strays(volume.claim_name()).iter();
+        let later =
+            later.filter(|(_, stray)| Succession::is_later(stray.succession, volume.status.succession));
+        for node in Vec::from_iter(holders.chain(later.map(|(node, _)| node))) {
+            controller::add_holder(&mut volume.status, node, new_id());
         }
+        volume.status.note_nodes(|name| readiness(self.caches, name));
         let status = &self.volumes[index].status;
-        let down = status
-            .nodes()
-            .into_iter()
-            .filter(|node| !self.is_ready(node) || status.is_unreadable(node))
-            .map(String::from)
-            .collect();
         // The owner of a volume without a placement writes no report.
         let is_unreported = status.placement != Placement::default()
             && controller::unsurveyed(status).any(|node| self.is_ready(node) && self.knows_lineage(node));
         let is_surveying = status.is_surveying
             && (self.inventories.is_pending || is_unreported)
             && !self.timers.has_lasted("the survey".into(), SURVEY_TIMEOUT);
-        let status = &mut self.volumes[index].status;
-        (status.down, status.is_surveying) = (down, is_surveying);
+        self.volumes[index].status.is_surveying = is_surveying;
     }
 
+    /// Gives the claim an event for its verdict, and for the problems that no task reports.
     pub fn warn_of_copies(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
-        let (status, claim) = (
-            &volume.status,
-            format!("{}/{}", self.namespace, volume.claim_name()),
-        );
+        let claim = format!("{}/{}", self.namespace, volume.claim_name());
+        let inventory = Inventory::of(&volume.status, Sight::Records);
+        let verdict = inventory.verdict();
         // The timer's condition names only the copies, because the message has ages that change.
         let condition = || {
-            let names = Vec::from_iter(
-                status
-                    .rivals(status.lineage().as_ref())
-                    .iter()
-                    .map(|rival| rival.name()),
-            );
-            format!("{} is disputed by {names:?}", volume.stored.name())
+            let names = Vec::from_iter(verdict.rivals.iter().map(|rival| rival.name()));
+            format!("{} is {:?} beside {names:?}", volume.stored.name(), verdict.state)
         };
-        if let Some(problem) = skiff_volume_plan::summary::dispute(status, &claim, self.now)
-            && !status.is_surveying
+        // A node that is not ready has events of its own.
+        let is_node_down =
+            verdict.state == State::Unknown && !volume.status.is_unreadable(&volume.status.owner);
+        if let Some(problem) = summary::advise(&inventory, &claim, self.now)
+            && verdict.remedy != Remedy::Wait
+            && !is_node_down
             && volume.is_claimed()
             && self.timers.every(condition(), WARNING_PERIOD)
         {
-            volume.warnings.push((
-                Severity::Warning,
-                problem.reason,
-                format!("The volume is not in use: {}", problem.message),
-            ));
+            let message = format!("The volume is not in use: {}", problem.message);
+            volume.warnings.push((Severity::Warning, problem.reason, message));
         }
-        if let Some(problem) = skiff_volume_plan::summary::left_out(&self.volumes[index].status) {
+        let paused = summary::paused_retention(&volume.status, &claim).filter(|_| volume.is_claimed());
+        if let Some(problem) = summary::left_out(&volume.status) {
             let message = format!("A copy is incomplete: {}", problem.message);
+            self.warn(index, problem.reason, message);
+        }
+        if let Some(problem) = paused {
+            let message = format!("The retention is paused: {}", problem.message);
             self.warn(index, problem.reason, message);
         }
     }

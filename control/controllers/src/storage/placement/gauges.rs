@@ -3,15 +3,24 @@
 use std::fmt;
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolume;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder, metrics::MetricType};
 use skiff_protocol::volume::Task;
+use skiff_volume_plan::inventory::{Inventory, Sight, State};
 
 use super::{namespace_of, volume::Volume};
 use crate::{machinery::Client, storage::record};
 
 type Reading = fn(&Volume, Timestamp) -> Option<i64>;
 
-const GAUGES: [(&str, &str, Reading); 7] = [
+const GAUGES: [(&str, &str, Reading); 8] = [
+    (
+        "skiff_volume_lost",
+        "Whether the files or the node of a volume are gone",
+        |volume, _| {
+            Some((Inventory::of(&volume.status, Sight::Records).verdict().state == State::Lost).into())
+        },
+    ),
     (
         "skiff_volume_disputed",
         "Whether pods and backups wait for a choice among the copies of a volume",
@@ -77,11 +86,12 @@ impl fmt::Debug for Gauges {
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (caches, now) = (&self.0.caches, self.0.now());
+        let has_node = |volume: &PersistentVolume| caches.nodes.get("", record::owner(volume)).is_some();
         let placed = caches
             .volumes
             .all()
             .into_iter()
-            .filter(|volume| record::is_placed(volume));
+            .filter(|volume| record::is_placed(volume) || (record::is_ours(volume) && !has_node(volume)));
         let volumes: Vec<_> = placed
             .filter_map(|volume| Volume::read(volume, caches).ok())
             .filter(|volume| volume.claim.is_some())

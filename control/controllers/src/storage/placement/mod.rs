@@ -18,6 +18,7 @@ mod nodes;
 mod obstacle;
 mod pass;
 mod recovery;
+mod relatives;
 mod requests;
 mod standby;
 #[cfg(test)]
@@ -38,7 +39,9 @@ use k8s_openapi::api::{
     policy::v1::PodDisruptionBudget,
 };
 use parking_lot::Mutex;
-use skiff_protocol::volume::{REQUEST, SETTING_KEYS, STATUS, SURVEY, encode};
+use skiff_protocol::volume::{
+    REQUEST, RETENTION_PAUSED, Relative, SCAN, SETTING_KEYS, STATUS, SURVEY, Stray, encode,
+};
 use skiff_resources::local_volume::{DRAIN_FINALIZER, NODE_LABEL};
 
 use self::{
@@ -88,14 +91,47 @@ fn namespace_of(volume: &PersistentVolume) -> &str {
 }
 
 fn volume_key(volume: &PersistentVolume) -> Option<Key> {
-    (record::is_placed(volume) || volume.annotations().contains_key(SURVEY))
+    let is_retained = record::is_ours(volume) && matching::is_released(volume) && !record::is_due(volume);
+    (record::is_placed(volume) || volume.annotations().contains_key(SURVEY) || is_retained)
         .then(|| Key::new("", namespace_of(volume)))
+}
+
+/// Returns the key of a volume without a placement whose claim shows, or should show, that its node is not ready.
+fn stranded_key(caches: &Caches, volume: &PersistentVolume) -> Option<Key> {
+    if nodes::readiness(caches, record::owner(volume)) != Some(true) {
+        return Some(Key::new("", namespace_of(volume)));
+    }
+    let name = matching::claim_ref(volume)?.name.as_ref()?;
+    claim_key(&*caches.claims.get(namespace_of(volume), name)?)
+}
+
+/// Whether another volume, or a directory that the cluster does not know, has had the claim's name of this volume.
+fn has_namesakes(caches: &Caches, volume: &PersistentVolume) -> bool {
+    let claim_of = |volume| {
+        Some((
+            namespace_of(volume),
+            matching::claim_ref(volume)?.name.as_deref()?,
+        ))
+    };
+    let Some((namespace, name)) = claim_of(volume) else {
+        return false;
+    };
+    let claim = format!("{namespace}/{name}");
+    let has_stray = |node: &Arc<Node>| {
+        record::inventory(node)
+            .filter_map(Stray::parse)
+            .any(|it| it.claim == claim)
+    };
+    let volumes = caches.volumes.all();
+    let mut released = volumes.iter().filter(|other| matching::is_released(other));
+    released.any(|other| claim_of(other) == Some((namespace, name)))
+        || caches.nodes.all().iter().any(has_stray)
 }
 
 fn claim_key(claim: &PersistentVolumeClaim) -> Option<Key> {
     let is_concerned = SETTING_KEYS
         .iter()
-        .chain(&[REQUEST, STATUS])
+        .chain(&[REQUEST, STATUS, SCAN, RETENTION_PAUSED])
         .any(|key| claim.annotations().contains_key(*key));
     is_concerned.then(|| Key::new("", claim.namespace()))
 }
@@ -114,16 +150,19 @@ fn all_keys(caches: &Caches) -> Vec<Key> {
     keys_with_inventories(caches, caches.nodes.all().iter().map(Arc::as_ref))
 }
 
-/// Returns the keys of all placed volumes, and of the volumes that the inventories of `nodes` name.
+/// Returns the keys of all placed volumes, of those whose node is not ready, and of those that the inventories of `nodes`
+/// name.
 fn keys_with_inventories<'a>(caches: &Caches, nodes: impl Iterator<Item = &'a Node>) -> Vec<Key> {
     let provisioned = caches
         .volumes
         .labelled("", |labels| labels.contains_key(NODE_LABEL));
     let mut keys: Vec<_> = provisioned
         .iter()
-        .filter_map(|volume| volume_key(volume))
+        .filter_map(|volume| volume_key(volume).or_else(|| stranded_key(caches, volume)))
         .collect();
     for node in nodes {
+        let strays = record::inventory(node).filter_map(Stray::parse);
+        keys.extend(strays.filter_map(|stray| Some(Key::new("", stray.claim.split_once('/')?.0))));
         let named = record::inventory(node).filter_map(|name| caches.volumes.get("", name));
         keys.extend(named.map(|volume| Key::new("", namespace_of(&volume))));
     }
@@ -134,8 +173,16 @@ impl Controller {
     /// Registers the listeners, which queue nothing for volumes that use no placement feature.
     pub fn new(client: Client, metrics: Metrics) -> Self {
         let (queue, caches) = (Arc::new(Queue::default()), &client.caches);
-        listen::related::<PersistentVolume>(caches, &queue, |_, old, new| {
-            old.into_iter().chain(new).filter_map(volume_key).collect()
+        listen::related::<PersistentVolume>(caches, &queue, |caches, old, new| {
+            // A new volume may have earlier ones of its claim's name.
+            let created =
+                new.filter(|new| old.is_none() && record::is_ours(new) && has_namesakes(caches, new));
+            let created = created.map(|new| Key::new("", namespace_of(new)));
+            old.into_iter()
+                .chain(new)
+                .filter_map(volume_key)
+                .chain(created)
+                .collect()
         });
         listen::related::<PersistentVolumeClaim>(caches, &queue, |_, old, new| {
             old.into_iter().chain(new).filter_map(claim_key).collect()
@@ -229,18 +276,26 @@ impl Controller {
         }
     }
 
-    /// Copies the status to the claim, or removes one that came with a copied manifest.
+    /// Copies the status to the claim, or removes one that came with a copied manifest. A claim whose volume has no
+    /// placement has a status only while there is something to tell.
     async fn show(&self, volume: &Volume) -> Result<(), Error> {
-        let is_placed = record::is_placed(&volume.stored) || volume.status.placement != Default::default();
-        let status = is_placed.then(|| encode(&volume.status));
-        if let Some(claim) = volume
-            .claim
-            .as_deref()
-            .filter(|claim| claim.annotations().get(STATUS) != status.as_ref())
-        {
+        let Some(claim) = volume.claim.as_deref() else {
+            return Ok(());
+        };
+        let status = &volume.status;
+        let is_placed = record::is_placed(&volume.stored) || status.placement != Default::default();
+        let has_earlier = status
+            .relatives
+            .iter()
+            .any(|it| matches!(it, Relative::Volume { .. }));
+        let status = (is_placed || has_earlier || !status.down.is_empty()).then(|| encode(status));
+        // A user who changes the retention has confirmed it.
+        let is_pause_over = claim.annotations().contains_key(RETENTION_PAUSED)
+            && !record::is_retention_paused(claim, &volume.stored);
+        if claim.annotations().get(STATUS) != status.as_ref() || is_pause_over {
             let mut new = claim.clone();
             let annotations = new.metadata.annotations.get_or_insert_default();
-            annotations.remove(STATUS);
+            annotations.retain(|key, _| key != STATUS && !(is_pause_over && key == RETENTION_PAUSED));
             annotations.extend(status.map(|status| (STATUS.into(), status)));
             self.client.patch(claim, &new, "").await?;
         }

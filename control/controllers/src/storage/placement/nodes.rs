@@ -13,7 +13,7 @@ use crate::{
         node::plan::{NOT_READY, UNREACHABLE, condition, ready},
         podgc::plan::is_out_of_service,
     },
-    machinery::Object,
+    machinery::{Caches, Object},
     scheduler::{
         filter::{matches_node, untolerated},
         volumes::can_provision,
@@ -32,12 +32,17 @@ pub fn differs(old: &Node, new: &Node) -> bool {
         || ready(old) != ready(new)
 }
 
+/// Returns whether a node is ready, or `None` if it does not exist.
+pub fn readiness(caches: &Caches, name: &str) -> Option<bool> {
+    caches
+        .nodes
+        .get("", name)
+        .map(|node| ready(&node) == Some("True"))
+}
+
 impl Pass<'_> {
     pub fn is_ready(&self, name: &str) -> bool {
-        self.caches
-            .nodes
-            .get("", name)
-            .is_some_and(|node| ready(&node) == Some("True"))
+        readiness(self.caches, name) == Some(true)
     }
 
     pub fn is_cordoned(&self, name: &str) -> bool {
@@ -86,7 +91,7 @@ impl Pass<'_> {
     /// Returns a node that may get a new copy of the volume.
     pub fn target(&self, index: usize, name: &str) -> Result<Arc<Node>, Obstacle> {
         let node = self.working(name)?;
-        let class = matching::class_named(self.caches, matching::volume_class(&self.volumes[index].stored));
+        let class = matching::class_holding(self.caches, &self.volumes[index].stored);
         // An agent of release 0.3.0 would drop the lineage.
         if self.knows_lineage(&self.volumes[index].status.owner) && !self.knows_lineage(name) {
             Err(Obstacle::OldAgent(name.into()))

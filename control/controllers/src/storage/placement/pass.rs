@@ -8,11 +8,13 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use skiff_protocol::volume::{NODE_VERSION, Settings, Task};
+use skiff_protocol::volume::{NODE_VERSION, SCAN, Settings, Task};
 use skiff_support::chain;
 use skiff_volume_plan::controller::{self, Step};
 
-use super::{copies::Inventories, namespace_of, obstacle::Obstacle, timers::Timers, volume::Volume};
+use super::{
+    copies::Inventories, namespace_of, obstacle::Obstacle, relatives::Kin, timers::Timers, volume::Volume,
+};
 use crate::{
     machinery::{Caches, Object, Severity, pods},
     storage::{record, volume::matching},
@@ -29,8 +31,9 @@ pub struct Pass<'a> {
     pub timers: Timers,
     pub volumes: Vec<Volume>,
     pub inventories: Inventories,
+    pub kin: Kin,
     /// The index of each claim's volume, by claim name.
-    by_claim: HashMap<String, usize>,
+    pub by_claim: HashMap<String, usize>,
 }
 
 impl<'a> Pass<'a> {
@@ -68,7 +71,8 @@ impl<'a> Pass<'a> {
         }
         let names: HashSet<_> = volumes.iter().map(|volume| volume.stored.name()).collect();
         Self {
-            inventories: Inventories::read(caches, |name| names.contains(name)),
+            inventories: Inventories::read(caches, namespace, |name| names.contains(name)),
+            kin: Kin::read(&volumes),
             caches,
             namespace,
             now,
@@ -86,6 +90,7 @@ impl<'a> Pass<'a> {
             Self::read_reports,
             Self::survey,
             Self::handle_request,
+            Self::recover_unused,
             Self::fail_over_if_out_of_service,
             Self::drive_handover,
             Self::place_clone,
@@ -94,6 +99,7 @@ impl<'a> Pass<'a> {
             Self::order_backup,
             Self::order_verification,
             Self::clean_up,
+            Self::find_relatives,
             Self::warn_of_copies,
         ];
         for step in steps {
@@ -120,6 +126,11 @@ impl<'a> Pass<'a> {
         }
         let needs_agent = settings != Settings::default();
         volume.status.placement.settings = settings;
+        volume.status.placement.is_retention_paused = record::is_retention_paused(claim, &volume.stored);
+        // An invalid value asks for nothing.
+        if let Some(Ok(scan)) = claim.annotations().get(SCAN).map(|text| text.parse()) {
+            volume.status.placement.scan = Some(scan);
+        }
         if let Some(node) = self.caches.nodes.get("", &volume.status.owner)
             && needs_agent
             && !node.annotations().contains_key(NODE_VERSION)

@@ -1,7 +1,11 @@
-//! Replaces a volume's content with one of its copies or backups, at a user's request.
+//! Replaces a volume's content with one of its copies or backups.
 
-use skiff_protocol::volume::{Cause, Fill, Id, Origin, Status};
-use skiff_volume_plan::controller::{self, Refusal};
+use skiff_protocol::volume::{Action, Cause, Choice, Fill, Id, Origin, Status};
+use skiff_volume_plan::{
+    controller::{self, Refusal},
+    inventory::{Inventory, Sight},
+    recovery,
+};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{machinery::Object, storage::record::new_id};
@@ -16,14 +20,17 @@ impl Pass<'_> {
         abandons: &[Id],
     ) -> Result<(), Obstacle> {
         self.working(node)?;
-        let mut status = self.without_dead_handover(index);
+        let mut status = self.volumes[index].status.clone();
         controller::start_takeover(&mut status, new_id(), (node, copy), Some(request), abandons)?;
         let message = format!(
             "Making a copy on node {node} the volume{}",
             self.missing_peers(index, node)
         );
         let volume = &mut self.volumes[index];
-        (volume.status, volume.is_created) = (status, true);
+        volume.status = Status {
+            is_unused: false,
+            ..status
+        };
         volume.alert("VolumeFailingOver", message);
         Ok(())
     }
@@ -42,7 +49,7 @@ impl Pass<'_> {
             None if is_ready && node.is_some_and(|name| name != owner) => {
                 return Err(Obstacle::OwnerReady(owner.clone()));
             }
-            None if is_ready && status.is_intact() => {
+            None if controller::is_intact(status) => {
                 return Ok(format!("Node {owner} has the volume's data, so nothing changes"));
             }
             None => {
@@ -50,7 +57,14 @@ impl Pass<'_> {
                 // A ready owner that has not reported its copies keeps its data.
                 let replaces = !is_ready || status.reports_copies(owner);
                 let claim = volume.claim_name().into();
-                (Origin::Backup { claim, backup: None }, replaces)
+                (
+                    Origin::Backup {
+                        claim,
+                        backup: None,
+                        repository: None,
+                    },
+                    replaces,
+                )
             }
         };
         self.refill(index, origin, replaces, node, &[])
@@ -60,7 +74,7 @@ impl Pass<'_> {
     pub fn recover_from(
         &mut self,
         index: usize,
-        backup: Id,
+        (backup, repository): (Id, Option<&String>),
         node: Option<&str>,
         abandons: &[Id],
     ) -> Result<String, Obstacle> {
@@ -72,9 +86,31 @@ impl Pass<'_> {
         let origin = Origin::Backup {
             claim: self.volumes[index].claim_name().into(),
             backup: Some(backup.to_string()),
+            repository: repository.cloned(),
         };
         let replaces = true;
         self.refill(index, origin, replaces, node, abandons)
+    }
+
+    /// Fills a volume that no pod has used from its own backup, if the verdict leaves no choice.
+    pub fn recover_unused(&mut self, index: usize) {
+        let volume = &self.volumes[index];
+        if !volume.status.is_unused || !volume.is_claimed() {
+            return;
+        }
+        // The records do not say which node had the volume. One that is away may have later writes than the backup.
+        let mut nodes = self.caches.nodes.all().into_iter();
+        if !nodes.all(|node| self.is_ready(node.name())) {
+            return;
+        }
+        if let Some(Action::Choose {
+            choice: Choice::Backup { id, repository, .. },
+            abandons,
+        }) = recovery::unprompted(&Inventory::of(&volume.status, Sight::Records))
+            && let Err(obstacle) = self.recover_from(index, (id, repository.as_ref()), None, &abandons)
+        {
+            tracing::debug!(%obstacle, "an unused volume cannot be filled from its backup yet");
+        }
     }
 
     fn refill(
@@ -85,8 +121,15 @@ impl Pass<'_> {
         node: Option<&str>,
         abandons: &[Id],
     ) -> Result<String, Obstacle> {
-        let mut status = self.without_dead_handover(index);
-        if status.placement.settings.backup_repository.is_none() {
+        let mut status = self.volumes[index].status.clone();
+        let names_repository = matches!(
+            origin,
+            Origin::Backup {
+                repository: Some(_),
+                ..
+            }
+        );
+        if status.placement.settings.backup_repository.is_none() && !names_repository {
             return Err(Obstacle::NoRepository);
         }
         let (to, id) = (self.recovery_node(index, node)?, new_id());
@@ -105,32 +148,26 @@ impl Pass<'_> {
         }
         controller::start_recovery(&mut status, &to, Fill { id, origin, replaces }, abandons)?;
         let volume = &mut self.volumes[index];
-        volume.status = status;
-        (volume.notes.recovery, volume.notes.switched, volume.is_created) = (Some(id), Some(self.now), true);
+        volume.status = Status {
+            is_unused: false,
+            ..status
+        };
+        volume.notes.recovery = Some(id);
+        volume.notes.switched = Some(self.now);
         let message = format!("Recovering the volume on node {to} from its backup");
         volume.announce("VolumeRecovering", message.clone());
         Ok(message)
     }
 
-    /// Returns the volume's status, without a handover whose target is not ready.
-    fn without_dead_handover(&self, index: usize) -> Status {
-        let mut status = self.volumes[index].status.clone();
-        if let Some(handover) = &status.placement.handover
-            && !self.is_ready(&handover.to)
-        {
-            status.placement.handover = None;
-            status.placement.abandoning.clear();
-        }
-        status
-    }
-
     fn recovery_node(&self, index: usize, wanted: Option<&str>) -> Result<String, Obstacle> {
-        let owner = &self.volumes[index].status.owner;
+        let status = &self.volumes[index].status;
+        let owner = &status.owner;
+        let can_refill = self.is_ready(owner) && !status.is_unreadable(owner);
         let node = match wanted {
-            Some(name) if name != owner && self.is_ready(owner) => {
+            Some(name) if name != owner && can_refill => {
                 return Err(Obstacle::OwnerReady(owner.clone()));
             }
-            _ if self.is_ready(owner) => self.working(owner)?,
+            _ if can_refill => self.working(owner)?,
             Some(name) => self.target(index, name)?,
             None => {
                 let group = self.with_peers(index);

@@ -1,7 +1,7 @@
 //! Carries out the request on a claim. `handled` is set in the same write as the effect, so that a request takes effect once.
 
 use skiff_protocol::volume::{Action, Answer, BackupOrder, Choice, Id, REQUEST, Request, decode};
-use skiff_volume_plan::controller::Refusal;
+use skiff_volume_plan::controller::{self, Refusal};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::{machinery::Object, network::sleep::service::sleeping_user};
@@ -33,9 +33,11 @@ impl Pass<'_> {
                 .take_over(index, (node, *id), request.id, abandons)
                 .map(|()| None),
             Action::Choose {
-                choice: Choice::Backup { id, node },
+                choice: Choice::Backup { id, node, repository },
                 abandons,
-            } => self.recover_from(index, *id, node.as_deref(), abandons).map(Some),
+            } => self
+                .recover_from(index, (*id, repository.as_ref()), node.as_deref(), abandons)
+                .map(Some),
             Action::Verify => self.request_verification(index, request.id).map(Some),
         };
         let Some(outcome) = outcome.transpose() else {
@@ -83,12 +85,12 @@ impl Pass<'_> {
 
     fn request_cancel(&mut self, index: usize) -> Result<String, Obstacle> {
         let volume = &mut self.volumes[index];
+        controller::check_cancellable(&volume.status)?;
         // A recovered volume counts as created, so no pod gets an empty directory after the cancellation.
         if let Some(fill) = &volume.status.placement.fill
             && Some(fill.id) == volume.notes.recovery
         {
-            volume.status.placement.fill = None;
-            volume.status.placement.abandoning.clear();
+            controller::cancel_recovery(&mut volume.status);
             let message = "The recovery was cancelled";
             volume.announce("VolumeRecoveryCancelled", message.into());
             return Ok(message.into());

@@ -17,7 +17,7 @@ impl Pass<'_> {
     pub fn keep_standby(&mut self, index: usize) {
         let volume = &self.volumes[index];
         let placement = &volume.status.placement;
-        if volume.claim.is_none() || !volume.is_created || placement.fill.is_some() {
+        if volume.claim.is_none() || volume.status.is_unused || placement.fill.is_some() {
             return;
         }
         // Without the owner no new copy can be made, and the existing one may be the last.

@@ -8,6 +8,7 @@ use skiff_protocol::volume::{Failure, Handover, Id, InvalidRecord, SURVEY, Statu
 use skiff_resources::local_volume::{CREATED, DRAIN};
 use skiff_volume_plan::controller;
 
+use super::nodes::readiness;
 use crate::{
     machinery::{Caches, Object, Severity},
     storage::{
@@ -29,8 +30,6 @@ pub struct Volume {
     pub notes: Notes,
     /// The value of [`DRAIN`].
     pub drain: Option<String>,
-    /// Whether the volume has [`CREATED`], so that no node creates it empty.
-    pub is_created: bool,
     /// Whether the volume keeps [`COPIES_FINALIZER`].
     pub awaits_copies: bool,
     /// The events to record once the volume is written.
@@ -51,13 +50,14 @@ impl Volume {
             .then_some(claim)
         });
         let annotations = stored.annotations();
+        let mut status = Status::of_volume(record::owner(&stored), annotations)?;
+        status.note_nodes(|name| readiness(caches, name));
         Ok(Self {
             claim,
             pods: Vec::new(),
-            status: Status::of_volume(record::owner(&stored), annotations)?,
+            status,
             notes: record::notes(annotations),
             drain: annotations.get(DRAIN).cloned(),
-            is_created: annotations.contains_key(CREATED),
             awaits_copies: true,
             events: Vec::new(),
             warnings: Vec::new(),
@@ -74,7 +74,7 @@ impl Volume {
         }
         record::store(&mut new, &self.status, &self.notes);
         let annotations = new.metadata.annotations.get_or_insert_default();
-        if self.is_created || is_switch {
+        if !self.status.is_unused || is_switch {
             // An existing value is kept, because it is the agent's serial number.
             annotations.entry(CREATED.into()).or_insert_with(|| "true".into());
         }
@@ -146,9 +146,18 @@ impl Volume {
         if before.epoch != self.status.placement.epoch {
             (self.notes.switched, self.notes.setback, self.drain) = (Some(now), None, None);
         }
-        if before.fill.is_some() && self.status.placement.fill.is_none() {
-            self.is_created = true;
-            self.note_fill(record::fill_source(&before).is_some());
+        if let Some(fill) = before
+            .fill
+            .as_ref()
+            .filter(|_| self.status.placement.fill.is_none())
+        {
+            self.status.is_unused = false;
+            let installed = self.status.owner_report().and_then(|report| report.installed);
+            if installed.is_some_and(|installed| installed.id == fill.id) {
+                self.note_fill(record::fill_source(&before).is_some());
+            } else if let Some(answer) = &self.status.placement.answer {
+                self.alert("VolumeRecoveryCancelled", answer.message.clone());
+            }
         }
         if let Some(ended) = before
             .handover

@@ -15,7 +15,10 @@ use skiff_protocol::{
 };
 use skiff_resources::class_alias::name_for_copy;
 use skiff_support::chain;
-use skiff_volume_plan::summary::failures;
+use skiff_volume_plan::{
+    inventory::{Inventory, Sight, State},
+    summary::failures,
+};
 
 use super::{
     SNAPSHOT_CONTENT, VolumeSnapshot, VolumeSnapshotContent, contents_of, kinds::ContentStatus,
@@ -250,7 +253,7 @@ fn status(
             ..content.status.clone()
         });
     }
-    if state.reports_copies(&state.owner) && !state.candidates().iter().any(|copy| state.is_volume(copy)) {
+    if Inventory::of(&state, Sight::Records).verdict().state == State::Lost {
         return Err(Problem::Volume(volume.name().into(), "has lost its data"));
     }
     // After a move, the seal has the time of that move.

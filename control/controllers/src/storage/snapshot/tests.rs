@@ -83,6 +83,12 @@ fn fill(cluster: &Cluster) {
     for volume in cluster.api.all::<PersistentVolume>() {
         if let Some(mut placement) = record::placement(&volume) {
             placement.fill = None;
+            annotate(
+                cluster,
+                volume.name(),
+                skiff_resources::local_volume::CREATED,
+                "true",
+            );
             annotate(cluster, volume.name(), PLACEMENT, &encode(&placement));
         }
     }

@@ -77,6 +77,11 @@ pub fn class_named(caches: &Caches, name: &str) -> Option<Arc<StorageClass>> {
     Some(Arc::new(class))
 }
 
+/// Returns the class that holds an existing volume of the built-in provisioner.
+pub fn class_holding(caches: &Caches, volume: &PersistentVolume) -> Option<Arc<StorageClass>> {
+    class_alias::holder(volume_class(volume), &classes(caches)).map(|class| Arc::clone(&class.0))
+}
+
 /// Whether the class's binding mode is `WaitForFirstConsumer`. A claim whose class does not exist binds immediately.
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")

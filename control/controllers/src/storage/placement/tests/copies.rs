@@ -1,6 +1,7 @@
 //! Copies that no placement assigns, restores of the control plane, recoveries and schedules.
 
 use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::Namespace;
 
 use super::*;
 
@@ -13,6 +14,7 @@ fn volume_with(lineage: &str) -> HeldCopy {
         kind: CopyKind::Volume,
         id: VOLUME_ID,
         content: Some(content),
+        provenance: Default::default(),
     }
 }
 
@@ -141,4 +143,97 @@ async fn a_volume_without_a_pod_warns_that_it_stays_on_a_cordoned_node() {
     world.delete::<StatefulSet>("db");
     world.run(3).await;
     assert!(world.has_event("VolumeNotMoved"));
+}
+
+fn shown(world: &World, claim: &str) -> Option<Status> {
+    decode(world.get::<PersistentVolumeClaim>(claim).annotations(), STATUS).unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plain_claim_shows_that_its_node_is_down_or_deleted_or_has_lost_its_files() {
+    let mut world = with_lineage(json!({})).await;
+    world.delete::<StatefulSet>("db");
+    world.set_ready("n1", false);
+    world.run(1).await;
+    assert!(shown(&world, "a").unwrap().down.contains("n1"));
+    world.set_ready("n1", true);
+    world.run(1).await;
+    assert!(shown(&world, "a").is_none() && !record::is_placed(&world.volume("a").unwrap()));
+
+    world.tamper = |_, report| {
+        report.copies = Some(Vec::new());
+        report.is_missing = true;
+    };
+    world.annotate::<Node>("n1", INVENTORY, world.volume("a").unwrap().name());
+    world.run(2).await;
+    assert!(world.has_event("VolumeMissing") && shown(&world, "b").is_none());
+    world.down.push("n1");
+    world.delete::<Node>("n1");
+    world.run(1).await;
+    assert!(shown(&world, "b").unwrap().is_owner_deleted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_with_a_later_volume_of_the_claim_becomes_a_member_and_an_earlier_one_is_only_named() {
+    let world = with_lineage(json!({})).await;
+    world
+        .cluster
+        .api
+        .put::<Namespace>(json!({"metadata": {"name": "kube-system"}}));
+    world.run(1).await;
+    world.annotate_volume("a", SUCCESSION, "invalid");
+    world.run(1).await;
+    let own = world.status("a").succession.unwrap();
+    let stray = |name: &str, revision| format!("{name}/default/a/{}", Succession { revision, ..own });
+    world.annotate::<Node>("n2", INVENTORY, &stray("pvc-earlier", own.revision - 1));
+    world.run(1).await;
+    let earlier = Relative::Volume {
+        name: "pvc-earlier".into(),
+        node: "n2".into(),
+    };
+    assert_eq!(shown(&world, "a").unwrap().relatives, [earlier]);
+    assert!(!record::is_placed(&world.volume("a").unwrap()));
+    world.annotate::<Node>("n3", INVENTORY, &stray("pvc-later", own.revision + 1));
+    world.run(1).await;
+    assert_eq!(world.status("a").placement.holders, ["n3"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_retention_is_paused_until_a_user_confirms_or_changes_it() {
+    let world = with_lineage(json!({BACKUP_REPOSITORY: "r", BACKUP_KEEP: "last=1"})).await;
+    for claim in ["a", "b"] {
+        let mut annotations = BTreeMap::new();
+        record::pause_retention(&mut annotations, world.volume(claim).unwrap().annotations());
+        world.annotate::<PersistentVolumeClaim>(claim, RETENTION_PAUSED, &annotations[RETENTION_PAUSED]);
+    }
+    world.run(1).await;
+    let kept = |claim| {
+        world
+            .status(claim)
+            .placement
+            .settings
+            .backup_keep
+            .get("last")
+            .copied()
+    };
+    assert_eq!([kept("a"), kept("b")], [None, None]);
+    assert!(world.has_event("RetentionPaused"));
+    world
+        .cluster
+        .api
+        .change::<PersistentVolumeClaim>("default", "a", |claim| {
+            claim["metadata"]["annotations"]
+                .as_object_mut()
+                .unwrap()
+                .remove(RETENTION_PAUSED);
+        });
+    world.annotate::<PersistentVolumeClaim>("b", BACKUP_KEEP, "last=5");
+    world.run(1).await;
+    assert_eq!([kept("a"), kept("b")], [Some(1), Some(5)]);
+    assert!(
+        !world
+            .get::<PersistentVolumeClaim>("b")
+            .annotations()
+            .contains_key(RETENTION_PAUSED)
+    );
 }

@@ -278,6 +278,7 @@ async fn a_restored_state_replays_neither_a_request_nor_the_taint() {
     record::withdraw_volume_orders(
         &mut annotations,
         world.get::<PersistentVolumeClaim>("a").annotations(),
+        false,
     );
     world.set::<PersistentVolume>(volume.name(), "metadata.annotations", json!(annotations));
     world.cluster.start();

@@ -4,17 +4,26 @@
 //! A copy is overwritten or deleted only in favour of content whose lineage covers it. A deletion also needs an entry of `retired` that
 //! names the copy. Anything else is set aside, and stays a candidate.
 
+mod inspection;
+mod report;
+
 use std::collections::BTreeMap;
 
 use skiff_protocol::volume::{
-    Candidate, Cause, CopyKind, Handover, HeldCopy, Id, Installed, Lineage, Origin, Phase, Report, Retired,
-    Seal, Status, Task, VOLUME_ID,
+    Cause, CopyKind, Handover, HeldCopy, Id, Installed, Lineage, Origin, Phase, Retired, Seal, Status, Task,
+    UnknownSource, VOLUME_ID,
 };
+
+pub use self::{
+    inspection::{Inspection, Occasion},
+    report::unreadable_report,
+};
+use crate::inventory::{Backups, Candidate, Inventory, Sight};
 
 /// A node's copies of one volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Disk {
-    /// All the node's directories of the volume, and the backups that the volume was found not to continue.
+    /// All the node's directories of the volume, and of the later volumes of its claim's name.
     pub copies: Vec<HeldCopy>,
     /// The seals of the complete incoming and standby copies.
     pub sealed: BTreeMap<Id, Seal>,
@@ -24,9 +33,33 @@ pub struct Disk {
     ///
     /// After a restore, a volume may be closed a second time for one move. The seal tells the two states apart.
     pub closed: Option<(Id, Seal)>,
+    /// The fill whose files are complete, and wait beside the volume to take its place.
+    pub staged: Option<Id>,
+    /// Whether a pod holds the volume.
+    pub is_held: bool,
+    /// The volume directories that cannot be read.
+    pub unknown: Vec<UnknownSource>,
+    /// The latest inspection of the repositories by the running agent.
+    pub inspection: Option<Inspection>,
 }
 
 impl Disk {
+    /// Returns the occasion on which the owner has to inspect the repositories, if it has to.
+    pub fn occasion(&self, status: &Status) -> Option<Occasion> {
+        Occasion::of(status, self.lineage(VOLUME_ID).is_some())
+    }
+
+    /// Returns the result of the inspection, if that was made on the present occasion.
+    pub fn backups(&self, status: &Status) -> Option<&Backups> {
+        let inspection = self.inspection.as_ref()?;
+        (Some(&inspection.occasion) == self.occasion(status).as_ref()).then_some(&inspection.backups)
+    }
+
+    /// Whether the owner has yet to inspect the repositories.
+    pub fn awaits_inspection(&self, status: &Status) -> bool {
+        self.occasion(status).is_some() && self.backups(status).is_none()
+    }
+
     /// Returns the copy with this ID.
     pub fn copy(&self, id: Id) -> Option<&HeldCopy> {
         self.copies.iter().find(|copy| copy.id == id)
@@ -42,7 +75,7 @@ impl Disk {
     }
 }
 
-/// An atomic change to the [`Disk`]. `Close`, `Delete` and `SetAside` must wait until no pod holds the volume.
+/// An atomic change to the [`Disk`]. `Close`, `Delete`, `SetAside` and `InstallStaged` must wait until no pod holds the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Closes the volume for this move.
@@ -56,6 +89,8 @@ pub enum Change {
         /// The ID of the handover.
         handover: Id,
     },
+    /// Makes the staged files the volume, and sets aside the one that the node has.
+    InstallStaged,
     /// Ends this fill with the volume that the node has already.
     Keep(Id),
     /// Deletes an incoming or standby copy.
@@ -75,14 +110,12 @@ pub enum Job {
     Precopy(Id, String),
     /// Copies the rest of the volume to the named node, and seals that node's copy.
     FinalCopy(Id, String, Seal),
-    /// Creates the volume.
+    /// Stages the files of the volume.
     Fill(Id, Origin),
     /// Backs up a checkpoint of the volume.
     Backup(Id),
     /// Restores the latest backup to scratch space.
     Verify(Id),
-    /// Looks for backups that the volume does not continue. The worker adds this job, whose failures are not reported.
-    Inspect,
     /// Sends a checkpoint to the standby copy on the named node.
     Standby(Id, String),
 }
@@ -95,7 +128,6 @@ impl Job {
             Self::Fill(id, _) => (Task::Fill, *id),
             Self::Backup(id) => (Task::Backup, *id),
             Self::Verify(id) => (Task::Verify, *id),
-            Self::Inspect => (Task::Backup, Id::default()),
             Self::Standby(id, _) => (Task::Standby, *id),
         }
     }
@@ -194,14 +226,45 @@ impl View<'_> {
         self.disk.has_volume() && is_replaced
     }
 
+    /// Returns the inventory as the owner sees it.
+    pub fn inventory(&self) -> Inventory<'_> {
+        Inventory::of(self.status, Sight::Owner(self.disk))
+    }
+
     /// Whether this node owns the volume, and knows of a copy with writes that the volume lacks.
     pub fn is_disputed(&self) -> bool {
-        if !self.is_owner() || self.status.placement.is_replacing() {
-            return false;
+        self.is_owner() && self.inventory().verdict().stops_pods()
+    }
+
+    /// Returns the ID of the recovery that is ready to replace this owner's volume.
+    fn replacement(&self) -> Option<Id> {
+        let id = match (self.arriving(), &self.status.placement.fill) {
+            (Some(handover), _) => handover.id,
+            (None, Some(fill)) if self.disk.staged == Some(fill.id) => fill.id,
+            _ => return None,
+        };
+        (self.is_owner() && self.has_former_volume()).then_some(id)
+    }
+
+    /// Whether the controller has the report that this owner is about to replace its volume, and so refuses to cancel.
+    fn may_replace(&self) -> bool {
+        let reported = self.status.owner_report().and_then(|report| report.installing);
+        reported.is_some() && reported == self.replacement()
+    }
+
+    /// Whether the pods that hold this node's volume must stop, because their further writes would be lost.
+    pub fn stops_pods(&self) -> bool {
+        match self.is_owner() {
+            true => self.is_disputed() || self.replacement().is_some() || self.has_retired_volume(),
+            false => self.status.is_surveying,
         }
-        let mut current = self.status.clone();
-        current.reports.entry(self.node.into()).or_default().copies = Some(self.disk.copies.clone());
-        !current.rivals(self.disk.lineage(VOLUME_ID)).is_empty()
+    }
+
+    /// Whether this owner awaits a fill, and still has the directory from an earlier time as the owner.
+    fn has_retired_volume(&self) -> bool {
+        self.status.placement.fill.is_some()
+            && self.has_former_volume()
+            && self.retired().any(|retired| retired.cause != Cause::Unneeded)
     }
 
     /// Returns the next change to the disk.
@@ -212,8 +275,17 @@ impl View<'_> {
 
     fn volume_change(&self) -> Option<Change> {
         let (placement, disk) = (&self.status.placement, self.disk);
+        let is_staged = placement
+            .fill
+            .as_ref()
+            .is_some_and(|fill| disk.staged == Some(fill.id));
         if self.has_former_volume() {
-            return self.former_volume_change();
+            // A volume that pods could go on with stays in place until its replacement is complete.
+            return match self.is_owner() && !self.has_retired_volume() {
+                true if !self.may_replace() => None,
+                true if is_staged => Some(Change::InstallStaged),
+                _ => self.former_volume_change(),
+            };
         }
         if let Some(handover) = self.arriving() {
             let copy = handover.standby.unwrap_or(handover.id);
@@ -223,7 +295,7 @@ impl View<'_> {
             });
         }
         match (&placement.handover, &placement.fill) {
-            _ if !disk.has_volume() => None,
+            _ if !disk.has_volume() => (is_staged && self.is_owner()).then_some(Change::InstallStaged),
             (_, Some(fill)) if !self.has_installed(fill.id) => Some(Change::Keep(fill.id)),
             (Some(handover), _) if self.closed_for(handover.id).is_some() => None,
             (Some(handover), _) if handover.phase == Phase::Stop => Some(Change::Close(handover.id)),
@@ -268,7 +340,7 @@ impl View<'_> {
         let is_retired = self
             .retired()
             .any(|retired| retired.id == copy.id && retired.cause == Cause::Unneeded);
-        let Some(candidate) = Candidate::of(self.node, copy) else {
+        let Some(candidate) = Candidate::of(self.node, copy, self.status) else {
             return is_retired.then_some(Change::Discard(copy.id));
         };
         let (own, owner) = (&candidate.lineage, self.owner_lineage());
@@ -282,7 +354,7 @@ impl View<'_> {
             {
                 is_retired.then_some(Change::Discard(copy.id))
             }
-            Some(owner) if self.status.is_given_up(&candidate, &owner) => Some(Change::SetCopyAside(copy.id)),
+            Some(owner) if candidate.is_dispensable(&owner) => Some(Change::SetCopyAside(copy.id)),
             _ => (is_retired && self.is_deleted).then_some(Change::SetCopyAside(copy.id)),
         }
     }
@@ -295,7 +367,8 @@ impl View<'_> {
             return Vec::new();
         }
         if let Some(fill) = &placement.fill {
-            return Vec::from_iter((!disk.has_volume()).then(|| Job::Fill(fill.id, fill.origin.clone())));
+            let is_wanted = disk.staged != Some(fill.id) && (!disk.has_volume() || self.has_former_volume());
+            return Vec::from_iter(is_wanted.then(|| Job::Fill(fill.id, fill.origin.clone())));
         }
         // Until the end of a dispute is reported, a new copy would seem later than the volume, and a recovery would choose it.
         if self.status.is_surveying || self.status.is_disputed() || self.is_disputed() {
@@ -310,10 +383,15 @@ impl View<'_> {
                 None => vec![Job::Precopy(handover.id, handover.to)],
             };
         }
+        let precopy = handover.map(|handover| Job::Precopy(handover.id, handover.to));
+        // A checkpoint would make a volume that is only behind a backup diverge from it.
+        if disk.awaits_inspection(self.status) {
+            return Vec::from_iter(precopy);
+        }
         let done = self.status.last_backup().map(|backup| backup.order);
         let verified = placement.verified.as_ref().map(|verified| verified.order);
         let jobs = [
-            handover.map(|handover| Job::Precopy(handover.id, handover.to)),
+            precopy,
             placement
                 .backup
                 .as_ref()
@@ -364,58 +442,5 @@ impl View<'_> {
             (Some(offered), Some(held)) if !offered.covers(held) => Err(Refusal::NotContinued),
             _ => Ok(Acceptance::Standby),
         }
-    }
-
-    /// Whether another node waits to compare a copy with the owner's volume.
-    fn is_compared(&self) -> bool {
-        let others = self.status.reports.iter().filter(|(node, _)| *node != self.node);
-        let mut copies = others.flat_map(|(_, report)| report.copies.iter().flatten());
-        !self.status.placement.retired.is_empty() || copies.any(|copy| copy.kind == CopyKind::Volume)
-    }
-
-    /// Returns the part of the node's report that follows from its disk.
-    pub fn report(&self) -> Report {
-        let is_cleared =
-            |retired: &&Retired| !self.has_former_volume() && self.disk.copy(retired.id).is_none();
-        let mut report = Report {
-            sealed: self.disk.sealed.clone(),
-            copies: Some(self.disk.copies.clone()),
-            survey: self.status.placement.survey,
-            is_disputed: self.is_disputed(),
-            installed: self.disk.installed,
-            cleared: self
-                .retired()
-                .filter(is_cleared)
-                .map(|retired| retired.id)
-                .collect(),
-            ..Report::default()
-        };
-        if let Some(earlier) = self.status.reports.get(self.node).filter(|_| self.is_owner()) {
-            if self.is_deleted {
-                // The owner of a deleted volume repeats its earlier report, so that the other nodes compare their copies with the volume as
-                // it was.
-                (report.copies, report.is_disputed) = (earlier.copies.clone(), earlier.is_disputed);
-            } else if !report.is_disputed && !self.is_compared() {
-                keep_count(&mut report, earlier);
-            }
-        }
-        report
-    }
-}
-
-/// Repeats the earlier generation of the volume if only its count has risen. Each standby update would otherwise cost two more writes.
-fn keep_count(report: &mut Report, earlier: &Report) {
-    let volume = report
-        .copies
-        .iter_mut()
-        .flatten()
-        .find(|copy| copy.id == VOLUME_ID);
-    let known = earlier.copies.iter().flatten().find(|copy| copy.id == VOLUME_ID);
-    if let Some(new) = volume.and_then(|copy| copy.content.as_mut())
-        && let Some(old) = known.and_then(|copy| copy.content.as_ref())
-        && (new.lineage.tenure, new.lineage.head().0) == (old.lineage.tenure, old.lineage.head().0)
-        && new.lineage.covers(&old.lineage)
-    {
-        *new = old.clone();
     }
 }

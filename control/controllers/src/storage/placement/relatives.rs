@@ -1,0 +1,97 @@
+//! Finds the data of a claim that is not a copy of its volume: snapshots, earlier volumes, and the backup that it came from.
+
+use std::collections::HashMap;
+
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use skiff_protocol::volume::{RESTORE_FROM, Relative, Succession};
+use skiff_volume_plan::inventory::{Inventory, Sight, State};
+
+use super::{pass::Pass, volume::Volume};
+use crate::{
+    machinery::Object,
+    storage::{record, volume::matching},
+};
+
+/// The most snapshots, and the most earlier volumes, in the status of a claim.
+const MAX_LISTED: usize = 4;
+
+/// The indices of the volumes that belong to a claim's name without being its volume, the latest first.
+#[derive(Default)]
+pub struct Kin(HashMap<String, Vec<usize>>);
+
+fn source_name(claim: &PersistentVolumeClaim) -> Option<&str> {
+    let source = claim.spec.as_ref()?.data_source.as_ref()?;
+    (source.kind == "PersistentVolumeClaim").then_some(&source.name)
+}
+
+impl Kin {
+    pub fn read(volumes: &[Volume]) -> Self {
+        let mut by_claim = HashMap::<_, Vec<_>>::new();
+        for (index, volume) in volumes.iter().enumerate() {
+            let name = match &volume.claim {
+                Some(claim) => source_name(claim).filter(|_| volume.status.placement.is_snapshot),
+                None if volume.stored.is_terminating() || record::is_due(&volume.stored) => None,
+                None => matching::claim_ref(&volume.stored)
+                    .filter(|_| matching::is_released(&volume.stored))
+                    .and_then(|claim| claim.name.as_deref()),
+            };
+            if let Some(name) = name {
+                by_claim.entry(name.to_owned()).or_default().push(index);
+            }
+        }
+        for indices in by_claim.values_mut() {
+            indices.sort_by_key(|index| {
+                let volume = &volumes[*index];
+                let revision = volume.status.succession.map(|succession| succession.revision);
+                (std::cmp::Reverse(revision), volume.stored.name())
+            });
+        }
+        Self(by_claim)
+    }
+}
+
+impl Pass<'_> {
+    pub fn find_relatives(&mut self, index: usize) {
+        let volume = &self.volumes[index];
+        let Some(claim) = volume.claim.as_deref() else {
+            return;
+        };
+        let kin = self.kin.0.get(claim.name()).into_iter().flatten();
+        let source = source_name(claim).and_then(|name| self.by_claim.get(name));
+        let is_usable_snapshot = |other: &&Volume| {
+            other.is_claimed()
+                && other.status.placement.is_snapshot
+                && Inventory::of(&other.status, Sight::Records).verdict().state == State::Healthy
+        };
+        let snapshots = kin.clone().chain(source).map(|other| &self.volumes[*other]);
+        let snapshots = snapshots
+            .filter(is_usable_snapshot)
+            .map(|snapshot| Relative::Snapshot(snapshot.claim_name().into()));
+
+        let backup = claim
+            .annotations()
+            .get(RESTORE_FROM)
+            .cloned()
+            .map(Relative::Backup);
+
+        let retained = kin
+            .map(|other| &self.volumes[*other])
+            .filter(|other| other.claim.is_none());
+        let retained = retained.map(|other| (other.stored.name(), other.status.owner.as_str()));
+        // The directories of a later volume are copies in the nodes' reports.
+        let strays = self.inventories.strays(claim.name()).iter();
+        let strays = strays
+            .filter(|(_, stray)| !Succession::is_later(stray.succession, volume.status.succession))
+            .map(|(node, stray)| (stray.volume.as_str(), node.as_str()));
+        let earlier = retained.chain(strays).map(|(name, node)| Relative::Volume {
+            name: name.into(),
+            node: node.into(),
+        });
+
+        let relatives = snapshots
+            .take(MAX_LISTED)
+            .chain(backup)
+            .chain(earlier.take(MAX_LISTED));
+        self.volumes[index].status.relatives = relatives.collect();
+    }
+}

@@ -1,0 +1,159 @@
+//! One complete copy of a claim's data, and how it compares with another.
+
+use jiff::Timestamp;
+use skiff_protocol::volume::{Content, CopyKind, HeldCopy, Id, Lineage, Provenance, Status, Succession};
+
+/// A complete copy that could become the volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Candidate {
+    /// The node that stores the copy; empty for a backup.
+    pub node: String,
+    /// The purpose of the copy.
+    pub kind: CopyKind,
+    /// See [`HeldCopy::id`].
+    pub id: Id,
+    /// The history of the copy.
+    pub lineage: Lineage,
+    /// See [`Content::time`].
+    pub time: Timestamp,
+    /// The copy's repository and volume.
+    pub provenance: Provenance,
+    /// Whether a user was shown the copy, and chose to go on without its later writes.
+    pub is_given_up: bool,
+    /// Whether the copy is of an earlier volume of the claim's name or of another cluster's, and the claim was not
+    /// restored from it. Only a user can choose such a copy.
+    pub is_unrelated: bool,
+}
+
+/// Returns the ID by which records name a restic snapshot.
+pub fn backup_id(snapshot: &str) -> Id {
+    // An ID that is not hexadecimal matches no snapshot, whatever stands in for it.
+    snapshot.get(..16).unwrap_or(snapshot).parse().unwrap_or_default()
+}
+
+impl Candidate {
+    /// Returns the candidate for a copy that a node or repository has, if the copy is complete.
+    pub fn of(node: &str, copy: &HeldCopy, status: &Status) -> Option<Self> {
+        let Content { lineage, time } = copy.content.clone()?;
+        let node = if copy.kind == CopyKind::Backup { "" } else { node };
+        let mut candidate = Self {
+            node: node.into(),
+            kind: copy.kind,
+            id: copy.id,
+            lineage,
+            time,
+            provenance: copy.provenance.clone(),
+            is_given_up: false,
+            is_unrelated: false,
+        };
+        if candidate.is_in_basis(status) {
+            candidate.is_given_up = copy.provenance.is_rejected && status.placement.is_basis_restored;
+        } else {
+            let is_abandoned = status.placement.abandoned.contains(&candidate.abandonment());
+            candidate.is_given_up = is_abandoned || copy.provenance.is_rejected;
+            candidate.is_unrelated = candidate.namesake().is_some() && !candidate.is_of_later_volume(status);
+        }
+        Some(candidate)
+    }
+
+    /// Returns the description from which [`Self::of`] makes this candidate.
+    pub fn held(&self) -> HeldCopy {
+        HeldCopy {
+            kind: self.kind,
+            id: self.id,
+            content: Some(Content {
+                lineage: self.lineage.clone(),
+                time: self.time,
+            }),
+            provenance: self.provenance.clone(),
+        }
+    }
+
+    /// Returns the name by which `skiff volume recover --from` chooses this candidate.
+    pub fn name(&self) -> String {
+        let id = self.id.to_string();
+        match self.kind {
+            CopyKind::Volume => self.node.clone(),
+            CopyKind::Backup => format!("@{id:.8}"),
+            _ => format!("{}/{id:.8}", self.node),
+        }
+    }
+
+    /// Whether `name` is this candidate's [name](Self::name). Its ID may have any length.
+    pub(crate) fn answers_to(&self, name: &str) -> bool {
+        match (self.kind, name.split_once(['/', '@'])) {
+            (CopyKind::Volume, _) => self.node == name,
+            (_, Some((node, id))) => {
+                let start = id.get(..16).unwrap_or(id);
+                node == self.node && !start.is_empty() && self.id.to_string().starts_with(start)
+            }
+            (_, None) => false,
+        }
+    }
+
+    /// Returns the name of the other volume that the copy belongs to, if it is not the claim's present one.
+    pub fn namesake(&self) -> Option<&str> {
+        Some(&self.provenance.namesake.as_ref()?.volume)
+    }
+
+    /// Whether the copy belongs to a volume that has replaced the claim's present one, which a restore has revived.
+    pub fn is_of_later_volume(&self, status: &Status) -> bool {
+        let namesake = self.provenance.namesake.as_ref();
+        Succession::is_later(namesake.and_then(|other| other.succession), status.succession)
+    }
+
+    /// Whether this candidate has every write of `other`.
+    pub fn continues(&self, other: &Self) -> bool {
+        if self.namesake() != other.namesake() {
+            return other.has_history() && self.lineage.covers(&other.lineage);
+        }
+        // An agent of release 0.3.0 stores no lineage with its standby copy, even if the owner and its backups have one.
+        // Such a copy and a backup are compared by time.
+        let is_by_time =
+            |standby: &Self, backup: &Self| standby.is_old_standby() && backup.kind == CopyKind::Backup;
+        if is_by_time(self, other) || is_by_time(other, self) {
+            return self.time >= other.time;
+        }
+        self.lineage.covers(&other.lineage)
+    }
+
+    /// Whether the claim's present volume has every write of this candidate, if it has the lineage `own`.
+    pub(crate) fn is_covered_by(&self, own: &Lineage) -> bool {
+        (self.namesake().is_none() || self.has_history()) && own.covers(&self.lineage)
+    }
+
+    /// Whether the claim's present volume may be used although its lineage `own` does not cover this candidate.
+    pub(crate) fn is_dispensable(&self, own: &Lineage) -> bool {
+        // A disk that was returned to an earlier state may have an abandoned tenure itself.
+        if self.is_unrelated || (self.is_given_up && self.abandonment() != own.tenure) {
+            return true;
+        }
+        // A standby copy without a lineage may be a copy of this very volume, sent to an agent that has dropped the
+        // lineage.
+        self.namesake().is_none()
+            && (self.lineage.is_unverified() || self.is_old_standby() || own.is_far_ahead_of(&self.lineage))
+    }
+
+    /// Returns the entry of [`skiff_protocol::volume::Placement::abandoned`] that gives this candidate up.
+    pub(crate) fn abandonment(&self) -> Id {
+        match self.kind {
+            CopyKind::Backup => self.id,
+            _ => self.lineage.tenure,
+        }
+    }
+
+    /// Whether the content that a user chose last has every write of this candidate.
+    pub(crate) fn is_in_basis(&self, status: &Status) -> bool {
+        let basis = status.placement.basis.as_ref();
+        basis.is_some_and(|basis| self.is_covered_by(basis))
+    }
+
+    /// Whether the lineage can be compared with those of other volumes.
+    fn has_history(&self) -> bool {
+        self.lineage.clone().in_other_volume().is_some()
+    }
+
+    fn is_old_standby(&self) -> bool {
+        self.kind == CopyKind::Standby && self.lineage.is_unrecorded()
+    }
+}

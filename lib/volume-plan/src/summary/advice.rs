@@ -1,0 +1,156 @@
+//! Puts a verdict into words. The commands, the events and the dashboard all show this text.
+
+use jiff::Timestamp;
+use skiff_protocol::volume::{Relative, SourceKind, UnknownSource};
+use skiff_support::remedy;
+
+use crate::{
+    inventory::{Inventory, Remedy, State, Verdict},
+    summary::{Problem, describe},
+};
+
+/// The most copies that one message names.
+const MAX_NAMED: usize = 6;
+
+/// Returns the problem of the claim `NAMESPACE/NAME` and the way out, unless the claim is healthy or only has to wait.
+pub fn advise(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Option<Problem> {
+    let verdict = inventory.verdict();
+    let owner = &inventory.status.owner;
+    let silence = inventory.unknown_node(owner).map(|source| &source.cause);
+    let (reason, mut message) = match (verdict.state, silence) {
+        (State::Healthy, _) => return None,
+        (State::Unknown, _) if verdict.remedy == Remedy::Wait => return None,
+        (State::Lost, Some(silence)) => (
+            "VolumeMissing",
+            format!("its data is on {owner}, which {silence}."),
+        ),
+        (State::Unknown, Some(silence)) => (
+            "VolumeNodeDown",
+            format!("its data is on {owner}, which {silence}."),
+        ),
+        (State::Unknown, None) => (
+            "VolumeNodeDown",
+            format!("its data may be on a disk that {owner} has not mounted."),
+        ),
+        (State::Lost, None) => (
+            "VolumeMissing",
+            format!("pods and backups wait, because its data is missing on {owner}."),
+        ),
+        (State::Behind | State::Disputed, _) => (
+            "VolumeDisputed",
+            format!("pods and backups wait, because another copy has writes that the one on {owner} lacks."),
+        ),
+    };
+    if let Some(cause) = disk_error(inventory) {
+        message += &format!(" The node says: {cause}.");
+    }
+    let own = inventory.volume();
+    let mut others = Vec::from_iter(inventory.copies.iter().filter(|copy| Some(*copy) != own));
+    others.sort_by_key(|copy| {
+        (
+            !verdict.rivals.contains(copy),
+            copy.is_unrelated,
+            copy.is_given_up,
+        )
+    });
+    if !others.is_empty() {
+        let named = others.into_iter().take(MAX_NAMED).chain(own);
+        let named = Vec::from_iter(named.map(|copy| describe(inventory, copy, own, now)));
+        message += &format!(" The copies are {}.", named.join(", "));
+    }
+    message += " ";
+    message += &way_out(inventory, &verdict, claim);
+    Some(Problem { reason, message })
+}
+
+/// Returns the reason why the owner cannot read its disk. It names the cure for a disk that was replaced.
+fn disk_error<'a>(inventory: &Inventory<'a>) -> Option<&'a str> {
+    let status = inventory.status;
+    let report = status.owner_report().filter(|_| !status.is_owner_deleted)?;
+    let mut sources = report.unknown.iter();
+    let own = sources.find(|source| source.kind == SourceKind::Node)?;
+    Some(&own.cause)
+}
+
+/// Returns the sentences of a remedy. Of several ways, the one that loses least comes first.
+fn way_out(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> String {
+    let status = inventory.status;
+    let recover = remedy!("volume recover {claim}");
+    let choose = remedy!("volume recover {claim} --from COPY");
+    let absent = inventory.unknown.iter().filter(|source| {
+        let is_deleted =
+            source.kind == SourceKind::Node && source.name == status.owner && status.is_owner_deleted;
+        !is_deleted
+    });
+    let absent = Vec::from_iter(absent.map(bring_back)).join(", ");
+    let first = match absent.is_empty() {
+        _ if disk_error(inventory).is_some() => {
+            "Repair that first if you can; until then, a recovery needs another node that is ready. ".into()
+        }
+        true => String::new(),
+        false => format!("If you can, first {absent}. "),
+    };
+    match &verdict.remedy {
+        Remedy::None | Remedy::Wait => "The nodes are still looking for copies".into(),
+        Remedy::Recover(newest) => format!(
+            "{first}{recover} takes the newest, {}. Choose another with {choose}",
+            newest.name()
+        ),
+        Remedy::Choose(_) => format!("{first}Choose one, and the others are kept, with {choose}"),
+        Remedy::Reach => format!("No other copy can take its place, so {absent}"),
+        Remedy::Look => format!("{} looks for its backups", remedy!("volume status {claim}")),
+        Remedy::Recreate if status.placement.is_snapshot => {
+            "It has no other copy, so delete its claim".into()
+        }
+        Remedy::Recreate => {
+            let ways = status.relatives.iter().take(MAX_NAMED);
+            match Vec::from_iter(ways.map(|relative| describe_relative(relative, claim))) {
+                ways if ways.is_empty() => {
+                    "It has no backup and no other copy. Import an export on its node, or delete \
+                                            the claim and create it again"
+                        .into()
+                }
+                ways => format!(
+                    "It has no backup and no other copy, but there is {}",
+                    ways.join("; and ")
+                ),
+            }
+        }
+    }
+}
+
+fn bring_back(UnknownSource { kind, name, .. }: &UnknownSource) -> String {
+    match kind {
+        SourceKind::Node => format!("bring back node {name} with its disks"),
+        SourceKind::Directory => format!("mount {name}"),
+        SourceKind::Repository => format!("make repository {name} readable"),
+    }
+}
+
+/// Returns a clause that names a source, and says why it could not be asked.
+pub fn describe_unknown(UnknownSource { kind, name, cause }: &UnknownSource) -> String {
+    match kind {
+        SourceKind::Node => format!("node {name} {cause}"),
+        SourceKind::Directory => cause.clone(),
+        SourceKind::Repository => format!("repository {name} cannot be read: {cause}"),
+    }
+}
+
+/// Names a relative of the claim `NAMESPACE/NAME`, and says how the claim gets its data.
+pub fn describe_relative(relative: &Relative, claim: &str) -> String {
+    let (namespace, name) = claim.split_once('/').unwrap_or_default();
+    match relative {
+        Relative::Snapshot(snapshot) => format!(
+            "the snapshot {snapshot}: to use it, delete the claim and run {}",
+            remedy!("volume clone {namespace}/{snapshot} {name}")
+        ),
+        Relative::Backup(backup) => format!(
+            "the backup that it was restored from: to use it, delete the claim and run {}",
+            remedy!("volume restore {namespace}/{backup} --to {name}")
+        ),
+        Relative::Volume { name, node } => format!(
+            "{name} on {node}, an earlier volume of this claim's name: `skiff volume export {name}` there saves its \
+             files for `skiff volume import`"
+        ),
+    }
+}
