@@ -7,4 +7,5 @@ mod csi;
 mod local;
 mod nfs;
 mod quiesce;
+mod verdict;
 mod volume_snapshots;
