@@ -220,8 +220,8 @@ impl<R: BufRead> Reader<R> {
         self.begin_content(if is_empty { 0 } else { size });
         self.read_extents(header, &records)?;
         let device = match kind {
-            EntryType::Char | EntryType::Block => (header.device_major()?, header.device_minor()?),
-            _ => (None, None),
+            EntryType::Char | EntryType::Block => device(header)?,
+            _ => (0, 0),
         };
         Ok(Entry {
             kind,
@@ -237,7 +237,7 @@ impl<R: BufRead> Reader<R> {
                     tv_nsec: 0,
                 },
             },
-            device: (device.0.unwrap_or(0), device.1.unwrap_or(0)),
+            device,
             records,
         })
     }
@@ -260,6 +260,17 @@ fn number(field: &[u8]) -> io::Result<i64> {
 
 fn unsigned(field: &[u8]) -> io::Result<u64> {
     u64::try_from(number(field)?).map_err(|_| bad_number())
+}
+
+/// Returns the major and minor number of a device. An empty field is zero, and so are those that the oldest format lacks.
+fn device(header: &Header) -> io::Result<(u32, u32)> {
+    let (major, minor) = match (header.as_ustar(), header.as_gnu()) {
+        (Some(fields), _) => (&fields.dev_major, &fields.dev_minor),
+        (_, Some(fields)) => (&fields.dev_major, &fields.dev_minor),
+        _ => return Ok((0, 0)),
+    };
+    let parse = |field: &[u8]| u32::try_from(unsigned(field)?).map_err(|_| bad_number());
+    Ok((parse(major)?, parse(minor)?))
 }
 
 fn until_nul(mut bytes: Vec<u8>) -> Vec<u8> {
