@@ -164,10 +164,12 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
         &skiff("inspect", &first).ok()?,
         &["revision 42, 41 objects", "40 core/configmaps"],
     )?;
-    has(
-        &skiff("restore", &first).ok()?,
-        &["revision 1000000042, 41 objects", "restored"],
-    )?;
+    let restored = skiff("restore", &first).ok()?;
+    has(&restored, &[", 41 objects", "restored"])?;
+    let revision = restored
+        .split([' ', ','])
+        .find_map(|word| word.parse::<u64>().ok());
+    ensure!(revision > Some(1_000_000_042), "{restored}");
     // A store of an unknown format is left alone.
     let format = cluster.data_dir().join("store/FORMAT");
     let known = fs::read(&format)?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use skiff_tests::Cluster;
 
 /// Objects by `kind/namespace/name`.
@@ -36,6 +36,7 @@ impl Inventory {
     pub fn survives_in(&self, later: &Self) -> Result<()> {
         for (key, before) in &self.0 {
             let after = later.0.get(key).with_context(|| format!("{key} is gone"))?;
+            let after = &without_new_records(after, before);
             ensure!(before == after, "{key} changed from\n{before}\nto\n{after}");
         }
         let is_workload = |key: &&String| key.starts_with("Pod/") || key.starts_with("ReplicaSet/");
@@ -54,6 +55,40 @@ fn key(object: &Value) -> String {
     let metadata = &object["metadata"];
     let parts = [&object["kind"], &metadata["namespace"], &metadata["name"]];
     parts.map(|part| part.as_str().unwrap_or_default()).join("/")
+}
+
+/// Removes the records that a volume may gain, if it lacked them `before`: its place among the volumes of its claim's
+/// name, and a placement without orders, through which its node reports on a missing directory or after a restore.
+fn without_new_records(after: &Value, before: &Value) -> Value {
+    let mut after = after.clone();
+    if after["kind"] != "PersistentVolume" {
+        return after;
+    }
+    let (old, new) = (&before["metadata"]["annotations"], &mut after["metadata"]);
+    let remove = |map: &mut Value, key: &str| map.as_object_mut().and_then(|map| map.remove(key));
+    if old["skiff.dev/succession"].is_null() {
+        remove(&mut new["annotations"], "skiff.dev/succession");
+    }
+    let mut placement = new["annotations"]
+        .get("skiff.dev/placement")
+        .cloned()
+        .unwrap_or_default();
+    remove(&mut placement, "scan");
+    let settings = json!({"backupKeep": {}, "followsPod": false, "quiesce": "freeze"});
+    let idle = json!({"epoch": 0, "isSnapshot": false, "retired": [], "settings": settings, "standbys": [], "survey": null});
+    if old["skiff.dev/placement"].is_null() && placement == idle {
+        remove(&mut new["annotations"], "skiff.dev/placement");
+        remove(&mut new["annotations"], "skiff.dev/placement-notes");
+        let owner = new["labels"]["skiff.dev/node"]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned();
+        remove(&mut new["labels"], &format!("member.volume.skiff.dev/{owner}"));
+        if let Some(finalizers) = new["finalizers"].as_array_mut() {
+            finalizers.retain(|name| name != "skiff.dev/volume-copies");
+        }
+    }
+    after
 }
 
 fn stable_parts(object: &Value) -> Value {

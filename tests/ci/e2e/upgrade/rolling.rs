@@ -188,5 +188,10 @@ fn snapshot_restores(fresh: &Host, source: &Host, snapshot: &str, expected: &Inv
     let kept = ["pki", "cluster.json"].map(|name| source.data_dir().join(name));
     run(Command::new("cp").arg("-a").args(kept).arg(fresh.data_dir()))?.ok()?;
     fresh.serve("")?;
-    expected.survives_in(&Inventory::take(fresh)?)
+    fresh
+        .kubectl("annotate pvc --all --all-namespaces skiff.dev/backup-keep-paused-")
+        .ok()?;
+    eventually("the confirmed retention", || {
+        expected.survives_in(&Inventory::take(fresh)?)
+    })
 }

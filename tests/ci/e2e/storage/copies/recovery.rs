@@ -46,7 +46,7 @@ fn a_restore_undoes_no_move_and_an_older_import_replaces_nothing(user: User) -> 
             &problem("VolumeDisputed")?,
             &["diverged from host-1", &format!("recover {claim} --from")],
         )?;
-        has(&volume(ns, "recover data --yes").fails(1)?, &["choose one"])?;
+        has(&volume(ns, "recover data --yes").fails(1)?, &["Choose one"])?;
         has(
             &volume(ns, "recover data --from host-2 --yes").ok()?,
             &["recovered", "on host-2"],
