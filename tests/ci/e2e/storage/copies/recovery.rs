@@ -35,7 +35,9 @@ fn a_restore_undoes_no_move_and_an_older_import_replaces_nothing(user: User) -> 
         server.serve("")?;
         let problem = |reason: &str| {
             let status = wait_status(ns, "data", reason, |status| {
-                status["problems"][0]["reason"] == reason
+                // A missing volume is reported at once, and its remedy when all nodes have reported.
+                let first = &status["problems"][0];
+                first["reason"] == reason && !first["message"].to_string().contains("still looking")
             })?;
             anyhow::Ok(status["problems"][0]["message"].to_string())
         };
