@@ -66,7 +66,8 @@ fn commit() -> Option<String> {
 fn linker_accepts(argument: &str) -> bool {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let source = Path::new(&variable("OUT_DIR")).join("probe.rs");
-    let (flags, linker) = (variable("CARGO_ENCODED_RUSTFLAGS"), variable("RUSTC_LINKER"));
+    let flags = variable("CARGO_ENCODED_RUSTFLAGS");
+    let linker = variable("RUSTC_LINKER");
     std::fs::write(&source, "fn main() {}").is_ok()
         && Command::new(variable("RUSTC"))
             .args(flags.split('\x1f').filter(|flag| !flag.is_empty()))

@@ -280,7 +280,8 @@ async fn ask(
         .ok_or_else(|| anyhow!("{authority} has no address"))?;
     let found = Arc::new(OnceLock::new());
     let provider = Arc::new(ring::default_provider());
-    let (pin, seen) = (pin.to_owned(), Arc::clone(&found));
+    let pin = pin.to_owned();
+    let seen = Arc::clone(&found);
     let verifier = RuleVerifier::new(Arc::clone(&provider), move |shown: PresentedChain<'_>| {
         let ca = pinned(&pin, shown)?;
         seen.get_or_init(|| ca);

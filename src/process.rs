@@ -152,7 +152,8 @@ impl Process {
 
     /// Records the calling process under a role of `skiff up`. Fails if another process has that role.
     pub fn record_current(run: &Path, role: &str) -> Result<()> {
-        let (path, current) = (file(run, role), Self::current().context("inspect this process")?);
+        let path = file(run, role);
+        let current = Self::current().context("inspect this process")?;
         if let Some(other) = Self::load(&path).filter(|other| *other != current) {
             anyhow::bail!("another {role} is already running (process {})", other.pid());
         }
@@ -351,7 +352,9 @@ mod tests {
     fn a_process_that_has_to_die_is_told_from_one_that_lives() {
         let status =
             |private: &str, shared: &str| format!("Name:\tx\nSigPnd:\t{private}\nShdPnd:\t{shared}\n");
-        let (none, kill, term) = ("0000000000000000", "0000000000000100", "0000000000004000");
+        let none = "0000000000000000";
+        let kill = "0000000000000100";
+        let term = "0000000000004000";
         assert!(has_pending_kill(&status(kill, none)));
         assert!(has_pending_kill(&status(none, kill)));
         assert!(!has_pending_kill(&status(term, none)));

@@ -41,7 +41,8 @@ pub struct Steps {
 impl Steps {
     /// Shows the current step, with the bytes done and in total; a total of 0 is unknown.
     pub fn show(&mut self, step: &str, (done, total): (u64, u64)) {
-        let (step, done) = (printable(step), done.min(total));
+        let step = printable(step);
+        let done = done.min(total);
         if can_draw() {
             draw(&step, (done, total));
         } else if self

@@ -151,11 +151,9 @@ mod tests {
 
     #[test]
     fn a_server_returns_to_its_address_after_a_link_outage() {
-        let (lan, wifi, mut former) = (
-            IpAddr::from([10, 0, 0, 1]),
-            IpAddr::from([10, 1, 0, 1]),
-            VecDeque::new(),
-        );
+        let lan = IpAddr::from([10, 0, 0, 1]);
+        let wifi = IpAddr::from([10, 1, 0, 1]);
+        let mut former = VecDeque::new();
         assert_eq!(
             successor(&mut former, lan, false, |ip| ip == wifi, || Some(wifi)),
             Some(wifi)

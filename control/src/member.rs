@@ -101,7 +101,8 @@ pub async fn start(mut config: Config) -> Result<Member> {
     let acme = config.acme.take().map(skiff_acme::Config::load).transpose();
     let acme = acme.context("set up automatic certificates")?;
     let now = SystemTime::now();
-    let (id, pki) = (config.identity.id, config.pki.clone());
+    let id = config.identity.id;
+    let pki = config.pki.clone();
     let tls_to_members = Arc::new(Tls::start(&pki, id, now)?);
     let peers = Peers::new(id, config.advertise, tls_to_members.clone());
     let controller_threads =
@@ -204,7 +205,8 @@ async fn finish_recovery(store: &Store, data_dir: &Path, identity: &mut Identity
             .context("retain the volumes whose deletion was pending in the restored state")?;
     }
     if identity.recovered || !identity.stored {
-        (identity.recovered, identity.stored) = (false, true);
+        identity.recovered = false;
+        identity.stored = true;
         identity.save(data_dir)?;
     }
     Ok(())
@@ -229,7 +231,8 @@ fn spawn_store_tasks(
     let snapshots = crate::snapshots::take(store.clone(), config.data_dir.join("snapshots"));
     tasks.spawn_essential_until_stop("snapshots", snapshots);
     // The tasks of the membership return when the store closes, after which the member still serves reads.
-    let (data_dir, identity) = (config.data_dir.clone(), config.identity.clone());
+    let data_dir = config.data_dir.clone();
+    let identity = config.identity.clone();
     tasks.spawn_until_stop(membership.clone().follow(data_dir, identity));
     tasks.spawn_until_stop(membership.clone().announce(config.host.clone(), key));
     tasks.spawn_until_stop(membership.clone().lead());
@@ -284,7 +287,8 @@ impl Member {
             has_autoscaler: !disabled.contains(&skiff_api::Component::Hpa),
             metrics,
         };
-        let (extensions, stop) = (self.server.extensions(), self.tasks.stop_token());
+        let extensions = self.server.extensions();
+        let stop = self.tasks.stop_token();
         let leading = lead(self.store(), self.registry(), extensions, config, acme, stop);
         let _runtime = self.controller_threads.handle().enter();
         self.tasks.spawn_essential("controllers", leading);
@@ -317,7 +321,8 @@ impl Member {
         address: Option<Ipv4Addr>,
         announce: virtual_ip::Announce<E>,
     ) {
-        let (store, tasks) = (self.store(), &self.tasks);
+        let store = self.store();
+        let tasks = &self.tasks;
         if let Some(address) = address {
             let candidate = virtual_ip::Candidate::new(store.clone(), self.peers.me(), address);
             tasks.spawn_essential("virtual IP", candidate.run(announce, tasks.stop_token()));
@@ -434,7 +439,8 @@ pub(crate) async fn lead(
             () = stop.cancelled() => return,
         }
         let term = stop.child_token();
-        let (registry, extensions) = (registry.clone(), extensions.clone());
+        let registry = registry.clone();
+        let extensions = extensions.clone();
         let api = move |name: &'static str| -> Arc<dyn skiff_controllers::Api> {
             Arc::new(ControllerApi::new(registry.clone(), extensions.clone(), name))
         };
@@ -534,7 +540,8 @@ mod tests {
 
         let mut busy = Vec::new();
         for _ in 0..CONTROLLER_THREADS {
-            let ((begin, begun), (release, released)) = (mpsc::channel(), mpsc::channel::<()>());
+            let (begin, begun) = mpsc::channel();
+            let (release, released) = mpsc::channel::<()>();
             let block = async move { begin.send(()).map(|()| released.recv()) };
             member.controller_threads.handle().spawn(block);
             begun.recv().unwrap();
@@ -555,7 +562,8 @@ mod tests {
             other.transport().send(message);
             member.peers.was_heard_since(2, since)
         };
-        let (connecting, pause) = (Instant::now(), Duration::from_millis(10));
+        let connecting = Instant::now();
+        let pause = Duration::from_millis(10);
         while !is_heard(connecting) {
             tokio::time::sleep(pause).await;
         }

@@ -154,7 +154,8 @@ impl<'a> State<'a> {
         if text(&reference["uid"]).is_empty() {
             return false;
         }
-        let (namespace, name) = (text(&reference["namespace"]), text(&reference["name"]));
+        let namespace = text(&reference["namespace"]);
+        let name = text(&reference["name"]);
         let claim = self.get("", "persistentvolumeclaims", namespace, name);
         let Some(claim) = claim.filter(|claim| claim["metadata"]["uid"] == reference["uid"]) else {
             return true;
@@ -189,7 +190,8 @@ impl<'a> State<'a> {
 
     /// Whether the object, or any of its direct and indirect owners, is being deleted or is gone.
     fn has_ending_owner(&self, namespace: &str, object: Value) -> bool {
-        let (mut pending, mut seen) = (vec![object], HashSet::new());
+        let mut pending = vec![object];
+        let mut seen = HashSet::new();
         while let Some(object) = pending.pop() {
             if is_ending(&object) {
                 return true;

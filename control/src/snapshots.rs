@@ -24,7 +24,8 @@ pub(crate) async fn take(store: Store, dir: PathBuf) {
     let mut wait = pause(newest(&dir), SystemTime::now());
     loop {
         tokio::time::sleep(wait).await;
-        let (store, dir) = (store.clone(), dir.clone());
+        let store = store.clone();
+        let dir = dir.clone();
         let saved = tokio::task::spawn_blocking(move || save(&store, &dir)).await;
         wait = RETRY_DELAY;
         match saved {

@@ -32,7 +32,8 @@ pub enum Action {
 impl Action {
     /// Applies the action to the object that the user saw, identified by `uid`, and describes the result.
     pub async fn apply(&self, api: &Api, target: &Target, uid: &str) -> Result<String, Failure> {
-        let (path, name) = (target.api_path(), &target.name);
+        let path = target.api_path();
+        let name = &target.name;
         let object = api.get_same(&path, uid).await?;
         let set = async |field: &str, value: bool, done: &str| {
             let patch = json!({"metadata": {"uid": uid}, "spec": {field: value}});

@@ -48,7 +48,8 @@ pub struct Pod {
 impl Pod {
     async fn plan(api: &Api, object: Value) -> Result<Self, Failure> {
         let is_finished = matches!(object.text("status.phase"), "Succeeded" | "Failed");
-        let (mut state, mut is_managed) = (State::Planned, object.controller().is_some());
+        let mut state = State::Planned;
+        let mut is_managed = object.controller().is_some();
         if object.at("metadata.annotations")["kubernetes.io/config.mirror"].is_string() {
             state = State::Stays("Static pod");
         } else if let Some(owner) = object.controller()
@@ -64,7 +65,8 @@ impl Pod {
                 Err(failure) => return Err(failure),
             }
         }
-        let (mut losses, mut volumes) = (Vec::new(), Vec::new());
+        let mut losses = Vec::new();
+        let mut volumes = Vec::new();
         if matches!(state, State::Planned) && !is_finished {
             let has = |kind: &str| {
                 object
@@ -99,7 +101,8 @@ impl Pod {
     }
 
     async fn evict(&self, api: &Api) -> State {
-        let (namespace, name) = (self.object.namespace(), self.object.name());
+        let namespace = self.object.namespace();
+        let name = self.object.name();
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"namespace": namespace, "name": name},
             "deleteOptions": {"preconditions": {"uid": self.object.uid()}}});
         let path = format!("{}/eviction", PODS.object(namespace, name));

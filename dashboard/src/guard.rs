@@ -118,7 +118,8 @@ fn socket_owner(sockets: &str, local: SocketAddr, remote: SocketAddr) -> Option<
         )),
         SocketAddr::V6(_) => None,
     };
-    let (local, remote) = (encode(local)?, encode(remote)?);
+    let local = encode(local)?;
+    let remote = encode(remote)?;
     sockets
         .lines()
         .find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {

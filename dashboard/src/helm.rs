@@ -148,7 +148,8 @@ mod tests {
     #[test]
     fn a_record_is_inflated_only_up_to_the_limit() {
         let decode = |length| {
-            let (json, mut packed) = (format!(r#"{{"manifest": "{}"}}"#, "x".repeat(length)), Vec::new());
+            let json = format!(r#"{{"manifest": "{}"}}"#, "x".repeat(length));
+            let mut packed = Vec::new();
             GzEncoder::new(json.as_bytes(), Compression::fast())
                 .read_to_end(&mut packed)
                 .unwrap();

@@ -45,7 +45,9 @@ impl LivePage {
                 MAX_RENDER_INTERVAL
             };
             let _ = tokio::time::timeout(timeout, self.changes.changed()).await;
-            let (app, route, started) = (self.app.clone(), self.route.clone(), Instant::now());
+            let app = self.app.clone();
+            let route = self.route.clone();
+            let started = Instant::now();
             let render = move || views::render(&app.cache, &app.context, &route);
             let page = tokio::task::spawn_blocking(render).await.ok()?;
             if self.sent.is_empty() && page.is_loading && self.opened.elapsed() < FIRST_RENDER_TIMEOUT {

@@ -130,8 +130,10 @@ impl Reader {
             ("follow", follow),
         ]);
         let mut log = self.api.stream(&path, "*/*").await?;
-        let (mut styler, mut position) = (LogStyler::default(), (Timestamp::UNIX_EPOCH, 0));
-        let (mut line, mut starts_line) = (Vec::new(), true);
+        let mut styler = LogStyler::default();
+        let mut position = (Timestamp::UNIX_EPOCH, 0);
+        let mut line = Vec::new();
+        let mut starts_line = true;
         loop {
             let length = (&mut log).take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await;
             if length.map_err(|error| Failure::Unreachable(error.to_string()))? == 0 {

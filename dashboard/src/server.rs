@@ -289,7 +289,8 @@ async fn secret(api: &Api, request: SecretRequest) -> Result<String, Failure> {
     if let (Page::Release { namespace, .. }, Some((record, part))) =
         (&route.page, request.key.split_once('/'))
     {
-        let (path, part) = (SECRETS.object(namespace, record), part.to_owned());
+        let path = SECRETS.object(namespace, record);
+        let part = part.to_owned();
         return crate::helm::read(api.clone(), path, move |release| release.reveal(&part)).await;
     }
     let target = target(&route)?;

@@ -187,7 +187,8 @@ mod tests {
     #[test]
     fn the_text_is_in_the_classic_format_with_escaped_label_values() {
         let labels = || vec![("z", "a\"b\\c\nd".to_owned()), ("a", String::new())];
-        let (mut all, mut other) = (Exposition::default(), Exposition::default());
+        let mut all = Exposition::default();
+        let mut other = Exposition::default();
         all.counter("shed_total", "Shed", u64::MAX);
         all.counters("unused_total", "Unused", []);
         other.gauges("open", "Open", [(labels(), 2)]);

@@ -109,7 +109,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clients_share_one_request_and_one_deadline() {
         let (sender, asked) = std::sync::mpsc::channel();
-        let (fetch, start) = (Fetch::new(move || sender.send(()).unwrap()), Instant::now());
+        let fetch = Fetch::new(move || sender.send(()).unwrap());
+        let start = Instant::now();
         assert_eq!(asked.try_iter().count(), 0);
         assert!(!fetch.wait().await && !fetch.wait().await);
         assert_eq!((asked.try_iter().count(), start.elapsed()), (1, TIMEOUT));

@@ -53,7 +53,8 @@ pub struct ClosedListeners(Mutex<HashMap<SocketAddr, Instant>>);
 impl ClosedListeners {
     /// Records that the listener at `address` has closed.
     pub fn note(&self, address: SocketAddr) {
-        let (mut closed, now) = (self.0.lock(), Instant::now());
+        let mut closed = self.0.lock();
+        let now = Instant::now();
         // Pruning only when the map is full keeps the cost of one call constant on average.
         if closed.len() == closed.capacity() {
             closed.retain(|_, at| now.duration_since(*at) < CLOSED_MEMORY);
@@ -80,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_closed_listener_counts_for_connections_that_began_before_it_closed() {
-        let (closed, before) = (ClosedListeners::default(), Instant::now());
+        let closed = ClosedListeners::default();
+        let before = Instant::now();
         closed.note("[::]:80".parse().unwrap());
         closed.note("192.0.2.1:81".parse().unwrap());
         let served = |to: &str, since| closed.served(to.parse().unwrap(), since);

@@ -265,7 +265,8 @@ impl Carrier {
         }
         // Assigning the new timer cancels the previous one.
         *port.pause.lock() = ends.map(|until| {
-            let (changed, port) = (self.changed.clone(), Arc::downgrade(port));
+            let changed = self.changed.clone();
+            let port = Arc::downgrade(port);
             AbortOnDropHandle::new(tokio::spawn(async move {
                 tokio::time::sleep_until(until.into()).await;
                 if let Some(port) = port.upgrade() {

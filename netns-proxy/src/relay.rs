@@ -79,10 +79,12 @@ impl<'a> WatchedStream<'a> {
     fn refresh(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let mut news = false;
         if !self.ready.readable && self.stream.poll_read_ready(cx)?.is_ready() {
-            (self.ready.readable, news) = (true, true);
+            self.ready.readable = true;
+            news = true;
         }
         if !self.ready.writable && self.stream.poll_write_ready(cx)?.is_ready() {
-            (self.ready.writable, news) = (true, true);
+            self.ready.writable = true;
+            news = true;
         }
         Ok(news)
     }
@@ -137,12 +139,12 @@ fn pump(
 /// # Errors
 /// The first failure of either stream, such as `ConnectionReset`.
 pub async fn relay(first: TcpStream, second: TcpStream, moved: &ByteCounts) -> io::Result<()> {
-    let (mut first_failure, mut second_failure) = (
-        pin!(first.ready(Interest::ERROR)),
-        pin!(second.ready(Interest::ERROR)),
-    );
-    let (mut first, mut second) = (WatchedStream::new(&first), WatchedStream::new(&second));
-    let (mut forward, mut back) = (Direction::default(), Direction::default());
+    let mut first_failure = pin!(first.ready(Interest::ERROR));
+    let mut second_failure = pin!(second.ready(Interest::ERROR));
+    let mut first = WatchedStream::new(&first);
+    let mut second = WatchedStream::new(&second);
+    let mut forward = Direction::default();
+    let mut back = Direction::default();
     let outcome = poll_fn(|cx| {
         while first.refresh(cx)? | second.refresh(cx)? {
             let one = pump(&mut forward, &mut first, &mut second, &moved.forward)?;
@@ -207,7 +209,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_vanishes_after_its_half_close_ends_the_relay_of_a_silent_server() {
         for is_remote in [false, true] {
-            let ((mut client, near), (far, mut server)) = (pair().await, pair().await);
+            let (mut client, near) = pair().await;
+            let (far, mut server) = pair().await;
             let task = tokio::spawn(async move {
                 match is_remote {
                     true => crate::remote::relay(&near, Box::new(far), &ByteCounts::default()).await,
@@ -224,7 +227,8 @@ mod tests {
 
     #[tokio::test]
     async fn what_comes_while_the_last_is_used_up_is_not_forgotten() {
-        let ((mut client, server), (mut other, witness)) = (pair().await, pair().await);
+        let (mut client, server) = pair().await;
+        let (mut other, witness) = pair().await;
         let mut watched = WatchedStream::new(&server);
         let empty = watched.ready;
         client.write_all(b"a").await.unwrap();

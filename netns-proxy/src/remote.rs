@@ -102,7 +102,8 @@ const TURNS: u32 = 4;
 /// # Errors
 /// The first failure of either end.
 pub async fn relay(near: &TcpStream, mut far: Box<dyn RemoteStream>, moved: &ByteCounts) -> io::Result<()> {
-    let (mut forward, mut back) = (Direction::Copying, Direction::Copying);
+    let mut forward = Direction::Copying;
+    let mut back = Direction::Copying;
     // Urgent bytes stay in their place, where the mark tells them from the others.
     SockRef::from(near).set_out_of_band_inline(true)?;
     let mut failure = pin!(near.ready(Interest::ERROR));
@@ -313,10 +314,12 @@ mod tests {
     async fn bulk_both_ways_arrives_unchanged_through_a_stream_with_little_room() {
         let data: Vec<u8> = (0..3_000_000_u32).map(|index| (index % 251) as u8).collect();
         let (client, other, task) = relayed().await;
-        let (near, far) = (client.into_split(), tokio::io::split(other));
+        let near = client.into_split();
+        let far = tokio::io::split(other);
         let (mut near_read, mut near_write) = near;
         let (mut far_read, mut far_write) = far;
-        let (mut to_far, mut to_near) = (Vec::new(), Vec::new());
+        let mut to_far = Vec::new();
+        let mut to_near = Vec::new();
         let sent = async {
             near_write.write_all(&data).await.unwrap();
             near_write.shutdown().await.unwrap();

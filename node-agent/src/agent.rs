@@ -129,7 +129,8 @@ pub(crate) async fn run(
         &tasks,
     )
     .context("set up TLS for probes")?;
-    let (thresholds, data_dir) = (config.eviction.hard.clone(), pods.config().dirs.data.clone());
+    let thresholds = config.eviction.hard.clone();
+    let data_dir = pods.config().dirs.data.clone();
     let floor = move || thresholds.floor(&data_dir);
     skiff_replication::start(Arc::clone(&node), volumes.clone(), pods.clone(), floor, &tasks);
     let collector = ImageCollector {
@@ -139,7 +140,8 @@ pub(crate) async fn run(
         images: images.clone(),
     };
     let _holder = start_reclaiming(config, collector, &tasks);
-    let (local_pods, listing) = (pods.clone(), pods.clone());
+    let local_pods = pods.clone();
+    let listing = pods.clone();
     let running_traffic =
         traffic_starter.start(move || local_pods.list(), move || listing.is_synced(), handover);
     let reporter = Reporter {

@@ -75,7 +75,8 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     if config.lan.is_none() {
         block_on(skiff_traffic::destroy_network(&config.traffic(entered)))??;
     }
-    let (data, run) = (&config.data_dir, &config.run_dir);
+    let data = &config.data_dir;
+    let run = &config.run_dir;
     let parents = [data.join("pods"), data.join("logs"), run.join("pods")];
     let pods: Vec<_> = parents.iter().flat_map(|parent| entries(parent)).collect();
     block_on(volume::remove(&config.dirs(), &pods))??;
@@ -93,7 +94,8 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
 fn terminate(config: &Config) -> io::Result<()> {
     // A corrupt file must not prevent the cleanup, which then kills all pods.
     let pods = saved::load_all(&config.run_dir).unwrap_or_default();
-    let (runtime, dirs) = (runtime()?, config.dirs());
+    let runtime = runtime()?;
+    let dirs = config.dirs();
     let ordinary = pods.iter().filter(|one| !is_plugin(&one.pod));
     runtime.block_on(join_all(ordinary.map(|one| offline::terminate(&dirs, one))));
     // The runtime is shut down without waiting for a supervisor that hangs.

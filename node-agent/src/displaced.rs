@@ -165,7 +165,8 @@ pub(crate) async fn leave(config: &Config, pods: &Pods, traffic: &Traffic, tasks
         "another machine has taken this node's name; stopping all pods"
     );
     let end = end_signal();
-    let (record, dir) = (displaced.clone(), config.data_dir.clone());
+    let record = displaced.clone();
+    let dir = config.data_dir.clone();
     // The write is awaited last, so that the pods stop even if the disk hangs.
     let written = tokio::task::spawn_blocking(move || record.write(&dir));
     pods.begin_shutdown();
@@ -232,7 +233,8 @@ mod tests {
                 let body = Body::from(status.to_string().into_bytes());
                 Ok::<_, Infallible>(Response::builder().status(code as u16).body(body).unwrap())
             });
-            let (client, unauthorized) = (Client::new(service, "default"), Notify::new());
+            let client = Client::new(service, "default");
+            let unauthorized = Notify::new();
             unauthorized.notify_one();
             let outcome = timeout(4 * ASK_TIMEOUT, confirmed(&client, &unauthorized)).await;
             assert_eq!(outcome.is_ok(), counts, "{code} {reason}");

@@ -33,7 +33,8 @@ struct Queue {
 
 impl Queue {
     fn new() -> (Self, Receiver<Entry>) {
-        let ((entries, receiver), room) = (mpsc::channel(), Allowance::new(QUEUE_BYTES));
+        let (entries, receiver) = mpsc::channel();
+        let room = Allowance::new(QUEUE_BYTES);
         (Self { entries, room }, receiver)
     }
 

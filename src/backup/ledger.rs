@@ -124,6 +124,7 @@ impl Ledger {
         self.kept.extend(self.obsolete.pop());
         let expired = self.kept.len().saturating_sub(keep);
         self.obsolete.extend(self.kept.drain(..expired));
-        (self.status.last_success, self.status.error) = (Some(now), None);
+        self.status.last_success = Some(now);
+        self.status.error = None;
     }
 }

@@ -242,7 +242,8 @@ fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     for entry in from.read_dir()? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         if source.is_dir() {
             fs::create_dir(&target)?;
             copy_tree(&source, &target)?;
@@ -415,7 +416,8 @@ mod tests {
         /// warnings.
         #[track_caller]
         fn expect(&self, backup: &tempfile::TempDir, starts: &[&str]) -> Vec<String> {
-            let (before, dir) = (stamps(&self.paths.data), backup.path());
+            let before = stamps(&self.paths.data);
+            let dir = backup.path();
             let found = warnings(&self.paths, dir, &dir.join("snapshot"), dir);
             assert_eq!(stamps(&self.paths.data), before);
             let is_expected = found
@@ -467,7 +469,8 @@ mod tests {
 
     #[test]
     fn the_keys_of_another_cluster_or_of_an_abandoned_history_raise_no_alarm() {
-        let (machine, restored) = (Machine::new(), Machine::new());
+        let machine = Machine::new();
+        let restored = Machine::new();
         let stranger = restored.backup();
         machine
             .pki()
@@ -487,7 +490,8 @@ mod tests {
 
     #[test]
     fn a_kubeconfig_alone_is_proof_only_while_it_has_the_backups_ca() {
-        let (server, worker) = (Machine::new(), Machine::new());
+        let server = Machine::new();
+        let worker = Machine::new();
         let backup = server.backup();
         skiff_sys::tree::remove(worker.paths.pki()).unwrap();
         let expect = |backup, warnings| {

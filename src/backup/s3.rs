@@ -84,7 +84,8 @@ impl Remote {
     }
 
     fn connect(&self) -> Result<(Client, Permits), S3Error> {
-        let (remote, credentials) = (self.clone(), self.credentials()?);
+        let remote = self.clone();
+        let credentials = self.credentials()?;
         let mut client = Client::open(&self.bucket, None)?;
         client.retry_for(RETRY_TIME);
         let permits: Permits = Box::new(move |operation, checksum| {

@@ -112,7 +112,8 @@ impl Choice {
 /// Fails unless a skiff server answers. Sends no credentials, so that no login plugin of an unrelated cluster
 /// runs.
 async fn check_is_skiff(config: &Config) -> Result<()> {
-    let (url, mut anonymous) = (&config.cluster_url, config.clone());
+    let url = &config.cluster_url;
+    let mut anonymous = config.clone();
     anonymous.auth_info = Default::default();
     let version = timeout(
         PROBE_TIMEOUT,

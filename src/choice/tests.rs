@@ -90,7 +90,8 @@ fn outcome(selectors: &Selectors, reach: Reach, effect: Effect) -> String {
 
 #[test]
 fn commands_follow_kubeconfig_to_a_cluster_of_skiff_unless_they_start_or_destroy_one() {
-    let (both, only_named) = (Machine::new(true), Machine::new(false));
+    let both = Machine::new(true);
+    let only_named = Machine::new(false);
     for (machine, ambient, reach, effect, expected) in [
         (&both, "shop", Api, Changes, "shop"),
         (&both, "shop", Directories, Reads, "shop"),
@@ -216,10 +217,8 @@ fn the_flag_kubeconfig_chooses_any_cluster_that_the_command_can_act_on() {
 #[test]
 fn a_restored_copy_is_told_from_its_original_by_its_address() {
     let machine = Machine::new(true);
-    let (original, clone) = (
-        named::data_dir(&machine.base, "shop"),
-        named::data_dir(&machine.base, "clone"),
-    );
+    let original = named::data_dir(&machine.base, "shop");
+    let clone = named::data_dir(&machine.base, "clone");
     std::fs::create_dir_all(clone.join("pki")).unwrap();
     for entry in paths::entries(&original.join("pki")) {
         std::fs::copy(entry.path(), clone.join("pki").join(entry.file_name())).unwrap();
@@ -264,7 +263,8 @@ fn kubectl_keeps_the_users_kubeconfig_when_it_follows_that() {
 
 #[test]
 fn the_variable_of_the_data_directory_keeps_a_script_among_its_clusters() {
-    let (machine, other) = (Machine::new(true), Machine::new(false));
+    let machine = Machine::new(true);
+    let other = Machine::new(false);
     let within = |ambient: PathBuf| Selectors {
         data_dir: given(&machine.base, Source::Environment),
         ambient: vec![ambient],

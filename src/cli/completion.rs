@@ -51,7 +51,8 @@ enum Names {
 
 /// Prints the script that registers the completion in a shell.
 pub fn print_script(shell: Shell) -> Result<()> {
-    let (shells, mut script) = (Shells::builtins(), Vec::new());
+    let shells = Shells::builtins();
+    let mut script = Vec::new();
     let completer = shells
         .completer(&shell.to_string())
         .context("this shell is not supported")?;

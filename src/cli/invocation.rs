@@ -30,11 +30,13 @@ impl Invocation {
         let mut root = Cli::command();
         let matches = root.try_get_matches_from_mut(words)?;
         let command = Cli::from_arg_matches(&matches)?.command;
-        let (mut leaf, mut leaf_matches) = (&root, &matches);
+        let mut leaf = &root;
+        let mut leaf_matches = &matches;
         while let Some((name, inner)) = leaf_matches.subcommand()
             && let Some(subcommand) = leaf.find_subcommand(name)
         {
-            (leaf, leaf_matches) = (subcommand, inner);
+            leaf = subcommand;
+            leaf_matches = inner;
         }
         let (selectors, config) = selectors(leaf_matches)?;
         let (reach, effect) = command.intent();

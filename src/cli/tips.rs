@@ -75,7 +75,8 @@ fn advice(error: &clap::Error, words: &[&str]) -> Option<String> {
 
 /// Returns the start of a command for the cluster that the user has selected, and the remaining words.
 fn split_selectors<'a>(words: &[&'a str]) -> (String, Vec<&'a str>) {
-    let (mut program, mut rest) = ("skiff".to_owned(), Vec::new());
+    let mut program = "skiff".to_owned();
+    let mut rest = Vec::new();
     let mut words = words.iter().copied();
     while let Some(word) = words.next() {
         let (flag, value) = word

@@ -33,7 +33,8 @@ pub fn run(paths: &Paths, args: &AgentArgs, given: &Given, server_port: Option<u
         keeper: notify::socket().ok().flatten(),
     };
     let start = Start::of_process(paths, given, args.start.forget_flags)?;
-    let (settings, joining) = (&start.settings, &start.settings.joining);
+    let settings = &start.settings;
+    let joining = &start.settings.joining;
     if !args.local_server {
         start.check_join(false)?;
     }

@@ -22,7 +22,8 @@ const TRIM_BYTES: usize = 4 << 20;
 /// Unmaps the binary once as well, because most code that ran at the start never runs again. The rest faults back in from the page cache.
 pub async fn trim_after_bursts(registry: Option<Registry>) {
     let cpu_time = || clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from);
-    let (mut before, mut bursts) = (cpu_time(), BurstDetector::default());
+    let mut before = cpu_time();
+    let mut bursts = BurstDetector::default();
     tokio::time::sleep(INTERVAL).await;
     let _ = tokio::task::spawn_blocking(release_startup_memory).await;
     loop {

@@ -333,7 +333,8 @@ fn join_as_node(paths: &Paths, plan: &Plan<'_>, name: &str) -> Result<bool> {
 fn apply(paths: &Paths, units: &[(&'static str, String)], has_joined: bool) -> Result<Vec<&'static str>> {
     let dir = systemd::unit_dir()?;
     std::fs::create_dir_all(&dir).with_context(|| format!("create {dir:?}"))?;
-    let (mut daemons, mut restarted) = (Vec::new(), Vec::new());
+    let mut daemons = Vec::new();
+    let mut restarted = Vec::new();
     for (unit, text) in units {
         let is_changed = systemd::read(unit).as_ref() != Some(text);
         if is_changed {

@@ -152,7 +152,8 @@ fn statuses(cluster: &Paths) -> Result<Vec<NodeStatus>> {
     let layout = Layout::load(cluster)?;
     let topology = State::load(cluster)?.unwrap_or_default().topology;
     let all = layout.members.iter().map(|(id, member)| {
-        let (node, host) = (Node::new(cluster, *id), topology.hosts.get(&id.0));
+        let node = Node::new(cluster, *id);
+        let host = topology.hosts.get(&id.0);
         NodeStatus {
             name: id.to_string(),
             server: member.is_server,

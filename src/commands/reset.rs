@@ -71,7 +71,8 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         create_dir(&unfinished)?;
     }
     for name in STATE {
-        let (from, to) = (data.join(name), unfinished.join(name));
+        let from = data.join(name);
+        let to = unfinished.join(name);
         // If both exist, this is the `member.json` of an interrupted reset.
         if from.symlink_metadata().is_ok() && to.symlink_metadata().is_err() {
             rename_synced(&from, &to).with_context(|| format!("move {from:?} to {to:?}"))?;

@@ -137,7 +137,8 @@ pub fn run(paths: &Paths, args: &FormatArgs) -> Result<()> {
 
 fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
     let is_text = args.output.is_none();
-    let (processes, services) = (running(paths), services(paths));
+    let processes = running(paths);
+    let services = services(paths);
     let backup = paths.ca_key().exists().then(|| BackupStatus::load(paths));
     let manifests = manifests::Report::load(paths);
     let has_agent = processes.iter().any(|process| process.role == "agent");
@@ -276,7 +277,8 @@ impl NodeState {
         let ready = node_is_ready(&node, None);
         let ingress = IngressListeners::of(&node);
         let conditions = node.status.and_then(|status| status.conditions);
-        let (mut holding, mut problems) = (BTreeMap::new(), BTreeMap::new());
+        let mut holding = BTreeMap::new();
+        let mut problems = BTreeMap::new();
         for condition in conditions.into_iter().flatten() {
             let list = match (condition.type_.as_str(), condition.status == "True") {
                 ("Ready", true) => continue,

@@ -198,7 +198,8 @@ impl Args {
         let key = key.with_context(|| {
             format!("--service-account-signing-key-file {path:?} must be a P-256 key in PKCS #8")
         })?;
-        let (point, mut is_trusted) = (key.public_key_raw(), false);
+        let point = key.public_key_raw();
+        let mut is_trusted = false;
         for path in &self.service_account_key_file {
             for block in pem::parse_many(read(path)?).with_context(|| format!("parse {path:?}"))? {
                 // A certificate, a public key and a private key all contain the public point as it is.

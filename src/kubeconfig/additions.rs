@@ -48,7 +48,8 @@ pub fn without(stored: String) -> Result<String> {
 /// Returns a new kubeconfig with the additions of the file that it replaces. An unreadable file has none.
 pub fn with(new: &str, file: &Path) -> Result<String> {
     let stored = std::fs::read_to_string(file).unwrap_or_default();
-    let (stored, generated) = (parse(&stored).unwrap_or_default(), parse(new)?);
+    let stored = parse(&stored).unwrap_or_default();
+    let generated = parse(new)?;
     let mut merged = generated.clone();
     for list in LISTS {
         let mut kept = Vec::from_iter(items(&generated, list).cloned());

@@ -94,7 +94,8 @@ fn is_comment(line: &str) -> bool {
 
 /// Returns the indentation and the lines of each item of the block list that starts at line `from`.
 fn items(lines: &[String], from: usize) -> (usize, Vec<Range<usize>>) {
-    let (mut indent, mut items) = (None, Vec::<Range<usize>>::new());
+    let mut indent = None;
+    let mut items = Vec::<Range<usize>>::new();
     for (number, line) in lines
         .iter()
         .enumerate()

@@ -90,7 +90,8 @@ pub fn stale_contexts(paths: &Paths, own: &str) -> Option<Vec<String>> {
     let own = parse(own).ok().filter(|own| own["clusters"][1].is_null())?;
     let [(_, current), ..] = entries(&own, "", &paths.data);
     let is_stale = |entry: &&Value| {
-        let (old, new) = (&entry["cluster"], &current["cluster"]);
+        let old = &entry["cluster"];
+        let new = &current["cluster"];
         owner(entry) == owner(&current)
             && find(old, "extensions", &PINNED.into()).is_none()
             && find(&merged, "contexts", &entry["name"]).is_some()

@@ -33,7 +33,8 @@ pub fn remove_merged(paths: &Paths) -> Result<()> {
 }
 
 fn remove_from(files: &[PathBuf], data: &Path, mut print: impl FnMut(String)) -> Result<()> {
-    let (mut configs, mut failures) = (Vec::new(), Vec::new());
+    let mut configs = Vec::new();
+    let mut failures = Vec::new();
     let mut note_failure = |file: &Path, error: anyhow::Error| {
         failures.push(format!(
             "cannot remove merged contexts from {file:?}: {error:#}. Correct that and repeat the purge, or \
@@ -296,7 +297,8 @@ mod tests {
 
     /// Generates a kubeconfig. Also returns whether it has every field, spelled as a removal would leave it.
     fn generate(rng: &mut StdRng) -> (String, bool) {
-        let (mut sections, mut is_complete) = (vec!["apiVersion: v1\nkind: Config\n".to_owned()], true);
+        let mut sections = vec!["apiVersion: v1\nkind: Config\n".to_owned()];
+        let mut is_complete = true;
         let comment =
             |rng: &mut StdRng| ["", "", "\n", "# - name: skiff\n", "      # deep\n"][rng.random_range(0..5)];
         for (list, field) in [

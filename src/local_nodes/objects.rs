@@ -108,7 +108,8 @@ async fn delete_pods(client: &Client, id: NodeId, is_due: fn(&Pod) -> bool) -> R
     for pod in found.into_iter().filter(is_due) {
         let pods = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
         // The UID guards against deleting a replacement of the same name on another node.
-        let (name, uid) = (pod.name_any(), pod.uid());
+        let name = pod.name_any();
+        let uid = pod.uid();
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
         // A Job keeps its finalizer on a pod until the pod has ended, which no agent will report.
         if !pod.finalizers().is_empty() && !matches!(phase, Some("Succeeded" | "Failed")) {

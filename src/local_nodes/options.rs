@@ -75,7 +75,8 @@ pub fn of_node(cluster: &Settings, layout: &Layout, id: NodeId) -> Settings {
     if !listen.is_unspecified() {
         server.tls_san.push(listen.to_string());
     }
-    (server.advertise, node.node_ip) = (address, address);
+    server.advertise = address;
+    node.node_ip = address;
     node.node_name = Some(id.to_string());
     // The switch opens the machine's ports, and reaches its loopback.
     node.local_only = false;

@@ -109,7 +109,8 @@ pub fn start(
 
 fn create_dirs(cluster: &Paths, node: &Node) -> Result<()> {
     node.paths.create()?;
-    let (agent, images) = (node.paths.data.join("agent"), cluster.data.join("agent/images"));
+    let agent = node.paths.data.join("agent");
+    let images = cluster.data.join("agent/images");
     for dir in [&agent, &images] {
         fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     }
@@ -264,7 +265,8 @@ impl Starter<'_> {
     fn join(&self, node: &Node) -> Result<()> {
         let pki = Pki::open(&Node::new(self.cluster, self.live_server()?).paths.pki())?;
         let url = local_server::local_url((Ipv4Addr::LOCALHOST, self.settings.server.port).into());
-        let (name, address) = (node.id.to_string(), self.server_address(node.id));
+        let name = node.id.to_string();
+        let address = self.server_address(node.id);
         if self.is_server(node.id) {
             members::join(
                 &node.paths,

@@ -60,7 +60,8 @@ pub fn run(cluster: &Paths) -> Result<()> {
         .disable
         .contains(&skiff_control::Component::Ingress)
     {
-        (ingress.http_port, ingress.https_port) = (None, None);
+        ingress.http_port = None;
+        ingress.https_port = None;
     }
     let mut agent = crate::node::agent_config(cluster, &settings.node, &fixed);
     agent.registries = crate::private_registry::read(settings.node.private_registry.as_deref())?;

@@ -89,7 +89,8 @@ impl Launch {
 
     /// Waits until the child is ready.
     pub fn wait(self, timeout: Option<Duration>) -> Result<()> {
-        let (paths, child) = (self.paths, self.child);
+        let paths = self.paths;
+        let child = self.child;
         ensure!(
             timeout.is_none_or(|timeout| process::wait_readable(&self.output, timeout)),
             "the {child} is not ready in time; its log ends with: {}",

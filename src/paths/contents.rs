@@ -323,7 +323,8 @@ mod tests {
     #[test]
     fn what_is_not_ours_stays_and_what_a_link_points_to_goes_with_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (target, link) = (dir.path().join("target"), dir.path().join("link"));
+        let target = dir.path().join("target");
+        let link = dir.path().join("link");
         let snapshot = format!("snapshots/auto-{:020}", 7);
         let own = [
             "cluster.json",

@@ -286,7 +286,8 @@ mod tests {
     #[test]
     fn each_data_directory_has_one_run_directory_however_it_is_spelled() {
         let dir = tempfile::tempdir_in("/tmp").unwrap();
-        let (mut locator, at) = (locator(dir.path()), |name: &str| dir.path().join(name));
+        let mut locator = locator(dir.path());
+        let at = |name: &str| dir.path().join(name);
         std::os::unix::fs::symlink(".", at("link")).unwrap();
         let run = locator.find(&at("data"), false, None);
         assert_eq!(locator.find(&at("link/data"), false, None), run);
@@ -303,7 +304,8 @@ mod tests {
     #[test]
     fn a_directory_in_use_is_refused_with_another_partner() {
         let dir = tempfile::tempdir().unwrap();
-        let (locator, at) = (locator(dir.path()), |name: &str| dir.path().join(name));
+        let locator = locator(dir.path());
+        let at = |name: &str| dir.path().join(name);
         locator.claim(&created(at("data"), at("run"))).unwrap();
         for (data, run, advice) in [
             ("other", "run", "that --data-dir"),
@@ -327,7 +329,8 @@ mod tests {
     #[test]
     fn a_cluster_of_an_earlier_release_is_found_in_any_default_by_its_process_or_its_pods() {
         let dir = tempfile::tempdir().unwrap();
-        let (locator, at) = (locator(dir.path()), |name: &str| dir.path().join(name));
+        let locator = locator(dir.path());
+        let at = |name: &str| dir.path().join(name);
         let paths = created(at("data"), at("b"));
         let lock = File::create(paths.server_lock()).unwrap();
         let mut child = std::process::Command::new("sleep")

@@ -242,7 +242,8 @@ mod tests {
             };
             fixed.validate().map_err(|error| error.to_string())
         };
-        let (pods, services) = ("10.42.0.0/16,fd00:42::/56", "10.43.0.0/16,fd00:43::/112");
+        let pods = "10.42.0.0/16,fd00:42::/56";
+        let services = "10.43.0.0/16,fd00:43::/112";
         assert_eq!(check(pods, services), Ok(()));
         assert!(check(pods, "10.43.0.0/16").is_err_and(|text| text.contains("or neither")));
         assert!(

@@ -165,7 +165,8 @@ impl ConfigFile {
 /// fault.
 fn default_path() -> Option<PathBuf> {
     let dir = config_dir()?;
-    let (path, misnamed) = (dir.join("config.yaml"), dir.join("config.yml"));
+    let path = dir.join("config.yaml");
+    let misnamed = dir.join("config.yml");
     if path.symlink_metadata().is_ok() {
         return Some(path);
     }

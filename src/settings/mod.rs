@@ -107,7 +107,8 @@ impl Settings {
     /// Returns the flags of these settings that have no effect on processes that run with `running`. A
     /// default does not count.
     pub fn missing_from(&self, running: &Self) -> Vec<String> {
-        let (running, defaults) = (running.layer(), Self::defaults().layer());
+        let running = running.layer();
+        let defaults = Self::defaults().layer();
         let mut asked = self.layer();
         for (name, entry) in &mut asked {
             entry.values.retain(|value| {

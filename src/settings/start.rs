@@ -178,9 +178,12 @@ impl Start {
             return Vec::new();
         };
         let effective = self.settings.layer();
-        let (mut lines, mut ended, mut lapsed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut lines = Vec::new();
+        let mut ended = Vec::new();
+        let mut lapsed = Vec::new();
         for (key, old) in entries(previous).filter(|(key, _)| self.covers(key)) {
-            let (new, had) = (self.chosen.get(&key.name), key.arguments(&old.values));
+            let new = self.chosen.get(&key.name);
+            let had = key.arguments(&old.values);
             if old.left_to.is_some_and(|part| !self.given.has_part(part)) {
                 continue;
             }

@@ -156,12 +156,15 @@ impl Consent {
     /// Purges the stopped node, and lists the deleted and the kept volumes. Returns whether any are kept.
     /// `skiff` is the command for its directories.
     pub fn purge(&self, store: &Store, skiff: &str) -> Result<bool> {
-        let (mut deleted, mut kept) = (Vec::new(), Vec::new());
-        let (mut keeps_own, mut keeps_others) = (false, false);
+        let mut deleted = Vec::new();
+        let mut kept = Vec::new();
+        let mut keeps_own = false;
+        let mut keeps_others = false;
         for found in store.list()? {
             if let Some(reason) = self.objection(store, &found) {
                 let is_own = matches!(store.owner(&found), Ok(Owner::ThisNode));
-                (keeps_own, keeps_others) = (keeps_own || is_own, keeps_others || !is_own);
+                keeps_own = keeps_own || is_own;
+                keeps_others = keeps_others || !is_own;
                 kept.push(format!("{}: {reason}", volumes::describe(&found)));
                 continue;
             }

@@ -103,7 +103,8 @@ impl Layout {
     pub fn resolve(cluster: &Paths, size: SizeArgs) -> Result<Option<Self>> {
         if Self::exists(&cluster.data) {
             let layout = Self::load(cluster)?;
-            let (nodes, servers) = (layout.members.len(), layout.servers());
+            let nodes = layout.members.len();
+            let servers = layout.servers();
             let agrees = |given: Option<u8>, count| given.is_none_or(|given| usize::from(given) == count);
             ensure!(
                 agrees(size.nodes, nodes) && agrees(size.servers, servers),

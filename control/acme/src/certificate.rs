@@ -34,10 +34,8 @@ impl Leaf {
             GeneralName::DNSName(host) => Some(host.to_ascii_lowercase()),
             _ => None,
         });
-        let (start, end) = (
-            leaf.validity().not_before.timestamp(),
-            leaf.validity().not_after.timestamp(),
-        );
+        let start = leaf.validity().not_before.timestamp();
+        let end = leaf.validity().not_after.timestamp();
         Some(Self {
             hosts: hosts.collect(),
             public_key: leaf.public_key().subject_public_key.data.to_vec(),

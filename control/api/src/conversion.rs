@@ -78,7 +78,8 @@ impl Converter for WebhookConverter {
             .and_then(|answer| converted(&review["request"], answer))
             .map_err(|why| {
                 let first = &review["request"]["objects"][0];
-                let (from, kind) = (text(first, "apiVersion"), text(first, "kind"));
+                let from = text(first, "apiVersion");
+                let kind = text(first, "kind");
                 Status::new(
                     500,
                     "InternalError",
@@ -100,7 +101,8 @@ fn converted(request: &Value, mut answer: Value) -> Result<Vec<Value>, Conversio
             text(response, "result.message").to_owned(),
         ));
     }
-    let (originals, count) = (list(request, "objects"), list(response, "convertedObjects").len());
+    let originals = list(request, "objects");
+    let count = list(response, "convertedObjects").len();
     let mut objects = match answer["response"]["convertedObjects"].take() {
         Value::Array(objects) if count == originals.len() => objects,
         _ => return Err(ConversionError::Count(count, originals.len())),

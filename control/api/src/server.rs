@@ -102,9 +102,11 @@ impl Server {
             tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         }
         let acceptor = TlsAcceptor::from(Arc::new(tls));
-        let (aggregator, join) = (Arc::<Aggregator>::default(), config.join.clone());
+        let aggregator = Arc::<Aggregator>::default();
+        let join = config.join.clone();
         let is_aggregated = {
-            let (aggregator, storage) = (aggregator.clone(), storage.clone());
+            let aggregator = aggregator.clone();
+            let storage = storage.clone();
             move |group: &str| aggregator.has_group(&storage, group)
         };
         let usage = Arc::new(Usage::new(
@@ -166,9 +168,11 @@ impl Server {
             let follow = async move { oidc.follow(&registry).await };
             tasks.spawn_essential_until_stop("OIDC keys", follow);
         }
-        let (background, disabled) = (registry.clone(), config.disabled.clone());
+        let background = registry.clone();
+        let disabled = config.disabled.clone();
         let probes = tasks.clone();
-        let (advertise, class_aliases) = (config.advertise, config.class_aliases);
+        let advertise = config.advertise;
+        let class_aliases = config.class_aliases;
         tasks.spawn_essential_until_stop(
             "API upkeep",
             connections.track_future(async move {

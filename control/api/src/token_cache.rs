@@ -74,7 +74,8 @@ fn bound_objects_exist(storage: &Storage, verified: &Verified) -> bool {
             .is_none_or(|(name, uid)| check(plural, namespace, name, uid))
     };
     let namespace = &request.namespace;
-    let (account, uid) = (&request.service_account, &request.service_account_uid);
+    let account = &request.service_account;
+    let uid = &request.service_account_uid;
     check("serviceaccounts", namespace, account, uid)
         && bound("pods", namespace, &request.pod)
         && bound("secrets", namespace, &request.secret)

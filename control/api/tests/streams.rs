@@ -423,11 +423,14 @@ async fn a_tunnel_of_another_version_is_refused_with_both_versions() -> anyhow::
 async fn read_request(tunnel: &mut (impl AsyncReadExt + Unpin)) -> anyhow::Result<(u32, String)> {
     const DATA: u8 = 0;
     const SYN: u16 = 1;
-    let (mut opened, mut text) = (None, String::new());
+    let mut opened = None;
+    let mut text = String::new();
     while !text.ends_with("\r\n\r\n") {
         assert_eq!(tunnel.read_u8().await?, 0, "the version of yamux");
-        let (kind, flags) = (tunnel.read_u8().await?, tunnel.read_u16().await?);
-        let (stream, length) = (tunnel.read_u32().await?, tunnel.read_u32().await?);
+        let kind = tunnel.read_u8().await?;
+        let flags = tunnel.read_u16().await?;
+        let stream = tunnel.read_u32().await?;
+        let length = tunnel.read_u32().await?;
         if stream != 0 && flags & SYN != 0 {
             opened = Some(stream);
         }
@@ -460,7 +463,8 @@ async fn version_1_of_the_node_streams_is_http_1_in_yamux() -> anyhow::Result<()
             assert_eq!(stream % 2, 1, "the API server is yamux's client");
             let response = b"HTTP/1.1 400 Bad Request\r\ncontent-length: 4\r\n\r\nnode";
             // A data frame with the flag ACK.
-            let (stream, length) = (stream.to_be_bytes(), (response.len() as u32).to_be_bytes());
+            let stream = stream.to_be_bytes();
+            let length = (response.len() as u32).to_be_bytes();
             tunnel
                 .write_all(&[&[0, 0, 0, 2], &stream[..], &length, response].concat())
                 .await?;

@@ -382,7 +382,8 @@ mod tests {
 
     #[test]
     fn tokens_of_a_former_key_verify_until_it_goes() {
-        let (old, new) = (key(), key());
+        let old = key();
+        let new = key();
         let tokens = Tokens::new(std::slice::from_ref(&old), "https://x").unwrap();
         let (first, _) = tokens.issue(&request(), NOW).unwrap();
         tokens.set_keys(&[new.clone(), old]).unwrap();
@@ -470,7 +471,8 @@ mod tests {
         let mut nested = "0".to_owned();
         for _ in 0..200 {
             let escaped = nested.replace('\\', "\\u005c").replace('"', "\\u0022");
-            let (open, close) = ("[".repeat(120), "]".repeat(120));
+            let open = "[".repeat(120);
+            let close = "]".repeat(120);
             nested = format!(r#"{open}{{"$serde_json::private::RawValue":"{escaped}"}}{close}"#);
         }
         let header = BASE64_URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"ES256","extra":{nested}}}"#));

@@ -88,7 +88,8 @@ pub fn unescape(field: &str) -> Cow<'_, str> {
     if let Some(word) = word.filter(|word| is_reserved(word)) {
         return Cow::Borrowed(word);
     }
-    let (mut name, mut rest) = (String::new(), field);
+    let mut name = String::new();
+    let mut rest = field;
     while let Some(next) = rest.chars().next() {
         let literal = &rest[..next.len_utf8()];
         let (from, to) = ESCAPES

@@ -141,7 +141,8 @@ pub(crate) fn expand(name: &str, target: &mut IdedExpr, args: &mut Vec<IdedExpr>
 /// Expands a comprehension with two variables into one over `[index or key, value]` pairs.
 fn two_variables(name: &str, target: &mut IdedExpr, args: &mut Vec<IdedExpr>) -> Option<IdedExpr> {
     const PAIR: &str = "@pair";
-    let (first, second) = (name_of(&args[0])?, name_of(&args[1])?);
+    let first = name_of(&args[0])?;
+    let second = name_of(&args[1])?;
     if first == second {
         return None;
     }

@@ -195,7 +195,8 @@ impl Rewriter<'_> {
             if let Expr::Ident(namespace) = &target.expr {
                 let qualified = format!("{namespace}.{}", expr.func_name);
                 if !library::arities(&qualified, Style::Global).is_empty() {
-                    (expr.func_name, expr.target) = (qualified, None);
+                    expr.func_name = qualified;
+                    expr.target = None;
                 }
             }
         }
@@ -299,7 +300,8 @@ impl Rewriter<'_> {
                     return Err(self.error(&field.field, &format!("undefined field '{}'", field.field)));
                 }
                 let key = string(crate::unescape(&field.field).into_owned());
-                let (value, optional) = (take(&mut field.value), field.optional);
+                let value = take(&mut field.value);
+                let optional = field.optional;
                 entry.expr = EntryExpr::MapEntry(MapEntryExpr { key, value, optional });
             }
         }

@@ -287,7 +287,8 @@ fn variables_are_evaluated_once_and_fail_only_when_read() {
         name: names[i].to_owned(),
         program: compile(sources[i], i),
     });
-    let (mut bindings, mut budget) = (Bindings::new(), Budget::new(3000));
+    let mut bindings = Bindings::new();
+    let mut budget = Budget::new(3000);
     let mut run = |source| {
         let program = compile(source, 4);
         bindings.define(&variables, &program, &mut budget);

@@ -123,7 +123,8 @@ pub(crate) fn same_contents(a: &dyn Val, b: &dyn Val, in_any_order: bool) -> Res
         }
         return Ok(true);
     }
-    let (a, mut b) = (elements(a)?, elements(b)?);
+    let a = elements(a)?;
+    let mut b = elements(b)?;
     for (index, item) in a.into_iter().enumerate() {
         let end = if in_any_order {
             b.len()

@@ -157,7 +157,9 @@ impl Certificates {
         wrong_kind: &'static str,
     ) -> Outcome {
         const INVALID: &str = "InvalidCACertificateRef";
-        let (mut key, mut parts, mut first_fault) = ("roots".to_owned(), Vec::new(), None);
+        let mut key = "roots".to_owned();
+        let mut parts = Vec::new();
+        let mut first_fault = None;
         for reference in references {
             let mut resolve = || {
                 let Some(kind @ (Kind::ConfigMap | Kind::Secret)) = reference.kind_or(Kind::ConfigMap) else {

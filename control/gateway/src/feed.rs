@@ -49,7 +49,8 @@ impl Snapshot {
 }
 
 fn difference(old: &Items, new: &Items) -> Vec<Bytes> {
-    let (mut lines, mut kept) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut kept = 0;
     for (key, line) in new {
         let known = old.get(key);
         kept += usize::from(known.is_some());

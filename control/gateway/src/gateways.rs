@@ -81,9 +81,11 @@ pub fn resolve(
         Some(((key.split_once('/')?.0, &**uid), *address))
     });
     let addresses: HashMap<_, _> = addresses.filter(|_| has_pool).collect();
-    let (mut gateways, mut foreign) = (Vec::new(), BTreeSet::new());
+    let mut gateways = Vec::new();
+    let mut foreign = BTreeSet::new();
     for object in oldest_first(&objects.gateways) {
-        let (meta, spec) = (&object.meta, &object.spec);
+        let meta = &object.meta;
+        let spec = &object.spec;
         let of_class = match objects.classes.get(&format!("/{}", spec.gateway_class_name)) {
             Some(class) if class.spec.controller_name == CONTROLLER => class_refusal(&class.spec),
             Some(_) => {
@@ -103,7 +105,8 @@ pub fn resolve(
                 reference,
                 "InvalidClientCertificateRef",
             );
-            (gateway.identity, gateway.unresolved) = (Some(key.unwrap_or_default()), fault);
+            gateway.identity = Some(key.unwrap_or_default());
+            gateway.unresolved = fault;
         }
         gateways.push(gateway);
     }
@@ -150,7 +153,8 @@ fn add_listeners(
         by_key.insert((Some(Kind::Gateway), gateway.meta().key()), gateway);
     }
     for set in oldest_first(&objects.listener_sets) {
-        let (parent, namespace) = (&set.spec.parent_ref, &set.meta.namespace);
+        let parent = &set.spec.parent_ref;
+        let namespace = &set.meta.namespace;
         let Some(gateway) = by_key.get_mut(&(parent.kind_or(Kind::Gateway), parent.key(namespace))) else {
             continue;
         };

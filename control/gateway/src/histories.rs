@@ -48,7 +48,8 @@ impl Cluster {
     /// Creates an object or replaces its spec.
     fn apply(&mut self, kind: Kind, key: &str, spec: Value) {
         self.revision += 1;
-        let ((namespace, name), now) = (key.split_once('/').unwrap(), format!("{:06}", self.revision));
+        let (namespace, name) = key.split_once('/').unwrap();
+        let now = format!("{:06}", self.revision);
         let new =
             json!({"metadata": {"namespace": namespace, "name": name, "uid": now, "creationTimestamp": now}});
         let mut object = self.objects.remove(&(kind, key.to_owned())).unwrap_or(new);
@@ -206,7 +207,8 @@ fn narrower_of_red<'s>(served: &'s BTreeMap<String, Listener>, own: &Listener) -
 fn a_namespace_keeps_its_listeners_whatever_another_does() {
     let mut checks = 0;
     for seed in 0..60 {
-        let (mut random, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new(seed % 3 == 0));
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut cluster = Cluster::new(seed % 3 == 0);
         let is_set = cluster.has_pool || random.random_bool(0.5);
         // Red's objects are the older ones.
         for _ in 0..6 {
@@ -238,7 +240,8 @@ fn a_namespace_keeps_its_listeners_whatever_another_does() {
                 _ => act(&mut cluster, &mut random),
             }
             // Red can delay its own status, by editing its object before each write.
-            let (before, is_written) = (cluster.served(), random.random_bool(0.7));
+            let before = cluster.served();
+            let is_written = random.random_bool(0.7);
             cluster.write_statuses(|meta| match &*meta.namespace {
                 "red" => random.random_bool(0.5),
                 _ => is_written,

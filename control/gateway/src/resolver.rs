@@ -143,8 +143,11 @@ impl Resolver {
     /// # Errors
     /// The object does not have the Gateway API's schema. It then counts as absent.
     pub fn set(&mut self, kind: Kind, json: Bytes, exists: bool) -> serde_json::Result<()> {
-        let (meta, json) = (Meta::parse(&json)?, exists.then_some(json));
-        let (key, objects, changes) = (meta.key(), &mut self.objects, &mut self.changes);
+        let meta = Meta::parse(&json)?;
+        let json = exists.then_some(json);
+        let key = meta.key();
+        let objects = &mut self.objects;
+        let changes = &mut self.changes;
         match kind {
             Kind::GatewayClass => replace(&mut objects.classes, meta, json, changes)?,
             Kind::Gateway => replace(&mut objects.gateways, meta, json, changes)?,
@@ -192,10 +195,8 @@ impl Resolver {
     }
 
     fn set_route(&mut self, kind: Kind, meta: Meta, json: Option<Bytes>) -> serde_json::Result<()> {
-        let (namespace, key) = (
-            meta.namespace.clone(),
-            (meta.creation_timestamp.clone(), meta.name.clone(), kind),
-        );
+        let namespace = meta.namespace.clone();
+        let key = (meta.creation_timestamp.clone(), meta.name.clone(), kind);
         let (object, outcome) = match json.map(|json| Object::parse(meta, json)).transpose() {
             Ok(object) => (object, Ok(())),
             Err(error) => (None, Err(error)),
@@ -231,7 +232,8 @@ impl Resolver {
         let Some(mut new) = new else { return };
         if let Some(old) = old.filter(|old| old.object.spec == new.object.spec) {
             let has_same_claims = routes::late_claims(&old.object) == routes::late_claims(&new.object);
-            (new.patterns, new.binding) = (old.patterns, old.binding.filter(|_| has_same_claims));
+            new.patterns = old.patterns;
+            new.binding = old.binding.filter(|_| has_same_claims);
         }
         routes.insert(key, new);
     }
@@ -288,7 +290,8 @@ impl Resolver {
         }
         self.bind_routes(now);
         let frame = &self.frame;
-        let (mut items, mut updates) = (frame.items.clone(), frame.updates.clone());
+        let mut items = frame.items.clone();
+        let mut updates = frame.updates.clone();
         items.reserve(self.snapshot.items.len());
         let mut attached: BTreeMap<&str, usize> = BTreeMap::new();
         let mut ancestors: HashMap<&str, BTreeSet<&str>> = HashMap::new();
@@ -359,7 +362,8 @@ impl Resolver {
                             .any(|key| changes.services.contains(key))
                 };
                 if route.binding.as_ref().is_some_and(is_stale) {
-                    (route.binding, route.status) = (None, None);
+                    route.binding = None;
+                    route.status = None;
                 }
                 let binding = route.binding.get_or_insert_with(|| {
                     routes::bind(scope, *kind, &route.object, &mut route.patterns, room)
@@ -373,7 +377,8 @@ impl Resolver {
                         room -= binding.pattern_cost;
                     }
                     // The item is dropped, because the limit protects this process's memory too.
-                    (binding.item, binding.listeners) = (None, Vec::new());
+                    binding.item = None;
+                    binding.listeners = Vec::new();
                 }
                 if route.status.as_ref().is_none_or(|(fitted, _)| *fitted != fits) {
                     let update =
@@ -401,7 +406,8 @@ fn replace<S: DeserializeOwned + Default>(
 
 impl Frame {
     fn new(objects: &Objects, has_pool: bool, previous: &[Gateway], now: &str) -> Self {
-        let (mut certificates, mut items) = (Certificates::default(), Items::new());
+        let mut certificates = Certificates::default();
+        let mut items = Items::new();
         let (gateways, foreign) = gateways::resolve(objects, &mut certificates, has_pool, previous);
         for gateway in &gateways {
             gateway.add_items(&certificates.items, &mut items);

@@ -30,7 +30,8 @@ impl Cluster {
 
     /// Stores an object, or deletes it if `object` is null.
     fn set(&mut self, kind: Kind, key: &str, mut object: Value) {
-        let ((namespace, name), exists) = (key.split_once('/').unwrap(), !object.is_null());
+        let (namespace, name) = key.split_once('/').unwrap();
+        let exists = !object.is_null();
         object["metadata"] = json!({"namespace": namespace, "name": name, "uid": key, "generation": 1});
         self.0.set(kind, object.to_string().into(), exists).unwrap();
     }
@@ -177,7 +178,8 @@ fn filters_that_cannot_be_honoured_fail_their_requests() {
 
 #[test]
 fn an_access_rule_whose_match_is_invalid_closes_its_route() {
-    let (mut cluster, mut admin) = (Cluster::new(), to_web());
+    let mut cluster = Cluster::new();
+    let mut admin = to_web();
     admin["matches"] = json!([{"path": {"type": "RegularExpression", "value": "/admin(?!/public).*"}}]);
     for (filters, expected) in [
         (json!([]), vec![]),
@@ -208,7 +210,8 @@ fn a_listener_set_of_an_old_gateway_takes_nothing_from_a_newer_one() {
 
 #[test]
 fn a_status_is_written_once_and_keeps_other_controllers_entries() {
-    let (mut cluster, mut object) = (Cluster::new(), route(json!([to_web()])));
+    let mut cluster = Cluster::new();
+    let mut object = route(json!([to_web()]));
     cluster.set(Kind::HttpRoute, "shop/r", object.clone());
     let foreign = json!({"controllerName": "example.com/other", "parentRef": {"name": "x"}});
     object["status"] = json!({"parents": [cluster.status("shop/r")["parents"][0], foreign]});
@@ -375,7 +378,8 @@ fn a_route_tells_the_nodes_whose_ingresses_keep_its_host_names() {
 
 #[tokio::test]
 async fn a_node_gets_only_what_has_changed_since_it_last_read() {
-    let (mut cluster, (output, resolutions)) = (Cluster::new(), tokio::sync::watch::channel(None));
+    let mut cluster = Cluster::new();
+    let (output, resolutions) = tokio::sync::watch::channel(None);
     let mut lines = pin!(feed(resolutions));
     let some = || route(json!([to_web()]));
     for (changes, expected) in [

@@ -234,10 +234,8 @@ async fn apply(manifest: &Manifest, kinds: &mut Kinds, inventory: &mut Inventory
         });
     };
     let existing = api.get_opt(&key.name).await.map_err(failed)?;
-    let (is_new, last) = (
-        existing.is_none(),
-        existing.as_ref().and_then(plain::last_written),
-    );
+    let is_new = existing.is_none();
+    let last = existing.as_ref().and_then(plain::last_written);
     let options = PatchParams::apply(FIELD_MANAGER).force().validation_strict();
     let write_plainly = || plain::write(&kinds.client, &api, manifest, is_new, last.as_ref());
     let applied = match last {

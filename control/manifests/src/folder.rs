@@ -149,7 +149,8 @@ impl Listing {
     /// untrusted user could write any of them.
     pub fn of(dir: &Path) -> Result<Self, FolderError> {
         let trust = Trust::of(dir)?;
-        let (mut files, mut count) = (BTreeMap::new(), 0);
+        let mut files = BTreeMap::new();
+        let mut count = 0;
         let mut pending = vec![(dir.to_owned(), 0)];
         while let Some((dir, depth)) = pending.pop() {
             if depth > MAX_DEPTH {
@@ -162,7 +163,8 @@ impl Listing {
                     return Err(FolderError::TooManyEntries);
                 }
                 let entry = entry.map_err(read_failed(&dir))?;
-                let (path, name) = (entry.path(), entry.file_name().to_string_lossy().to_lowercase());
+                let path = entry.path();
+                let name = entry.file_name().to_string_lossy().to_lowercase();
                 if name.starts_with('.') {
                     continue;
                 }
@@ -208,7 +210,8 @@ impl Listing {
 
     /// Returns the objects in the order of their paths, and the errors. A file with an error yields no object.
     pub fn read(&self) -> (Vec<Manifest>, Vec<String>) {
-        let (mut manifests, mut errors) = (Vec::new(), Vec::new());
+        let mut manifests = Vec::new();
+        let mut errors = Vec::new();
         let mut expanded = 0;
         for path in self.files.keys() {
             let file = path.strip_prefix(&self.dir).unwrap_or(path);
@@ -230,7 +233,8 @@ impl Listing {
             }
         }
         // As with `kubectl apply`, the last definition of an object is the one that stays.
-        let (mut places, mut unique) = (BTreeMap::new(), Vec::new());
+        let mut places = BTreeMap::new();
+        let mut unique = Vec::new();
         for manifest in manifests {
             match *places.entry(manifest.key.clone()).or_insert(unique.len()) {
                 place if place < unique.len() => unique[place] = manifest,
@@ -268,7 +272,8 @@ fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>, F
 /// Turns JSON objects that follow each other, as `jq` prints them, into YAML documents. Returns any other text unchanged.
 fn separate_json_objects(bytes: Vec<u8>) -> Vec<u8> {
     let mut values = serde_json::Deserializer::from_slice(&bytes).into_iter::<IgnoredAny>();
-    let (mut documents, mut start) = (Vec::new(), 0);
+    let mut documents = Vec::new();
+    let mut start = 0;
     while let Some(Ok(_)) = values.next() {
         documents.push(&bytes[start..values.byte_offset()]);
         start = values.byte_offset();

@@ -38,7 +38,8 @@ pub async fn write(
     if let Some(last) = last {
         remove_absent(&mut body, last);
     }
-    let (collection, name) = (api.resource_url(), &manifest.key.name);
+    let collection = api.resource_url();
+    let name = &manifest.key.name;
     let query = format!("fieldManager={FIELD_MANAGER}&fieldValidation=Strict");
     let request = match is_new {
         true => Request::post(format!("{collection}?{query}")).header(CONTENT_TYPE, "application/json"),

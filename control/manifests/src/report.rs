@@ -82,11 +82,13 @@ impl Report {
     /// Waits until all objects are applied or there is no more progress. `None` if the first attempt outlasts `timeout`.
     pub fn wait(file: &Path, timeout: Duration) -> Option<Self> {
         let begin = Instant::now();
-        let (mut last, mut changed) = (None, begin);
+        let mut last = None;
+        let mut changed = begin;
         loop {
             let report = Self::load(file);
             if report != last {
-                (last, changed) = (report, Instant::now());
+                last = report;
+                changed = Instant::now();
             }
             let is_settled = |report: &Self| report.errors.is_empty() || changed.elapsed() > STALL_TIMEOUT;
             if last.as_ref().is_some_and(is_settled) || begin.elapsed() > timeout {

@@ -141,7 +141,8 @@ fn inspect(path: &Path) -> Result<Metadata> {
 /// metadata, and that of its directory.
 fn walk(path: &Path, mut visit: impl FnMut(&Path, &Metadata, &Metadata) -> Result<()>) -> Result<PathBuf> {
     let mut rest = std::path::absolute(path).map_err(read_failed(path))?;
-    let (mut reached, mut links) = (PathBuf::new(), 0);
+    let mut reached = PathBuf::new();
+    let mut links = 0;
     loop {
         let mut components = rest.components();
         let Some(component) = components.next() else {

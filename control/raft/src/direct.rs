@@ -89,7 +89,8 @@ impl Appender {
 
     fn append_directly(&mut self, file: &File, record: &[u8], offset: u64) -> io::Result<bool> {
         let earlier = (offset % BLOCK as u64) as usize;
-        let (start, filled) = (offset - earlier as u64, earlier + record.len());
+        let start = offset - earlier as u64;
+        let filled = earlier + record.len();
         let room = usize::try_from(self.reserved.saturating_sub(start)).unwrap_or(usize::MAX) / BLOCK * BLOCK;
         let mut length = filled.next_multiple_of(BLOCK);
         if record.len() > MAX_DIRECT_RECORD || length > room {
@@ -153,8 +154,10 @@ mod tests {
         for seed in 0..20 {
             let mut random = StdRng::seed_from_u64(seed);
             let named = tempfile::NamedTempFile::new().unwrap();
-            let (file, mut appender) = (named.as_file(), Appender::new(named.path()));
-            let (mut expected, mut end) = (Vec::new(), 0);
+            let file = named.as_file();
+            let mut appender = Appender::new(named.path());
+            let mut expected = Vec::new();
+            let mut end = 0;
             for step in 1..=60 {
                 if random.random_ratio(1, 6) {
                     // Reserve space or truncate the file, possibly within the written part.

@@ -54,7 +54,8 @@ pub(crate) fn start<S: StateMachine, D: LogDisk, T: Transport>(
     let core = Core::start(config, log.clone(), machine, shared.clone(), rand::random())?;
     let (inputs, inbox) = mpsc::channel();
     let (writer, tasks) = mpsc::channel();
-    let (reports, writers_log) = (inputs.clone(), log.clone());
+    let reports = inputs.clone();
+    let writers_log = log.clone();
     let writer_thread = std::thread::Builder::new()
         .name("raft-log".into())
         .spawn(move || {
@@ -124,7 +125,8 @@ impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
             let now = self.now();
             match first {
                 Ok(input) => {
-                    let (mut bytes, mut taken) = (0, 0);
+                    let mut bytes = 0;
+                    let mut taken = 0;
                     let mut next = Some(input);
                     while let Some(input) = next.take() {
                         if let Input::Request(Request::Propose { data, .. }) = &input {

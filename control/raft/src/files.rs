@@ -345,7 +345,8 @@ impl WriteExt for Writer {
 
     /// Preallocates space, so that an fsync need not write a new length. Best effort: the engine logs a failure and continues.
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        let (offset, size) = (offset as u64, size as u64);
+        let offset = offset as u64;
+        let size = size as u64;
         match rustix::fs::fallocate(&*self.at.file.file, FallocateFlags::empty(), offset, size) {
             Ok(()) => self.appender.resized(offset + size),
             Err(Errno::OPNOTSUPP) => {}

@@ -108,7 +108,8 @@ mod tests {
     #[test]
     fn a_file_that_has_another_name_is_left_whole() {
         let dir = tempfile::tempdir().unwrap();
-        let (log, backup) = (dir.path().join("log"), dir.path().join("backup"));
+        let log = dir.path().join("log");
+        let backup = dir.path().join("backup");
         let (sender, removed) = mpsc::channel();
         let freeing = SpaceReclaimer(sender);
         let [first, second] = [(); 2].map(|()| freeing.adopt(File::create(&log).unwrap()));

@@ -58,7 +58,8 @@ pub fn replay<S: StateMachine>(dir: &Path, member: u64, machine: &mut S) -> Resu
     )?;
     while at.index < last {
         for entry in log.entries(at.index + 1, last + 1, Some(READ_BYTES))? {
-            (at.index, at.term) = (entry.index, entry.term);
+            at.index = entry.index;
+            at.term = entry.term;
             if entry.get_entry_type() != EntryType::EntryNormal {
                 if let Ok(changed) = change_members(&mut raw, &entry).map_err(LogError::Damaged)? {
                     members = changed;

@@ -55,7 +55,8 @@ impl StateMachine for List {
     }
 
     fn checkpoint(&mut self, at: Position) -> Job<()> {
-        let (items, disk) = (self.items.lock().unwrap().clone(), self.disk.clone());
+        let items = self.items.lock().unwrap().clone();
+        let disk = self.disk.clone();
         Box::new(move || {
             disk.lock().unwrap().checkpoint = Some((at, items));
             Ok(())
@@ -63,7 +64,8 @@ impl StateMachine for List {
     }
 
     fn snapshot(&mut self, _at: Position) -> Job<Vec<u8>> {
-        let (items, disk) = (self.items.lock().unwrap().clone(), self.disk.clone());
+        let items = self.items.lock().unwrap().clone();
+        let disk = self.disk.clone();
         Box::new(move || {
             panic_if_faulty(&disk);
             Ok(items.join(&b'\n'))
@@ -382,7 +384,8 @@ async fn a_follower_with_a_slow_disk_does_not_take_its_leader_for_unreachable() 
     second.propose(Bytes::from_static(b"quick")).await.unwrap();
     // The others commit at once, and many heartbeats arrive before this member can acknowledge.
     second.disk().slow_syncs(Duration::from_secs(1));
-    let (mut ticks, mut proposals) = (tokio::time::interval(Duration::from_millis(50)), Vec::new());
+    let mut ticks = tokio::time::interval(Duration::from_millis(50));
+    let mut proposals = Vec::new();
     for _ in 0..16 {
         ticks.tick().await;
         let second = second.clone();

@@ -59,7 +59,8 @@ pub fn blocks_dns(policy: &Value, stored: &Scope, system: &Arc<Value>, addresses
     let named = named.map(|(name, _)| (name.to_owned(), port)).collect();
     let is_query = |entry: &Value| covers(entry, "UDP", port, &named);
     let (key, value) = cluster_dns::LABEL;
-    let (resolver_labels, no_labels) = (json!({key: value}), json!({}));
+    let resolver_labels = json!({key: value});
+    let no_labels = json!({});
     let scope = |namespace: &Arc<Value>, policies: Vec<Arc<Value>>| Scope {
         namespace: Arc::clone(namespace),
         policies,
@@ -76,7 +77,8 @@ pub fn blocks_dns(policy: &Value, stored: &Scope, system: &Arc<Value>, addresses
         .clone()
         .filter(|other| other["spec"]["podSelector"] == *selector || selects_all(other));
     let blocks_egress = |policies| {
-        let (own, system) = (scope(&stored.namespace, policies), scope(system, Vec::new()));
+        let own = scope(&stored.namespace, policies);
+        let system = scope(system, Vec::new());
         let client = End {
             address: None,
             pod: Some((&own, &no_labels)),
@@ -97,7 +99,8 @@ pub fn blocks_dns(policy: &Value, stored: &Scope, system: &Arc<Value>, addresses
 
     // A policy beside cluster DNS must admit any pod of another namespace.
     let blocks_ingress = |policies| {
-        let (own, elsewhere) = (scope(system, policies), scope(&Arc::default(), Vec::new()));
+        let own = scope(system, policies);
+        let elsewhere = scope(&Arc::default(), Vec::new());
         let resolver = End {
             address: None,
             pod: Some((&own, &resolver_labels)),
@@ -153,7 +156,8 @@ impl End<'_> {
         let mut isolating = isolating.peekable();
         isolating.peek().is_none()
             || isolating.flat_map(|policy| list(policy, rules)).any(|rule| {
-                let (peers, ports) = (list(rule, peers), list(rule, "ports"));
+                let peers = list(rule, peers);
+                let ports = list(rule, "ports");
                 let is_open = ports.is_empty() || ports.iter().any(&has_port);
                 // A node resolves the named ports of an egress rule only on the pods that its selectors choose, not within an `ipBlock`.
                 let is_open_to_blocks = if kind == EGRESS[0] && !ports.is_empty() {

@@ -103,7 +103,8 @@ pub(crate) fn cidr(found: &mut Vec<String>, path: &Path<'_>, value: &Value) {
     if let Ok(net) = value.parse::<IpNet>()
         && net != net.trunc()
     {
-        let (network, host) = (net.trunc(), IpNet::from(net.addr()));
+        let network = net.trunc();
+        let host = IpNet::from(net.addr());
         found.push(format!(
             "{path}: CIDR value {value:?} is ambiguous in this context (should be \"{network}\" or \"{host}\"?)"
         ));

@@ -188,7 +188,8 @@ mod tests {
     fn the_form_of_every_kind_is_stable_and_readable() {
         for (_, kind, of) in facts::kinds() {
             for depth in [0, 2, 9] {
-                let (ty, given) = (Type(of), all_zero(Shape::Object(of), depth));
+                let ty = Type(of);
+                let given = all_zero(Shape::Object(of), depth);
                 let mut once = given.clone();
                 canonicalize(&mut once, ty);
                 assert_eq!(is_canonical(&given, ty), given == once, "{kind}");

@@ -206,7 +206,9 @@ impl Visitor<'_> for Key {
         match self.0.shape {
             Shape::Object(of) | Shape::Granular(of) => {
                 if let Some(field) = of.field(key) {
-                    (member.shape, member.field, member.nullable) = (field.shape, field.name, true);
+                    member.shape = field.shape;
+                    member.field = field.name;
+                    member.nullable = true;
                 }
             }
             Shape::Map(map) => member.shape = map.values,
@@ -276,7 +278,8 @@ mod tests {
         let parse_in_event = |object: &str| {
             serde_json::from_str::<Value>(&format!("{{\"object\":{{\"rows\":[{{\"object\":{object}}}]}}}}"))
         };
-        let (deepest, deeper) = (nested(MAX_DEPTH), nested(MAX_DEPTH + 1));
+        let deepest = nested(MAX_DEPTH);
+        let deeper = nested(MAX_DEPTH + 1);
         verify(deepest.as_bytes(), ty).unwrap();
         parse_in_event(&deepest).unwrap();
         serde_json::from_str::<ControllerRevision>(&deepest).unwrap();

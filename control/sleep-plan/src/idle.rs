@@ -26,7 +26,8 @@ pub fn idleness<'a, N>(
     sleep_after: Duration,
     withdrawal: Option<&str>,
 ) -> Idleness<N> {
-    let (mut left, mut unknown) = (Duration::ZERO, None);
+    let mut left = Duration::ZERO;
+    let mut unknown = None;
     for (node, report) in reports {
         if let Some(report) = report {
             let idle = Duration::from_millis(report.idle_millis.unwrap_or(0));

@@ -165,7 +165,8 @@ impl World {
     }
 
     fn reconcile(&mut self, arrival: u64) {
-        let (service, workload) = (self.cached, self.workload);
+        let service = self.cached;
+        let workload = self.workload;
         let is_observed = workload.observed == workload.generation;
         let mut next = step(&Facts {
             reason: service.reason,
@@ -287,11 +288,13 @@ impl World {
 
     /// Connects a node's waiting client, or sends a demand, which a silent node loses.
     fn serve(&mut self, index: usize, arrival: u64) {
-        let (repeats, service) = (self.has(Safeguard::RepeatDemand), self.service);
+        let repeats = self.has(Safeguard::RepeatDemand);
+        let service = self.service;
         let node = &mut self.nodes[index];
         if let Some(pod) = self.slices[node.slice].pods.first() {
             node.open.push(*pod);
-            (node.is_holding, node.has_demanded) = (false, false);
+            node.is_holding = false;
+            node.has_demanded = false;
         } else if (!std::mem::replace(&mut node.has_demanded, true) || repeats)
             && node.silent_until <= self.now
         {
@@ -334,10 +337,8 @@ impl World {
         let due: Vec<_> = self.writes.extract_if(.., |(at, _)| *at <= self.now).collect();
         due.into_iter().for_each(|(_, write)| self.commit(write));
         let longest = if rng.random_bool(0.2) { 200 } else { 4 };
-        let (arrival, index) = (
-            self.now + rng.random_range(1..longest),
-            rng.random_range(0..self.nodes.len()),
-        );
+        let arrival = self.now + rng.random_range(1..longest);
+        let index = rng.random_range(0..self.nodes.len());
         if self.now < FAULTY_TICKS {
             self.disturb(index, rng);
         }

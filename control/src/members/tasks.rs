@@ -131,16 +131,17 @@ impl Membership {
                 return;
             }
             tokio::select! {
-                () = self.changed.notified() => {}
-                () = tokio::time::sleep(if is_settled { PUBLISH_INTERVAL } else { RECONCILE_INTERVAL }) => {}
-                gone = leadership.wait_for(|l| !l.is_leader) => {
-                    if gone.is_err() {
-                        return;
-                    }
-                    (published, is_settled) = (None, false);
-                    continue;
-                }
-            }
+                            () = self.changed.notified() => {}
+                            () = tokio::time::sleep(if is_settled { PUBLISH_INTERVAL } else { RECONCILE_INTERVAL }) => {}
+                            gone = leadership.wait_for(|l| !l.is_leader) => {
+                                if gone.is_err() {
+                                    return;
+                                }
+                                published = None;
+            is_settled = false;
+                                continue;
+                            }
+                        }
             let records: Vec<Record> = record::all(&self.store).into_iter().map(|s| s.record).collect();
             let step = plan::next(&View {
                 me: self.me(),
@@ -253,7 +254,8 @@ impl Membership {
             .filter(|record| members.voters.contains(&record.id) && self.peers.is_alive(record.id))
             .map(|record| record.address)
             .collect();
-        let (pins, now) = (self.pki.pins(), Instant::now());
+        let pins = self.pki.pins();
+        let now = Instant::now();
         let is_same = |(at, of, since): &Published| {
             (at, of) == (&servers, &pins) && now.duration_since(*since) < PUBLISH_INTERVAL
         };

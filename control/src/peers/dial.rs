@@ -91,7 +91,8 @@ impl Peers {
         address: SocketAddr,
         kind: StreamKind,
     ) -> Result<BoxStream, DialError> {
-        let (path, protocol) = (kind.path(), kind.protocol());
+        let path = kind.path();
+        let protocol = kind.protocol();
         let opened = self
             .upgrade(id, address, Some(UNACKED_TIMEOUT), path, protocol)
             .await;
@@ -114,7 +115,8 @@ impl Peers {
 
     /// Opens a stream on which a member serves a client of this one.
     pub(crate) async fn open_client(&self, id: u64, query: &str) -> Result<BoxStream, DialError> {
-        let (address, path) = (self.address(id)?, format!("{CLIENT_PATH}?{query}"));
+        let address = self.address(id)?;
+        let path = format!("{CLIENT_PATH}?{query}");
         self.upgrade(id, address, None, &path, CLIENT_PROTOCOL).await
     }
 

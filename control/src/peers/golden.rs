@@ -21,7 +21,9 @@ fn message(kind: MessageType) -> Message {
 
 fn raft_messages() -> [Message; 2] {
     let mut append = message(MessageType::MsgAppend);
-    (append.index, append.log_term, append.commit) = (40, 2, 39);
+    append.index = 40;
+    append.log_term = 2;
+    append.commit = 39;
     append.entries.push(Entry {
         term: 3,
         index: 41,
@@ -35,7 +37,8 @@ fn raft_messages() -> [Message; 2] {
 fn snapshot_message() -> Message {
     let mut message = message(MessageType::MsgSnapshot);
     let metadata = message.mut_snapshot().mut_metadata();
-    (metadata.index, metadata.term) = (41, 3);
+    metadata.index = 41;
+    metadata.term = 3;
     metadata.mut_conf_state().voters = vec![1, 3];
     metadata.mut_conf_state().learners = vec![2];
     message

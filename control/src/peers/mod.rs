@@ -445,10 +445,8 @@ mod tests {
     #[tokio::test]
     async fn a_member_that_has_not_reconnected_is_still_asked_for_a_node() {
         let dir = tempfile::tempdir().unwrap();
-        let (peers, other) = (
-            two(dir.path()),
-            tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        );
+        let peers = two(dir.path());
+        let other = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         // Without its Raft stream, only the search dials this address.
         peers.by_id.lock()[&OTHER].stop.cancel();
         peers.by_id.lock()[&OTHER]

@@ -97,7 +97,8 @@ impl Keyring {
         let service_account_key =
             files::read_or_make(&dir.join(SERVICE_ACCOUNT_KEY), || new_key_pem("service-account"))?;
         let token = |name| files::read_or_make(&dir.join(name), || Ok(new_token()));
-        let (mut cross, mut former) = (None, None);
+        let mut cross = None;
+        let mut former = None;
         if trusted.len() > 1 {
             cross = files::read(&dir.join(CROSS))?;
             former = FORMER_FORMAT.read(&dir.join(FORMER))?;

@@ -314,7 +314,8 @@ mod tests {
             WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider()))
                 .build()
                 .unwrap();
-        let (chain, name) = (chain(shown), ServerName::try_from("kubernetes").unwrap());
+        let chain = chain(shown);
+        let name = ServerName::try_from("kubernetes").unwrap();
         verifier
             .verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now())
             .is_ok()
@@ -331,7 +332,9 @@ mod tests {
     fn whoever_knows_one_ca_goes_on_until_the_rotation_is_finished() {
         let member = member();
         let pki = &member.pki;
-        let (old, before, node_token) = (pki.ca_pem(), serving(pki), pki.join_token());
+        let old = pki.ca_pem();
+        let before = serving(pki);
+        let node_token = pki.join_token();
         let server_token = pki.server_token();
         let keys = pki.renewed(SystemTime::now()).unwrap();
         let told = pki.follow_ca();
@@ -339,7 +342,8 @@ mod tests {
         assert!(!told.has_changed().unwrap());
         pki.announce();
         assert_eq!(*told.borrow(), pki.ca_pem());
-        let (both, during) = (pki.ca_pem(), serving(pki));
+        let both = pki.ca_pem();
+        let during = serving(pki);
         assert_eq!(pki.pins().len(), 2);
         for (believed, shown) in [
             (&old, &before),
@@ -356,7 +360,8 @@ mod tests {
         assert_eq!(pki.service_account_keys().len(), 2);
 
         assert!(pki.adopt(&pki.settled()).unwrap());
-        let (new, after) = (pki.ca_pem(), serving(pki));
+        let new = pki.ca_pem();
+        let after = serving(pki);
         assert!(takes(&new, &after) && takes(&both, &after) && takes(&new, &during));
         assert!(!takes(&old, &after) && !takes(&new, &before));
         assert!(!pki.accepts(&node_token) && pki.accepts(&pki.join_token()));
@@ -406,7 +411,8 @@ mod tests {
         ];
         let steps: [fn(&Pki) -> Keys; 2] = [|pki| pki.renewed(SystemTime::now()).unwrap(), Pki::settled];
         for step in steps {
-            let (old, before) = (copy(&first.path), first.pki.ca_pem());
+            let old = copy(&first.path);
+            let before = first.pki.ca_pem();
             let keys = step(&first.pki);
             first.pki.adopt(&keys).unwrap();
             for written in 0..=order.len() {

@@ -324,7 +324,8 @@ pub fn kubeconfig(
         _ => serde_json::Value::from(name).to_string(),
     };
     let ca = b64(ca_pem);
-    let (mut clusters, mut contexts) = (String::new(), String::new());
+    let mut clusters = String::new();
+    let mut contexts = String::new();
     for ServerEndpoint { name, url } in servers {
         let name = quoted(name);
         clusters.push_str(&format!(
@@ -457,7 +458,8 @@ mod tests {
         let second = Pki::open(&path).unwrap();
         // The key and name are the same, so the certificates that the first CA issued still verify.
         let der = |pem: &str| pem::parse(pem).unwrap().into_contents();
-        let (ca, leaf) = (der(&second.ca_pem()), der(&identity.certificate_pem));
+        let ca = der(&second.ca_pem());
+        let leaf = der(&identity.certificate_pem);
         let (_, ca) = x509_parser::parse_x509_certificate(&ca).unwrap();
         let (_, leaf) = x509_parser::parse_x509_certificate(&leaf).unwrap();
         leaf.verify_signature(Some(ca.public_key())).unwrap();

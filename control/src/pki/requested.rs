@@ -33,12 +33,14 @@ impl CertificateAuthority for Pki {
     fn issue(&self, request: &Request, usages: &[Usage], lifetime: Duration) -> Result<String, IssueError> {
         let key =
             SubjectPublicKeyInfo::from_der(&request.public_key).map_err(|_| IssueError::UnsupportedKey)?;
-        let (keyring, now) = (self.keyring(), SystemTime::now());
+        let keyring = self.keyring();
+        let now = SystemTime::now();
         let ca_end = expiry(keyring.trusted[0].pem.as_bytes()).map(SystemTime::from);
         let end = ca_end.into_iter().fold(now + lifetime, Ord::min);
         let signed = || {
             let mut params = params(request, usages)?;
-            (params.not_before, params.not_after) = ((now - BACKDATE).into(), end.into());
+            params.not_before = (now - BACKDATE).into();
+            params.not_after = end.into();
             let draft = params.signed_by(&key, &keyring.issuer)?;
             with_subject(draft.der(), &request.subject, keyring.issuer.key())
         };

@@ -28,7 +28,8 @@ pub(super) fn to_pem(key: &KeyPair) -> Result<String, rcgen::Error> {
 
 /// Returns the curve and the private scalar, both in DER.
 fn parse_pkcs8(der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (algorithm, key) = (field(der, 1)?, field(der, 2)?);
+    let algorithm = field(der, 1)?;
+    let key = field(der, 2)?;
     let key = yasna::parse_der(&key, |reader| reader.read_bytes()).ok()?;
     Some((field(&algorithm, 1)?, field(&key, 1)?))
 }

@@ -287,7 +287,8 @@ mod tests {
     #[test]
     fn new_names_replace_the_old_ones_at_the_next_check() {
         let dir = tempfile::tempdir().unwrap();
-        let (pki, now) = (Pki::open(&dir.path().join("pki")).unwrap(), SystemTime::now());
+        let pki = Pki::open(&dir.path().join("pki")).unwrap();
+        let now = SystemTime::now();
         let (serving, _) = Serving::start(&pki, vec!["old.test".into()], MinTls::default(), now).unwrap();
         serving.set_names(vec!["new.test".into()]);
         serving.renew_if_due(&pki, now).unwrap();

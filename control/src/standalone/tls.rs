@@ -90,7 +90,8 @@ struct Clients {
 
 impl Clients {
     fn new(pem: &str) -> Result<Self, Cause> {
-        let (authorities, mut roots) = (certificates(pem)?, RootCertStore::empty());
+        let authorities = certificates(pem)?;
+        let mut roots = RootCertStore::empty();
         for authority in &authorities {
             roots.add(authority.clone())?;
         }

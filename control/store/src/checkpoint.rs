@@ -158,10 +158,14 @@ impl Image {
             return Err(invalid("it is empty"));
         }
         let mut number = || codec::number(&mut meta).map_err(damaged);
-        let (index, term) = (number()?, number()?);
+        let index = number()?;
+        let term = number()?;
         let members = codec::bytes(&mut meta).map_err(damaged)?.to_vec();
         let mut number = || codec::number(&mut meta).map_err(damaged);
-        let (revision, floor, entries, events) = (number()?, number()?, number()?, number()?);
+        let revision = number()?;
+        let floor = number()?;
+        let entries = number()?;
+        let events = number()?;
         blocks.block.clear();
         let mut image = Self {
             at: Position { index, term, members },

@@ -158,7 +158,8 @@ impl StateMachine for Machine {
     }
 
     fn receive(&mut self, at: Position, data: Bytes) -> Attempt {
-        let (checkpoints, received) = (self.checkpoints.clone(), self.received.clone());
+        let checkpoints = self.checkpoints.clone();
+        let received = self.received.clone();
         let mut checked = None;
         Box::new(move || {
             if checked.is_none() {
@@ -183,7 +184,8 @@ impl StateMachine for Machine {
             // `install` is called only after the job of `receive` has succeeded. A later snapshot must not be installed in its place.
             panic!("the snapshot at {} is missing", at.index);
         };
-        let (floor, revision) = (state.history.floor, state.revision);
+        let floor = state.history.floor;
+        let revision = state.revision;
         let mut current = self.watched.state.write();
         let index = current.index.take();
         state.index = index.map(|index| Index::build(index.definition, &state.map));

@@ -230,7 +230,8 @@ mod tests {
             probes in proptest::collection::vec((0u16..400, 0u16..400), 20),
             clone_at in 0usize..1500,
         ) {
-            let (mut map, mut model) = (Map::default(), BTreeMap::new());
+            let mut map = Map::default();
+            let mut model = BTreeMap::new();
             let mut kept = None;
             for (step, (number, put)) in changes.into_iter().enumerate() {
                 if step == clone_at {
@@ -249,7 +250,8 @@ mod tests {
                 check(&map, &model);
             }
             for (a, b) in probes {
-                let (low, high) = (a.to_be_bytes(), b.to_be_bytes());
+                let low = a.to_be_bytes();
+                let high = b.to_be_bytes();
                 let expected = if low < high { model.range(low.to_vec()..high.to_vec()).count() } else { 0 };
                 prop_assert_eq!(map.count(&low, Some(&high)), expected);
                 prop_assert_eq!(map.count(&low, None), model.range(low.to_vec()..).count());

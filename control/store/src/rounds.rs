@@ -180,7 +180,8 @@ mod tests {
         change(&rounds, 1);
         assert_eq!(told(&mut watchers[0]).await, (1, Duration::ZERO));
         // The pause after a round grows with its number of changes.
-        let (mut newest, mut before) = (1, 1);
+        let mut newest = 1;
+        let mut before = 1;
         for changes in [4, 10, 20, 1, 1] {
             for _ in 0..changes {
                 newest += 1;

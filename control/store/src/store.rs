@@ -170,7 +170,8 @@ impl Store {
             max_bytes,
             ..
         } = *self.inner;
-        let (objects, bytes) = (state.map.len(), state.live_bytes);
+        let objects = state.map.len();
+        let bytes = state.live_bytes;
         if objects < max_objects && bytes < max_bytes {
             return Ok(());
         }

@@ -19,7 +19,8 @@ const MAX_ADDRESSES: usize = 16;
 
 /// Checks the addresses in the pods' commands and variables. The findings are notes, because a pod need not use what it is given.
 pub fn check(case: &Case, report: &mut Report) {
-    let (mut notes, mut owners) = (BTreeSet::new(), HashSet::new());
+    let mut notes = BTreeSet::new();
+    let mut owners = HashSet::new();
     let pods = case.of(&PODS).map(|subject| &*subject.object);
     for pod in pods.filter(|pod| owners.insert(group_of(pod))) {
         let namespace = pod.namespace();

@@ -140,7 +140,8 @@ impl Resource {
 
     /// Returns the path of the collection in one namespace, or in all for an empty one.
     pub fn collection(&self, namespace: &str) -> String {
-        let (base, plural) = (self.discovery(), escape(&self.plural));
+        let base = self.discovery();
+        let plural = escape(&self.plural);
         match namespace {
             "" => format!("{base}/{plural}"),
             _ => format!("{base}/namespaces/{}/{plural}", escape(namespace)),

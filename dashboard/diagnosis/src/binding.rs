@@ -28,13 +28,15 @@ pub fn misfits(case: &Case, claim: &Value) -> Vec<String> {
 
 fn obstacle(claim: &Value, volume: &Value) -> Option<String> {
     let offered = volume.items("spec.accessModes");
-    let (owner, selector) = (volume.at("spec.claimRef"), claim.at("spec.selector"));
+    let owner = volume.at("spec.claimRef");
+    let selector = claim.at("spec.selector");
     let is_owner = owner["name"] == claim.name()
         && owner["namespace"] == claim.namespace()
         && volume.at("status.phase") != "Released";
     let differs = |field: &&str| volume.text(field) != claim.text(field);
     Some(if owner.is_object() && !is_owner {
-        let (namespace, name) = (owner.text("namespace"), owner.text("name"));
+        let namespace = owner.text("namespace");
+        let name = owner.text("name");
         format!(
             "is {} for the claim {namespace}/{name}, which its claimRef names",
             volume.text("status.phase")

@@ -126,7 +126,8 @@ pub fn deletions(case: &Case, report: &mut Report) {
 }
 
 pub fn deletion(subject: &Subject, report: &mut Report) {
-    let (object, due) = (&subject.object, subject.object.time("metadata.deletionTimestamp"));
+    let object = &subject.object;
+    let due = subject.object.time("metadata.deletionTimestamp");
     if due.is_none() || is_recent(due) {
         return;
     }

@@ -23,7 +23,8 @@ pub fn forget(case: &mut Case) {
         all.get(job.namespace(), owner.text("name"))?
             .time("status.lastSuccessfulTime")
     };
-    let (mut past, mut settled) = (HashSet::new(), HashSet::new());
+    let mut past = HashSet::new();
+    let mut settled = HashSet::new();
     for job in case.of(&JOBS).map(|job| &*job.object) {
         let is_replaced = job.condition("Failed", "True").is_some()
             && !is_root(job)

@@ -112,7 +112,8 @@ pub fn check_ready(case: &Case, report: &mut Report) {
         let end = read(case, &subject.object, status, ("sinceSeconds", "60"));
         report.awaits_notes |= end.is_loading();
         if let Some(advice) = end.data["advice"].as_str() {
-            let (title, clue) = (subject.title(0), end.data.text("clue"));
+            let title = subject.title(0);
+            let clue = end.data.text("clue");
             let policy = (advice == REFUSED)
                 .then(|| policies::egress_limit(case, &subject.object))
                 .flatten();

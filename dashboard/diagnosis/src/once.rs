@@ -105,7 +105,8 @@ fn is_unfinished(report: &Report, waited: Duration) -> bool {
 
 /// Calls `read` until its result is complete or [`TIMEOUT`] has passed. `is_loading` also gets the time that has passed.
 async fn settle<T>(cache: &Cache, read: impl Fn() -> T, is_loading: impl Fn(&T, Duration) -> bool) -> T {
-    let (mut changes, started) = (cache.changes(), Instant::now());
+    let mut changes = cache.changes();
+    let started = Instant::now();
     loop {
         let result = read();
         if !is_loading(&result, started.elapsed()) || started.elapsed() > TIMEOUT {

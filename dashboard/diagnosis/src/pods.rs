@@ -13,8 +13,11 @@ use crate::{
 };
 
 pub fn check(case: &Case, report: &mut Report) {
-    let (ports, mut unused) = (Ports::read(case), None);
-    let (mut groups, mut logs, mut starting) = (HashMap::<_, usize>::new(), Logs::new(case), 0);
+    let ports = Ports::read(case);
+    let mut unused = None;
+    let mut groups = HashMap::<_, usize>::new();
+    let mut logs = Logs::new(case);
+    let mut starting = 0;
     for subject in case.of(&PODS) {
         let pod = &*subject.object;
         if let Some(pending) = pod.condition("PodResizePending", "True") {
@@ -178,7 +181,8 @@ fn explain_wait(case: &Case, pod: &Value) -> (Option<String>, String) {
     if let (Some(done), Some(running)) = (in_state("terminated"), in_state("running"))
         && pod.at("spec.restartPolicy") != "Always"
     {
-        let (done, running) = (done.text("name"), running.text("name"));
+        let done = done.text("name");
+        let running = running.text("name");
         let why =
             format!("Container {done} has finished, but the pod cannot while container {running} runs.");
         return (Some("SidecarRuns".into()), why);

@@ -65,7 +65,8 @@ fn names(policies: &[Subject]) -> String {
 
 /// Checks the policies of one of a Service's pods.
 fn ingress(case: &Case, subject: &Subject, report: &mut Report) {
-    let (service, namespace) = (&*subject.object, subject.object.namespace());
+    let service = &*subject.object;
+    let namespace = subject.object.namespace();
     if case.evidence.find(POLICY, namespace, |_| true).is_empty() {
         return;
     }
@@ -141,7 +142,8 @@ fn admits_port(rule: &Value, port: &Value, pod: &Value) -> bool {
     };
     let target = number(&port["targetPort"]);
     let covers = |allowed: &Value| {
-        let (first, last) = (number(&allowed["port"]), allowed["endPort"].as_i64());
+        let first = number(&allowed["port"]);
+        let last = allowed["endPort"].as_i64();
         allowed["protocol"] == port["protocol"]
             && (allowed["port"].is_null() || (first..=last.or(first)).contains(&target))
     };

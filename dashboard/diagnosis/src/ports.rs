@@ -114,7 +114,8 @@ impl Ports {
         };
         let is_served = |port: &i64| on(*port).any(|socket| !socket.ip().is_loopback());
         for client in self.clients.get(&pod.key())? {
-            let (name, is_partly_served) = (&client.name, client.ports.iter().any(is_served));
+            let name = &client.name;
+            let is_partly_served = client.ports.iter().any(is_served);
             for port in client.ports.iter().filter(|port| !is_served(port)) {
                 let (reason, found) = match on(*port).next() {
                     Some(socket) => (

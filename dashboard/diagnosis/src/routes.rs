@@ -72,7 +72,8 @@ fn front_page_only(subject: &Subject) -> Option<String> {
 }
 
 fn references(case: &Case, subject: &Subject, report: &mut Report) {
-    let (ingress, namespace) = (&*subject.object, subject.object.namespace());
+    let ingress = &*subject.object;
+    let namespace = subject.object.namespace();
     let Some(services) = case.evidence.list(&SERVICES, namespace) else {
         return;
     };
@@ -138,7 +139,8 @@ fn class(case: &Case, subject: &Subject, report: &mut Report) {
 }
 
 fn conditions(case: &Case, subject: &Subject, report: &mut Report) {
-    let (object, parents) = (&*subject.object, subject.object.items("status.parents"));
+    let object = &*subject.object;
+    let parents = subject.object.items("status.parents");
     let is_waiting = case.root.is_none() && is_recent(object.time("metadata.creationTimestamp"));
     let mut statuses = object
         .items("status.listeners")

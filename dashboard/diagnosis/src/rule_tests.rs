@@ -58,7 +58,8 @@ fn collect_names(path: &Path, names: &mut BTreeSet<String>) {
     }
     let pieces = Vec::from_iter(code.split('"'));
     for pair in pieces.windows(2) {
-        let (before, word) = (pair[0].trim_end(), pair[1]);
+        let before = pair[0].trim_end();
+        let word = pair[1];
         let is_camel_case = word.starts_with(char::is_uppercase)
             && word.chars().all(|c| c.is_ascii_alphabetic())
             && word.contains(char::is_lowercase)
@@ -74,10 +75,8 @@ fn collect_names(path: &Path, names: &mut BTreeSet<String>) {
 
 #[test]
 fn every_reason_in_the_source_has_a_remedy() {
-    let (root, mut names) = (
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."),
-        BTreeSet::new(),
-    );
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut names = BTreeSet::new();
     for folder in [
         "control/controllers",
         "control/acme",

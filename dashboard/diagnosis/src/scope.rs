@@ -70,7 +70,8 @@ pub fn everything(evidence: &Evidence, namespace: &str) -> Vec<Subject> {
 
 /// Returns `root` and all objects that it depends on.
 pub fn follow(evidence: &Evidence, root: &Subject) -> Vec<Subject> {
-    let (object, mut subjects) = (&*root.object, vec![root.clone()]);
+    let object = &*root.object;
+    let mut subjects = vec![root.clone()];
     let mut namespaces = HashSet::from([object.namespace().to_owned()]);
     let mut named = |kind: (&str, &str), namespace: &str, name: &str| {
         if namespaces.len() == MAX_NAMESPACES && !namespaces.contains(namespace) {
@@ -141,7 +142,8 @@ fn dependencies(
     subject: &Subject,
     mut named: impl FnMut((&str, &str), &str, &str) -> Vec<Subject>,
 ) -> Vec<Subject> {
-    let (object, namespace) = (&*subject.object, subject.object.namespace());
+    let object = &*subject.object;
+    let namespace = subject.object.namespace();
     let is_owned = |child: &Value| {
         child
             .items("metadata.ownerReferences")

@@ -93,7 +93,8 @@ fn endpoints(case: &Case, subject: &Subject, report: &mut Report) {
 
 /// Explains a Service that has only UDP ports, if its pods declare all of those for TCP alone.
 fn wrong_protocol(case: &Case, service: &Value) -> Option<String> {
-    let (ports, namespace) = (service.items("spec.ports"), service.namespace());
+    let ports = service.items("spec.ports");
+    let namespace = service.namespace();
     let first = ports
         .first()
         .filter(|_| ports.iter().all(|port| port["protocol"] == "UDP"))?;

@@ -42,14 +42,16 @@ pub fn check(case: &Case, report: &mut Report) {
             .or_insert(index);
     }
     // The pods of one controller usually have the same warnings.
-    let (mut groups, mut notes) = (HashMap::<_, usize>::new(), BTreeMap::new());
+    let mut groups = HashMap::<_, usize>::new();
+    let mut notes = BTreeMap::new();
     let fetched = fetch_others(case);
     for subject in case.subjects.iter().chain(&fetched) {
         let object = &*subject.object;
         let owner = object.controller().filter(|_| subject.kind == "Pod");
         let group = owner.map_or(object.uid(), |owner| owner.text("uid"));
         for event in latest_by_reason(case.evidence.warnings(object)) {
-            let (reason, message) = (event.text("reason"), event.text("message"));
+            let reason = event.text("reason");
+            let message = event.text("message");
             let first = first_problems.get(object.uid()).copied();
             let key = (group.to_owned(), reason.to_owned());
             match (showing(subject, &event, first.is_some()), first) {
@@ -99,10 +101,8 @@ pub fn check(case: &Case, report: &mut Report) {
 }
 
 fn describe(event: &Value) -> String {
-    let (reason, message) = (
-        event.text("reason"),
-        event.text("message").trim().trim_end_matches('.'),
-    );
+    let reason = event.text("reason");
+    let message = event.text("message").trim().trim_end_matches('.');
     format!("{reason:.64}: {message:.1000}. {}", look_up(reason).1)
 }
 
@@ -188,7 +188,8 @@ fn fetch_others(case: &Case) -> Vec<Subject> {
         return Vec::new();
     };
     let (namespace, events) = events;
-    let (mut seen, mut found) = (HashSet::new(), Vec::new());
+    let mut seen = HashSet::new();
+    let mut found = Vec::new();
     for event in events.within(namespace) {
         let about = event.at("involvedObject");
         let group = about

@@ -66,7 +66,8 @@ pub fn check(case: &Case, report: &mut Report) {
 
 /// Returns a note if a workload's own settings hold it back. They may be meant.
 fn standstill(case: &Case, subject: &Subject) -> Option<String> {
-    let (object, title) = (&*subject.object, subject.title(0));
+    let object = &*subject.object;
+    let title = subject.title(0);
     match (&*subject.resource.group, &*subject.kind) {
         ("apps", "Deployment") if object.is("spec.paused") => Some(format!(
             "{title} is paused, so changes do not roll out. Run `kubectl rollout resume`."

@@ -47,7 +47,8 @@ impl Index {
             let plural = kind.resource.plural.to_string();
             (plural, list(&api, Arc::new(kind), &namespace).await)
         });
-        let (mut lists, mut index) = (lists.buffered(CONCURRENT_LISTS), Self::default());
+        let mut lists = lists.buffered(CONCURRENT_LISTS);
+        let mut index = Self::default();
         while let Some((plural, result)) = lists.next().await {
             let room = MAX_OBJECTS - index.entries.len();
             match result {
@@ -69,7 +70,9 @@ impl Index {
 async fn list(api: &Api, kind: Arc<Kind>, namespace: &str) -> Result<(Vec<Entry>, bool), Failure> {
     let resource = &kind.resource;
     let has_images = *resource == PODS || !(resource.group.is_empty() || resource.group.ends_with(".k8s.io"));
-    let (mut entries, mut next, limit) = (Vec::new(), String::new(), PAGE_SIZE.to_string());
+    let mut entries = Vec::new();
+    let mut next = String::new();
+    let limit = PAGE_SIZE.to_string();
     for _ in 0..MAX_PAGES {
         let path = url(
             &resource.collection(namespace),

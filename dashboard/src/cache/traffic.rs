@@ -59,7 +59,8 @@ impl Flow {
 
     /// Nodes report a prefix without its trailing slash, and an empty path as `/`.
     fn route(ingress: String, service: String, host: &str, path: &str) -> Self {
-        let (host, path) = (host.to_owned(), path.trim_end_matches('/').to_owned());
+        let host = host.to_owned();
+        let path = path.trim_end_matches('/').to_owned();
         Self::Route {
             ingress,
             service,
@@ -133,7 +134,8 @@ fn counters(services: &Value, ingress: &Value) -> Flows {
         add(Flow::Service(service()), port, of_proxy);
         for backend in port.items("backends") {
             if let Ok(address) = backend.text("address").parse::<std::net::SocketAddr>() {
-                let (service, ip) = (service(), address.ip().to_string());
+                let service = service();
+                let ip = address.ip().to_string();
                 add(Flow::Backend { service, ip }, backend, of_proxy);
             }
         }
@@ -183,7 +185,9 @@ pub(super) async fn run(cache: Cache, feed: Arc<Feed<Traffic>>) {
         let ready = nodes.data.iter().filter(|node| node.is_ready());
         let names: Vec<String> = ready.map(|node| node.name().to_owned()).collect();
         let reports = futures::future::join_all(names.iter().map(|name| poll(&cache, name))).await;
-        let (mut traffic, mut failure, mut latest) = (Traffic::default(), nodes.failure, HashMap::new());
+        let mut traffic = Traffic::default();
+        let mut failure = nodes.failure;
+        let mut latest = HashMap::new();
         for (name, report) in names.into_iter().zip(reports) {
             match report {
                 Ok((time, flows)) => {

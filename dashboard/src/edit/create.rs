@@ -64,7 +64,8 @@ impl Creation {
             };
             let mut change = untried(object);
             if self.receipts.contains(&receipt(index)) {
-                (change.is_saved, change.receipt) = (true, Some(receipt(index)));
+                change.is_saved = true;
+                change.receipt = Some(receipt(index));
             } else if !object.name().is_empty() && objects[..index].iter().any(is_same) {
                 change.failure = Some(Failure::Refused("the text has this object twice".into()));
             } else {
@@ -141,7 +142,8 @@ fn needs(object: &Value, earlier: &Value) -> bool {
 }
 
 async fn create(api: &Api, object: &Value, mode: Mode) -> Result<Change, Failure> {
-    let (api_version, kind) = (object.text("apiVersion"), object.text("kind"));
+    let api_version = object.text("apiVersion");
+    let kind = object.text("kind");
     let discovery = match api.get(&Resource::new(api_version, "").discovery()).await {
         Err(Failure::NotFound(_)) => Value::Null,
         other => other?,

@@ -104,7 +104,8 @@ mod tests {
     fn values_and_their_copies_are_hidden_and_placeholders_are_never_written() {
         let annotations = json!({"applied": r#"{"stringData":{"k":"hunter2"}}"#, "owner": "ops"});
         let live = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"annotations": annotations}, "data": {"k": "aHVudGVyMg=="}});
-        let (mut page, mut edited) = (live.clone(), live.clone());
+        let mut page = live.clone();
+        let mut edited = live.clone();
         redact(&mut page);
         mask(&mut edited);
         for text in [page.to_string(), edited.to_string()] {

@@ -50,7 +50,8 @@ impl Edit {
         secret::encode_string_data(&mut ours);
         for _ in 0..MAX_ATTEMPTS {
             let live = api.get_same(path, uid).await?;
-            let (theirs, mut conflicts) = (shown(&live), Vec::new());
+            let theirs = shown(&live);
+            let mut conflicts = Vec::new();
             let mut merged =
                 merge::merge("", [&base, &ours, &theirs].map(Some), &mut conflicts).unwrap_or_default();
             secret::unmask(&mut merged, &live)?;

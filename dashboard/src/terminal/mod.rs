@@ -169,52 +169,58 @@ async fn relay(browser: &mut Socket, exec: Socket, size: Size) -> Result<String,
         |size: Size| json!({"Height": size.bounded()[0], "Width": size.bounded()[1]}).to_string();
     write(RESIZE, dimensions(size))?;
 
-    let (mut screen, mut output, mut end) = (Screen::new(size), Backlog::default(), None);
-    let (mut has_changed, mut is_drawn, mut next_frame) = (false, true, Instant::now());
+    let mut screen = Screen::new(size);
+    let mut output = Backlog::default();
+    let mut end = None;
+    let mut has_changed = false;
+    let mut is_drawn = true;
+    let mut next_frame = Instant::now();
     let outcome = loop {
         if let Some(outcome) = end.take_if(|_| output.is_empty()) {
             break outcome;
         }
         tokio::select! {
-            // A failed write is ignored, because the reader still receives the reason.
-            _ = &mut writer => {}
-            command = receive(browser) => match command? {
-                Command::Input(text) => write(STDIN, text)?,
-                Command::Resize(size) => {
-                    screen.resize(size);
-                    write(RESIZE, dimensions(size))?;
-                    has_changed = true;
-                }
-                Command::Drawn => is_drawn = true,
-            },
-            messages = exec.next(), if end.is_none() => {
-                if messages.is_none() {
-                    end = Some(Err(SessionError::Disconnected));
-                }
-                for message in messages.into_iter().flatten().flatten().filter(Message::is_binary) {
-                    match &*message.into_data() {
-                        [] | [_] => {}
-                        [STATUS, status @ ..] => end = Some(exit_code(&serde_json::from_slice(status).unwrap_or_default())),
-                        [_, data @ ..] => output.push(data),
+                    // A failed write is ignored, because the reader still receives the reason.
+                    _ = &mut writer => {}
+                    command = receive(browser) => match command? {
+                        Command::Input(text) => write(STDIN, text)?,
+                        Command::Resize(size) => {
+                            screen.resize(size);
+                            write(RESIZE, dimensions(size))?;
+                            has_changed = true;
+                        }
+                        Command::Drawn => is_drawn = true,
+                    },
+                    messages = exec.next(), if end.is_none() => {
+                        if messages.is_none() {
+                            end = Some(Err(SessionError::Disconnected));
+                        }
+                        for message in messages.into_iter().flatten().flatten().filter(Message::is_binary) {
+                            match &*message.into_data() {
+                                [] | [_] => {}
+                                [STATUS, status @ ..] => end = Some(exit_code(&serde_json::from_slice(status).unwrap_or_default())),
+                                [_, data @ ..] => output.push(data),
+                            }
+                        }
+                    }
+                    () = tokio::task::yield_now(), if !output.is_empty() => {
+                        let started = Instant::now();
+                        let mut answers = String::new();
+                        while !output.is_empty() && started.elapsed() < TIME_SLICE {
+                            answers += &screen.write(&output.pop());
+                        }
+                        write(STDIN, answers)?;
+                        has_changed = true;
+                    }
+                    () = tokio::time::sleep_until(next_frame), if has_changed && is_drawn => {
+                        let started = Instant::now();
+                        send(browser, json!(screen.frame())).await?;
+                        // A flood gets fewer frames, so that it is over sooner.
+                        next_frame = Instant::now() + (started.elapsed() * 3).clamp(FRAME_INTERVAL, FRAME_INTERVAL * 60);
+                        has_changed = false;
+        is_drawn = false;
                     }
                 }
-            }
-            () = tokio::task::yield_now(), if !output.is_empty() => {
-                let (started, mut answers) = (Instant::now(), String::new());
-                while !output.is_empty() && started.elapsed() < TIME_SLICE {
-                    answers += &screen.write(&output.pop());
-                }
-                write(STDIN, answers)?;
-                has_changed = true;
-            }
-            () = tokio::time::sleep_until(next_frame), if has_changed && is_drawn => {
-                let started = Instant::now();
-                send(browser, json!(screen.frame())).await?;
-                // A flood gets fewer frames, so that it is over sooner.
-                next_frame = Instant::now() + (started.elapsed() * 3).clamp(FRAME_INTERVAL, FRAME_INTERVAL * 60);
-                (has_changed, is_drawn) = (false, false);
-            }
-        }
     };
     if has_changed {
         send(browser, json!(screen.frame())).await?;

@@ -146,7 +146,8 @@ impl Screen {
     pub fn frame(&mut self) -> Frame {
         let cursor = (!self.emulator.screen().hide_cursor()).then(|| self.cursor());
         let screen = self.emulator.screen_mut();
-        let (mut scrolled, mut spans) = (Vec::new(), 0);
+        let mut scrolled = Vec::new();
+        let mut spans = 0;
         while scrolled.len() < screen.scrollback_len() && spans < MAX_SCROLLED_SPANS {
             screen.set_scrollback(scrolled.len() + 1);
             let row = row(screen, 0, None);

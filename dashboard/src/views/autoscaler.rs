@@ -85,7 +85,8 @@ pub fn find<'a>(autoscalers: &'a Collection, namespace: &str, kind: &str, name: 
 /// Finds the autoscaler of a pod's controller, or of the Deployment above that.
 pub fn of_pod<'a>(autoscalers: &'a Collection, pod: &Value) -> Option<&'a Value> {
     let owner = pod.controller()?;
-    let (kind, name) = (owner.text("kind"), owner.text("name"));
+    let kind = owner.text("kind");
+    let name = owner.text("name");
     let hash = pod.at("metadata.labels")["pod-template-hash"].as_str();
     match hash.and_then(|hash| name.strip_suffix(hash)?.strip_suffix('-')) {
         Some(deployment) => find(autoscalers, pod.namespace(), "Deployment", deployment),

@@ -40,7 +40,8 @@ pub fn usage(usage: &Snapshot<Usage>, wanted: impl Fn(&str, &Value) -> bool) -> 
 }
 
 fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64, format: fn(f64) -> String) -> Markup {
-    let (first, last) = (&samples[0], &samples[samples.len() - 1]);
+    let first = &samples[0];
+    let last = &samples[samples.len() - 1];
     let seconds = (last.time - first.time).max(SAMPLE_SECONDS);
     let start = if seconds < 120 {
         format!("{seconds} s")
@@ -50,7 +51,8 @@ fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64, format: fn(
     let peak = samples.iter().map(value).fold(0.0, f64::max);
     let x = |sample: &Sample| WIDTH * (1.0 - (last.time - sample.time) as f64 / seconds as f64);
     let y = |sample: &Sample| HEIGHT * (1.0 - 0.85 * value(sample) / peak.max(f64::MIN_POSITIVE));
-    let (mut line, mut area) = (String::new(), String::new());
+    let mut line = String::new();
+    let mut area = String::new();
     // A single sample is drawn as a level line.
     let level = [
         Sample {

@@ -23,7 +23,8 @@ pub fn pods(cx: &Context, object: &Value, workload: Option<Workload>) -> Result<
     let Some(workload) = workload else {
         return Ok(vec![Arc::new(object.clone())]);
     };
-    let (all, is_ours) = (cx.list_in(&PODS, object.namespace(), ""), workload.pod_filter(cx));
+    let all = cx.list_in(&PODS, object.namespace(), "");
+    let is_ours = workload.pod_filter(cx);
     let ours = all.data.iter().filter(|pod| is_ours(pod.at("metadata.labels")));
     let mut pods: Vec<_> = ours
         .filter_map(|pod| all.data.get(pod.namespace(), pod.name()).cloned())
@@ -63,7 +64,8 @@ pub fn terminal_button(pods: &[Arc<Value>]) -> Markup {
 
 /// Returns the logs that the URL chooses, and how many more were left out.
 pub fn chosen_logs(cx: &Context, pods: &[Arc<Value>]) -> (Vec<(Source, Run)>, usize) {
-    let (container, is_previous) = (cx.route.get("container"), !cx.route.get("previous").is_empty());
+    let container = cx.route.get("container");
+    let is_previous = !cx.route.get("previous").is_empty();
     let mut logs = Vec::new();
     for pod in pods
         .iter()
@@ -99,7 +101,8 @@ pub fn chosen_logs(cx: &Context, pods: &[Arc<Value>]) -> (Vec<(Source, Run)>, us
 /// Renders the Logs tab. The browser fills its `pre` element.
 pub fn logs(cx: &Context, pods: &[Arc<Value>], is_workload: bool) -> Markup {
     let choice = ["pod", "container", "previous"].map(|name| (name, cx.route.get(name)));
-    let (source, [pod, container, previous]) = (url(&cx.route.path, choice), choice.map(|(_, value)| value));
+    let source = url(&cx.route.path, choice);
+    let [pod, container, previous] = choice.map(|(_, value)| value);
     let (logs, omitted) = chosen_logs(cx, pods);
     let state = match logs
         .iter()

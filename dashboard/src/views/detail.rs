@@ -165,7 +165,8 @@ fn scalars(object: &Value) -> Markup {
 }
 
 fn node(cx: &Context, node: &Value) -> (Markup, Markup) {
-    let (pods, key) = (cx.list(&PODS), node.key());
+    let pods = cx.list(&PODS);
+    let key = node.key();
     let cores = node.quantity("status.allocatable.cpu");
     let bytes = node.quantity("status.allocatable.memory");
     let facts = html! {
@@ -270,7 +271,8 @@ fn event_table(cx: &Context, object: &Value, workload: Option<Workload>) -> Mark
     let namespace = object.namespace();
     let mut uids = HashSet::from([object.uid().to_owned()]);
     if let Some(workload) = workload {
-        let (pods, is_ours) = (cx.list_in(&PODS, namespace, ""), workload.pod_filter(cx));
+        let pods = cx.list_in(&PODS, namespace, "");
+        let is_ours = workload.pod_filter(cx);
         for pod in pods.data.iter().filter(|pod| is_ours(pod.at("metadata.labels"))) {
             uids.insert(pod.uid().to_owned());
             uids.extend(pod.controller().map(|owner| owner.text("uid").to_owned()));

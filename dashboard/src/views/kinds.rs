@@ -71,7 +71,8 @@ pub fn list(cx: &Context, resource: &Resource) -> Markup {
     };
     let matches = |object: &&Value| {
         cx.search.is_empty() || {
-            let (cells, labels) = (object["cells"].to_string(), label_text(object));
+            let cells = object["cells"].to_string();
+            let labels = label_text(object);
             cx.matches(&[
                 object.name(),
                 object.namespace(),

@@ -163,7 +163,8 @@ impl<'a> Context<'a> {
 
     /// Links to the object that an owner reference, an event or a scale target names.
     fn link_reference(&self, namespace: &str, reference: &Value) -> Markup {
-        let (kind, name) = (reference.text("kind"), reference.text("name"));
+        let kind = reference.text("kind");
+        let name = reference.text("name");
         let api_version = reference["apiVersion"].as_str().unwrap_or("v1");
         let discovery = self.document(&Resource::new(api_version, "").discovery(), SLOW_POLL);
         let found = kinds::served(&discovery.data).find(|entry| entry["kind"] == kind);

@@ -115,7 +115,8 @@ fn host(cx: &Context, name: &str, address: &str) -> String {
 }
 
 pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url> {
-    let (address, is_tls) = (balancer_host(ingress)?, rule.has_tls(ingress));
+    let address = balancer_host(ingress)?;
+    let is_tls = rule.has_tls(ingress);
     let ports = Vec::from_iter(
         ingress.at("status.loadBalancer.ingress")[0]
             .items("ports")
@@ -154,7 +155,8 @@ pub fn of_route(cx: &Context, route: &Value, rule: &Value) -> Option<Url> {
             .any(|c| c["type"] == "Accepted" && c["status"] == "True")
     };
     let parent = &route.items("status.parents").iter().find(is_accepted)?["parentRef"];
-    let (kinds, namespace) = (cx.track(cx.cache.cluster.kinds()), namespace_of(route, parent));
+    let kinds = cx.track(cx.cache.cluster.kinds());
+    let namespace = namespace_of(route, parent);
     let kind = kinds
         .data
         .get(GATEWAY_GROUP, parent["kind"].as_str().unwrap_or("Gateway"))?;
@@ -162,7 +164,8 @@ pub fn of_route(cx: &Context, route: &Value, rule: &Value) -> Option<Url> {
     let gateway = gateways.data.get(namespace, parent.text("name"))?;
     let of_listener = |listener: &Value| {
         let allows = |field, own: &str| parent.get(field).is_none_or(|wanted| *wanted == listener[own]);
-        let (protocol, own) = (listener.text("protocol"), listener.text("hostname"));
+        let protocol = listener.text("protocol");
+        let own = listener.text("hostname");
         if !(matches!(protocol, "HTTP" | "HTTPS") && allows("sectionName", "name") && allows("port", "port"))
         {
             return None;

@@ -18,7 +18,8 @@ use crate::{
 
 pub fn page(cx: &Context) -> Markup {
     let nodes = cx.nodes();
-    let (pods, deployments) = (&cx.list(&PODS), &cx.list(&api::DEPLOYMENTS));
+    let pods = &cx.list(&PODS);
+    let deployments = &cx.list(&api::DEPLOYMENTS);
     let report = cx.track_report(skiff_diagnosis::of_namespace(&cx.cache.cluster, cx.namespace));
     let problems = &report.problems;
     let node_usage = (cx.namespace.is_empty() && !nodes.is_forbidden()).then(|| cx.usage(&NODE_METRICS, ""));
@@ -64,7 +65,8 @@ fn tile(
     is_healthy: impl Fn(&Value) -> Option<bool>,
 ) -> Markup {
     let states: Vec<bool> = objects.data.iter().filter_map(is_healthy).collect();
-    let (healthy, all) = (states.iter().filter(|state| **state).count(), states.len());
+    let healthy = states.iter().filter(|state| **state).count();
+    let all = states.len();
     html! { a.card.tile href=(cx.route.to(path)) {
         span.muted { (title) }
         @if objects.loaded {

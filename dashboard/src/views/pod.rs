@@ -159,7 +159,8 @@ pub fn volumes(cx: &Context, namespace: &str, pod: &Value, claim_templates: &[Va
         "configMap" => cx.link(&CONFIG_MAPS, namespace, source.text("name")),
         "secret" => cx.link(&SECRETS, namespace, source.text("secretName")),
         "persistentVolumeClaim" => {
-            let (claims, name) = (cx.list_in(&CLAIMS, namespace, ""), source.text("claimName"));
+            let claims = cx.list_in(&CLAIMS, namespace, "");
+            let name = source.text("claimName");
             html! {
                 (cx.link(&CLAIMS, namespace, name))
                 @if let Some(claim) = claims.data.get(namespace, name) {

@@ -23,7 +23,8 @@ pub fn of_object(cx: &Context, report: &Report) -> Markup {
 
 pub fn list<'a>(cx: &Context, problems: impl Iterator<Item = &'a Problem>) -> Markup {
     html! { ul.problems { @for (index, problem) in problems.enumerate() {
-        @let (subject, object) = (&problem.subject, &problem.subject.object);
+        @let subject = &problem.subject;
+         let object = &problem.subject.object;
         li data-key={ (object.uid()) (problem.reason) (index) } {
             div { (badge((problem.tone, &problem.reason))) }
             div {

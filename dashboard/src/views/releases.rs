@@ -101,7 +101,8 @@ pub fn detail(cx: &Context, namespace: &str, name: &str) -> Markup {
             .unwrap_or_else(|| widgets::empty("Not found", "There is no such release."));
         return html! { (widgets::heading(name, "Helm release")) section.card { (state) } };
     };
-    let (latest, (shown, pager)) = (history[0], table::paginate(cx, &history, table::PAGE_ROWS));
+    let latest = history[0];
+    let (shown, pager) = table::paginate(cx, &history, table::PAGE_ROWS);
     let rows = html! { @for record in shown { tr { (cells(cx, record)) } } };
     html! {
         div.heading { div {
@@ -124,7 +125,8 @@ fn objects(cx: &Context, record: &Value) -> Markup {
     let objects = manifest.data.as_array().map_or(&[][..], Vec::as_slice);
     let row = |object: &Value| {
         let (group, _) = object.text("apiVersion").split_once('/').unwrap_or_default();
-        let (kind, name) = (kinds.data.get(group, object.text("kind")), object.text("name"));
+        let kind = kinds.data.get(group, object.text("kind"));
+        let name = object.text("name");
         let namespace = match object.text("namespace") {
             _ if kind.is_some_and(|kind| !kind.is_namespaced) => "",
             "" => record.namespace(),

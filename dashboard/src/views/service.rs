@@ -23,7 +23,8 @@ pub fn sleep(service: &Value) -> Option<(Tone, &'static str)> {
 
 /// Returns a function that gives the state of a listed Service's endpoints.
 pub fn endpoints(cx: &Context) -> impl Fn(&Value) -> Option<(Tone, String)> + use<> {
-    let (slices, mut ready) = (cx.list(&SLICES), HashMap::<_, usize>::new());
+    let slices = cx.list(&SLICES);
+    let mut ready = HashMap::<_, usize>::new();
     for slice in slices.data.iter() {
         *ready
             .entry((slice_service(slice), slice["addressType"] == "IPv6"))

@@ -143,7 +143,8 @@ pub fn nothing(cx: &Context, noun: &str) -> Markup {
 pub fn paginate<'r, T>(cx: &Context, rows: &'r [T], size: usize) -> (&'r [T], Markup) {
     let pages = rows.len().div_ceil(size).max(1);
     let page = cx.route.get("page").parse().unwrap_or(1).clamp(1, pages);
-    let (first, end) = ((page - 1) * size, rows.len().min(page * size));
+    let first = (page - 1) * size;
+    let end = rows.len().min(page * size);
     let link = |to: usize| {
         (1..=pages)
             .contains(&to)

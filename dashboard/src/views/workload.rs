@@ -104,7 +104,8 @@ impl<'a> Workload<'a> {
     }
 
     pub fn state(self) -> (Tone, &'static str) {
-        let (object, replicas) = (self.object, self.replicas());
+        let object = self.object;
+        let replicas = self.replicas();
         let holds = |condition| object.condition(condition, "True").is_some();
         match self.kind {
             _ if object.is_deleting() => (Tone::Idle, "Terminating"),
@@ -142,7 +143,8 @@ impl<'a> Workload<'a> {
 
     /// Returns when a CronJob last ran and will run next.
     fn runs(self) -> Markup {
-        let (job, now) = (self.object, Timestamp::now());
+        let job = self.object;
+        let now = Timestamp::now();
         let last = job.time("status.lastScheduleTime");
         let since = last.or(job.time("metadata.creationTimestamp")).unwrap_or(now);
         let schedule = Schedule::new(job.text("spec.schedule"), job.at("spec.timeZone").as_str(), since).ok();
@@ -171,7 +173,8 @@ impl<'a> Workload<'a> {
     }
 
     pub fn autoscaler(self, autoscalers: &Collection) -> Option<&Value> {
-        let (object, kind) = (self.object, format!("{:?}", self.kind));
+        let object = self.object;
+        let kind = format!("{:?}", self.kind);
         autoscaler::find(autoscalers, object.namespace(), &kind, object.name())
     }
 
@@ -197,7 +200,8 @@ impl<'a> Workload<'a> {
     }
 
     pub fn facts(self, cx: &Context) -> Markup {
-        let (object, autoscalers) = (self.object, cx.list_in(&AUTOSCALERS, self.object.namespace(), ""));
+        let object = self.object;
+        let autoscalers = cx.list_in(&AUTOSCALERS, self.object.namespace(), "");
         let strategy = object
             .at("spec.strategy.type")
             .as_str()
@@ -220,7 +224,8 @@ impl<'a> Workload<'a> {
     }
 
     pub fn sections(self, cx: &Context) -> Markup {
-        let (namespace, is_ours) = (self.object.namespace(), self.pod_filter(cx));
+        let namespace = self.object.namespace();
+        let is_ours = self.pod_filter(cx);
         let pods = cx.list_in(&PODS, namespace, "");
         let usage = cx.usage(&POD_METRICS, namespace);
         // A metrics server need not repeat the labels of a pod.
@@ -280,7 +285,8 @@ pub fn page(cx: &Context) -> Markup {
     let feeds = KINDS.map(|(kind, resource)| (kind, resource, cx.list(resource)));
     let autoscalers = cx.list(&AUTOSCALERS);
     let matches = |row: &Workload| {
-        let (object, state) = (row.object, row.state().1);
+        let object = row.object;
+        let state = row.state().1;
         cx.search.is_empty()
             || cx.matches(&[
                 object.name(),

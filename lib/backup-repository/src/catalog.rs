@@ -130,7 +130,8 @@ impl Backup {
 
 /// Returns the `backups` of one volume that content with this lineage provably continues, the latest first.
 pub fn ancestors<'a>(backups: impl Iterator<Item = &'a Backup>, lineage: &Lineage) -> Vec<&'a Backup> {
-    let (mut backups, mut ancestry) = (Vec::from_iter(backups), Ancestry::default());
+    let mut backups = Vec::from_iter(backups);
+    let mut ancestry = Ancestry::default();
     backups.sort_by_cached_key(|backup| Reverse(backup.history().depth()));
     ancestry.add_lineage(lineage);
     backups.retain(|backup| {
@@ -198,7 +199,9 @@ impl Listing {
         namespace: &str,
         claim: &str,
     ) -> Result<(), Error> {
-        let (root, store, start) = (definition.root_key()?, definition.store()?, Instant::now());
+        let root = definition.root_key()?;
+        let store = definition.store()?;
+        let start = Instant::now();
         store.check_marker(&root.marker())?;
         let is_one_claim = !claim.is_empty();
         let names = |dir: &str, only: &str| {

@@ -128,7 +128,8 @@ impl ClaimKey {
 
     /// Encrypts a lock or a record of rejections.
     pub(crate) fn seal(&self, record: &impl Serialize) -> Vec<u8> {
-        let (nonce, text) = (rand::random::<[u8; NONCE_BYTES]>(), json!(record).to_string());
+        let nonce = rand::random::<[u8; NONCE_BYTES]>();
+        let text = json!(record).to_string();
         let sealed =
             Cipher::new(self.master.as_flattened().into()).encrypt(nonce[..].into(), text.as_bytes());
         [&nonce[..], &sealed.expect("a short text")].concat()

@@ -69,7 +69,8 @@ impl<'a> Locks<'a> {
     }
 
     fn write(self) -> Result<Lock<'a>, Error> {
-        let (time, pid) = (Timestamp::now(), std::process::id().into());
+        let time = Timestamp::now();
+        let pid = std::process::id().into();
         let file = self.key.seal(&Record {
             time,
             exclusive: true,
@@ -89,7 +90,8 @@ impl<'a> Locks<'a> {
     }
 
     fn check_others(&self, own: Option<&str>, conflicts: impl Fn(&Record) -> bool) -> Result<(), Error> {
-        let (mut abandoned, mut is_locked) = (Vec::new(), false);
+        let mut abandoned = Vec::new();
+        let mut is_locked = false;
         let read = read_records(self.store, &self.dir(), self.key, |name, lock: Record| {
             if lock.username == USER && lock.hostname == self.volume {
                 if Some(name) != own {

@@ -309,7 +309,8 @@ mod tests {
         let counts = [red, blue].map(|event| correlator.observe(&event).unwrap().count);
         assert_eq!(counts, [1, 2], "a flood evicts only its own entries");
 
-        let (name, message) = ("a-".repeat(126) + "a", "é".repeat(5000));
+        let name = "a-".repeat(126) + "a";
+        let message = "é".repeat(5000);
         let write = correlator
             .observe(&Occurrence {
                 name: &name,

@@ -172,7 +172,8 @@ impl Ledger {
 
     /// Returns how many more descriptors a pool may take, and the size of which the last quarter is for light holders.
     fn room(&self, pool: Pool) -> (usize, usize) {
-        let (size, held) = (self.size, self.held[pool as usize]);
+        let size = self.size;
+        let held = self.held[pool as usize];
         let free = size.saturating_sub(self.held.iter().sum());
         let room = free.saturating_sub(size / 8).max(free.saturating_sub(held) / 2);
         let capped = |room: usize, cap: usize| (room.min(cap.saturating_sub(held)), cap);
@@ -330,7 +331,8 @@ impl Permit {
         ledger.remove(self.pool, self.holder, self.namespace, self.count);
         ledger.add(self.pool, to, namespace, self.count);
         drop(ledger);
-        (self.holder, self.namespace) = (to, namespace);
+        self.holder = to;
+        self.namespace = namespace;
         self
     }
 }

@@ -179,8 +179,10 @@ mod tests {
 
     #[test]
     fn a_leftover_is_neither_followed_nor_lends_its_mode() {
-        let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (path, target) = (dir.path().join("key"), other.path().join("target"));
+        let dir = tempfile::tempdir().unwrap();
+        let other = tempfile::tempdir().unwrap();
+        let path = dir.path().join("key");
+        let target = other.path().join("target");
         fs::write(&target, "untouched").unwrap();
         symlink(&target, dir.path().join("key.tmp")).unwrap();
 

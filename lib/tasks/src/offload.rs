@@ -134,7 +134,8 @@ mod tests {
 
     /// Starts work that hangs until the result is dropped.
     async fn hang(path: PathBuf) -> (mpsc::Sender<()>, tokio::task::JoinHandle<()>) {
-        let ((release, released), (started, has_started)) = (mpsc::channel(), oneshot::channel());
+        let (release, released) = mpsc::channel();
+        let (started, has_started) = oneshot::channel();
         let work = move || {
             started.send(()).unwrap();
             let _ = released.recv();

@@ -363,7 +363,8 @@ pub enum Step {
 /// Returns the furthest step that the reports allow. Volumes that move together advance only to the least of their reachable steps.
 pub fn reachable_step(status: &Status) -> Option<Step> {
     let handover = status.placement.handover.as_ref()?;
-    let (source, target) = (status.owner_report(), status.reports.get(&handover.to));
+    let source = status.owner_report();
+    let target = status.reports.get(&handover.to);
     Some(match handover.phase {
         Phase::Copy if source.is_some_and(|report| report.copied == Some(handover.id)) => Step::Stop,
         Phase::Copy => Step::Copy,

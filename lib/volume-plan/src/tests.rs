@@ -43,10 +43,8 @@ fn status(volume: &str, standby: &str) -> Status {
 
 #[test]
 fn a_retired_standby_copy_is_deleted_only_if_the_volume_had_all_its_writes() {
-    let (discard, aside) = (
-        Some(Change::Discard(STANDBY)),
-        Some(Change::SetCopyAside(STANDBY)),
-    );
+    let discard = Some(Change::Discard(STANDBY));
+    let aside = Some(Change::SetCopyAside(STANDBY));
     // Each case has the owner's volume, its state, and the expected changes while the claim lives and after its deletion.
     for (volume, state, expected) in [
         ("7 0 7:9", "", [discard, discard]),
@@ -58,7 +56,8 @@ fn a_retired_standby_copy_is_deleted_only_if_the_volume_had_all_its_writes() {
     ] {
         let mut status = status(volume, "7 0 7:4");
         let owner = status.reports.get_mut("a").unwrap();
-        (owner.is_disputed, owner.is_unreadable) = (state == "disputed", state == "unreadable");
+        owner.is_disputed = state == "disputed";
+        owner.is_unreadable = state == "unreadable";
         status.placement.retired.push(Retired {
             id: STANDBY,
             node: "b".into(),

@@ -41,7 +41,8 @@ impl AccessLog {
         std::thread::Builder::new()
             .name("access-log".to_owned())
             .spawn(move || {
-                let (mut file, mut is_failing) = (open(&path), false);
+                let mut file = open(&path);
+                let mut is_failing = false;
                 for first in &queue {
                     let batch: Vec<_> = [first]
                         .into_iter()

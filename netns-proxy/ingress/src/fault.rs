@@ -164,7 +164,8 @@ impl Reported {
     /// Notes a fault, and returns whether it is the first of its kind in the current interval.
     pub fn insert(&mut self, fault: Fault, now: Instant) -> bool {
         if self.since.is_none_or(|since| now >= since + REPORT_INTERVAL) {
-            (self.since, self.faults) = (Some(now), 0);
+            self.since = Some(now);
+            self.faults = 0;
         }
         let bit = 1 << fault as u32;
         let is_new = self.faults & bit == 0;
@@ -181,7 +182,8 @@ mod tests {
 
     #[test]
     fn each_fault_is_reported_once_in_an_interval() {
-        let (mut reported, start) = (Reported::default(), Instant::now());
+        let mut reported = Reported::default();
+        let start = Instant::now();
         let later = start + REPORT_INTERVAL;
         let faults = [
             (Fault::Refused, start),

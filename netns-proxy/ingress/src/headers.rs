@@ -110,7 +110,8 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderNa
         ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
     };
     // One scan, which allocates nothing for the usual `Connection: keep-alive`, is cheaper than a lookup per name.
-    let (mut unwanted, mut has_connection) = (Vec::new(), false);
+    let mut unwanted = Vec::new();
+    let mut has_connection = false;
     for name in headers.keys() {
         if name == CONNECTION {
             has_connection = true;

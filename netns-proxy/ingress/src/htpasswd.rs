@@ -97,7 +97,8 @@ impl Passwords {
         if is_known() {
             return true;
         }
-        let (hash, permit) = (hash.clone(), HASHING.acquire(namespace).await);
+        let hash = hash.clone();
+        let permit = HASHING.acquire(namespace).await;
         let checking = tokio::task::spawn_blocking(move || {
             // The thread owns the permit, because a client that hangs up does not stop the thread.
             let _permit = permit;

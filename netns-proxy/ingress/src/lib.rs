@@ -227,7 +227,9 @@ impl Proxy {
     }
 
     fn map_series<T>(&self, convert: impl Fn(RouteLabels, stats::Counters) -> T) -> Vec<T> {
-        let (targets, now, mut seen) = (self.0.ports.targets(), Instant::now(), HashSet::new());
+        let targets = self.0.ports.targets();
+        let now = Instant::now();
+        let mut seen = HashSet::new();
         let series = targets
             .iter()
             .flat_map(|target| RouteLabels::of(&target.route).zip(&target.stats));

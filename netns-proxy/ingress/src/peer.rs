@@ -78,7 +78,8 @@ impl Origin {
 
     /// Returns the `Forwarded` header for a valid authority.
     fn forwarded(self, authority: &HeaderValue) -> HeaderValue {
-        let (scheme, host) = (scheme(self.is_https), authority.to_str().unwrap_or_default());
+        let scheme = scheme(self.is_https);
+        let host = authority.to_str().unwrap_or_default();
         value(match self.ip {
             IpAddr::V4(ip) => format!("for={ip};proto={scheme};host=\"{host}\""),
             IpAddr::V6(ip) => format!("for=\"[{ip}]\";proto={scheme};host=\"{host}\""),
@@ -213,7 +214,9 @@ fn parse_hop(hop: &str) -> Option<IpAddr> {
 /// Translates `Forwarded` into `X-Forwarded-*`: every address, and the scheme and host of the nearest proxy.
 fn translate_forwarded(headers: &mut HeaderMap) {
     let pairs = tokens(headers, &FORWARDED).flat_map(|element| element.split(|byte| *byte == b';'));
-    let (mut hops, mut proto, mut host) = (Vec::new(), None, None);
+    let mut hops = Vec::new();
+    let mut proto = None;
+    let mut host = None;
     for (name, text) in pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('=')) {
         let text = text.trim_matches('"');
         match name.to_ascii_lowercase().as_str() {

@@ -131,7 +131,8 @@ impl RouteLabels {
 
 /// Returns the series of a scrape. The routes that exceed the share of their namespace are added up in one series for it.
 pub(crate) fn bounded_series(routes: Vec<(RouteLabels, Counters)>) -> Vec<(Labels, Counters)> {
-    let (mut series, mut namespaces) = (Vec::new(), BTreeMap::<String, (usize, Option<Counters>)>::new());
+    let mut series = Vec::new();
+    let mut namespaces = BTreeMap::<String, (usize, Option<Counters>)>::new();
     for (labels, counters) in routes {
         let namespace = labels.owner.split('/').next().unwrap_or_default();
         let (spent, rest) = namespaces.entry(namespace.to_owned()).or_default();

@@ -98,10 +98,12 @@ impl Counters {
         let start = self.window_start.get_or_insert(now);
         let age = now.saturating_duration_since(*start);
         if age >= 2 * WINDOW {
-            (*start, self.recent) = (now, Default::default());
+            *start = now;
+            self.recent = Default::default();
             self.recent_errors = [0; 2];
         } else if age >= WINDOW {
-            (*start, self.recent) = (*start + WINDOW, [Buckets::default(), self.recent[0]]);
+            *start = *start + WINDOW;
+            self.recent = [Buckets::default(), self.recent[0]];
             self.recent_errors = [0, self.recent_errors[0]];
         }
     }
@@ -125,7 +127,8 @@ impl Counters {
             if rank <= count {
                 return Some(low + (high - low) * rank / count);
             }
-            (rank, low) = (rank - count, high);
+            rank = rank - count;
+            low = high;
         }
         None
     }
@@ -137,7 +140,8 @@ mod tests {
 
     #[test]
     fn an_error_is_recent_for_two_windows() {
-        let (stats, start) = (RouteStats::default(), Instant::now());
+        let stats = RouteStats::default();
+        let start = Instant::now();
         stats.update(|counters| counters.record_response(StatusCode::BAD_GATEWAY, start, start));
         stats.update(|counters| counters.record_error(start));
         let errors = [0, 1, 2].map(|windows| stats.snapshot(start + windows * WINDOW).recent_errors());
@@ -146,7 +150,8 @@ mod tests {
 
     #[test]
     fn percentiles_forget_old_requests_and_totals_do_not() {
-        let (stats, start) = (RouteStats::default(), Instant::now());
+        let stats = RouteStats::default();
+        let start = Instant::now();
         let record = |at: Instant, millis| {
             let started = at - Duration::from_millis(millis);
             stats.update(|counters| counters.record_response(StatusCode::OK, started, at));

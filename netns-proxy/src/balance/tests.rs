@@ -219,7 +219,8 @@ fn of_datagrams_a_backend_that_has_failed_gets_its_turns_back_by_itself() {
         (last.collect::<Vec<_>>(), turns.others, until)
     };
     let load = Arc::clone(balancer.loads().next().unwrap());
-    let (pause_ends, trial_ends) = (now + FIRST_PAUSE, now + FIRST_PAUSE + MAX_PAUSE);
+    let pause_ends = now + FIRST_PAUSE;
+    let trial_ends = now + FIRST_PAUSE + MAX_PAUSE;
     balancer.failed(backend(1).address, now);
     assert_eq!(in_turns(&mut balancer, now), (vec![2], 0, Some(pause_ends)));
     balancer.failed(backend(2).address, now);

@@ -113,7 +113,8 @@ impl Server {
             match self.look_up(question, Pass::First) {
                 Lookup::Ready(answer) => send(&socket, client, &answer, limit).await,
                 lookup => {
-                    let (server, socket) = (Arc::clone(&self), Arc::clone(&socket));
+                    let server = Arc::clone(&self);
+                    let socket = Arc::clone(&socket);
                     tokio::spawn(async move {
                         let answer = server.finish(client.ip(), lookup).await;
                         send(&socket, client, &answer, limit).await;
@@ -213,7 +214,9 @@ impl Server {
             return Lookup::Ready(response(&question, ResponseCode::Refused));
         }
         let mut answer = response(&question, ResponseCode::NoError);
-        let (zone, custom, nodes) = (self.zone.read(), self.custom.read(), self.nodes.read());
+        let zone = self.zone.read();
+        let custom = self.custom.read();
+        let nodes = self.nodes.read();
         let mut name = query.name().clone();
         for _ in 0..MAX_ALIASES {
             let Some(route) = custom.route(&zone, &nodes, &name, query.query_type()) else {
@@ -380,7 +383,8 @@ fn encode(answer: &Message, limit: u16) -> Vec<u8> {
     if fits(&all) {
         return all;
     }
-    let (mut most, mut too_many) = (0, answer.answers.len());
+    let mut most = 0;
+    let mut too_many = answer.answers.len();
     while most + 1 < too_many {
         let middle = usize::midpoint(most, too_many);
         if fits(&with(middle)) {

@@ -315,7 +315,8 @@ impl Upstream {
     }
 
     async fn ask(&self, target: Target, query: &Query, dnssec: bool) -> io::Result<Message> {
-        let (server, from) = (target.address, target.source.map(|ip| SocketAddr::new(ip, 0)));
+        let server = target.address;
+        let from = target.source.map(|ip| SocketAddr::new(ip, 0));
         let namespace = if from.is_some() { &self.node } else { &self.host };
         // A separate socket has its own port, so an answer cannot be forged by guessing the ID alone.
         let any = SocketAddr::new(unspecified(server.ip()), 0);
@@ -501,7 +502,8 @@ mod tests {
 
     async fn name_server() -> (UdpSocket, Target) {
         let socket = UdpSocket::bind((CLIENT, 0)).await.unwrap();
-        let (address, source) = (socket.local_addr().unwrap(), Some(CLIENT));
+        let address = socket.local_addr().unwrap();
+        let source = Some(CLIENT);
         (socket, Target { address, source })
     }
 
@@ -533,11 +535,10 @@ mod tests {
 
     /// Resolves two names, and returns how many queries the first of `servers` got.
     async fn queries_to_silent_first_of(servers: usize) -> usize {
-        let ((silent, first), (working, second)) = (name_server().await, name_server().await);
-        let (upstream, stub) = (
-            upstream(),
-            Stub::new([vec![first], vec![second; servers - 1]].concat(), true),
-        );
+        let (silent, first) = name_server().await;
+        let (working, second) = name_server().await;
+        let upstream = upstream();
+        let stub = Stub::new([vec![first], vec![second; servers - 1]].concat(), true);
         for query in ["a.test.", "b.test."].map(query) {
             let (found, ()) = tokio::join!(
                 upstream.resolve(CLIENT, &query, false, Some(&stub)),
@@ -552,8 +553,10 @@ mod tests {
     #[tokio::test]
     async fn a_silent_stub_domain_leaves_slots_and_the_cache_needs_none() {
         let (socket, target) = name_server().await;
-        let (upstream, stub) = (upstream(), Stub::new(vec![target], false));
-        let (cached, unanswered) = (query("a.test."), query("b.test."));
+        let upstream = upstream();
+        let stub = Stub::new(vec![target], false);
+        let cached = query("a.test.");
+        let unanswered = query("b.test.");
         let resolve = |query| upstream.resolve(CLIENT, query, false, Some(&stub));
         tokio::join!(resolve(&cached), answer_once(&socket));
         let mut flood: Vec<_> = (0..MAX_QUERIES_PER_CLIENT)
@@ -569,7 +572,9 @@ mod tests {
     #[tokio::test]
     async fn a_query_that_comes_back_from_a_stub_domain_is_not_sent_again() {
         let (socket, target) = name_server().await;
-        let (upstream, stub, query) = (upstream(), Stub::new(vec![target], false), query("a.test."));
+        let upstream = upstream();
+        let stub = Stub::new(vec![target], false);
+        let query = query("a.test.");
         // The server answers only once, so a second exchange would fail.
         let server = async {
             let mut buffer = [0_u8; 512];

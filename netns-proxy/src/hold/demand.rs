@@ -68,10 +68,8 @@ impl Askers {
             return asker.refusal.subscribe();
         }
         let (refusal, joined) = watch::channel(None);
-        let (asking, sender) = (
-            ask(gate.gates.demands.clone(), gate.service.clone(), key),
-            refusal.clone(),
-        );
+        let asking = ask(gate.gates.demands.clone(), gate.service.clone(), key);
+        let sender = refusal.clone();
         let _task = AbortOnDropHandle::new(succession::runtime().spawn(async move {
             if was_denied {
                 sleep(DELAY_AFTER_DENIAL).await;

@@ -92,9 +92,11 @@ impl Gates {
 
     /// Returns the metrics of the Services that have held a client.
     pub fn metrics(&self) -> Exposition {
-        let (mut held, mut ended) = (Vec::new(), Vec::new());
+        let mut held = Vec::new();
+        let mut ended = Vec::new();
         for gate in self.all() {
-            let (state, service) = (gate.state.lock(), || ("service", gate.service.clone()));
+            let state = gate.state.lock();
+            let service = || ("service", gate.service.clone());
             let waiting = gate.retry.receiver_count();
             if waiting > 0 || !state.outcomes.is_empty() {
                 held.push((vec![service()], waiting as u64));

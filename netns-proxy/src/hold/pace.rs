@@ -47,7 +47,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn dials_slow_down_while_earlier_ones_hang() {
-        let (pacer, mut dials) = (Pacer::new(), Vec::new());
+        let pacer = Pacer::new();
+        let mut dials = Vec::new();
         for _ in 0..2 {
             for interval in [MIN_INTERVAL; WINDOW].into_iter().chain([MAX_INTERVAL; 2]) {
                 let start = Instant::now();

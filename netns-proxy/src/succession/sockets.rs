@@ -151,7 +151,8 @@ mod tests {
         let old = udp_socket(&here, ([127, 0, 0, 1], 0).into(), Locality::Assigned)
             .await
             .unwrap();
-        let (address, id) = (old.local_addr().unwrap(), file_id(&old));
+        let address = old.local_addr().unwrap();
+        let id = file_id(&old);
         let name = format!("udp/{}/{address}", here.id().unwrap());
         let find = || offered().unwrap().flatten().find(|(offered, _)| *offered == name);
         inherit(name.clone(), find().unwrap().1);

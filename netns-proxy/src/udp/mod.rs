@@ -131,7 +131,8 @@ impl ServiceSocket {
     }
 
     fn send_from(&self, from: ControlMessage<'_>, to: &impl SockaddrLike, data: &[u8]) -> io::Result<()> {
-        let (socket, data) = (self.socket.as_raw_fd(), [IoSlice::new(data)]);
+        let socket = self.socket.as_raw_fd();
+        let data = [IoSlice::new(data)];
         sendmsg(socket, &data, &[from], MsgFlags::MSG_DONTWAIT, Some(to))?;
         Ok(())
     }
@@ -404,7 +405,8 @@ async fn begin(
         inside: socket.inside,
     };
     let picked = {
-        let (mut balancer, mut random) = (port.balancer.lock(), rand::rng());
+        let mut balancer = port.balancer.lock();
+        let mut random = rand::rng();
         let backends = balancer.loads().map(|load| load.address);
         let excluded = crate::weights::excluded(&balancer.groups, backends, &mut random);
         balancer.pick(asking, &excluded, Clock::now(), &mut random)

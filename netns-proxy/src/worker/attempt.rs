@@ -163,7 +163,8 @@ impl Attempt {
     /// Begins another round of dials.
     pub fn start_over(&mut self) {
         self.tried.clear();
-        (self.denials, self.begun) = (0, Instant::now());
+        self.denials = 0;
+        self.begun = Instant::now();
     }
 
     /// Whether to give up on the backend being tried, whose connect timeout has passed. With no other backend left, failing early would not

@@ -73,7 +73,8 @@ impl Worker {
             let client = attempt.port.dialer.source(attempt.known_as.ip(), backend.ip());
             let is_home = |home| Arc::ptr_eq(home, namespace.descriptor());
             if !self.home.as_ref().is_some_and(is_home) {
-                let (mailbox, port) = (Arc::clone(self.mailbox()), Arc::clone(&attempt.port));
+                let mailbox = Arc::clone(self.mailbox());
+                let port = Arc::clone(&attempt.port);
                 namespace.send(
                     move || make_socket(&port, backend, client),
                     move |made| mailbox.post(Command::Made(attempt, made.and_then(|made| made))),

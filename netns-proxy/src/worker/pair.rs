@@ -72,7 +72,8 @@ impl Pair {
     }
 
     fn pump(&mut self) -> io::Result<Progress> {
-        let (mut received, mut sent) = (0, 0);
+        let mut received = 0;
+        let mut sent = 0;
         let [client_ready, backend_ready] = &mut self.ready;
         let mut client = End {
             stream: self.client.as_fd(),

@@ -140,7 +140,8 @@ async fn a_slow_reader_holds_up_only_itself_and_gets_everything() -> Result<()> 
         );
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let (mut got, mut buffer) = (0, vec![0; 100_000]);
+    let mut got = 0;
+    let mut buffer = vec![0; 100_000];
     loop {
         let count = timeout(SOON, slow.read(&mut buffer)).await??;
         if count == 0 {
@@ -188,7 +189,8 @@ async fn urgent_bytes_stay_urgent_and_in_their_place() -> Result<()> {
 async fn both_sockets_of_an_idle_connection_have_a_keepalive() -> Result<()> {
     let proxy = proxy()?;
     let listener = TcpListener::bind((address(), 0)).await?;
-    let (to, backend) = (service_address(), listener.local_addr()?);
+    let to = service_address();
+    let backend = listener.local_addr()?;
     proxy.set(service(to, Protocol::Tcp, ready(&[backend]))).await?;
     let client = TcpStream::connect(to).await?;
     let (_server, from) = timeout(SOON, listener.accept()).await??;

@@ -170,7 +170,8 @@ async fn one_client_is_limited_to_its_share_of_the_budget_and_gets_it_back() -> 
     // The clients and the backend are in this process too, so the real limit stays high.
     const SHARE: usize = 50;
     let (proxy, listener, to) = served().await?;
-    let (from, other) = (address(), address());
+    let from = address();
+    let other = address();
     let hoard = std::iter::repeat_with(|| DESCRIPTORS.take(Pool::Egress, Holder::Process, 1));
     limit_descriptors(1024)?;
     DESCRIPTORS.follow_process_limit();
@@ -237,7 +238,8 @@ async fn a_shortage_on_a_node_ejects_no_backend() -> Result<()> {
         libc::EADDRNOTAVAIL,
         libc::ECONNREFUSED,
     ] {
-        let (proxy, to) = (proxy_with(Arc::new(Failing(errno)))?, service_address());
+        let proxy = proxy_with(Arc::new(Failing(errno)))?;
+        let to = service_address();
         proxy
             .set(service(to, Protocol::Tcp, ready(&[closed_port().await?])))
             .await?;

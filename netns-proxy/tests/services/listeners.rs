@@ -130,7 +130,8 @@ async fn kept(keeper: &UnixDatagram) -> Result<(String, OwnedFd)> {
 async fn listeners_are_handed_over_with_who_waits_and_closed_for_all_who_have_them() -> Result<()> {
     let here = Namespace::current("test")?;
     let name = here.id()?.to_string();
-    let (wanted, unwanted) = (service_address(), service_address());
+    let wanted = service_address();
+    let unwanted = service_address();
     let (from, to) = UnixDatagram::pair()?;
     let mut found = Vec::new();
     for address in [wanted, unwanted] {
@@ -195,13 +196,13 @@ impl PortGuard for Uniform {
 
 #[tokio::test]
 async fn a_reserved_port_is_closed_and_stays_closed_while_the_cluster_address_works() -> Result<()> {
-    let (proxy, to, external) = (proxy()?, service_address(), service_address());
+    let proxy = proxy()?;
+    let to = service_address();
+    let external = service_address();
     let mut web = service(to, Protocol::Tcp, ready(&[backend(1).await?.0]));
     web.external = vec![external.ip()];
-    let (guard, start) = (
-        Arc::new(Uniform(Ruling::Omitted.into())),
-        std::time::Instant::now(),
-    );
+    let guard = Arc::new(Uniform(Ruling::Omitted.into()));
+    let start = std::time::Instant::now();
     proxy.set_guard(guard.clone());
     proxy.set(web.clone()).await?;
     ensure!(!proxy.may_have_accepted(external, start));

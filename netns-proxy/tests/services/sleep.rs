@@ -35,7 +35,8 @@ async fn until(condition: impl AsyncFn() -> bool) -> Result<()> {
 
 impl Sleeper {
     async fn new(proxy: Proxy) -> Result<Self> {
-        let (gate, to) = (proxy.gate("default/web"), service_address());
+        let gate = proxy.gate("default/web");
+        let to = service_address();
         gate.configure(settings(SOON * 6));
         let sleeper = Self { proxy, gate, to };
         sleeper.set(&[]).await?;
@@ -106,7 +107,8 @@ async fn held_clients_share_a_repeated_demand_and_are_served_even_if_half_closed
 #[tokio::test]
 async fn a_backend_that_does_not_listen_yet_is_dialled_again_and_not_ejected() -> Result<()> {
     for proxy in [proxy()?, proxy_with(Arc::new(RemoteDialer::default()))?] {
-        let (web, late) = (Sleeper::new(proxy).await?, closed_port().await?);
+        let web = Sleeper::new(proxy).await?;
+        let late = closed_port().await?;
         let _client = TcpStream::connect(web.to).await?;
         web.holds(1).await?;
         web.set(&[late]).await?;
@@ -121,7 +123,8 @@ async fn a_backend_that_does_not_listen_yet_is_dialled_again_and_not_ejected() -
 async fn a_hold_ends_with_a_verdict_its_client_or_its_timeout() -> Result<()> {
     let web = Sleeper::new(proxy()?).await?;
     web.resets(Some(Verdict::Unavailable)).await?;
-    let (predialer, to) = (web.proxy.predialer(), web.to);
+    let predialer = web.proxy.predialer();
+    let to = web.to;
     let pod = tokio::spawn(async move { predialer.cluster_address((CLIENT, 5000).into(), to).await });
     assert_eq!(web.demand().await?.client, Some(CLIENT));
     let client = TcpStream::connect(to).await?;
@@ -191,12 +194,14 @@ async fn a_connection_counts_from_before_the_settings_until_after_the_withdrawal
 
 #[tokio::test]
 async fn held_clients_are_limited_by_client_service_namespace_and_node() -> Result<()> {
-    let (proxy, mut held) = (proxy()?, Vec::new());
+    let proxy = proxy()?;
+    let mut held = Vec::new();
     let services = [
         "a/1", "a/1", "a/1", "a/2", "a/2", "a/3", "b/1", "b/2", "c/1", "c/2", "d/1",
     ];
     for (client, service) in (0..).zip(services) {
-        let (gate, before) = (proxy.gate(service), held.len());
+        let gate = proxy.gate(service);
+        let before = held.len();
         gate.configure(settings(SOON));
         let error = loop {
             let mut visit = gate.enter(80, [10, 0, 0, client].into(), Via::OwnRoute);
@@ -228,7 +233,8 @@ async fn a_successor_serves_the_held_clients_and_knows_of_open_ones() -> Result<
     let old = Sleeper::new(proxy()?).await?;
     old.proxy.set_lock_file(path.clone().into());
     let open = old.proxy.gate("default/db").enter(80, CLIENT, Via::OwnRoute);
-    let (predialer, to) = (old.proxy.predialer(), old.to);
+    let predialer = old.proxy.predialer();
+    let to = old.to;
     let accepted = tokio::spawn(ask(to));
     let pod = tokio::spawn(async move { predialer.cluster_address((CLIENT, 5000).into(), to).await });
     let mut request = old.gate.enter(HIGH, CLIENT, Via::OwnRoute);

@@ -136,7 +136,8 @@ fn run(job: Job, permits: Permits) -> Result<(), Error> {
     });
     let engine = Engine::open(job.grant, job.volume, job.status, job.rate, permits, progress)?;
     // With relative paths, a restore takes paths as long as the backup did, and a dying worker cannot write to its successor's tree.
-    let (tree, here) = (Path::new(&job.tree), Path::new("."));
+    let tree = Path::new(&job.tree);
+    let here = Path::new(".");
     match job.task {
         Task::Inspect(inspected) => {
             if matches!(inspected, Inspected::BeforeBackup) {

@@ -247,7 +247,8 @@ impl<S: Slice> Follower<S> {
     }
 
     fn apply(&mut self, batch: Batch<S>, is_replaced: Option<fn(&Id) -> bool>) -> Update<S> {
-        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        let mut removed = Vec::new();
+        let mut added = Vec::new();
         if let Some(is_replaced) = is_replaced {
             removed.extend(
                 self.held

@@ -54,7 +54,8 @@ impl Recorder {
         let backlog = Arc::new(Backlog::new(QUEUE, WRITERS));
         let queued = Arc::clone(&backlog);
         tasks.spawn(async move {
-            let (client, node) = (&client, &node);
+            let client = &client;
+            let node = &node;
             let write = |event| async move {
                 if let Err(error) = write(client, node, event).await {
                     debug!(%error, "write an event");

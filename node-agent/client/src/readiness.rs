@@ -60,7 +60,8 @@ mod tests {
     #[test]
     fn a_node_is_refused_until_every_list_is_complete() {
         let readiness = Readiness::default();
-        let (pods, services) = (readiness.require("Pods"), readiness.require("Services"));
+        let pods = readiness.require("Pods");
+        let services = readiness.require("Services");
         let mut reasons = readiness.reasons();
         assert_eq!(
             readiness.refusal().unwrap(),

@@ -102,7 +102,8 @@ impl Failures {
         }
         self.last = Instant::now();
         if !is_refusal(error) {
-            (self.refused_since, self.obstacle) = (None, None);
+            self.refused_since = None;
+            self.obstacle = None;
             return self.backoff.next_jittered();
         }
         let refused_since = *self.refused_since.get_or_insert(self.last);
@@ -118,7 +119,8 @@ impl Failures {
 
     fn end(&mut self) {
         self.backoff.reset();
-        (self.refused_since, self.obstacle) = (None, None);
+        self.refused_since = None;
+        self.obstacle = None;
     }
 }
 
@@ -154,10 +156,8 @@ mod tests {
         let code = Arc::new(Mutex::new(200));
         let current = Arc::clone(&code);
         let server = tower::service_fn(move |request: Request<Body>| {
-            let (current, is_watch) = (
-                Arc::clone(&current),
-                request.uri().to_string().contains("watch=true"),
-            );
+            let current = Arc::clone(&current);
+            let is_watch = request.uri().to_string().contains("watch=true");
             async move {
                 // An accepted watch has nothing to report.
                 while is_watch && *current.lock() == 200 {
@@ -173,7 +173,8 @@ mod tests {
                     .body(Body::from(format!("{body}\n").into_bytes()))
             }
         });
-        let (api, readiness) = (Api::<Node>::all(Client::new(server, "")), Readiness::default());
+        let api = Api::<Node>::all(Client::new(server, ""));
+        let readiness = Readiness::default();
         tokio::spawn(watch_needed(api, watcher::Config::default(), readiness.clone()).count());
         for (next, seconds, is_ready) in [
             (200, 5, true),

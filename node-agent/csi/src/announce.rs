@@ -142,7 +142,8 @@ async fn write_csi_node(
     driver: &str,
     entry: Option<Value>,
 ) -> Result<(), Error> {
-    let (api, name) = (&context.api, &context.node.name);
+    let api = &context.api;
+    let name = &context.node.name;
     let collection = format!("{STORAGE}/csinodes");
     let path = format!("{collection}/{name}");
     let mut object = api.get_or_null(&path).await?;

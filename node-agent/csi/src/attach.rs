@@ -28,7 +28,8 @@ fn status(node: &Option<Arc<Node>>) -> Option<&NodeStatus> {
 
 /// Keeps the Node's `volumesInUse` equal to [`Context::in_use`].
 pub(crate) async fn report_in_use(context: Arc<Context>) {
-    let (mut own, mut in_use) = (context.node.object.subscribe(), context.in_use.subscribe());
+    let mut own = context.node.object.subscribe();
+    let mut in_use = context.in_use.subscribe();
     let mut backoff = retry::backoff(Duration::from_secs(5));
     drop(own.wait_for(Option::is_some).await);
     loop {
@@ -78,7 +79,8 @@ pub(crate) async fn wait(context: &Context, name: &str, request: &Request) -> Re
     context.in_use.send_modify(|names| {
         names.entry(name.to_owned()).or_default();
     });
-    let (mut own, mut in_use) = (context.node.object.subscribe(), context.in_use.subscribe());
+    let mut own = context.node.object.subscribe();
+    let mut in_use = context.in_use.subscribe();
     let is_listed = |node: &Option<Arc<Node>>| {
         let attached = status(node).and_then(|status| status.volumes_attached.as_ref());
         attached.into_iter().flatten().any(|volume| volume.name == name)

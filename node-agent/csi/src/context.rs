@@ -101,9 +101,11 @@ impl Context {
     /// Reads the volume records. Blocks.
     pub fn load(data_dir: &Path, node: Arc<NodeContext>) -> Self {
         let (records, unreadable) = Record::all(data_dir);
-        let (mut in_use, mut volumes) = (BTreeMap::new(), BTreeMap::new());
+        let mut in_use = BTreeMap::new();
+        let mut volumes = BTreeMap::new();
         for record in records {
-            let (is_attached, volume) = (record.is_attached, Volume::new(record));
+            let is_attached = record.is_attached;
+            let volume = Volume::new(record);
             if is_attached {
                 in_use.insert(volume.name.clone(), false);
             }

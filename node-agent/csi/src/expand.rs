@@ -49,11 +49,10 @@ fn bytes(quantity: &Value) -> Option<i64> {
 
 /// Returns why and to which size the node expands a volume that has `size_here`.
 fn plan(claim: &Value, volume: &Value, size_here: Option<i64>) -> Option<(Reason, Value)> {
-    let (status, provided) = (&claim["status"], &volume["spec"]["capacity"]["storage"]);
-    let (capacity, allocated) = (
-        &status["capacity"]["storage"],
-        status["allocatedResources"].get("storage"),
-    );
+    let status = &claim["status"];
+    let provided = &volume["spec"]["capacity"]["storage"];
+    let capacity = &status["capacity"]["storage"];
+    let allocated = status["allocatedResources"].get("storage");
     let is_shared = items(&claim["spec"]["accessModes"])
         .iter()
         .any(|mode| mode == "ReadWriteMany")
@@ -199,10 +198,8 @@ fn emit(operation: &Operation<'_>, claim: &Value, severity: Severity, reason: &s
         uid: field("uid"),
         ..ObjectReference::default()
     };
-    let (events, message) = (
-        &operation.context.node.events,
-        format!("MountVolume.NodeExpandVolume {outcome}"),
-    );
+    let events = &operation.context.node.events;
+    let message = format!("MountVolume.NodeExpandVolume {outcome}");
     events.record(about, severity, reason, message.clone());
     events.pod(&operation.request.pod, None, severity, reason, message);
 }

@@ -58,7 +58,8 @@ impl Follower {
 
     async fn run(mut self) {
         let mut refresh = self.volume.refresh.subscribe();
-        let (mut tick, mut failures) = (Instant::now() + INTERVAL, 0);
+        let mut tick = Instant::now() + INTERVAL;
+        let mut failures = 0;
         loop {
             // Boxed, so that the task is small while it waits.
             let outcome = Box::pin(self.round()).await;
@@ -89,7 +90,8 @@ impl Follower {
                 Some(()) = woken => false,
             };
             if is_due {
-                (self.is_republish_due, tick) = (true, Instant::now() + INTERVAL);
+                self.is_republish_due = true;
+                tick = Instant::now() + INTERVAL;
             }
             sleep(MIN_INTERVAL).await;
         }

@@ -106,7 +106,8 @@ impl Place {
 
     /// Creates what the driver expects before its call.
     pub fn create(&self, vol_data: &Value) -> Result<(), Error> {
-        let (path, companion) = (self.for_agent(), self.companion_path());
+        let path = self.for_agent();
+        let companion = self.companion_path();
         let create = || {
             for dir in [path.parent(), companion.parent()].into_iter().flatten() {
                 DirBuilder::new().mode(0o750).recursive(true).create(dir)?;
@@ -129,7 +130,8 @@ impl Place {
 
     /// Undoes [`Self::create`], and removes the empty mount point that the driver may have left.
     pub fn remove(&self) -> Result<(), Error> {
-        let (path, companion) = (self.for_agent(), self.companion_path());
+        let path = self.for_agent();
+        let companion = self.companion_path();
         let removed = match fs::remove_dir(&path) {
             Err(error) if error.kind() == ErrorKind::NotADirectory => fs::remove_file(&path),
             removed => removed,

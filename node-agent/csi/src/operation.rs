@@ -48,7 +48,8 @@ impl<'a> Operation<'a> {
 
     /// Stages the volume if necessary, and publishes the target.
     pub async fn set_up(&self, state: &mut State) -> Result<(), Error> {
-        let (request, target) = (self.request, &self.request.target);
+        let request = self.request;
+        let target = &self.request.target;
         let is_shared = state.record.targets.iter().any(|other| other.pod != target.pod);
         if is_shared && request.has_mode("ReadWriteOncePod") {
             return Err(Error::InUse(target.name.clone()));
@@ -138,7 +139,8 @@ impl<'a> Operation<'a> {
     }
 
     async fn message(&self, record: &Record) -> Result<Publish, Error> {
-        let (request, source) = (self.request, &self.request.source);
+        let request = self.request;
+        let source = &self.request.source;
         let mut message = Publish {
             volume_id: source.volume_handle.clone(),
             publish_context: self.publish_context.clone(),

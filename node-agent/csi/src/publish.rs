@@ -76,7 +76,8 @@ async fn set_up(operation: &Operation<'_>, state: &mut State) -> Result<(), Erro
     // If the driver has mounted in the host's namespace, the pod would write to an empty directory on the node's disk.
     let target = state.record.place(&operation.request.target);
     for place in state.record.staging_place().into_iter().chain([target]) {
-        let (ours, on_host) = (place.for_agent(), place.for_driver());
+        let ours = place.for_agent();
+        let on_host = place.for_driver();
         let lane = ours.clone();
         if on_path(&lane, move || !is_mounted(&ours) && is_mounted(on_host.as_ref())).await {
             return Err(Error::MountedOnHost);

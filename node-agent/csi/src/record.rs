@@ -90,7 +90,8 @@ impl Record {
 
     /// Returns all records, and the files that cannot be read. Blocks.
     pub fn all(data_dir: &Path) -> (Vec<Self>, Vec<PathBuf>) {
-        let (mut records, mut unreadable) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut unreadable = Vec::new();
         let paths = fs::read_dir(data_dir.join(DIR))
             .into_iter()
             .flatten()

@@ -23,7 +23,8 @@ pub(crate) async fn release(context: &Arc<Context>, pod: &str) -> Result<(), Err
         return Ok(());
     }
     let outcomes = join_all(volumes.into_iter().map(|volume| leave(context, volume, pod))).await;
-    let (kubelet, pod) = (HostPaths::new(&context.data_dir).kubelet(), pod.to_owned());
+    let kubelet = HostPaths::new(&context.data_dir).kubelet();
+    let pod = pod.to_owned();
     on_path(&kubelet.join("pods").join(&pod), move || {
         prune_pod(&kubelet, &pod)
     })
@@ -61,7 +62,8 @@ async fn leave(context: &Arc<Context>, volume: Arc<Volume>, pod: &str) -> Result
 pub(crate) async fn retire(context: Arc<Context>, volume: Arc<Volume>) {
     let mut state = volume.state.lock().await;
     state.retirements += 1;
-    let (own, mut failures) = (state.retirements, 0);
+    let own = state.retirements;
+    let mut failures = 0;
     while state.retirements == own && volume.pods.lock().is_empty() {
         let Err(error) = unstage(&context, &mut state).await else {
             return context.forget(&volume);

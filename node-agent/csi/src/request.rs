@@ -137,7 +137,8 @@ impl Request {
 
     /// Checks that the driver accepts this kind of volume. Inline volumes need its consent, because tenants write their attributes.
     pub(crate) fn check_lifecycle(&self, spec: &Value) -> Result<(), Error> {
-        let (mode, modes) = (self.lifecycle(), items(&spec["volumeLifecycleModes"]));
+        let mode = self.lifecycle();
+        let modes = items(&spec["volumeLifecycleModes"]);
         if modes.iter().any(|listed| listed == mode) || (modes.is_empty() && self.claim.is_some()) {
             return Ok(());
         }
@@ -160,7 +161,8 @@ impl Request {
     }
 
     pub(crate) fn claim_path(&self) -> Option<String> {
-        let (namespace, name) = (pod::namespace(&self.pod), self.claim.as_ref()?);
+        let namespace = pod::namespace(&self.pod);
+        let name = self.claim.as_ref()?;
         Some(format!(
             "/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}"
         ))
@@ -285,10 +287,8 @@ mod tests {
             ("ReadWriteMany", "", "File", &[], (5, "", true)),
             ("ReadOnlyMany", "", "File", &[6], (3, "7", false)),
         ] {
-            let (request, driver) = (
-                persistent(json!([]), mode, fs_type).unwrap(),
-                driver(capabilities),
-            );
+            let request = persistent(json!([]), mode, fs_type).unwrap();
+            let driver = driver(capabilities);
             let sent = request.capability(&driver);
             let group = sent.mount.unwrap().volume_mount_group;
             let by_node = request.takes_fs_group(&driver, &json!({"fsGroupPolicy": policy}));

@@ -204,11 +204,9 @@ impl Devices {
         ids: Vec<String>,
         response: Prepared,
     ) -> Result<Edits, Cause> {
-        let (catalog, paths, copy) = (
-            Arc::clone(&self.0.state.borrow().catalog),
-            self.0.paths.clone(),
-            response.message.clone(),
-        );
+        let catalog = Arc::clone(&self.0.state.borrow().catalog);
+        let paths = self.0.paths.clone();
+        let copy = response.message.clone();
         let translate = move || copy.edits(&catalog, &paths).map(|edits| (edits.nodes(), edits));
         let (nodes, edits) = self.0.files.run(translate).await?;
         let mut conflict = None;

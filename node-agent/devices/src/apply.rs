@@ -245,7 +245,8 @@ fn grant_access(spec: &mut Value, node: &Node, host: &Metadata, users: Users, wa
         ));
     }
     let user = spec["process"]["user"].clone();
-    let (group_bits, other_bits) = (host.mode() >> 3 & 0o6, host.mode() & 0o6);
+    let group_bits = host.mode() >> 3 & 0o6;
+    let other_bits = host.mode() & 0o6;
     if may(Access::READ_OK) && host.uid() == 0 && user["uid"] == 0 {
         return;
     }

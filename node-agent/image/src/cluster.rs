@@ -69,7 +69,8 @@ impl ImageStore {
             origin,
             ..Names::new(&parsed, digests)
         };
-        let (mut search, mut digests) = (Search::new(), vec![digest.to_owned()]);
+        let mut search = Search::new();
+        let mut digests = vec![digest.to_owned()];
         let _turn = self.pull_turn(&parsed[0].whole()).await;
         if let Some(image) = self.reuse(names(&digests)).await? {
             return Ok(image);
@@ -89,7 +90,8 @@ impl ImageStore {
             manifest.layers.len(),
         );
         let config = config.map_err(|error| holders.failed("read the config", error))?;
-        let (names, diff_ids) = (names(&digests), config.diff_ids.clone());
+        let names = names(&digests);
+        let diff_ids = config.diff_ids.clone();
         let image = self
             .assemble(&holders, &manifest, config, &names, &holders.progress)
             .await?;
@@ -161,7 +163,8 @@ impl<'a> Holders<'a> {
         consume: impl Fn(Chunks) -> F,
     ) -> io::Result<T> {
         let key = self.key(digest, diff_id)?;
-        let (local, mut text) = (key.clone(), format!("no node delivered {digest}"));
+        let local = key.clone();
+        let mut text = format!("no node delivered {digest}");
         if let Ok(blob) = self.store.on_disk(move |store| store.open_blob(&local)).await {
             match consume(blob.chunks(0)).await {
                 Ok(done) => return Ok(done),

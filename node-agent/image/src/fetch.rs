@@ -88,7 +88,8 @@ impl<R: Read> Read for Tee<R> {
 impl ImageStore {
     /// Runs `work` on a blocking thread, because the store's filesystem may hang.
     pub async fn on_disk<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
-        let (store, span) = (self.clone(), tracing::Span::current());
+        let store = self.clone();
+        let span = tracing::Span::current();
         let task = tokio::task::spawn_blocking(move || span.in_scope(|| work(&store)));
         match task.await.map_err(|error| error.try_into_panic()) {
             Ok(done) => done,
@@ -124,7 +125,8 @@ impl ImageStore {
         let _hold = self.hold(self.layer_dirs(&config.diff_ids));
         // The loop repeats if `skiff image remove` has taken a layer that was in the store.
         loop {
-            let (diff_ids, blobs) = (config.diff_ids.clone(), manifest.layers.clone());
+            let diff_ids = config.diff_ids.clone();
+            let blobs = manifest.layers.clone();
             let find_missing = move |store: &Self| -> Vec<_> {
                 let missing = store.missing_layers(&diff_ids, &blobs).into_iter();
                 missing
@@ -150,7 +152,8 @@ impl ImageStore {
                 used: Some(SystemTime::now()),
                 ..Record::default()
             };
-            let (id, names) = (manifest.config.digest.clone(), names.clone());
+            let id = manifest.config.digest.clone();
+            let names = names.clone();
             if let Some(image) = self.on_disk(move |store| store.add(&id, record, &names)).await? {
                 return Ok(image);
             }
@@ -187,8 +190,11 @@ impl ImageStore {
         let queue = stream::poll_fn(move |context| queue.poll_recv(context)).map(io::Result::Ok);
         let mut reader = Tee(SyncIoBridge::new(StreamReader::new(queue)), cache);
         let (done, unpacked) = oneshot::channel();
-        let (store, target, diff_id) = (self.clone(), self.layer_dir(diff_id), diff_id.to_owned());
-        let (runtime, abandoned) = (Handle::current(), CancellationToken::new());
+        let store = self.clone();
+        let target = self.layer_dir(diff_id);
+        let diff_id = diff_id.to_owned();
+        let runtime = Handle::current();
+        let abandoned = CancellationToken::new();
         let wanted = abandoned.clone().drop_guard();
         let span = tracing::Span::current();
         // Not in the blocking pool: downloads resolve host names there, and would wait behind the threads that wait for them.

@@ -21,7 +21,9 @@ pub struct Import {
 impl ImageStore {
     /// Imports an OCI layout directory or tar, or a `docker save` archive, for this machine; `name` overrides its names.
     pub async fn import(&self, source: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
-        let (source, name, progress) = (source.to_owned(), name.map(str::to_owned), Progress::default());
+        let source = source.to_owned();
+        let name = name.map(str::to_owned);
+        let progress = Progress::default();
         self.on_disk(move |store| {
             let archive = Archive::open(&source, None, name.as_deref(), store.spool(), &progress)?;
             store.unpack(&archive, &progress)?.commit(&[])
@@ -62,7 +64,8 @@ impl Import {
     /// Names the images; blocks. The names in `pushed` follow the cluster from now on. The returned images have only the names that
     /// this import gave them.
     pub fn commit(self, pushed: &[Upload]) -> Result<Vec<Image>, Error> {
-        let (mut images, mut given) = (Vec::<Image>::new(), BTreeSet::new());
+        let mut images = Vec::<Image>::new();
+        let mut given = BTreeSet::new();
         for (mut found, _hold) in self.images {
             let upload = pushed.iter().find(|upload| upload.is_of(&found));
             if let Some(digest) = upload.map(Upload::digest) {

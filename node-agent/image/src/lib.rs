@@ -472,7 +472,8 @@ impl ImageStore {
             if !is_complete(&record.layers) {
                 return Ok(None);
             }
-            let (is_imported, layers) = (record.used.is_none(), record.layers.clone());
+            let is_imported = record.used.is_none();
+            let layers = record.layers.clone();
             let known = index.images.entry(id.to_owned()).or_insert(record);
             known.used = known.used.filter(|_| !is_imported);
             // A record of 0.1.0 lacks the layer of inherited directories.

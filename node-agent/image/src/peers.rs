@@ -108,14 +108,16 @@ impl<'a> Share<'a> {
     /// Joins the nodes that get this blob; `None` if there are no others.
     pub async fn join(store: &'a ImageStore, key: BlobKey, digest: &str, size: u64) -> Option<Self> {
         let peers = store.peers.as_deref().filter(|_| is_digest(digest))?;
-        let (offered, digest) = (key.clone(), digest.to_owned());
+        let offered = key.clone();
+        let digest = digest.to_owned();
         // The blob is offered before enlisting, because peers then begin to ask for it.
         let offer = store.on_disk(move |store| {
             let mut entry = CacheEntry::create(store, offered, digest, size)?;
             entry.writer.offer(&entry.key).ok()?;
             Some(entry)
         });
-        let (cache, turn) = (offer.await, peers.enlist(&key, None).await);
+        let cache = offer.await;
+        let turn = peers.enlist(&key, None).await;
         if turn == Turn::Alone {
             store.on_disk(|_| drop(cache)).await;
             return None;

@@ -103,7 +103,8 @@ pub(crate) fn serving_host(reference: &Reference) -> String {
 
 /// Returns the host in lower case, and for each of Docker Hub's host names the one that image names use.
 pub(crate) fn canonical_host(host: &str) -> String {
-    let (host, hub) = (host.to_lowercase(), docker_hub().registry());
+    let host = host.to_lowercase();
+    let hub = docker_hub().registry();
     match host.strip_suffix(hub) {
         Some("index." | "registry-1.") => hub.to_owned(),
         _ => host,
@@ -129,7 +130,8 @@ mod tests {
 
     #[test]
     fn references_are_read_as_oci_spec_reads_them() {
-        let (digest, long) = (format!("@sha256:{}", "aB".repeat(32)), "x".repeat(127));
+        let digest = format!("@sha256:{}", "aB".repeat(32));
+        let long = "x".repeat(127);
         let mut parts = vec![
             "a", "a", "b0", "5000", "/", "/", ":", ".", "-", "_", "A", "é", "@", " ",
         ];
@@ -141,7 +143,8 @@ mod tests {
             &digest,
             &long,
         ]);
-        let (mut random, mut valid) = (StdRng::seed_from_u64(1), 0);
+        let mut random = StdRng::seed_from_u64(1);
+        let mut valid = 0;
         for _ in 0..20_000 {
             let count = random.random_range(0..7);
             let text: String = (0..count).map(|_| *parts.choose(&mut random).unwrap()).collect();

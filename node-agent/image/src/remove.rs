@@ -364,7 +364,8 @@ mod tests {
             std::fs::write(store.layer_dir(name).join("file"), [0; 100]).unwrap();
             store.layer_dir(name)
         };
-        let (left, coming) = (unpacked("test-left"), unpacked("test-coming"));
+        let left = unpacked("test-left");
+        let coming = unpacked("test-coming");
         let hold = store.hold(vec![coming.clone()]);
         // A second store stands for another process that is importing.
         let other = ImageStore::open(store.inner.config.clone())
@@ -418,7 +419,8 @@ mod tests {
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
         let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
         mount(None::<&str>, "/", None::<&str>, private, None::<&str>).unwrap();
-        let (dir, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let volume = tempfile::tempdir().unwrap();
         let file = volume.path().join("file");
         std::fs::write(&file, "data").unwrap();
         let bind_below = |parent: &std::path::Path| {
@@ -479,7 +481,8 @@ mod tests {
     fn an_image_last_used_in_the_future_is_collected() {
         let dir = tempfile::tempdir().unwrap();
         let store = store(dir.path(), &[("a", &["test-l0"], Some(0))]);
-        let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+        let now = SystemTime::now();
+        let day = Duration::from_secs(86_400);
         let mut index = Index::read(dir.path()).unwrap();
         index.images.get_mut("sha256:a").unwrap().used = Some(now + 2 * day);
         index.write(dir.path()).unwrap();

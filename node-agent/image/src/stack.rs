@@ -64,7 +64,8 @@ fn sized(read: impl Fn(&mut [u8]) -> Result<usize, Errno>) -> Result<Vec<u8>, Er
 
 /// Gives `target` the attributes and the mtime of `source`.
 fn copy_attributes(source: &Path, target: &Path) -> io::Result<()> {
-    let (attributes, metadata) = (Attributes::of(source)?, source.symlink_metadata()?);
+    let attributes = Attributes::of(source)?;
+    let metadata = source.symlink_metadata()?;
     std::os::unix::fs::lchown(target, Some(attributes.owner.0), Some(attributes.owner.1))?;
     if !metadata.is_symlink() {
         fs::set_permissions(target, fs::Permissions::from_mode(attributes.mode))?;
@@ -174,7 +175,8 @@ pub fn mountable(layers: &[PathBuf]) -> Vec<PathBuf> {
 /// Finds the directories that an overlay of `layers` would show with wrong attributes, because their topmost layer only
 /// implies them. Returns them and their ancestors by relative path, each with the directory that has the right attributes.
 pub fn inherited_directories(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
-    let (mut sources, mut wrong) = (BTreeMap::new(), HashSet::new());
+    let mut sources = BTreeMap::new();
+    let mut wrong = HashSet::new();
     let mut pending = vec![(PathBuf::new(), Directory::root(layers))];
     while let Some((path, directory)) = pending.pop() {
         // Below a directory that a single layer has, there is nothing to inherit from.
@@ -185,7 +187,8 @@ pub fn inherited_directories(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf,
             let Some(Node::Directory(child)) = directory.child(&name)? else {
                 continue;
             };
-            let (path, source) = (path.join(name), child.defining_part()?);
+            let path = path.join(name);
+            let source = child.defining_part()?;
             if source != child.parts[0] && Attributes::of(source)? != Attributes::of(&child.parts[0])? {
                 wrong.extend(path.ancestors().map(Path::to_owned));
             }
@@ -212,7 +215,8 @@ fn resolve(layers: &[PathBuf], path: &Path) -> io::Result<(PathBuf, Option<Node>
     let mut reached = PathBuf::from("/");
     // One node per component of `reached`, the root included.
     let mut nodes = vec![Some(Node::Directory(Directory::root(layers)))];
-    let (mut ahead, mut symlinks) = (path.to_owned(), 0);
+    let mut ahead = path.to_owned();
+    let mut symlinks = 0;
     while let Some(component) = ahead.components().next() {
         let mut rest: PathBuf = ahead.components().skip(1).collect();
         match (component, nodes.last()) {
@@ -265,7 +269,8 @@ impl Image {
             Some(Node::File(..)) => return Err(Errno::NOTDIR.into()),
             Some(Node::Directory(directory)) => vec![(directory, target.to_owned())],
         };
-        let (mut directories, mut linked) = (Vec::new(), HashMap::<u64, PathBuf>::new());
+        let mut directories = Vec::new();
+        let mut linked = HashMap::<u64, PathBuf>::new();
         while let Some((directory, target)) = pending.pop() {
             fs::create_dir(&target)?;
             for name in directory.names(|_| true)? {

@@ -69,7 +69,8 @@ pub struct Blobs(pub BTreeMap<String, Vec<u8>>);
 
 impl Blobs {
     fn add(&mut self, kind: &str, bytes: impl Into<Vec<u8>>) -> Value {
-        let (bytes, kind) = (bytes.into(), format!("application/vnd.oci.image.{kind}"));
+        let bytes = bytes.into();
+        let kind = format!("application/vnd.oci.image.{kind}");
         let descriptor = json!({"mediaType": kind, "digest": sha256(&bytes), "size": bytes.len()});
         self.0.insert(sha256(&bytes), bytes);
         descriptor

@@ -16,7 +16,8 @@ use crate::{
 
 /// Removes the paths that the source lacks.
 pub fn remove_extra(work: &Workspace, control: &Control) -> Result<()> {
-    let (mut plan, mut cursor) = (work.reader(PLAN)?, work.tree.cursor());
+    let mut plan = work.reader(PLAN)?;
+    let mut cursor = work.tree.cursor();
     loop {
         match plan.read()? {
             Record::Remove(path) => {
@@ -32,7 +33,9 @@ pub fn remove_extra(work: &Workspace, control: &Control) -> Result<()> {
 /// Creates the hard links, and then sets the attributes of directories, because all other work changes their times.
 pub fn finish_tree(work: &Workspace, control: &Control) -> Result<()> {
     for is_linking in [true, false] {
-        let (mut plan, mut cursor, mut other) = (work.reader(PLAN)?, work.tree.cursor(), work.tree.cursor());
+        let mut plan = work.reader(PLAN)?;
+        let mut cursor = work.tree.cursor();
+        let mut other = work.tree.cursor();
         while let Some(step) = plan.step()? {
             control.check()?;
             let entry = &step.entry;
@@ -51,15 +54,18 @@ pub fn redo(work: &Workspace) -> Result<()> {
     let control = Control::default();
     remove_extra(work, &control)?;
     work.remove(&[BALLAST])?;
-    let (mut plan, mut journal) = (work.reader(PLAN)?, work.reader(JOURNAL)?);
-    let (mut cursor, mut name, mut flusher) =
-        (work.tree.cursor(), String::new(), Flusher::new(Some(&work.stage)));
+    let mut plan = work.reader(PLAN)?;
+    let mut journal = work.reader(JOURNAL)?;
+    let mut cursor = work.tree.cursor();
+    let mut name = String::new();
+    let mut flusher = Flusher::new(Some(&work.stage));
     while let Some(step) = plan.step()? {
         let entry = &step.entry;
         if matches!(entry.kind, Kind::Link(_)) {
             continue;
         }
-        let (node, staged) = (cursor.node(&entry.path)?, work.staged(entry, &mut name));
+        let node = cursor.node(&entry.path)?;
+        let staged = work.staged(entry, &mut name);
         // A new inode that is missing from the stage has already been installed.
         if step.is_new && staged.stat()?.is_some() {
             node.remove()?;
@@ -83,8 +89,11 @@ fn patch(
     journal: &mut Reader,
     flusher: &mut Flusher<'_>,
 ) -> Result<()> {
-    let (path, size) = (&entry.path, entry.attributes.size);
-    let (file, mut changes, mut buffer) = (Blocks::new(node.open(OFlags::WRONLY)?, size), None, Vec::new());
+    let path = &entry.path;
+    let size = entry.attributes.size;
+    let file = Blocks::new(node.open(OFlags::WRONLY)?, size);
+    let mut changes = None;
+    let mut buffer = Vec::new();
     file.resize().at("resize", path)?;
     loop {
         crash_point();

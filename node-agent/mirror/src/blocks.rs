@@ -84,7 +84,8 @@ impl Blocks {
 
     /// Reads blocks. Zeros stand in for the end of a file that has shrunk.
     pub fn read<'a>(&self, first: u64, count: usize, buffer: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
-        let (length, mut done) = (self.length(first, count as u64) as usize, 0);
+        let length = self.length(first, count as u64) as usize;
+        let mut done = 0;
         buffer.resize(length.max(buffer.len()), 0);
         while done < length {
             match self
@@ -111,7 +112,8 @@ impl Blocks {
     /// Writes blocks. In a sparse file, the pages of zeros in a block that has other data become holes.
     pub fn write(&self, first: u64, bytes: &[u8], is_sparse: bool) -> io::Result<()> {
         let is_zero = |part: &[u8]| part == &ZEROS[..part.len()];
-        let (offset, mut written) = (first * BLOCK, 0);
+        let offset = first * BLOCK;
+        let mut written = 0;
         for (index, block) in bytes
             .chunks(BLOCK as usize)
             .enumerate()

@@ -58,10 +58,12 @@ impl<'a> Filler<'a> {
         if !work.is_atomic {
             apply::remove_extra(work, self.control)?;
         }
-        let (mut cursor, mut name) = (work.tree.cursor(), String::new());
+        let mut cursor = work.tree.cursor();
+        let mut name = String::new();
         while let Some(step) = self.plan.step()? {
             self.control.check()?;
-            let (entry, mut is_changed) = (&step.entry, step.differs);
+            let entry = &step.entry;
+            let mut is_changed = step.differs;
             let is_file = entry.kind == Kind::File;
             if is_file || (step.differs && !matches!(entry.kind, Kind::Link(_))) {
                 let node = if work.is_atomic {
@@ -144,7 +146,8 @@ impl<'a, 'b> Patch<'a, 'b> {
     /// Applies a [`Record::Data`] or [`Record::Hole`].
     pub fn change(&mut self, record: &Record, payload: &[u8]) -> Result<()> {
         self.filler.control.check()?;
-        let (entry, length) = (&self.step.entry, payload.len() as u64);
+        let entry = &self.step.entry;
+        let length = payload.len() as u64;
         match *record {
             Record::Hole(block) => {
                 // Only a block that exists can become a hole, which bounds the journal.
@@ -195,7 +198,8 @@ impl<'a, 'b> Patch<'a, 'b> {
             return Err(Error::Malformed);
         }
         self.keep_before(first)?;
-        (self.next, self.is_changed) = (first.saturating_add(count), true);
+        self.next = first.saturating_add(count);
+        self.is_changed = true;
         let mut had_data = false;
         while self.filler.plan.hash_before(self.next)?.is_some() {
             had_data = true;
@@ -211,7 +215,8 @@ impl<'a, 'b> Patch<'a, 'b> {
     }
 
     fn add(&mut self, added: BlockHash) -> Result<()> {
-        let (block, seed) = (added.block, self.filler.work.seed);
+        let block = added.block;
+        let seed = self.filler.work.seed;
         seed.extend(&mut self.digest, &[block.into(), added.hash]);
         self.blocks += 1;
         let done = self.step.entry.bytes.min(self.blocks * BLOCK);
@@ -249,7 +254,8 @@ impl<'a, 'b> Patch<'a, 'b> {
     /// Compares the result with the source's digest. Returns whether the content has changed.
     fn finish(mut self, content: Content) -> Result<bool> {
         self.keep_before(u64::MAX)?;
-        let (filler, entry) = (self.filler, &self.step.entry);
+        let filler = self.filler;
+        let entry = &self.step.entry;
         if self.digest != content.digest {
             return Err(Error::Mismatch(shown(&entry.path)));
         }

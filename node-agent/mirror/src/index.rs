@@ -69,11 +69,14 @@ pub fn await_tick(work: &Workspace) -> Result<()> {
 
 /// Checks that the tree has exactly the entries of the listing. Passes each to `visit`, with the content that the index had for it.
 pub fn verify(work: &Workspace, visit: &mut dyn FnMut(&Entry, Row) -> Result<()>) -> Result<()> {
-    let (mut listing, mut index, mut walk) = (Listing::open(work)?, Index::open(work), work.tree.walk());
+    let mut listing = Listing::open(work)?;
+    let mut index = Index::open(work);
+    let mut walk = work.tree.walk();
     while let Some(wanted) = listing.next()? {
         let mismatch = || Error::Mismatch(shown(&wanted.path));
         let mut found = walk.next()?.ok_or_else(mismatch)?;
-        let (entry, old) = (wanted.digest(work.seed), index.row(&found.path));
+        let entry = wanted.digest(work.seed);
+        let old = index.row(&found.path);
         if found.kind != wanted.kind
             || old
                 .as_ref()
@@ -103,7 +106,9 @@ pub fn verify(work: &Workspace, visit: &mut dyn FnMut(&Entry, Row) -> Result<()>
 
 /// Verifies the tree and indexes it. A file that the journal lacks had a valid row when the pass was planned.
 pub fn rebuild(work: &Workspace, control: &Control) -> Result<()> {
-    let (mut journal, mut index, mut large) = (work.reader(JOURNAL)?, work.writer(SCRATCH)?, Vec::new());
+    let mut journal = work.reader(JOURNAL)?;
+    let mut index = work.writer(SCRATCH)?;
+    let mut large = Vec::new();
     let mut next_filled = || loop {
         match journal.read()? {
             Record::Filled(path, content) => return Result::<_>::Ok(Some((path, content))),

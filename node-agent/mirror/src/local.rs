@@ -26,7 +26,8 @@ impl Replica {
         control.start(0);
         let summary = self.pass(Update::InPlace, |replica, work| {
             let mut source = Source::open(source, work.seed, pass, control)?;
-            let (mut listing, mut meter) = (work.writer(LISTING)?, Meter::new(&work.stage, control.floor));
+            let mut listing = work.writer(LISTING)?;
+            let mut meter = Meter::new(&work.stage, control.floor);
             let (digest, listed) = source.list(&mut |page| {
                 meter.spend(page.len() as u64)?;
                 listing.write(&Record::Page(page))
@@ -108,12 +109,16 @@ fn clone(
     pass: Pass,
     control: &Control,
 ) -> Result<Option<Content>> {
-    let (entry, to, window) = (&patch.step.entry, &patch.file, WINDOW * BLOCK);
-    let (path, size) = (&entry.path, to.size);
+    let entry = &patch.step.entry;
+    let to = &patch.file;
+    let window = WINDOW * BLOCK;
+    let path = &entry.path;
+    let size = to.size;
     let Some((from, mut stamp)) = source.file(path, size)? else {
         return Ok(None);
     };
-    let (mut done, mut extent) = (0, next_extent(&from.file, 0..size).at("read", path)?);
+    let mut done = 0;
+    let mut extent = next_extent(&from.file, 0..size).at("read", path)?;
     while let Some(data) = extent {
         control.check()?;
         let start = data.start / window * window;

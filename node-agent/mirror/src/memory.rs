@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn a_large_share_delays_only_other_large_ones() {
-        let (mut first, mut second) = (Share::default(), Share::default());
+        let mut first = Share::default();
+        let mut second = Share::default();
         first.grow_to(MAX_UNITS * UNIT_BYTES).unwrap();
         second.grow_to(UNIT_BYTES - 1).unwrap();
         assert!(!second.grow_to(UNIT_BYTES).unwrap_err().is_permanent());

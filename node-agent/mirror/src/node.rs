@@ -137,7 +137,8 @@ impl Node<'_> {
 
     /// Sets the attributes that differ, so that an inode which has them all keeps its change time.
     pub fn set_attributes(self, entry: &Entry) -> Result<()> {
-        let (Self { dir, name, path }, wanted) = (self, &entry.attributes);
+        let Self { dir, name, path } = self;
+        let wanted = &entry.attributes;
         let stat = self.existing()?;
         let present = attributes(&stat);
         // A new owner clears setuid bits and capabilities, and an ACL changes the mode.

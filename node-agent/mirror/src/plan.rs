@@ -62,9 +62,11 @@ pub fn make(work: &Workspace, digest: u128, reflinks: Reflinks, control: &Contro
         buffer: Vec::new(),
         plan: Plan::default(),
     };
-    let (mut listing, mut listed, mut meter) =
-        (Listing::open(work)?, 0, Meter::new(&work.stage, control.floor));
-    let (mut wanted, mut found) = (listing.next()?, planner.walk.next()?);
+    let mut listing = Listing::open(work)?;
+    let mut listed = 0;
+    let mut meter = Meter::new(&work.stage, control.floor);
+    let mut wanted = listing.next()?;
+    let mut found = planner.walk.next()?;
     while wanted.is_some() || found.is_some() {
         control.check()?;
         let position = planner.out.position;
@@ -212,8 +214,12 @@ impl Planner<'_> {
         old: Option<&Entry>,
         mut stored: Option<Reader>,
     ) -> Result<u64> {
-        let (path, size, seed) = (&entry.path, entry.attributes.size, self.work.seed);
-        let (mut base, mut staged, mut name) = (None, None, String::new());
+        let path = &entry.path;
+        let size = entry.attributes.size;
+        let seed = self.work.seed;
+        let mut base = None;
+        let mut staged = None;
+        let mut name = String::new();
         if let (Some(old), None) = (old, &stored) {
             base = Some(Blocks::new(
                 self.walk.cursor.node(path)?.open(OFlags::RDONLY)?,
@@ -240,7 +246,8 @@ impl Planner<'_> {
             _ => Ok(None),
         };
         // The staged block wins over the stored one of the same number, because `min_by_key` picks the first.
-        let (mut heads, mut staged_bytes) = ([next(true)?, next(false)?], 0);
+        let mut heads = [next(true)?, next(false)?];
+        let mut staged_bytes = 0;
         while let Some(hash) = heads.into_iter().flatten().min_by_key(|hash| hash.block)
             && hash.block < size.div_ceil(BLOCK)
         {

@@ -92,11 +92,9 @@ fn receive_listing(work: &Workspace, link: &mut Link<'_>) -> Result<u128> {
         link.output.write(&Record::Known(hash))?;
     }
     link.end_turn()?;
-    let (mut stored, mut listing, mut meter) = (
-        stored_pages(work),
-        work.writer(SCRATCH)?,
-        Meter::new(&work.stage, link.control.floor),
-    );
+    let mut stored = stored_pages(work);
+    let mut listing = work.writer(SCRATCH)?;
+    let mut meter = Meter::new(&work.stage, link.control.floor);
     loop {
         let page = match link.receive()? {
             Record::Page(page) => page,

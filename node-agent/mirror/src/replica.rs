@@ -157,7 +157,8 @@ impl Replica {
         wanted: Update,
         run: impl FnOnce(&mut Self, &Workspace) -> Result<T>,
     ) -> Result<T> {
-        (self.can_seal, self.needs_index) = (false, false);
+        self.can_seal = false;
+        self.needs_index = false;
         self.recover()?;
         let update = self.label().map_or(Update::InPlace, |_| wanted);
         let work = Workspace::open(&self.dir, Seed(self.state.seed), update)?;
@@ -181,7 +182,8 @@ impl Replica {
         growth: u64,
         control: &Control,
     ) -> Result<()> {
-        let (path, bytes) = (work.path(BALLAST), growth + MIN_BALLAST_BYTES);
+        let path = work.path(BALLAST);
+        let bytes = growth + MIN_BALLAST_BYTES;
         control.floor.check_space(&self.lock, bytes, 1)?;
         match fallocate(
             File::create(&path).on("create", &path)?,

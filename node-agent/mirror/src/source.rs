@@ -88,8 +88,11 @@ impl<'a> Source<'a> {
 
     /// Emits the listing, and returns its digest. Paths decide where a page ends, so that a change alters only its own page.
     pub fn list(&mut self, emit: &mut dyn FnMut(Vec<u8>) -> Result<()>) -> Result<(u128, Summary)> {
-        let (seed, mut walk) = (self.tree.seed, self.tree.walk());
-        let (mut page, mut digest, mut summary) = (Vec::new(), 0, Summary::default());
+        let seed = self.tree.seed;
+        let mut walk = self.tree.walk();
+        let mut page = Vec::new();
+        let mut digest = 0;
+        let mut summary = Summary::default();
         while let Some(mut entry) = walk.next()? {
             self.control.check()?;
             let name = seed.hash(&entry.path);
@@ -128,7 +131,8 @@ impl<'a> Source<'a> {
             return Ok(());
         }
         let tree = Tree::open(&self.path, self.tree.seed)?;
-        let (mut walk, mut stamps) = (tree.walk(), 0);
+        let mut walk = tree.walk();
+        let mut stamps = 0;
         while let Some(entry) = walk.next()? {
             self.control.check()?;
             tree.seed
@@ -214,7 +218,8 @@ impl<'a> Source<'a> {
         target: &mut dyn Target,
         digest: &mut u128,
     ) -> Result<()> {
-        let (seed, first) = (self.tree.seed, run[0]);
+        let seed = self.tree.seed;
+        let first = run[0];
         if !first.has_data {
             return run
                 .iter()

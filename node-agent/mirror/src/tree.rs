@@ -209,7 +209,8 @@ impl Walk<'_> {
     }
 
     fn visit(&mut self) -> Result<Option<Entry>> {
-        let (tree, path) = (self.cursor.tree, self.path.clone());
+        let tree = self.cursor.tree;
+        let path = self.path.clone();
         let Some(node) = self.cursor.find(&path)? else {
             return Ok(None);
         };
@@ -229,7 +230,8 @@ impl Walk<'_> {
             }
             _ => Kind::Device,
         };
-        let (stamp, mut links) = (tree.stamp(&stat), 1);
+        let stamp = tree.stamp(&stat);
+        let mut links = 1;
         match kind {
             Kind::Mount | Kind::Socket | Kind::Device => {
                 return Ok(Some(Entry {
@@ -283,7 +285,9 @@ impl Walk<'_> {
         let Some(dir) = self.cursor.tree.below(&self.path, OFlags::DIRECTORY)? else {
             return Ok(());
         };
-        let (mut names, mut pending, before) = (Vec::new(), Vec::new(), self.memory);
+        let mut names = Vec::new();
+        let mut pending = Vec::new();
+        let before = self.memory;
         for entry in Dir::new(dir).at("list", &self.path)? {
             let entry = entry.at("list", &self.path)?;
             let name = entry.file_name().to_bytes_with_nul();

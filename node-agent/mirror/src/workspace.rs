@@ -46,7 +46,8 @@ pub struct Workspace {
 
 impl Workspace {
     pub fn open(dir: &Path, seed: Seed, update: Update) -> Result<Self> {
-        let (data, mirror) = (dir.join(DATA), dir.join(MIRROR));
+        let data = dir.join(DATA);
+        let mirror = dir.join(MIRROR);
         let stage = mirror.join(STAGE);
         for dir in [&data, &stage, &mirror.join(HASHES)] {
             make_dir(dir)?;

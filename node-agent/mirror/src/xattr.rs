@@ -42,7 +42,8 @@ pub fn read(path: &Path, symlink: Symlink) -> io::Result<Xattrs> {
     } else {
         fs::llistxattr_query(path)
     };
-    let (mut xattrs, mut total) = (Xattrs::new(), 0);
+    let mut xattrs = Xattrs::new();
+    let mut total = 0;
     if matches!(length, Ok(0) | Err(Errno::OPNOTSUPP)) {
         return Ok(xattrs);
     }

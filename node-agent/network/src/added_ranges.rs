@@ -72,7 +72,8 @@ impl PodNetwork {
         let wanted = networks(new);
         let mut gone = networks(old);
         gone.retain(|range| !wanted.contains(range));
-        let (add, remove) = (wanted.clone(), gone.clone());
+        let add = wanted.clone();
+        let remove = gone.clone();
         run_in_node(&self.node, move || -> Result<(), Refused> {
             for range in remove {
                 link::remove_route(&node::unreachable(range))?;

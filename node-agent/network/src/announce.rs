@@ -162,7 +162,8 @@ fn message(interface: u32, address: Ipv4Addr) -> AddressMessage {
 fn add(interface: u32, address: Ipv4Addr, owner: Owner, lifetime: Duration) -> Request {
     let seconds = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
     let mut life = CacheInfo::default();
-    (life.ifa_valid, life.ifa_preferred) = (seconds, seconds);
+    life.ifa_valid = seconds;
+    life.ifa_preferred = seconds;
     let mut message = message(interface, address);
     message.attributes.push(AddressAttribute::CacheInfo(life));
     if owner == Owner::Api {

@@ -299,7 +299,8 @@ impl PodNetwork {
             );
         }
         let hopper = |name| SharedThread::start(name, &node).map_err(Error::of("start a thread for pods"));
-        let (dialers, builders) = (hopper("pods")?, hopper("attach")?);
+        let dialers = hopper("pods")?;
+        let builders = hopper("attach")?;
         let is_world_routed = egress.status().borrow().way != EgressMode::Sockets;
         let neighbours = run_in_host(&host, origin::HostNeighbours::open).await?;
         let network = Self {
@@ -529,7 +530,8 @@ impl PodNetwork {
 
     /// Installs these rules in the kernel.
     async fn enforce(&self, rules: &Arc<policy::Rules>) -> Result<(), Error> {
-        let (new, config) = (Arc::clone(rules), self.config.clone());
+        let new = Arc::clone(rules);
+        let config = self.config.clone();
         let denials = self.translation.as_deref().map(Translation::denials);
         run_in_node(&self.node, move || -> Result<(), Refused> {
             let Some(denials) = denials else {

@@ -259,7 +259,8 @@ fn table(rules: &Rules, config: &Config, family: Family, extras: Extras<'_>) -> 
     let mut sets = Vec::new();
     // Pods with equal rules share a chain. Most pods have the same rules as others, and a starting pod waits for the whole table.
     let mut shared: BTreeMap<(Direction, &[Allow]), String> = BTreeMap::new();
-    let (mut pods, mut input) = (Vec::new(), Vec::new());
+    let mut pods = Vec::new();
+    let mut input = Vec::new();
     for (address, pod) in rules {
         if Family::of(*address) != family {
             continue;

@@ -55,7 +55,9 @@ pub fn remove(pod_logs: &Path, logs: &Path) {
 /// Returns the links' directory, the prefix of the names of this pod's links, and the link target for `log`.
 fn describe(pod_logs: &Path, log: &Path) -> Option<(PathBuf, String, PathBuf)> {
     let mut words = pod_logs.file_name()?.to_str()?.split('_');
-    let (namespace, pod, all) = (words.next()?, words.next()?, pod_logs.parent()?);
+    let namespace = words.next()?;
+    let pod = words.next()?;
+    let all = pod_logs.parent()?;
     let target = Path::new("../pods").join(log.strip_prefix(all).ok()?);
     Some((all.with_file_name(DIR), format!("{pod}_{namespace}_"), target))
 }

@@ -33,7 +33,8 @@ fn only_whole_components_name_the_kubelets_paths() {
 #[test]
 fn a_dangling_symlink_is_not_redirected() {
     let dir = tempfile::tempdir().unwrap();
-    let (paths, link) = (HostPaths::new(&dir.path().join("data")), dir.path().join("link"));
+    let paths = HostPaths::new(&dir.path().join("data"));
+    let link = dir.path().join("link");
     std::os::unix::fs::symlink(dir.path().join("disk/a"), &link).unwrap();
     for path in [link.join("below"), link] {
         assert!(paths.place(&path, Create::Directory, true).is_err());
@@ -52,8 +53,10 @@ fn fstab_has_comments_escapes_and_swap() {
 
 #[test]
 fn a_mirror_follows_the_host_and_keeps_the_files_of_pods() {
-    let (host, mirror) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (host, mirror) = (host.path(), mirror.path());
+    let host = tempfile::tempdir().unwrap();
+    let mirror = tempfile::tempdir().unwrap();
+    let host = host.path();
+    let mirror = mirror.path();
     fs::write(host.join("old"), "").unwrap();
     fs::write(mirror.join("positions"), "1").unwrap();
     view::update(host, mirror, view::Use::Unused).unwrap();

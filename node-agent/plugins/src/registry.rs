@@ -118,7 +118,8 @@ pub async fn run(paths: HostPaths, handlers: Vec<Arc<dyn Handler>>) {
             let previous = tasks.remove(&path);
             let gone = CancellationToken::new();
             let present = Some((id, gone.clone().drop_guard()));
-            let (registry, client) = (Arc::clone(&registry), Client::new(&path));
+            let registry = Arc::clone(&registry);
+            let client = Client::new(&path);
             let task = tokio::spawn(async move {
                 if let Some(previous) = previous {
                     let _ = previous.task.await;
@@ -133,8 +134,10 @@ pub async fn run(paths: HostPaths, handlers: Vec<Arc<dyn Handler>>) {
 
 /// Finds the sockets in and below `root`, except hidden ones. Follows no link.
 fn scan(root: PathBuf) -> (BTreeMap<PathBuf, SocketId>, DirWatch) {
-    let (mut sockets, mut watch) = (BTreeMap::new(), DirWatch::default());
-    let (mut dirs, mut budget) = (vec![root], MAX_ENTRIES);
+    let mut sockets = BTreeMap::new();
+    let mut watch = DirWatch::default();
+    let mut dirs = vec![root];
+    let mut budget = MAX_ENTRIES;
     while let Some(dir) = dirs.pop() {
         watch.add(&dir);
         for entry in dir.read_dir().into_iter().flatten().flatten().take(budget) {
@@ -160,7 +163,8 @@ fn scan(root: PathBuf) -> (BTreeMap<PathBuf, SocketId>, DirWatch) {
 
 impl Registry {
     async fn keep_registered(&self, client: &Client, gone: &CancellationToken) {
-        let (mut backoff, mut logged) = (RETRY, String::new());
+        let mut backoff = RETRY;
+        let mut logged = String::new();
         while !gone.is_cancelled() {
             match self.register(client).await {
                 Ok((handler, plugin)) => {
@@ -218,7 +222,8 @@ impl Registry {
         let endpoint = if info.endpoint.is_empty() {
             socket.to_owned()
         } else {
-            let (paths, named) = (self.paths.clone(), Path::new("/").join(info.endpoint));
+            let paths = self.paths.clone();
+            let named = Path::new("/").join(info.endpoint);
             offload::on_path(socket, move || paths.locate(&named)).await
         };
         let plugin = Plugin {

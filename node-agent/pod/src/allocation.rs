@@ -122,7 +122,8 @@ impl Allocations {
 
     /// Records a new pod if it fits. Resources that `allocatable` lacks are not checked: they may belong to the whole cluster.
     pub fn admit(&self, pod: &Pod, allocatable: &Amounts) -> Result<(), Conflict> {
-        let (mut pods, wanted) = (self.pods.lock(), Allocation::of(pod));
+        let mut pods = self.pods.lock();
+        let wanted = Allocation::of(pod);
         check_growth(&pods, None, &wanted, allocatable)?;
         let mut taken = pods.values().flat_map(|other| &other.ports);
         if taken.any(|taken| wanted.ports.iter().any(|port| port.overlaps(taken))) {
@@ -134,7 +135,8 @@ impl Allocations {
 
     /// Changes a pod's allocation to its current requests if they fit. A released pod stays released.
     pub fn resize(&self, pod: &Pod, allocatable: &Amounts) -> Result<(), Conflict> {
-        let (mut pods, wanted) = (self.pods.lock(), Allocation::of(pod));
+        let mut pods = self.pods.lock();
+        let wanted = Allocation::of(pod);
         let Some(before) = pods.get(pod::uid(pod)) else {
             return Ok(());
         };
@@ -176,10 +178,8 @@ fn check_growth(
     allocatable: &Amounts,
 ) -> Result<(), Conflict> {
     for (name, &capacity) in allocatable {
-        let (requested, held) = (
-            wanted.request(name),
-            before.map_or(0, |before| before.request(name)),
-        );
+        let requested = wanted.request(name);
+        let held = before.map_or(0, |before| before.request(name));
         if requested <= held {
             continue;
         }

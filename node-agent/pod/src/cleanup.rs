@@ -63,7 +63,8 @@ pub(crate) struct Leftovers {
 impl Leftovers {
     pub fn list(context: &Context) -> Self {
         let dirs = &context.config.dirs;
-        let (run, data) = (&dirs.run, &dirs.data);
+        let run = &dirs.run;
+        let data = &dirs.data;
         let mut logs = entries(&data.join("logs"));
         // Pods that mount /var/log/pods may have directories of their own there.
         logs.retain(|dir| {

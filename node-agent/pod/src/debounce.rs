@@ -46,7 +46,8 @@ pub(crate) struct Debouncer(Arc<()>);
 impl Debouncer {
     /// Waits for `replaced`, or until the delay is over. An urgent delay does not grow.
     pub async fn hold(&self, delay: &Delay, is_urgent: bool, replaced: impl Future) {
-        let (held, begun) = (Arc::clone(&self.0), Instant::now());
+        let held = Arc::clone(&self.0);
+        let begun = Instant::now();
         let mut replaced = std::pin::pin!(replaced);
         let longest = if is_urgent { delay.alone } else { delay.longest };
         loop {

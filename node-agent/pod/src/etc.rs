@@ -297,7 +297,8 @@ mod tests {
 
     #[test]
     fn only_changed_files_are_written_again() {
-        let (dir, pod) = (tempfile::tempdir().unwrap(), pod(json!({"containers": []})));
+        let dir = tempfile::tempdir().unwrap();
+        let pod = pod(json!({"containers": []}));
         let write_with = |ip: &str| write(dir.path(), &pod, Some(ip.parse().unwrap()), &cluster()).unwrap();
         write_with("10.1.0.5");
         let files = ["etc-hosts", "etc-hostname", "resolv.conf"]

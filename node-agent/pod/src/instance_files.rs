@@ -12,7 +12,8 @@ use crate::{container::declared_volumes, handle::Handle, model};
 /// Removes an exited instance from the supervisor, with its writable layer and image volumes, which are never read again.
 pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, attempt: u32) {
     let id = model::instance_id(name, attempt);
-    let (dirs, name) = (dirs.clone(), name.to_owned());
+    let dirs = dirs.clone();
+    let name = name.to_owned();
     let task = async move {
         if let Some(handle) = handle
             && let Err(error) = handle.call(move |pod| pod.remove(&id)).await

@@ -105,7 +105,8 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
     if !stop.is_signalled.load(Ordering::Relaxed) {
         let name = lifecycle.stop_signal.or(stop.signal).unwrap_or_default();
         let signal = signal_number(&name).unwrap_or(nix::libc::SIGTERM);
-        let (id, is_signalled) = (stop.id.clone(), stop.is_signalled);
+        let id = stop.id.clone();
+        let is_signalled = stop.is_signalled;
         let send = move |supervisor: &skiff_runtime::supervisor::Pod| {
             supervisor.kill(&id, signal, false)?;
             is_signalled.store(true, Ordering::Relaxed);

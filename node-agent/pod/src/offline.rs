@@ -36,7 +36,8 @@ pub async fn terminate(dirs: &NodeDirs, saved: &Saved) {
     if seconds <= 0 {
         return;
     }
-    let (grace, dirs) = (Duration::from_secs(seconds.unsigned_abs()), dirs.pod(&saved.pod));
+    let grace = Duration::from_secs(seconds.unsigned_abs());
+    let dirs = dirs.pod(&saved.pod);
     if let Ok(Err(error)) = timeout(grace, stop_all(&dirs, saved)).await {
         debug!(%error, "terminate a pod without an agent");
     }

@@ -62,10 +62,8 @@ mod tests {
 
     #[test]
     fn memory_pressure_refuses_best_effort_pods_and_other_pressure_all_but_critical_ones() {
-        let (memory, both) = (
-            [Condition::Memory].into(),
-            [Condition::Memory, Condition::Disk].into(),
-        );
+        let memory = [Condition::Memory].into();
+        let both = [Condition::Memory, Condition::Disk].into();
         let mut best_effort = pod("p", 0, json!({}));
         let burstable = pod("p", 0, json!({"cpu": "1"}));
         assert_eq!(refusal(&best_effort, &BTreeSet::new()), None);

@@ -62,7 +62,8 @@ pub(crate) async fn create(
             .warn_pod(pod, cgroup::LIMITS_NOT_ENFORCED, message);
     }
     let host_network = pod::host_network(pod);
-    let (cgroups, run_dir) = (&context.config.cgroups, &context.config.dirs.run);
+    let cgroups = &context.config.cgroups;
+    let run_dir = &context.config.dirs.run;
     let mut sandbox = supervisor::Sandbox {
         dir: dirs.run.clone(),
         uid: uid(pod).to_owned(),
@@ -78,7 +79,8 @@ pub(crate) async fn create(
             .any
             .then(|| cgroup::initial_pod_resources(cgroups, &context.config.capacity, pod)),
     };
-    let (owner, object) = (Arc::clone(context), Arc::clone(pod));
+    let owner = Arc::clone(context);
+    let object = Arc::clone(pod);
     let own_users = pod::own_users(pod) && !context.config.rootless;
     if pod::own_users(pod) && !own_users {
         let events = &context.node.events;

@@ -261,9 +261,11 @@ mod tests {
 
     #[test]
     fn a_pod_that_has_ended_is_saved_again_only_for_its_status_or_deletion() {
-        let (tracked, plain) = (json!({"finalizers": ["f"]}), json!({}));
+        let tracked = json!({"finalizers": ["f"]});
+        let plain = json!({});
         let deleted = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
-        let (running, ended) = (json!({"phase": "Running"}), json!({"phase": "Failed"}));
+        let running = json!({"phase": "Running"});
+        let ended = json!({"phase": "Failed"});
         let explained = json!({"phase": "Failed", "reason": "r"});
         assert!(is_outdated(&pod(&tracked, &running), &pod(&plain, &running)));
         assert!(is_outdated(&pod(&plain, &running), &pod(&plain, &ended)));

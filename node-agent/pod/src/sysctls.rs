@@ -32,7 +32,8 @@ pub(crate) fn of(pod: &Pod, config: &crate::Config) -> Vec<(String, String)> {
 
 fn parse_range(text: &str) -> Option<RangeInclusive<u32>> {
     let mut numbers = text.split_whitespace().map(|word| word.parse().ok());
-    let (low, high) = (numbers.next()??, numbers.next()??);
+    let low = numbers.next()??;
+    let high = numbers.next()??;
     (high <= MAX_PING_GROUP && numbers.next().is_none()).then_some(low..=high)
 }
 

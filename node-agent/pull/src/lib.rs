@@ -109,7 +109,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
         |error: &skiff_image::Error, hint: &str| failed(puller, pod, field.clone(), &name, error, hint);
     let full_name = skiff_image::name(&name).map_err(|error| fail(&error, ""))?;
     // The store is searched under any policy, so that while the disk hangs the pod waits in its lane, and retried pulls add no threads.
-    let (store, reference) = (puller.images.clone(), name.clone());
+    let store = puller.images.clone();
+    let reference = name.clone();
     let found = on_path(&puller.dirs.pod(pod).containers(), move || store.find(&reference)).await;
     let found = found.map_err(|error| fail(&error, ""))?;
     let is_restart = found.is_some() && has_run(pod, container);
@@ -187,7 +188,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
         (_, _, resolution) => resolution,
     };
     event(Severity::Normal, "Pulling", format!("Pulling image \"{name}\""));
-    let (begin, images) = (Instant::now(), puller.images.for_namespace(pod::namespace(pod)));
+    let begin = Instant::now();
+    let images = puller.images.for_namespace(pod::namespace(pod));
     let image = if let Ok(Resolution::Found { digest, nodes, .. }) = resolution {
         images
             .pull_from_cluster(&name, &digest, nodes)
@@ -224,7 +226,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             Err(Failed { error, .. }) => return Err(fail(&error, &hint(puller, &name).await)),
         }
     };
-    let (took, size) = (format_duration(begin.elapsed()), image.size);
+    let took = format_duration(begin.elapsed());
+    let size = image.size;
     event(
         Severity::Normal,
         "Pulled",
@@ -266,7 +269,8 @@ async fn hint(puller: &Puller, name: &str) -> String {
 /// Formats a duration as Go does, to the millisecond: `203ms`, `1.5s`, `1m45.457s`.
 fn format_duration(span: Duration) -> String {
     let ms = span.as_millis();
-    let (minutes, ms) = (ms / 60_000, ms % 60_000);
+    let minutes = ms / 60_000;
+    let ms = ms % 60_000;
     match (minutes, ms) {
         (0, 0) => "0s".into(),
         (0, 1..1000) => format!("{ms}ms"),

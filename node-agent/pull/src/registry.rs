@@ -49,7 +49,8 @@ impl RegistryPull<'_> {
         };
         let mut recalled = None;
         if answers.is_outage && may_skip_registry(self.full_name, self.policy) {
-            let (name, fingerprints) = (self.full_name.to_owned(), answers.unrefused);
+            let name = self.full_name.to_owned();
+            let fingerprints = answers.unrefused;
             recalled = self.cluster.recall(&Recall { name, fingerprints }).await;
         }
         let Some(recalled) = recalled else {

@@ -56,7 +56,8 @@ impl Attempt {
         dir: PathBuf,
         capture: Capture,
     ) -> Result<(Replica, Label), Error> {
-        let (pods, settings) = (&self.context.pods, &placement.settings);
+        let pods = &self.context.pods;
+        let settings = &placement.settings;
         pods.can_quiesce(&self.writers(pinned, placement).await?, settings.quiesce)?;
         let mut replica = unblock(move || {
             std::fs::create_dir_all(&dir).map_err(Error::Checkpoint)?;
@@ -97,7 +98,8 @@ impl Attempt {
                 (Ok(copied), resumed) => resumed.map(|_| copied)??,
             }
         };
-        let (store, pinned) = (self.context.store.clone(), Arc::clone(pinned));
+        let store = self.context.store.clone();
+        let pinned = Arc::clone(pinned);
         let lineage = match capture {
             Capture::Clone => None,
             Capture::Checkpoint => Some(unblock(move || store.fork(&pinned.volume)).await?),
@@ -111,12 +113,14 @@ impl Attempt {
         if placement.is_snapshot {
             return Ok(Vec::new());
         }
-        let (store, name) = (self.context.store.clone(), pinned.volume.name.clone());
+        let store = self.context.store.clone();
+        let name = pinned.volume.name.clone();
         Ok(unblock(move || store.holders(&name)).await?)
     }
 
     async fn pass(&self, pinned: &Arc<Pinned>, mut replica: Replica, pass: Pass) -> Result<Replica, Error> {
-        let (pinned, control) = (Arc::clone(pinned), Arc::clone(&self.control));
+        let pinned = Arc::clone(pinned);
+        let control = Arc::clone(&self.control);
         let copied = unblock(move || {
             replica
                 .copy_from(&pinned.volume.path(), pass, &control)

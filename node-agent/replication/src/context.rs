@@ -59,7 +59,8 @@ impl Context {
     ) -> Self {
         let slots = Slots::default();
         let pacer = || {
-            let (node, slots) = (Arc::clone(&node), slots.clone());
+            let node = Arc::clone(&node);
+            let slots = slots.clone();
             Arc::new(Pacer::new(move || {
                 Some(rate_share(&node)? * (SHARES - slots.running(Kind::Backup) as u64))
             }))

@@ -52,7 +52,8 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     pub async fn run(self: Arc<Self>) -> Result<(), Error> {
-        let (context, _cancel) = (&self.context, CancelOnDrop(Arc::clone(&self.control)));
+        let context = &self.context;
+        let _cancel = CancelOnDrop(Arc::clone(&self.control));
         let node = context.node.object.borrow().clone();
         if let (Err(error), Some(node)) = (context::configured_rate(&context.node), node) {
             context
@@ -103,7 +104,8 @@ impl Attempt {
 
     async fn pin(&self, object: &PersistentVolume) -> Result<Arc<Pinned>, Error> {
         self.context.volumes.open(object).await?;
-        let (store, name) = (self.context.store.clone(), object.name_any());
+        let store = self.context.store.clone();
+        let name = object.name_any();
         Ok(Arc::new(unblock(move || store.pin(&name)).await?))
     }
 
@@ -160,7 +162,8 @@ impl Attempt {
         inspection::refresh(&self.context, self.subject(&name)).await?;
         self.context.volumes.check_healthy(&self.object).await?;
         let (pinned, _replica, Label { seal, lineage }) = self.checkpoint().await?;
-        let (node, tree) = (&self.context.node, checkpoint_dir(&pinned.volume).join("data"));
+        let node = &self.context.node;
+        let tree = checkpoint_dir(&pinned.volume).join("data");
         let content = Content {
             lineage: lineage.clone().ok_or(Error::NoCopy)?,
             time: seal.time,
@@ -192,7 +195,8 @@ impl Attempt {
     }
 
     async fn stage(&self, leftovers: Leftovers) -> Result<Staging, Error> {
-        let (store, name) = (self.context.store.clone(), self.object.name_any());
+        let store = self.context.store.clone();
+        let name = self.object.name_any();
         unblock(move || {
             let staging = store.stage(&name)?;
             if leftovers == Leftovers::Clear {
@@ -204,7 +208,9 @@ impl Attempt {
     }
 
     async fn restore(&self, backup: Selection, staging: &Staging) -> Result<Restored, Error> {
-        let (node, name, data) = (&self.context.node, self.object.name_any(), staging.data());
+        let node = &self.context.node;
+        let name = self.object.name_any();
+        let data = staging.data();
         let progress = |bytes, total_bytes| self.control.set_progress(bytes, total_bytes);
         tokio::select! {
             restored = skiff_volume_backup::restore(self.subject(&name), backup, &data, context::rate_share(node), &progress) => Ok(restored?),
@@ -257,7 +263,8 @@ impl Attempt {
     /// Resolves when a restore, which runs in another process, has left as little space as a copy may.
     async fn shortage(&self, staging: &Staging) -> Error {
         loop {
-            let (dir, floor) = (staging.dir.clone(), (self.context.floor)());
+            let dir = staging.dir.clone();
+            let floor = (self.context.floor)();
             if let Some(error) =
                 unblock(move || floor.check_space(&std::fs::File::open(dir).ok()?, 1, 1).err()).await
             {
@@ -269,7 +276,8 @@ impl Attempt {
 
     async fn clone_volume(&self, source: &str, staging: &Staging) -> Result<Seal, Error> {
         let (object, status) = self.context.read(source).await?;
-        let (mut placement, own) = (status.placement, &self.status.placement.settings);
+        let mut placement = status.placement;
+        let own = &self.status.placement.settings;
         let namespace =
             |volume: &PersistentVolume| volume.spec.as_ref()?.claim_ref.as_ref()?.namespace.clone();
         if namespace(&object).is_none_or(|source| Some(source) != namespace(&self.object)) {

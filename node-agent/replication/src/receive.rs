@@ -85,7 +85,9 @@ async fn receive(
         *response.status_mut() = StatusCode::NO_CONTENT;
         return Ok(response);
     };
-    let (store, name, id) = (context.store.clone(), offer.volume.clone(), offer.id);
+    let store = context.store.clone();
+    let name = offer.volume.clone();
+    let id = offer.id;
     // The tuple is dropped in this order, so that the next holder of the turn finds the copy unlocked.
     let mut held = unblock(move || {
         let copy = store.pin_copy(&name, kind, id, &info)?;
@@ -94,8 +96,10 @@ async fn receive(
     .await?;
     let input = Reader::new(request.into_body(), &context.incoming, &stop);
     let (output, body) = Writer::new(&context.outgoing, &stop);
-    let (context, cancel) = (Arc::clone(context), CancelOnDrop(context.control()));
-    let (label, control) = (offer.label().as_ref().map(encode), Arc::clone(&cancel.0));
+    let cancel = CancelOnDrop(context.control());
+    let context = Arc::clone(context);
+    let label = offer.label().as_ref().map(encode);
+    let control = Arc::clone(&cancel.0);
     let stop_on_drop = stop.clone().drop_guard();
     tokio::spawn(async move {
         stop.cancelled().await;

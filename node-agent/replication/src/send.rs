@@ -77,20 +77,20 @@ pub(crate) async fn send(
         return Ok(Summary::default());
     };
     let input = Reader::new(body, &context.incoming, &stop);
-    let (pass, shared) = (
-        wanted.time.map_or(Pass::Live, |_| Pass::Still),
-        Arc::clone(control),
-    );
+    let pass = wanted.time.map_or(Pass::Live, |_| Pass::Still);
+    let shared = Arc::clone(control);
     let sending = unblock(move || {
         let _locks = locks;
         skiff_mirror::send(&tree, pass, input, output, &shared)
     });
     let stalled = async {
-        let (mut seen, mut since) = (control.bytes(), Instant::now());
+        let mut seen = control.bytes();
+        let mut since = Instant::now();
         while since.elapsed() < stall_timeout {
             sleep(STALL_CHECK_PERIOD).await;
             if seen != control.bytes() {
-                (seen, since) = (control.bytes(), Instant::now());
+                seen = control.bytes();
+                since = Instant::now();
             }
         }
     };

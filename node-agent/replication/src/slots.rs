@@ -106,7 +106,8 @@ mod tests {
         let slots = Slots::default();
         let take_all =
             |namespace| Vec::from_iter(std::iter::from_fn(|| slots.try_take(Kind::Standby, namespace)));
-        let (mut first, second) = (take_all("a"), take_all("b"));
+        let mut first = take_all("a");
+        let second = take_all("b");
         assert_eq!((first.len(), second.len()), (3, 1));
         assert!(slots.try_take(Kind::Backup, "a").is_some());
         first.pop();

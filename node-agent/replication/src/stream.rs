@@ -141,10 +141,12 @@ mod tests {
     fn idle_time_is_not_saved_up_and_the_rate_holds() {
         let pacer = Pacer::new(|| Some(1_000_000));
         let start = Instant::now() + Duration::from_secs(3600);
-        let (mut now, mut bytes) = (start, 0);
+        let mut now = start;
+        let mut bytes = 0;
         while bytes < 5_000_000 {
             let (granted, delay) = pacer.reserve(usize::MAX, now);
-            (now, bytes) = (now + delay, bytes + granted);
+            now = now + delay;
+            bytes = bytes + granted;
         }
         assert_eq!(now - start, Duration::from_secs(5) - BURST);
         assert_eq!(Pacer::new(|| None).reserve(7, now), (7, Duration::ZERO));

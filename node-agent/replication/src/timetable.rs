@@ -151,8 +151,10 @@ mod tests {
 
     #[test]
     fn a_new_move_goes_first_but_a_failing_one_starves_no_backup() {
-        let (mut table, now) = (Timetable::default(), Instant::now());
-        let (copy, backup) = (Job::Precopy(Id(1), "b".into()), Job::Backup(Id(2)));
+        let mut table = Timetable::default();
+        let now = Instant::now();
+        let copy = Job::Precopy(Id(1), "b".into());
+        let backup = Job::Backup(Id(2));
         table.set(vec![backup.clone()], &Settings::default(), now);
         table.set(
             vec![copy.clone(), backup.clone()],
@@ -167,7 +169,8 @@ mod tests {
 
     #[test]
     fn retries_do_not_keep_pods_paused_or_stopped() {
-        let (mut table, now) = (Timetable::default(), Instant::now());
+        let mut table = Timetable::default();
+        let now = Instant::now();
         let standby = Job::Standby(Id(1), "b".into());
         table.set(vec![standby.clone()], &Settings::default(), now);
         table.finish(&standby, failure(), 10 * SECOND, now);

@@ -124,7 +124,8 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
 async fn released(context: &Context, name: &str) {
     loop {
         sleep(HOLD_POLL).await;
-        let (store, name) = (context.store.clone(), name.to_owned());
+        let store = context.store.clone();
+        let name = name.to_owned();
         if !unblock(move || store.is_in_use(&name)).await {
             return;
         }
@@ -157,10 +158,8 @@ impl Worker {
             self.inspector.forget();
             return Ok(Instant::now() + IDLE_PERIOD);
         }
-        let (is_owner, earlier) = (
-            status.owner == node,
-            status.reports.get(node).cloned().unwrap_or_default(),
-        );
+        let is_owner = status.owner == node;
+        let earlier = status.reports.get(node).cloned().unwrap_or_default();
         let (disk, failure) = self.change_disk(&object, &status).await;
         if !is_owner {
             self.findings = Findings::default();
@@ -203,7 +202,8 @@ impl Worker {
             .filter(|_| report.is_disputed)
             .map(|disk| disk.lineage(VOLUME_ID).cloned());
         if stops_pods {
-            let (store, name) = (context.store.clone(), self.name.clone());
+            let store = context.store.clone();
+            let name = self.name.clone();
             report.pods_to_stop = unblock(move || store.holders(&name)).await?;
             report.pods_to_stop.sort_unstable();
             report.pods_to_stop.truncate(MAX_PODS_TO_STOP);
@@ -219,7 +219,8 @@ impl Worker {
         if status.reports.get(node) != Some(&report) {
             let annotations = json!({format!("{REPORT_PREFIX}{node}"): encode(&report)});
             let patch = json!({"metadata": {"resourceVersion": object.resource_version(), "annotations": annotations}});
-            let (api, params) = (context.api(), PatchParams::default());
+            let api = context.api();
+            let params = PatchParams::default();
             timeout(API_TIMEOUT, api.patch(&self.name, &params, &Patch::Merge(patch))).await??;
         }
         Ok(next)
@@ -232,7 +233,8 @@ impl Worker {
         object: &PersistentVolume,
         status: &Status,
     ) -> (Option<Disk>, Option<(Option<Task>, Error)>) {
-        let (node, placement) = (self.context.node.name.as_str(), &status.placement);
+        let node = self.context.node.name.as_str();
+        let placement = &status.placement;
         // Receptions into retired copies and a failover's standby are ended. Later offers for them are refused, so they stay as they are
         // found below.
         let retired = placement
@@ -402,7 +404,8 @@ impl Worker {
         let Some(Running { attempt, .. }) = self.running.take() else {
             return;
         };
-        let (results, (task, id)) = (std::mem::take(&mut *attempt.results.lock()), attempt.job.task());
+        let results = std::mem::take(&mut *attempt.results.lock());
+        let (task, id) = attempt.job.task();
         let failure = outcome.as_ref().err().map(|error| error.failure(id));
         if let Some(failure) = &failure {
             warn!(
@@ -456,7 +459,8 @@ impl Worker {
             .retain(|(id, _)| waiting.clone().any(|retired| retired.id == *id));
         for retired in waiting {
             if self.reminders.iter().all(|(id, _)| *id != retired.id) {
-                let (context, to) = (Arc::clone(&self.context), retired.node.clone());
+                let context = Arc::clone(&self.context);
+                let to = retired.node.clone();
                 let offer = Offer {
                     volume: self.name.clone(),
                     id: retired.id,
@@ -486,7 +490,8 @@ fn namespace_of(object: &PersistentVolume) -> &str {
 
 /// Returns a node's tasks with their IDs, or only the given one.
 fn tasks(only: Option<Task>, node: &str, status: &Status) -> impl Iterator<Item = (Task, Id)> {
-    let (placement, is_owner) = (&status.placement, status.owner == node);
+    let placement = &status.placement;
+    let is_owner = status.owner == node;
     let handover = placement
         .handover
         .as_ref()

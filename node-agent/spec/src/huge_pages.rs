@@ -72,7 +72,8 @@ mod tests {
             ]
             .map(|medium| page_size(&pod, medium))
         };
-        let (small, large) = (json!({"hugepages-2Mi": "4Mi"}), json!({"hugepages-1Gi": "1Gi"}));
+        let small = json!({"hugepages-2Mi": "4Mi"});
+        let large = json!({"hugepages-1Gi": "1Gi"});
         assert_eq!(sizes(json!({"memory": "2Mi"}), json!({})), [None; 4]);
         assert_eq!(
             sizes(small.clone(), small.clone()),

@@ -117,7 +117,8 @@ fn first_gap(text: &str) -> Range<u64> {
 /// Skips exactly the lines that shadow skips: newuidmap refuses the whole map if it is asked for one of them. Without any range,
 /// the error is empty or describes a line that was meant for this user.
 fn granted(text: &str, owners: &[&str]) -> Result<Vec<Range<u64>>, String> {
-    let (mut ranges, mut hint) = (Vec::new(), String::new());
+    let mut ranges = Vec::new();
+    let mut hint = String::new();
     for (index, line) in text.split('\n').enumerate() {
         let mut fields = line.split(':');
         let owner = fields.next().unwrap_or_default();

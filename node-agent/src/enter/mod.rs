@@ -143,7 +143,8 @@ fn set_propagation(kind: MsFlags) -> Result<(), Error> {
 }
 
 pub(crate) fn new_user_namespace() -> Result<(), Error> {
-    let (uid, gid) = (geteuid(), getegid());
+    let uid = geteuid();
+    let gid = getegid();
     // newuidmap must run outside the new namespace, where it is set-uid root, so a shell is started first and
     // waits until the namespace exists.
     let helper = map_helper(uid, gid);
@@ -193,7 +194,8 @@ fn finish_map(mut child: std::process::Child) -> Result<(), String> {
 
 /// Enters a new mount namespace, for an ordinary user with a user namespace that maps that user alone.
 pub(crate) fn scratch_namespace() -> Result<(), Error> {
-    let (uid, gid) = (geteuid(), getegid());
+    let uid = geteuid();
+    let gid = getegid();
     let mut flags = CloneFlags::CLONE_NEWNS;
     flags.set(CloneFlags::CLONE_NEWUSER, !uid.is_root());
     let what = "a mount namespace";

@@ -38,7 +38,8 @@ pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
         let path = format!("/proc/{agent}/{file}");
         File::open(&path).with_context(|| format!("open {path}"))
     };
-    let (uid, gid) = (geteuid(), getegid());
+    let uid = geteuid();
+    let gid = getegid();
     let network = open(&format!("fd/{}", grant.namespace))?;
     if !uid.is_root() {
         setns(open("ns/user")?, CloneFlags::CLONE_NEWUSER).context("enter the agent's user namespace")?;
@@ -49,7 +50,8 @@ pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
     use_cluster_dns(&grant, namespace)?;
     if !uid.is_root() {
         // In the agent's user namespace the command would be root, with power over all pods.
-        let (inner_uid, inner_gid) = (geteuid(), getegid());
+        let inner_uid = geteuid();
+        let inner_gid = getegid();
         unshare(CloneFlags::CLONE_NEWUSER).context("create a user namespace")?;
         fs::write("/proc/self/setgroups", "deny").context("deny setgroups")?;
         fs::write("/proc/self/uid_map", format!("{uid} {inner_uid} 1")).context("map the user")?;

@@ -84,8 +84,10 @@ async fn watch_objects(
         pin!(items::watch(Api::all(client.clone()), watcher::Config::default()).reflect(writer));
     let (ingresses, writer) = reflector::store::<Ingress>();
     let mut ingress_events = pin!(items::watch(Api::all(client), watcher::Config::default()).reflect(writer));
-    let (mut next, mut has_services, mut has_ingresses, mut is_first) =
-        (Demand::default(), false, false, true);
+    let mut next = Demand::default();
+    let mut has_services = false;
+    let mut has_ingresses = false;
+    let mut is_first = true;
     loop {
         tokio::select! {
             never = &mut reporting => match never {},

@@ -130,7 +130,9 @@ impl Publisher {
         demand: &Demand,
         problems: &Problems,
     ) -> bool {
-        let (mut errors, mut of_services, mut of_ingresses) = (Vec::new(), Vec::new(), Vec::new());
+        let mut errors = Vec::new();
+        let mut of_services = Vec::new();
+        let mut of_ingresses = Vec::new();
         let mut is_complete = true;
         for Publication { service, owner, .. } in wanted {
             let Err(error) = ports.listen(proxy, service).await else {
@@ -171,7 +173,8 @@ fn claim(ports: &Ports, wanted: &[Publication<'_>], published: &BTreeSet<String>
         .map(|name| (owner_of(name), Vec::new()))
         .collect();
     for Publication { service, role, .. } in wanted {
-        let (owner, mut own) = (owner_of(&service.name), Claim::of_host_ports(*role, service));
+        let owner = owner_of(&service.name);
+        let mut own = Claim::of_host_ports(*role, service);
         let has_nodes = service.ports.iter().any(|port| !port.backends.is_empty());
         own.retain(|claim| has_nodes || ports.holds(owner, claim));
         claims.entry(owner).or_default().extend(own);

@@ -289,7 +289,8 @@ impl Switch {
     }
 
     async fn apply(&mut self, topology: &Topology) -> Result<()> {
-        let (range, port) = (self.config.range, self.config.api_port);
+        let range = self.config.range;
+        let port = self.config.api_port;
         let address = |number| address(range, number);
         // Partitions are applied first, so that a restart of the switch does not heal one for a moment.
         let blocked: Vec<_> = topology

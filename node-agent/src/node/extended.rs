@@ -93,7 +93,8 @@ fn changes(status: &NodeStatus, devices: &Report) -> Value {
 
 /// Returns the merge patch for `status.allocatable`; empty if it is up to date.
 fn allocatable_changes(status: &NodeStatus) -> Map<String, Value> {
-    let (capacity, allocatable) = (status.capacity.as_ref(), status.allocatable.as_ref());
+    let capacity = status.capacity.as_ref();
+    let allocatable = status.allocatable.as_ref();
     let names = capacity.into_iter().chain(allocatable).flat_map(|all| all.keys());
     names
         .filter(|name| !MEASURED.contains(&name.as_str()))

@@ -331,7 +331,8 @@ async fn keep_lease(reporter: Arc<Reporter>) {
         let renewed = tokio::time::timeout(RENEW_INTERVAL, renew(&reporter, &api, &mut owned)).await;
         if let Err(error) = renewed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             warn!(error = format!("{error:#}"), "failed to renew the node lease");
-            (owned, is_failing) = (false, true);
+            owned = false;
+            is_failing = true;
             // The namespace may be seconds away on a new cluster; heartbeats must not wait a whole period.
             ticks.reset_after(skiff_support::backoff::jittered(Duration::from_secs(2)));
         } else if std::mem::take(&mut is_failing) {

@@ -123,7 +123,8 @@ pub(super) fn status(
             Some(message) => Observed::new("Ready", false, "KubeletNotReady", message),
         },
     ];
-    let (config, routes) = (&reporter.config, machine.routes.as_ref());
+    let config = &reporter.config;
+    let routes = machine.routes.as_ref();
     let conditions = observed
         .into_iter()
         .chain(

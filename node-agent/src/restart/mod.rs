@@ -193,7 +193,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_wait_for_a_successor_ends() {
-        let (dir, began) = (tempfile::tempdir().unwrap(), Instant::now());
+        let dir = tempfile::tempdir().unwrap();
+        let began = Instant::now();
         assert!(
             loaded_successor(channel::listen(dir.path()).unwrap())
                 .await

@@ -78,7 +78,8 @@ impl EphemeralStorage {
             let Some(mut due) = due.filter(|due| due.is_none_or(|due| due <= Instant::now())) else {
                 continue;
             };
-            let (walk, walks) = (walk.clone(), self.walks.clone());
+            let walk = walk.clone();
+            let walks = self.walks.clone();
             let walk_all = move || {
                 let began = Instant::now();
                 let measure = |pod: &Arc<Pod>| (pod::uid(pod).to_owned(), (Timestamp::now(), walk(pod)));
@@ -170,7 +171,8 @@ fn claims(claim_stats: &Stats, pod: &Pod, now: Timestamp) -> Vec<Value> {
             stats["pvcRef"] = json!({"name": claim, "namespace": namespace});
         }
         if let Some((total, free)) = sample.inodes {
-            (stats["inodes"], stats["inodesFree"]) = (total.into(), free.into());
+            stats["inodes"] = total.into();
+            stats["inodesFree"] = free.into();
         }
         Some(stats)
     });

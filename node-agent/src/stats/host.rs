@@ -12,10 +12,8 @@ pub(super) const NS_PER_TICK: u64 = 10_000_000;
 
 /// Reads the machine's CPU time and memory. Blocks.
 pub(super) fn usage() -> io::Result<Usage> {
-    let (stat, meminfo) = (
-        fs::read_to_string("/proc/stat")?,
-        fs::read_to_string("/proc/meminfo")?,
-    );
+    let stat = fs::read_to_string("/proc/stat")?;
+    let meminfo = fs::read_to_string("/proc/meminfo")?;
     parse_usage(&stat, &meminfo)
         .ok_or_else(|| io::Error::other("unknown format of /proc/stat or /proc/meminfo"))
 }

@@ -23,7 +23,8 @@ impl Ledger {
     /// Takes the container's present processes, and returns the nanoseconds used since the previous call.
     pub fn advance(&mut self, processes: &[Process]) -> u64 {
         let key = |process: &Process| (process.pid, process.start_time);
-        let (mut own, mut reaped) = (0, 0);
+        let mut own = 0;
+        let mut reaped = 0;
         for process in processes {
             let before = self.seen.remove(&key(process)).unwrap_or_default();
             own += process.cpu.saturating_sub(before.cpu);

@@ -76,7 +76,8 @@ impl Collector {
                 let walk = move |pod: &Pod| usage::on_disk(&node_dirs.pod(pod), pod);
                 let pods = Vec::from_iter(snapshot.pods.iter().map(|measured| Arc::clone(&measured.pod)));
                 let disks = self.storage.measure(&pods, walk).await;
-                let (dir, volumes) = (dirs.data.clone(), self.volumes.clone());
+                let dir = dirs.data.clone();
+                let volumes = self.volumes.clone();
                 return on_path(&dirs.data, move || {
                     let mut summary = summary::render(&snapshot, UsageFormat::Summary);
                     disk::add_to(&mut summary, &dir, volumes.stats(), &snapshot, &disks);
@@ -96,7 +97,9 @@ impl Collector {
         {
             return Ok(Arc::clone(snapshot));
         }
-        let (name, pods, workers) = (self.node_name.clone(), self.pods.clone(), self.pods.workers());
+        let name = self.node_name.clone();
+        let pods = self.pods.clone();
+        let workers = self.pods.workers();
         blocking(move || {
             let snapshot = Arc::new(cache.sampler.snapshot(&name, pods.config(), &workers)?);
             cache.latest = Some((Instant::now(), Arc::clone(&snapshot)));

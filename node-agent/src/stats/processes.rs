@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn this_process_counts_towards_its_parent() {
-        let (processes, parent) = (Processes::read(), std::os::unix::process::parent_id());
+        let processes = Processes::read();
+        let parent = std::os::unix::process::parent_id();
         assert!(processes.threads(parent) >= 1);
         assert!(processes.memory(parent) > 1 << 20);
     }

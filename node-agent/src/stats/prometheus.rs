@@ -54,7 +54,8 @@ const NETWORK: [Metric<Traffic>; 4] = [
 
 /// Returns the series that metrics-server reads.
 pub(super) fn resource(snapshot: &Snapshot) -> String {
-    let (mut pods, mut containers) = (Vec::new(), Vec::new());
+    let mut pods = Vec::new();
+    let mut containers = Vec::new();
     for measured in &snapshot.pods {
         let pod = [
             ("namespace", pod::namespace(&measured.pod)),
@@ -81,7 +82,9 @@ pub(super) fn resource(snapshot: &Snapshot) -> String {
 
 /// Returns cAdvisor's series for the node (`id="/"`), each pod (`container=""`) and each container.
 pub(super) fn cadvisor(snapshot: &Snapshot) -> String {
-    let (mut usages, mut received, mut transmitted) = (Vec::new(), Vec::new(), Vec::new());
+    let mut usages = Vec::new();
+    let mut received = Vec::new();
+    let mut transmitted = Vec::new();
     let mut add = |values: [&str; 6], usage: Usage, interfaces: &[Interface]| {
         let names = ["container", "id", "image", "name", "namespace", "pod"];
         let own = format_labels(&names.into_iter().zip(values).collect::<Vec<_>>());
@@ -95,7 +98,8 @@ pub(super) fn cadvisor(snapshot: &Snapshot) -> String {
     let node = &snapshot.node;
     add(["", "/", "", "", "", ""], node.usage, &node.interfaces);
     for measured in &snapshot.pods {
-        let (namespace, pod) = (pod::namespace(&measured.pod), pod::name(&measured.pod));
+        let namespace = pod::namespace(&measured.pod);
+        let pod = pod::name(&measured.pod);
         add(
             ["", &measured.cgroup, "", "", namespace, pod],
             measured.usage,

@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn a_rate_covers_the_recent_past_only() {
-        let (mut rates, start) = (Rates::default(), Instant::now());
+        let mut rates = Rates::default();
+        let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut record = |seconds, cpu_ns| {
             let (rate, window) = rates.record("c".into(), Duration::from_secs(4), cpu_ns, at(seconds));

@@ -27,7 +27,8 @@ impl NodeShare {
             ..Process::default()
         }]);
         for PodUsage { pod, usage, .. } in pods {
-            let (uid, cpu_ns) = (pod::uid(pod), usage.counters.cpu_ns);
+            let uid = pod::uid(pod);
+            let cpu_ns = usage.counters.cpu_ns;
             self.pods_ns += cpu_ns.saturating_sub(before.get(uid).copied().unwrap_or(0));
             self.last_ns.insert(uid.to_owned(), cpu_ns);
             memory += usage.counters.memory;

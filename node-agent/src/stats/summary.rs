@@ -28,7 +28,8 @@ pub(super) fn render(snapshot: &Snapshot, format: UsageFormat) -> Value {
             stats["name"] = json!(container.name);
             stats
         });
-        let (mut stats, pod) = (entry(&measured.usage, &measured.interfaces), &measured.pod);
+        let mut stats = entry(&measured.usage, &measured.interfaces);
+        let pod = &measured.pod;
         stats["podRef"] =
             json!({"name": pod::name(pod), "namespace": pod::namespace(pod), "uid": pod::uid(pod)});
         stats["containers"] = containers.collect();

@@ -61,7 +61,9 @@ pub(crate) fn pattern_prefix(path: &str) -> Option<&str> {
 
 /// Whether a `|` stands outside of all groups.
 fn has_outer_alternative(pattern: &str) -> bool {
-    let (mut depth, mut is_in_class, mut bytes) = (0, false, pattern.bytes());
+    let mut depth = 0;
+    let mut is_in_class = false;
+    let mut bytes = pattern.bytes();
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => {

@@ -79,7 +79,8 @@ impl Challenges for Answers {
         if !is_token(token) {
             return None;
         }
-        let (arrived, mut latest) = (Some(Instant::now()), self.latest.subscribe());
+        let arrived = Some(Instant::now());
+        let mut latest = self.latest.subscribe();
         let settled = latest.wait_for(|reading| {
             let is_fresh = reading.began >= arrived;
             if !is_fresh {

@@ -32,7 +32,8 @@ const FORBIDDEN_DELAY: Duration = Duration::from_secs(30);
 
 /// Applies the saved configuration, and follows the ConfigMap in the background.
 pub(crate) fn start(context: &Context, network: &PodNetwork, dns: Arc<Dns>) {
-    let (config, client) = (&context.config, &context.node.client);
+    let config = &context.config;
+    let client = &context.node.client;
     let loader = Loader {
         file: config.data_dir.join(FILE),
         cluster: Cluster {
@@ -96,7 +97,8 @@ impl Loader {
 
     /// Returns and saves the configuration if it is valid. All its faults are reported as one problem.
     fn load(&self, map: ConfigMap) -> (Option<Custom>, Option<Problem>) {
-        let (uid, data) = (map.metadata.uid.unwrap_or_default(), map.data.unwrap_or_default());
+        let uid = map.metadata.uid.unwrap_or_default();
+        let data = map.data.unwrap_or_default();
         let problem = |reason: &'static str, message: String| {
             Problem::new(NAMESPACE, CONFIG_MAP, &uid, reason, message)
         };

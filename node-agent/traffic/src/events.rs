@@ -61,10 +61,8 @@ impl Problem {
 
     /// Describes a fault of a namespaced object.
     pub fn of(object: &impl ResourceExt, reason: &'static str, message: String) -> Self {
-        let (namespace, uid) = (
-            object.namespace().unwrap_or_default(),
-            object.uid().unwrap_or_default(),
-        );
+        let namespace = object.namespace().unwrap_or_default();
+        let uid = object.uid().unwrap_or_default();
         Self::new(&namespace, &object.name_any(), &uid, reason, message)
     }
 }
@@ -261,7 +259,8 @@ async fn write(client: &Client, id: &EventName, event: Option<&Value>) -> bool {
         let Some(event) = event else {
             return annotate(ENDED).await;
         };
-        let (mut event, now) = (event.clone(), Timestamp::now());
+        let mut event = event.clone();
+        let now = Timestamp::now();
         let until = lasts_until(now);
         event["metadata"]["annotations"] = json!({LASTS_UNTIL: until});
         event["firstTimestamp"] = json!(format!("{now:.0}"));
@@ -305,7 +304,8 @@ mod tests {
                 name: number.to_string(),
             };
             let mut now = Instant::now();
-            let (mut schedule, mut faults) = (Schedule::inheriting(BTreeSet::new(), now), Events::new());
+            let mut schedule = Schedule::inheriting(BTreeSet::new(), now);
+            let mut faults = Events::new();
             let mut in_api = BTreeSet::new();
             for step in 0..200 {
                 let is_stormy = step < 100;

@@ -36,7 +36,8 @@ pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Op
             .ports
             .claim(&service.name, Claim::of_host_ports(Role::HostPort, service));
     }
-    let (context, pod) = (Arc::clone(context), Arc::clone(pod));
+    let context = Arc::clone(context);
+    let pod = Arc::clone(pod);
     let task = tokio::spawn(async move {
         let Some(proxy) = context.proxy() else { return };
         context.ports.commit(proxy).await;
@@ -57,7 +58,8 @@ fn report(context: &Context, pod: &Pod, failures: Vec<String>) {
 async fn listen(proxy: &Proxy, mut services: Vec<Service>, report: impl Fn(Vec<String>)) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
     loop {
-        let (mut left, mut failures) = (Vec::new(), Vec::new());
+        let mut left = Vec::new();
+        let mut failures = Vec::new();
         for service in services {
             if let Err(error) = proxy.set(service.clone()).await {
                 let advice = low_port_advice(&error.source, error.address.port());
@@ -113,7 +115,8 @@ fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<S
             let address = port.host_ip.as_deref().and_then(|ip| ip.parse::<IpAddr>().ok());
             let address = address.filter(|ip| !ip.is_unspecified());
             let at = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-            let (namespace, pod_name) = (pod::namespace(pod), pod::name(pod));
+            let namespace = pod::namespace(pod);
+            let pod_name = pod::name(pod);
             Some(Service {
                 name: format!(
                     "{namespace}/{pod_name}:hostport:{host_port}:{protocol:?}:{at}:{}",

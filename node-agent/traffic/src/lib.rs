@@ -148,7 +148,8 @@ impl Starter {
             .tasks
             .spawn_until_stop(async move { ports::own::follow_registries(&reserving).await });
         let local_pods = Arc::new(local_pods);
-        let (releasing, pods) = (Arc::clone(&context), Arc::clone(&local_pods));
+        let releasing = Arc::clone(&context);
+        let pods = Arc::clone(&local_pods);
         context.tasks.spawn_until_stop(async move {
             host_ports::release_remembered(&releasing, are_pods_listed, &*pods).await;
         });
@@ -261,7 +262,8 @@ impl Traffic {
             .sleepers
             .note_pod(pod::uid(pod), pod::namespace(pod), None);
         let is_up = self.network_now().is_some();
-        let (context, uid) = (Arc::clone(&self.context), pod::uid(pod).to_owned());
+        let context = Arc::clone(&self.context);
+        let uid = pod::uid(pod).to_owned();
         let free = async move {
             if let Err(error) = context.network().await.detach(&uid).await {
                 warn!(error = chain(&error), "failed to detach a pod from the network");

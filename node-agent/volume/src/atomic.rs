@@ -113,7 +113,8 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
 
 /// Reads a text file of the volume at `dir`. No link leads out of the volume.
 pub(super) fn read(dir: &Path, path: &str) -> io::Result<String> {
-    let (root, flags) = (fs::File::open(dir)?, OFlags::RDONLY | OFlags::NONBLOCK);
+    let root = fs::File::open(dir)?;
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK;
     let file = open_in_root(root.as_fd(), Path::new(path), flags, Mode::empty())?;
     io::read_to_string(fs::File::from(file).take(MAX_READ_BYTES))
 }

@@ -57,7 +57,8 @@ pub fn block_devices(mounted: &Mounted, container: &Container) -> Result<Vec<Blo
 
 /// Returns whether a PersistentVolume is a raw block volume, after checking that the node and the containers agree with its mode.
 pub(super) fn check_mode(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Result<bool, BlockError> {
-    let (containers, name) = (pod::containers(request.pod), &request.volume.name);
+    let containers = pod::containers(request.pod);
+    let name = &request.volume.name;
     let containers = || containers.iter().map(|(_, container)| container);
     let is_mounted = containers()
         .flat_map(|one| one.volume_mounts.iter().flatten())

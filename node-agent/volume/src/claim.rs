@@ -151,7 +151,8 @@ async fn hold_provisioned(
     volume: &PersistentVolume,
     is_exclusive: bool,
 ) -> Result<PathBuf, Error> {
-    let (name, run_dir) = (volume.name_any(), request.dirs.run.clone());
+    let name = volume.name_any();
+    let run_dir = request.dirs.run.clone();
     let _lock = request.context.lock_holds(&name).await;
     let own = Hold::new(&run_dir, &name);
     let was_held = own
@@ -174,7 +175,8 @@ async fn hold_provisioned(
 /// Records that the pod uses the volume, unless it is exclusive and another pod does.
 async fn hold(request: &Request<'_>, volume: &str, is_exclusive: bool) -> Result<(), Error> {
     let store = request.context.store();
-    let (own, volume) = (Hold::new(&request.dirs.run, volume), volume.to_owned());
+    let own = Hold::new(&request.dirs.run, volume);
+    let volume = volume.to_owned();
     unblock(move || {
         let _lock = store.lock()?;
         if is_exclusive && store.holds(&volume)?.iter().any(|hold| *hold != own) {

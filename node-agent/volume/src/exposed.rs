@@ -97,7 +97,8 @@ impl Exposed {
         if self.0.lock().is_some() {
             return;
         }
-        let (dir, pod_dir) = (kubelet_dir(pod_dir), pod_dir.to_owned());
+        let dir = kubelet_dir(pod_dir);
+        let pod_dir = pod_dir.to_owned();
         let lane = dir.clone();
         let create = move || {
             if !pod_dir.exists() {
@@ -134,7 +135,8 @@ fn plugin(volume: &Volume) -> Option<&'static str> {
 
 impl Entry {
     async fn show(self) {
-        let (source, lane) = (self.source.clone(), kubelet_dir(&self.pod_dir));
+        let source = self.source.clone();
+        let lane = kubelet_dir(&self.pod_dir);
         // The clone runs outside the pod's lane, which the pod's teardown needs.
         let clone = move || {
             // An NFS export is not inspected, because a stat would keep its thread while the server is down.
@@ -183,7 +185,8 @@ fn plugin_dir(pod_dir: &Path, plugin: &str) -> PathBuf {
 
 /// Unmounts the shown volumes of the pod with this data directory. Removes only empty directories.
 pub(crate) async fn hide(pod_dir: &Path) -> io::Result<()> {
-    let (dir, pod_dir) = (kubelet_dir(pod_dir), pod_dir.to_owned());
+    let dir = kubelet_dir(pod_dir);
+    let pod_dir = pod_dir.to_owned();
     on_path(&dir.clone(), move || {
         if !dir.exists() {
             return Ok(());

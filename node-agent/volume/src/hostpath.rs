@@ -71,7 +71,8 @@ pub(super) async fn prepare(request: &Request<'_>, source: &HostPathVolumeSource
 /// Returns the place of a host path on this node. Records an event if the pod's author may not expect that place.
 pub(super) async fn place(request: &Request<'_>, named: &str, create: Create) -> Result<PathBuf, Error> {
     let context = request.context;
-    let (paths, rootless) = (context.config.paths.clone(), context.config.rootless);
+    let paths = context.config.paths.clone();
+    let rootless = context.config.rootless;
     let place = move |path: &Path| Ok(paths.place(path, create, rootless)?);
     let placed = request.on_host_path(named.as_ref(), place).await?;
     if let Some(notice) = placed.notice {

@@ -96,7 +96,8 @@ impl IdRanges {
 fn parse(map: &str) -> Vec<Range<u64>> {
     let range = |line: &str| {
         let mut numbers = line.split_whitespace().map(|word| word.parse::<u64>().ok());
-        let (first, count) = (numbers.next()??, numbers.nth(1)??);
+        let first = numbers.next()??;
+        let count = numbers.nth(1)??;
         Some(first..first + count)
     };
     map.lines().filter_map(range).collect()

@@ -39,11 +39,13 @@ impl Plugin for ImageVolume {
             false => Some(pull(request).await?),
         };
         let dir = request.dirs.data.join("image-volumes").join(&request.volume.name);
-        let (target, userxattr) = (path.clone(), request.context.config.rootless);
+        let target = path.clone();
+        let userxattr = request.context.config.rootless;
         let mount = move || {
             if let Some(image) = image {
                 // overlayfs needs two directories, and an image may have one layer. The upper one stays empty.
-                let (upper, work) = (dir.join("upper"), dir.join("work"));
+                let upper = dir.join("upper");
+                let work = dir.join("work");
                 fs::create_dir_all(&upper)
                     .and_then(|()| fs::create_dir_all(&work))
                     .and_then(|()| {

@@ -105,13 +105,16 @@ impl Mounted {
         slot: &str,
     ) -> Result<Vec<Part>, BindError> {
         let failed = |source| BindError::Share(wanted.name.clone(), source);
-        let (mut top, mut sub) = (self.path(&wanted.name)?.to_owned(), sub.to_owned());
+        let mut top = self.path(&wanted.name)?.to_owned();
+        let mut sub = sub.to_owned();
         if is_above_kubelet_paths(&top) {
             let named: PathBuf = top.join(format!("./{sub}")).components().collect();
             if let Some((dir, rest)) = self.paths.split_kubelet_path(&named) {
-                (top, sub) = (dir, rest.to_string_lossy().into_owned());
+                top = dir;
+                sub = rest.to_string_lossy().into_owned();
             } else if is_above_kubelet_paths(&named) {
-                (top, sub) = (named, String::new());
+                top = named;
+                sub = String::new();
             }
         }
         let propagation = match Propagation::of(wanted) {

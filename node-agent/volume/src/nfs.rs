@@ -97,7 +97,8 @@ pub(super) async fn mount(
     if request.context.config.rootless {
         return Err(NfsError::Rootless.into());
     }
-    let (export, path) = (export(source)?, request.scratch_dir());
+    let export = export(source)?;
+    let path = request.scratch_dir();
     let read_only =
         read_only || source.read_only == Some(true) || options.split(',').any(|option| option == "ro");
     if !make_mount_point(request).await? {
@@ -264,7 +265,8 @@ mod tests {
     #[test]
     fn a_server_is_one_host_and_a_path_stays_text() {
         let of = |server: &str| {
-            let (server, path) = (server.into(), "/a b,rw".into());
+            let server = server.into();
+            let path = "/a b,rw".into();
             export(&NFSVolumeSource {
                 server,
                 path,

@@ -137,7 +137,8 @@ impl Objects {
 
     /// Returns the data of an object, or `None` if it does not exist.
     pub(super) async fn get(&self, source: Source, freshness: Freshness) -> Result<Option<Arc<Data>>, Error> {
-        let (asked_at, next_tick) = (Instant::now(), self.next_tick());
+        let asked_at = Instant::now();
+        let next_tick = self.next_tick();
         let content = self.entry(&source);
         let mut content = content.lock().await;
         if let Some(known) = &mut *content {
@@ -249,7 +250,8 @@ mod tests {
         let tasks = Tasks::default();
         let objects = Objects::start(Client::new(server, ""), &tasks);
         let get = async |name: &str, freshness| {
-            let (namespace, name) = ("a".into(), name.into());
+            let namespace = "a".into();
+            let name = name.into();
             let data = objects
                 .get(Source::ConfigMap { namespace, name }, freshness)
                 .await;
@@ -295,7 +297,8 @@ mod tests {
         let tasks = Tasks::default();
         let objects = Objects::start(Client::new(server, ""), &tasks);
         let get = async |namespace: &str, name: usize| {
-            let (namespace, name) = (namespace.into(), name.to_string());
+            let namespace = namespace.into();
+            let name = name.to_string();
             let source = Source::Secret { namespace, name };
             assert!(objects.get(source, Freshness::Latest).await.unwrap().is_some());
         };

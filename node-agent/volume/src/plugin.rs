@@ -45,7 +45,8 @@ impl Request<'_> {
 
     /// Saves the volume's record. A plugin that needs a `handle` for its teardown saves it before the step that is to be undone.
     pub async fn save_record(&self, plugin: &dyn Plugin, handle: Option<&str>) -> Result<(), Error> {
-        let (dir, name) = (self.dirs.data.clone(), self.volume.name.clone());
+        let dir = self.dirs.data.clone();
+        let name = self.volume.name.clone();
         let mut record = Record::new(plugin.name(), handle);
         record.namespace = skiff_pod_spec::pod::namespace(self.pod).to_owned();
         self.on_pod_dir(move || record.save(&dir, &name)).await

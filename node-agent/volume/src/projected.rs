@@ -49,7 +49,8 @@ impl Plugin for Projected {
             .run_until_cancelled(files)
             .await
             .ok_or(Error::PodEnded)??;
-        let (dir, group) = (path.clone(), fs_group(request.pod));
+        let dir = path.clone();
+        let group = fs_group(request.pod);
         let is_secret = payload::is_secret(request.volume);
         let write = move || {
             fs::create_dir_all(&dir).map_err(Error::io("create", &dir))?;
@@ -124,7 +125,8 @@ async fn update(context: &Context, pod: &Pod, freshness: Freshness) {
         let path = dirs.data.join(SCRATCH).join(&volume.name);
         match payload::collect(context, pod, volume, freshness).await {
             Ok(files) => {
-                let (dir, group) = (path.clone(), fs_group(pod));
+                let dir = path.clone();
+                let group = fs_group(pod);
                 // The write runs in the pod's lane, because two writes at once would delete each other's directory.
                 if let Err(error) = on_path(&dirs.data, move || atomic::write(&dir, &files, group)).await {
                     warn!(?path, %error, "failed to update a volume");

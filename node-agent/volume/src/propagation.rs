@@ -107,7 +107,8 @@ pub(crate) async fn confine(request: &Request<'_>, path: PathBuf) -> Result<Path
     if !request.is_bidirectional() {
         return Ok(path);
     }
-    let (dir, name) = (holders(&request.dirs.data), format!("_{}", request.volume.name));
+    let dir = holders(&request.dirs.data);
+    let name = format!("_{}", request.volume.name);
     let leaf = if path == request.scratch_dir() {
         SCRATCH_DIR
     } else {

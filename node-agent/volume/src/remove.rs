@@ -181,7 +181,8 @@ pub(super) mod tests {
     /// A directory with `host/file`, where `host` is bound at `target`.
     fn bound_at(target: &str) -> tempfile::TempDir {
         let dir = tempfile::tempdir().unwrap();
-        let (host, target) = (dir.path().join("host"), dir.path().join(target));
+        let host = dir.path().join("host");
+        let target = dir.path().join(target);
         fs::create_dir(&host).unwrap();
         fs::write(host.join("file"), "data").unwrap();
         fs::create_dir_all(&target).unwrap();

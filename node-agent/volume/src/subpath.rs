@@ -105,7 +105,8 @@ mod tests {
             return;
         }
         let dir = tempfile::tempdir().expect("temporary directory");
-        let (file, at) = (dir.path().join("file"), dir.path().join("at"));
+        let file = dir.path().join("file");
+        let at = dir.path().join("at");
         fs::write(&file, "data").expect("write");
         bind(dir.path(), "file", &at).expect("bound");
         assert!(unable_to_unmount(|| bind(dir.path(), "file", &at)).is_err());
@@ -135,7 +136,8 @@ mod tests {
             return;
         }
         let dir = tempfile::tempdir().unwrap();
-        let (volume, at) = (dir.path().join("volume"), dir.path().join("at"));
+        let volume = dir.path().join("volume");
+        let at = dir.path().join("at");
         fs::create_dir_all(volume.join("a")).unwrap();
         fs::write(volume.join("a/file"), "data").unwrap();
         std::os::unix::fs::symlink(volume.join("a"), volume.join("absolute")).unwrap();

@@ -37,7 +37,8 @@ mod tests {
 
     #[test]
     fn a_token_is_replaced_when_either_clock_says_so() {
-        let (issued, requested_at) = (Timestamp::UNIX_EPOCH, Instant::now());
+        let issued = Timestamp::UNIX_EPOCH;
+        let requested_at = Instant::now();
         let minutes = SignedDuration::from_mins;
         for (lifetime, wall, elapsed, expected) in [
             (60, 47, 47, true),

@@ -52,7 +52,8 @@ mod tests {
     #[test]
     fn bundles_are_merged_without_duplicates_and_comments() {
         let block = |data: &str| format!("-----BEGIN CERTIFICATE-----\n{data}\n-----END CERTIFICATE-----\n");
-        let (a, b) = (block("YQ=="), block("Yg=="));
+        let a = block("YQ==");
+        let b = block("Yg==");
         let merged = merge([format!("comment\n{b}{a}").as_str(), &b].into_iter());
         assert_eq!(merged.replace("\n\n", "\n"), a + &b);
     }

@@ -109,7 +109,8 @@ fn limits(dirs: &PodDirs, pod: &Pod) -> Vec<Limit> {
         })
     });
     let mut all: Vec<Limit> = volumes.collect();
-    let (mut running, mut init) = (0_i64, 0);
+    let mut running = 0_i64;
+    let mut init = 0;
     for (kind, container) in pod::containers(pod) {
         let limits = container.resources.and_then(|resources| resources.limits);
         let Some(limit) = limits.and_then(|mut all| all.remove("ephemeral-storage")) else {
@@ -169,7 +170,8 @@ impl Usage {
     /// Measures the contents of a directory. Hard links count once; unreadable files and mounts below it not at all. Blocks.
     pub(crate) fn of_tree(dir: &Path) -> io::Result<Self> {
         let root = Entry::root(dir)?;
-        let (mut usage, mut linked) = (Self::default(), HashSet::new());
+        let mut usage = Self::default();
+        let mut linked = HashSet::new();
         for Entry { stat, .. } in walk(&root)?.flatten() {
             if stat.st_nlink == 1 || linked.insert(stat.st_ino) {
                 usage.bytes += u64::try_from(stat.st_blocks).unwrap_or(0) * 512;

@@ -236,7 +236,8 @@ impl Manager {
         self.stream.read_exact(&mut head)?;
         let number =
             |at: usize| u32::from_ne_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]) as usize;
-        let (body, fields) = (number(4), number(12));
+        let body = number(4);
+        let fields = number(12);
         let size = fields
             .checked_next_multiple_of(8)
             .and_then(|f| f.checked_add(body));

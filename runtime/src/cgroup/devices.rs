@@ -63,7 +63,8 @@ impl Cgroup {
             let opened = files::open(&path, OFlags::WRONLY).map(fs::File::from);
             opened.context(|| format!("open {path:?}"))
         };
-        let (allow, deny) = (open("devices.allow")?, open("devices.deny")?);
+        let allow = open("devices.allow")?;
+        let deny = open("devices.deny")?;
         for rule in rules.iter().cloned().chain(default_rules()) {
             let Some(text) = v1_rule(&rule) else { continue };
             let (mut file, name) = if rule.allow() {
@@ -141,7 +142,9 @@ fn v1_rule(rule: &LinuxDeviceCgroup) -> Option<String> {
         LinuxDeviceType::P => return None,
         kind => kind,
     };
-    let (major, minor, letters) = (number(rule.major()), number(rule.minor()), access(rule));
+    let major = number(rule.major());
+    let minor = number(rule.minor());
+    let letters = access(rule);
     (!letters.is_empty()).then(|| format!("{} {major}:{minor} {letters}", kind.as_str()))
 }
 
@@ -323,7 +326,8 @@ mod tests {
         let mut at = 0;
         loop {
             let i = program[at];
-            let (to, from) = ((i.registers & 15) as usize, (i.registers >> 4) as usize);
+            let to = (i.registers & 15) as usize;
+            let from = (i.registers >> 4) as usize;
             let jump = match i.code {
                 LOAD_WORD => {
                     assert_eq!(from, usize::from(SCRATCH));

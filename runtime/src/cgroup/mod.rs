@@ -503,7 +503,8 @@ impl Cgroup {
                 "bad sub cgroup path: {path} is not a sub cgroup path"
             )));
         }
-        let (mut below, mut known) = (self.clone(), false);
+        let mut below = self.clone();
+        let mut known = false;
         for (controller, dir) in &mut below.directories {
             let chosen = controllers.is_none_or(|all| {
                 all.split(',')

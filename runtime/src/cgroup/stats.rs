@@ -34,7 +34,9 @@ impl Cgroup {
                 .unwrap_or(Path::new("/nonexistent"))
                 .to_owned()
         };
-        let (cpuacct, cpu, memory) = (dir("cpuacct"), dir("cpu"), dir("memory"));
+        let cpuacct = dir("cpuacct");
+        let cpu = dir("cpu");
+        let memory = dir("memory");
         let ticks = table(&cpuacct.join("cpuacct.stat"));
         let nanoseconds = |key: &str| ticks.get(key).copied().unwrap_or(0) * (1_000_000_000 / TICKS);
         let throttling = table(&cpu.join("cpu.stat"));
@@ -87,10 +89,8 @@ impl Cgroup {
         let dir = &self.directories[0].1;
         let cpu = table(&dir.join("cpu.stat"));
         let nanoseconds = |key: &str| cpu.get(key).copied().unwrap_or(0) * 1000;
-        let (usage, limit) = (
-            number(&dir.join("memory.current")),
-            limit(&dir.join("memory.max")),
-        );
+        let usage = number(&dir.join("memory.current"));
+        let limit = limit(&dir.join("memory.max"));
         let swap_limit = self::limit(&dir.join("memory.swap.max"));
         let raw = table(&dir.join("memory.stat"));
         let events = table(&dir.join("memory.events"));
@@ -201,7 +201,8 @@ fn blkio_table(path: &Path) -> Vec<Value> {
         .filter_map(|line| {
             let mut words = line.split_whitespace();
             let (major, minor) = device(words.next()?)?;
-            let (op, value) = (words.next()?, words.next()?.parse::<u64>().ok()?);
+            let op = words.next()?;
+            let value = words.next()?.parse::<u64>().ok()?;
             Some(compact(
                 json!({"major": major, "minor": minor, "op": op, "value": value}),
             ))

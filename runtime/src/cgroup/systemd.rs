@@ -46,7 +46,8 @@ impl Cgroup {
         annotations: Option<&HashMap<String, String>>,
     ) -> io::Result<Self> {
         let top = Path::new(TOP);
-        let (is_v2, system) = (top.join("cgroup.controllers").exists(), uses_system_manager());
+        let is_v2 = top.join("cgroup.controllers").exists();
+        let system = uses_system_manager();
         // A user's manager has no controllers of v1.
         if !runs() || !(is_v2 || system) {
             return Err(invalid(

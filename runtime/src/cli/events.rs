@@ -55,7 +55,8 @@ pub(super) fn events(store: &Store, args: &args::Events) -> io::Result<i32> {
             done => done?,
         };
         let told = |at: usize| polled.get(at).is_some_and(|p| !p.revents().is_empty());
-        let (ended, killed) = (told(0), told(1));
+        let ended = told(0);
+        let killed = told(1);
         if killed && oom.as_mut().is_some_and(|oom| oom.happened()) {
             print("oom", &args.id, None)?;
         }

@@ -138,7 +138,8 @@ fn reap(child: &Child) -> Option<WaitStatus> {
 /// Copies stdin to the terminal, and the terminal's output to stdout. Each direction has a thread, because either may block, possibly
 /// on the other. Returns the output thread, which ends once `child` has exited and the terminal is drained.
 fn connect(console: &OwnedFd, child: &Child) -> io::Result<JoinHandle<()>> {
-    let (keys, screen) = (console.try_clone()?, console.try_clone()?);
+    let keys = console.try_clone()?;
+    let screen = console.try_clone()?;
     let child = child.pidfd.try_clone()?;
     thread::Builder::new().spawn(move || while copy(io::stdin(), &keys) {})?;
     thread::Builder::new().spawn(move || {

@@ -85,7 +85,8 @@ fn rootless_mount() -> io::Result<OwnedFd> {
         nix::sched::unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;
         read_only_mount(&path)
     })?;
-    let (own, mounted) = (rustix::fs::stat(OWN_BINARY)?, rustix::fs::fstat(&mount)?);
+    let own = rustix::fs::stat(OWN_BINARY)?;
+    let mounted = rustix::fs::fstat(&mount)?;
     if (own.st_dev, own.st_ino) != (mounted.st_dev, mounted.st_ino) {
         return Err(io::Error::other(format!("{path:?} has been replaced")));
     }

@@ -73,7 +73,8 @@ pub(super) fn list(store: &Store, args: &List) -> io::Result<i32> {
     let columns = ["ID", "PID", "STATUS", "BUNDLE", "CREATED", "OWNER"];
     let mut rows = vec![columns.map(str::to_owned)];
     rows.extend(all.into_iter().map(|one| {
-        let (pid, status) = (one.pid.to_string(), one.status.to_owned());
+        let pid = one.pid.to_string();
+        let status = one.status.to_owned();
         let bundle = one.bundle.to_string_lossy().into_owned();
         [one.id, pid, status, bundle, one.created, one.owner]
     }));

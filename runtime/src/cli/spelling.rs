@@ -318,7 +318,8 @@ impl<'de> Visitor<'de> for Target<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<(), A::Error> {
-        let (mut items, mut item) = (Vec::new(), Value::Null);
+        let mut items = Vec::new();
+        let mut item = Value::Null;
         while seq.next_element_seed(Target(&mut item, self.1))?.is_some() {
             items.push(item.take());
         }

@@ -300,7 +300,8 @@ impl Setup<'_> {
 
     /// Performs the mounts, and creates the devices and the working directory.
     fn populate_root(&self, root: &mut Root<'_>) -> io::Result<()> {
-        let (plan, mounts) = (self.plan, self.mounts);
+        let plan = self.plan;
+        let mounts = self.mounts;
         let mut prepared = |at: usize| match plan.prepared_mounts.get(&at) {
             Some(Some(tree)) => tree.try_clone().map(Some),
             Some(None) => ask_for_mount(self.socket, at).map(Some),

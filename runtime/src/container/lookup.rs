@@ -159,7 +159,8 @@ mod tests {
     fn our_own_program_is_refused() {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
-        let (script, second) = (dir.path().join("script"), dir.path().join("second"));
+        let script = dir.path().join("script");
+        let second = dir.path().join("second");
         std::fs::write(&script, "#! \t/proc/self/exe x\n").unwrap();
         std::fs::write(&second, format!("#!{}\n", script.display())).unwrap();
         for path in [&script, &second] {

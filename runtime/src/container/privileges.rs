@@ -81,7 +81,8 @@ pub(super) fn user(user: &User, supplementary: Groups) -> io::Result<()> {
             format!("set additional groups {extra:?}")
         })?,
     }
-    let (uid, gid) = (Uid::from_raw(user.uid()), Gid::from_raw(user.gid()));
+    let uid = Uid::from_raw(user.uid());
+    let gid = Gid::from_raw(user.gid());
     set_thread_res_gid(gid, gid, gid).context(|| format!("set group id {}", user.gid()))?;
     rustix::thread::set_keep_capabilities(true).context(|| "keep capabilities".into())?;
     set_thread_res_uid(uid, uid, uid).context(|| format!("set user id {}", user.uid()))?;

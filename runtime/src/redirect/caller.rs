@@ -68,8 +68,10 @@ impl Caller {
         new: &OwnedFd,
         search: &mut Search,
     ) -> io::Result<Vec<RawFd>> {
-        let (mut numbers, mut others) = (Vec::new(), Vec::new());
-        let (size, began) = (status(self.thread, "FDSize:")?, Instant::now());
+        let mut numbers = Vec::new();
+        let mut others = Vec::new();
+        let size = status(self.thread, "FDSize:")?;
+        let began = Instant::now();
         let is_large = size > Search::FIRST;
         let is_partial = is_large && search.next_full.is_some_and(|next| began < next);
         let candidates = if is_partial {

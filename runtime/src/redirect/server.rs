@@ -82,7 +82,8 @@ pub(super) fn serve(
 impl Server<'_> {
     /// Replaces the socket of a call if it is in the wrong namespace.
     fn place(&mut self, call: &Call<'_>, to: SocketAddr) -> io::Result<()> {
-        let (fd, ip) = (call.args[0] as RawFd, to.ip());
+        let fd = call.args[0] as RawFd;
+        let ip = to.ip();
         let connects = call.number == libc::SYS_connect;
         let is_for_cluster = self.routes.is_cluster(ip);
         // Datagrams to other addresses leave as a pod's do, so that a resolver can await several servers on one socket.

@@ -151,7 +151,8 @@ impl Root<'_> {
                             Mode::empty(),
                         )?;
                         let link = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&node));
-                        let (uid, gid) = (rustix::fs::Uid::from_raw(uid), rustix::fs::Gid::from_raw(gid));
+                        let uid = rustix::fs::Uid::from_raw(uid);
+                        let gid = rustix::fs::Gid::from_raw(gid);
                         rustix::fs::chown(&link, Some(uid), Some(gid))?;
                     }
                     return Ok(());

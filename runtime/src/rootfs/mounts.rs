@@ -182,7 +182,8 @@ impl Root<'_> {
     /// Gives a mounted file system its SELinux label where it is not an option of the mount.
     fn label(&mut self, destination: &Path, label: &str) -> io::Result<()> {
         let mounted = open_in_root(self.fd.as_fd(), destination, OFlags::PATH, Mode::empty())?;
-        let (name, value) = ("security.selinux", label.as_bytes());
+        let name = "security.selinux";
+        let value = label.as_bytes();
         match rustix::fs::setxattr(fd_path(&mounted), name, value, XattrFlags::empty()) {
             // The file system was created with the namespace, and belongs to the namespace's creator.
             Err(e @ (rustix::io::Errno::PERM | rustix::io::Errno::ACCESS)) => {

@@ -26,7 +26,8 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
         needed: vec![false; filter.len()],
     };
     // No architecture has number 0, so it reaches every architecture comparison and stands for all unlisted ones.
-    let (mut architectures, mut others) = (Vec::new(), Vec::new());
+    let mut architectures = Vec::new();
+    let mut others = Vec::new();
     for &number in &numbers {
         others.push(filter.answer(0, number, |asked| architectures.push(asked))?);
     }
@@ -94,7 +95,9 @@ impl Filter<'_> {
 
     /// Evaluates a call until its arguments matter. Calls `asked` with each architecture that it is compared with.
     fn answer(&self, architecture: u32, number: u32, mut asked: impl FnMut(u32)) -> Option<Verdict> {
-        let (mut at, mut loaded, mut is_architecture) = (0, 0, false);
+        let mut at = 0;
+        let mut loaded = 0;
+        let mut is_architecture = false;
         loop {
             let i = self.filter.get(at)?;
             at += 1;
@@ -280,7 +283,8 @@ mod tests {
                     for argument in [0, 1, 2, 8, 17, 21522, 0x7e02_0000, 0x1000_0000, u32::MAX] {
                         for high in [0, 1, u32::MAX] {
                             let mut data = [argument; 16];
-                            (data[0], data[1]) = (number, architecture);
+                            data[0] = number;
+                            data[1] = architecture;
                             // The upper halves of the arguments.
                             (5..16).step_by(2).for_each(|at| data[at] = high);
                             let call =
@@ -300,7 +304,10 @@ mod tests {
         let filter = compact(&whole(&default_seccomp()).unwrap()).unwrap();
         let allows = |architecture, number, family, high| {
             let mut data = [0; 16];
-            (data[0], data[1], data[4], data[5]) = (number, architecture, family, high);
+            data[0] = number;
+            data[1] = architecture;
+            data[4] = family;
+            data[5] = high;
             run(&filter, &data) == Some(ALLOW)
         };
         // The numbers are those of socket(2) on x86-64, x32 and x86.
@@ -320,7 +327,8 @@ mod tests {
         let filter = compact(&whole(&profile).unwrap()).unwrap();
         let verdict = |number: u32| {
             let mut data = [0; 16];
-            (data[0], data[1]) = (number, ARM);
+            data[0] = number;
+            data[1] = ARM;
             run(&filter, &data)
         };
         // The calls are arm_fadvise64_64, sync_file_range2, breakpoint, cacheflush and set_tls.

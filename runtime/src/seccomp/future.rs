@@ -119,17 +119,16 @@ mod tests {
     /// Interprets the prologue for a call; `None` if it continues to the filter.
     fn run(program: &[Instruction], arch: u32, number: u32) -> Option<u32> {
         let mut data = [0; 16];
-        (data[0], data[1]) = (number, arch);
+        data[0] = number;
+        data[1] = arch;
         super::super::program::run(program, &data)
     }
 
     #[test]
     fn calls_behind_the_last_one_are_not_there() {
-        let (x86_64, x86, x32) = (
-            Arch::ScmpArchX86_64 as u32,
-            Arch::ScmpArchX86 as u32,
-            Arch::ScmpArchX32 as u32,
-        );
+        let x86_64 = Arch::ScmpArchX86_64 as u32;
+        let x86 = Arch::ScmpArchX86 as u32;
+        let x32 = Arch::ScmpArchX32 as u32;
         let refused = Some(RETURN_ERRNO | libc::ENOSYS as u32);
         for with_x32 in [false, true] {
             let mut last = vec![(x86_64, 300), (x86, 400)];

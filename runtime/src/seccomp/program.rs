@@ -67,7 +67,8 @@ pub fn from_bytes(bytes: &[u8]) -> Vec<Instruction> {
         .0
         .iter()
         .map(|&[a, b, if_true, if_false, c, d, e, f]| {
-            let (code, value) = (u16::from_ne_bytes([a, b]), u32::from_ne_bytes([c, d, e, f]));
+            let code = u16::from_ne_bytes([a, b]);
+            let value = u32::from_ne_bytes([c, d, e, f]);
             Instruction::branch(code, value, if_true, if_false)
         });
     instructions.collect()
@@ -77,7 +78,8 @@ pub fn from_bytes(bytes: &[u8]) -> Vec<Instruction> {
 /// verdict.
 #[cfg(test)]
 pub fn run(program: &[Instruction], data: &[u32; 16]) -> Option<u32> {
-    let (mut at, mut loaded) = (0, 0);
+    let mut at = 0;
+    let mut loaded = 0;
     while let Some(&i) = program.get(at) {
         at += 1;
         match i.code {

@@ -169,7 +169,8 @@ impl Task {
             self.sinks.push(Sink::new(write, channel, token)?);
             fds.push(read);
         }
-        (kinds.stdout, kinds.stderr) = (true, true);
+        kinds.stdout = true;
+        kinds.stderr = true;
         Ok((kinds, fds))
     }
 

@@ -60,7 +60,8 @@ pub fn watch_as(
     // SAFETY: `number` is open, or the copy would have got it, and no other thread can close it.
     let taken = unsafe { BorrowedFd::borrow_raw(number) };
     let flags = rustix::io::fcntl_getfd(taken)?;
-    let (saved, epoll) = (taken.try_clone_to_owned()?, epoll.try_clone_to_owned()?);
+    let saved = taken.try_clone_to_owned()?;
+    let epoll = epoll.try_clone_to_owned()?;
     // SAFETY: the owner of `number` cannot run before it has its file back.
     check(unsafe { libc::dup2(copy.as_raw_fd(), number) })?;
     let done = control(epoll.as_raw_fd());

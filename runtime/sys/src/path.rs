@@ -94,7 +94,8 @@ pub fn make_in_root(root: BorrowedFd<'_>, path: &Path, kind: Kind) -> io::Result
         if !left.is_empty() || links > 0 {
             match open_in_root(root, &next, OFlags::PATH, Mode::empty()) {
                 Ok(found) => {
-                    (done, parent) = (next, Some(found));
+                    done = next;
+                    parent = Some(found);
                     continue;
                 }
                 Err(e) if e.kind() == io::ErrorKind::NotFound => (),

@@ -379,7 +379,8 @@ pub fn reset_signals() {
     // glibc's posix_spawn leaves signals 32 and 33 ignored, and its sigaction refuses to change them.
     for signal in 32..=64 {
         // The kernel's `struct sigaction` starts with the handler, and all-zero is the default action.
-        let (mut action, default) = ([0_usize; 5], [0_usize; 5]);
+        let mut action = [0_usize; 5];
+        let default = [0_usize; 5];
         let set_size = size_of::<u64>();
         // SAFETY: both arrays are live and at least as large as the kernel's structure; the other pointer may be null.
         unsafe {

@@ -28,7 +28,8 @@ pub(crate) fn get<const N: usize>(
     level: c_int,
     name: c_int,
 ) -> io::Result<([u8; N], socklen_t)> {
-    let (mut value, mut length) = ([0; N], N as socklen_t);
+    let mut value = [0; N];
+    let mut length = N as socklen_t;
     // SAFETY: for the options that this crate reads, the kernel writes at most `length` bytes, which live through the call.
     check(unsafe {
         getsockopt(

@@ -47,7 +47,8 @@ fn edit_arguments(edit: impl FnOnce(&mut [u8])) -> io::Result<()> {
 /// Fields 48 and 49. Source: proc_pid_stat(5).
 fn argument_range(stat: &str) -> Option<(usize, usize)> {
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(45);
-    let (start, end) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+    let start = fields.next()?.parse().ok()?;
+    let end = fields.next()?.parse().ok()?;
     (0 < start && start < end).then_some((start, end))
 }
 

@@ -278,7 +278,8 @@ fn newer_state(world: &World) -> Outcome {
 fn older_state(world: &World) -> Outcome {
     let path = bundle(world, &["sleep", "1000"], |_| ())?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "older"]))?;
-    let (before, group) = (state(world, "older")?, group_of(world, "older")?);
+    let before = state(world, "older")?;
+    let group = group_of(world, "older")?;
     // The fields of 0.1.0 with the values of this container.
     let golden: Value = serde_json::from_str(include_str!("../golden/v1/oci/cgroup-v1/example/state.json"))?;
     let file = world.dir.path().join("state/older/state.json");

@@ -154,7 +154,8 @@ fn exchanged_program(world: &World) -> Outcome {
         }
     };
     let (path, root) = writable(world, &program, libraries)?;
-    let (entry, hostile) = (root.join("busybox"), root.join("hostile"));
+    let entry = root.join("busybox");
+    let hostile = root.join("hostile");
     fs::copy("/bin/busybox", &entry)?;
     fs::write(&hostile, "#!/proc/self/exe __hold\n")?;
     fs::set_permissions(&hostile, fs::Permissions::from_mode(0o755))?;
@@ -444,7 +445,8 @@ fn swapped_copies(world: &World) -> Outcome {
             json!({"destination": "/volume", "type": "tmpfs", "source": "tmpfs", "options": options}),
         );
     })?;
-    let (there, link) = (root.join("volume/there"), root.join("link"));
+    let there = root.join("volume/there");
+    let link = root.join("link");
     for (directory, text) in [(&outside, "secret"), (&there, "")] {
         fs::create_dir_all(directory)?;
         (0..300).try_for_each(|number| fs::write(directory.join(number.to_string()), text))?;

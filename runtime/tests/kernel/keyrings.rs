@@ -57,7 +57,8 @@ fn roots(world: &World) -> Outcome {
         return Ok(Some(reason));
     }
     let path = bundle(world, &[], |config| configure(world, config, "<STDIN>"))?;
-    let (mut running, mut serials) = (Vec::new(), Vec::new());
+    let mut running = Vec::new();
+    let mut serials = Vec::new();
     for root in ["first", "second"] {
         let oci = |args: &[&str]| {
             let mut command = world.oci(&["--root"]);
@@ -88,7 +89,8 @@ fn pods(world: &World) -> Outcome {
         return Ok(Some(reason));
     }
     let spawner = Spawner::start()?;
-    let (mut pods, mut serials) = (Vec::new(), Vec::new());
+    let mut pods = Vec::new();
+    let mut serials = Vec::new();
     for name in ["one", "two"] {
         let mut sandbox = world.sandbox();
         sandbox.dir.set_file_name(name);

@@ -116,7 +116,9 @@ fn run(args: &[OsString]) -> ExitCode {
     let mark = format!("skiff-test-{}", std::process::id());
     let before = leftovers(&mark);
     let deadline = std::env::var("SKIFF_TEST_DEADLINE").unwrap_or_else(|_| DEADLINE.into());
-    let (mut passed, mut skipped, mut failed) = (0, 0, Vec::new());
+    let mut passed = 0;
+    let mut skipped = 0;
+    let mut failed = Vec::new();
     for (mode, _) in runs {
         let as_other = mode == "rootless" && root;
         let Some(user) = (if as_other {

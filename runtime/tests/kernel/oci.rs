@@ -67,10 +67,8 @@ pub fn output(command: &mut Command) -> anyhow::Result<Output> {
 /// Runs a command that must succeed; returns its output.
 pub fn ok(command: &mut Command) -> anyhow::Result<String> {
     let output = output(command)?;
-    let (out, err) = (
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr),
-    );
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),
         "{command:?}: {}\n{out}{err}",

@@ -107,10 +107,8 @@ fn ambient(world: &World) -> Outcome {
         sets["ambient"] = json!(["CAP_KILL", "CAP_CHOWN"]);
     })?;
     let done = output(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
-    let (out, told) = (
-        String::from_utf8_lossy(&done.stdout),
-        String::from_utf8_lossy(&done.stderr),
-    );
+    let out = String::from_utf8_lossy(&done.stdout);
+    let told = String::from_utf8_lossy(&done.stderr);
     ensure!(out == "CapAmb:\t0000000000000020\n", "{out}{told}");
     ensure!(
         told.contains("can't raise ambient capability CAP_CHOWN: "),

@@ -51,7 +51,8 @@ impl World {
     /// A new overlay root over [`World::layer`].
     pub fn overlay(&self, name: &str) -> RootFs {
         let base = self.dir.path().join("overlay").join(name);
-        let (upper, work) = (base.join("upper"), base.join("work"));
+        let upper = base.join("upper");
+        let work = base.join("work");
         fs::create_dir_all(&upper).expect("an upper directory");
         fs::create_dir_all(&work).expect("a work directory");
         RootFs::Overlay {

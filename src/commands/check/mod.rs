@@ -208,7 +208,8 @@ fn nftables() -> Finding {
             "all Service traffic takes the userspace proxy",
         ),
     ];
-    let (mut problems, mut modules) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut modules = Vec::new();
     for (feature, needed, consequence) in features {
         if let Err(reason) = skiff_node_agent::check_nftables(feature) {
             problems.push(format!("{consequence} ({reason})"));
@@ -266,7 +267,8 @@ fn id_ranges() -> Finding {
     let user = login();
     let without = "pods run with a single user id: images that switch users will fail";
     let is_installed = |name: &&str| !crate::paths::find_programs(name).is_empty();
-    let (mut problems, mut remedies) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut remedies = Vec::new();
     if !["newuidmap", "newgidmap"].iter().all(is_installed) {
         let distribution = Distribution::detect();
         problems.push("newuidmap is not installed".to_owned());

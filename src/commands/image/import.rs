@@ -29,7 +29,9 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
     let replaced_before = count_replaced()?;
     let progress = Progress::default();
     let read = {
-        let (store, name, progress) = (target.store.clone(), name.clone(), progress.clone());
+        let store = target.store.clone();
+        let name = name.clone();
+        let progress = progress.clone();
         move || -> Result<(Archive, Option<Import>)> {
             // The default is /var/tmp, because /tmp is often in memory.
             let tmp = std::env::var_os("TMPDIR").unwrap_or("/var/tmp".into());

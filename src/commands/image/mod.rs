@@ -63,7 +63,8 @@ pub fn run(choice: &Choice, args: &ImageArgs, given: &Given) -> Result<()> {
                 .settings
                 .node;
             let store = open_store(paths, &node)?;
-            let (no_secrets, progress) = (Keyring::default(), Progress::default());
+            let no_secrets = Keyring::default();
+            let progress = Progress::default();
             let pull = store.pull_with(reference, &no_secrets, &progress);
             let image = executor::runtime()?.block_on(progress::show("pulling", &progress, pull))?;
             say!("pulled {} ({})", reference, image.id);

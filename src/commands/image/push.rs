@@ -35,7 +35,8 @@ fn number(response: &Response<Body>, header: &str) -> Option<u64> {
 /// Sends the missing blobs, then the manifests, and the names last.
 pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Result<Pushed> {
     let first = upload.names.first().context("the image has no name")?;
-    let (blobs, mut missing) = (format!("{REGISTRY}/{}/blobs", repository(first)), Vec::new());
+    let blobs = format!("{REGISTRY}/{}/blobs", repository(first));
+    let mut missing = Vec::new();
     for (digest, file) in &upload.blobs {
         // A refused HEAD has no message, so the upload reports the reason.
         let found = remote

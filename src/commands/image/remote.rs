@@ -53,7 +53,8 @@ impl Remote {
 
     fn new(mut config: Config) -> Result<Self> {
         // The read timeout is off because the server answers an upload only at its end.
-        (config.read_timeout, config.default_retry) = (None, false);
+        config.read_timeout = None;
+        config.default_retry = false;
         Ok(Self {
             client: config.clone().try_into()?,
             config,

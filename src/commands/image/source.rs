@@ -45,7 +45,8 @@ impl Source {
             if !output[0].revents().contains(PollFlags::IN) {
                 bail!("`{} save` wrote nothing ({})", engine.program(), child.wait()?);
             }
-            (source.stream, source.engine) = (Some(pipe.into()), Some(child));
+            source.stream = Some(pipe.into());
+            source.engine = Some(child);
             source.name = path.to_str().filter(|name| !is_id(name)).map(str::to_owned);
         } else if path == Path::new("-") {
             ensure!(

@@ -55,7 +55,8 @@ impl Scope<'_> {
     }
 
     pub fn with_target(&self, act: impl AsyncFnOnce(&Target) -> Result<()>) -> Result<()> {
-        let (is_member, paths) = (self.is_member(), &self.choice.paths);
+        let is_member = self.is_member();
+        let paths = &self.choice.paths;
         // The store opens only in a process with a single thread, so the choice of the cluster has a runtime
         // of its own.
         let config = single_threaded(self.choose())?;

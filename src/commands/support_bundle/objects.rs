@@ -64,7 +64,8 @@ async fn list(client: &Client, plural: &str, field_selector: Option<String>) -> 
         ..ListParams::default()
     };
     let mut lines = String::new();
-    let (mut namespace, mut start) = (Value::Null, 0);
+    let mut namespace = Value::Null;
+    let mut start = 0;
     loop {
         let request = Request::new(format!("/api/v1/{plural}")).list(&params)?;
         let page: Value = timeout(REQUEST_TIMEOUT, client.request(request)).await??;
@@ -73,7 +74,8 @@ async fn list(client: &Client, plural: &str, field_selector: Option<String>) -> 
                 return Ok(lines + TRUNCATED);
             }
             if namespace != object["metadata"]["namespace"] {
-                (namespace, start) = (object["metadata"]["namespace"].clone(), lines.len());
+                namespace = object["metadata"]["namespace"].clone();
+                start = lines.len();
             }
             if namespace.is_null() || lines.len() - start < MAX_NAMESPACE_BYTES {
                 lines.push_str(&format!("{}\n", summary(plural, object)));

@@ -40,7 +40,8 @@ pub fn text(text: &str) -> String {
         secrets.extend(find(&*LOGINS, text).into_iter().filter_map(login));
     }
     secrets.sort_by_key(|secret| secret.start);
-    let (mut masked, mut done) = (String::new(), 0);
+    let mut masked = String::new();
+    let mut done = 0;
     for secret in secrets {
         if secret.start > done || masked.is_empty() {
             masked.extend([&text[done..secret.start], MASK]);

@@ -32,7 +32,8 @@ pub async fn take(api: &Connection, args: &ClaimArgs) -> Result<()> {
         async {
             let mut steps = Steps::default();
             loop {
-                let (status, placement) = (&claim.status, &claim.status.placement);
+                let status = &claim.status;
+                let placement = &claim.status.placement;
                 // A later order replaces this one, and its backup includes the same writes.
                 orders.extend(placement.backup.as_ref().map(|order| order.id));
                 if let Some(backup) = status
@@ -80,7 +81,8 @@ pub async fn verify(api: &Connection, args: &ClaimArgs) -> Result<()> {
         async {
             let mut steps = Steps::default();
             loop {
-                let (status, placement) = (&claim.status, &claim.status.placement);
+                let status = &claim.status;
+                let placement = &claim.status.placement;
                 orders.extend(placement.verify.as_ref().map(|order| order.id));
                 if let Some(verified) = placement
                     .verified

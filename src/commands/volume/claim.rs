@@ -166,7 +166,8 @@ impl Claim {
 
     /// Waits for the next version, or for two seconds. Returns the time that counts towards [`CONTROLLER_TIMEOUT`].
     pub async fn advance(&mut self, api: &Connection) -> Result<Duration> {
-        let (started, claims) = (Instant::now(), collection(self.namespace()));
+        let started = Instant::now();
+        let claims = collection(self.namespace());
         let watch = format!(
             "{claims}?watch=true&fieldSelector=metadata.name%3D{}&resourceVersion={}",
             self.name(),
@@ -181,7 +182,8 @@ impl Claim {
 
     /// Waits until the nodes have reported their copies after a restore. The controller limits that to two minutes.
     pub async fn await_survey(&mut self, api: &Connection) -> Result<()> {
-        let (mut steps, mut waited) = (Steps::default(), Duration::ZERO);
+        let mut steps = Steps::default();
+        let mut waited = Duration::ZERO;
         // If a command has many claims, this one may have been read long ago.
         self.reload(api).await?;
         while self.status.is_surveying {

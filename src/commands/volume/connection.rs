@@ -129,7 +129,8 @@ impl Connection {
         } else {
             serde_json::to_vec(body)?
         };
-        let (started, mut steps) = (Instant::now(), Steps::default());
+        let started = Instant::now();
+        let mut steps = Steps::default();
         loop {
             let (url, client) = self.server();
             let request = Request::builder()

@@ -91,7 +91,8 @@ pub async fn complete(api: &Connection, claim: &mut Claim) -> Result<()> {
 
 /// Shows the progress of a fill. Returns `None` when it is complete, or the reason why the claim stays empty.
 pub async fn wait(api: &Connection, claim: &mut Claim) -> Result<Option<String>> {
-    let (mut steps, mut waited) = (Steps::default(), Duration::ZERO);
+    let mut steps = Steps::default();
+    let mut waited = Duration::ZERO;
     while claim.annotation(STATUS).is_none() {
         let refusal = claim.event(api, "ProvisioningFailed", Timestamp::MIN).await;
         if waited > CONTROLLER_TIMEOUT {

@@ -24,7 +24,8 @@ pub async fn move_to(api: &Connection, args: &ClaimArgs, to: &str) -> Result<()>
     let to = &*api.node_name(to).await;
     let mut claim = Claim::find_bound(api, &args.claim).await?;
     let placement = &claim.status.placement;
-    let (epoch, handover) = (placement.epoch, placement.handover.clone());
+    let epoch = placement.epoch;
+    let handover = placement.handover.clone();
     if handover.is_none() && claim.status.owner == to {
         say!("{claim} is already on {to}");
         return Ok(());
@@ -72,7 +73,8 @@ pub async fn cancel(api: &Connection, args: &ClaimArgs) -> Result<()> {
 pub async fn fail_over(api: &Connection, args: &ClaimArgs, yes: bool) -> Result<()> {
     let mut claim = Claim::find_bound(api, &args.claim).await?;
     claim.await_survey(api).await?;
-    let (status, epoch) = (&claim.status, claim.status.placement.epoch);
+    let status = &claim.status;
+    let epoch = claim.status.placement.epoch;
     let is_new = status
         .placement
         .handover
@@ -167,7 +169,9 @@ pub async fn finish_failover(api: &Connection, claim: &mut Claim, epoch: u64) ->
 
 /// Shows the current handover until it ends. Returns how long it was seen to keep pods from running.
 async fn follow(api: &Connection, claim: &mut Claim) -> Result<Option<Duration>> {
-    let (mut steps, mut stopped, mut followed) = (Steps::default(), None, None);
+    let mut steps = Steps::default();
+    let mut stopped = None;
+    let mut followed = None;
     let started = Timestamp::now();
     while let Some(handover) = &claim.status.placement.handover
         && *followed.get_or_insert(handover.id) == handover.id

@@ -78,7 +78,8 @@ async fn run_on_claim(choice: &Choice, command: &ClaimCommand) -> Result<()> {
         ClaimCommand::Backups(args) => backups::list(&connect(&args.access).await?, args).await,
         ClaimCommand::Restore(args) => restore::restore(&connect(&args.source.access).await?, args).await,
         ClaimCommand::Recover(args) => {
-            let (api, mut args) = (connect(&args.access).await?, args.clone());
+            let api = connect(&args.access).await?;
+            let mut args = args.clone();
             args.on = api.optional_node_name(args.on.as_deref()).await;
             recover::run(&api, &args).await
         }

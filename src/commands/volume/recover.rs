@@ -35,14 +35,17 @@ pub async fn run(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
     if claims.is_empty() {
         say!("no claim has a volume that skiff stores");
     }
-    let (total, mut failed) = (claims.len(), 0);
+    let total = claims.len();
+    let mut failed = 0;
     let mut fail = |claim: &Claim, error: anyhow::Error| {
-        let (name, text) = (format!("{claim}: "), printable(&error_chain(&error)));
+        let name = format!("{claim}: ");
+        let text = printable(&error_chain(&error));
         // A refusal of the controller already names the claim.
         eprintln!("skiff: {name}{}", text.strip_prefix(&name).unwrap_or(&text));
         failed += 1;
     };
-    let (mut planned, mut ordered) = (Vec::new(), Vec::new());
+    let mut planned = Vec::new();
+    let mut ordered = Vec::new();
     let ask = async |mut claim: Claim| {
         let answers = ask_sources(api, &mut claim).await;
         (claim, answers)

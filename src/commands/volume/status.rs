@@ -157,7 +157,8 @@ impl Described {
     }
 
     fn row(&self) -> [String; 6] {
-        let (summary, now) = (&self.summary, Timestamp::now());
+        let summary = &self.summary;
+        let now = Timestamp::now();
         let state = match &summary.activity {
             Some(activity) => format!("{:?}", activity.step),
             None if summary.verdict == Some(State::Lost) => "Lost".into(),

@@ -79,7 +79,8 @@ async fn print_pods(client: &Client) -> Result<()> {
         .items;
     pods.sort_by_key(is_healthy);
     for pod in pods.iter().take(MAX_PODS) {
-        let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+        let namespace = pod.namespace().unwrap_or_default();
+        let name = pod.name_any();
         let api = Api::<Pod>::namespaced(client.clone(), &namespace);
         eprintln!("\n== pod {namespace}/{name}: {}", phase(pod));
         for container in containers(pod) {

@@ -123,7 +123,8 @@ mod tests {
     #[test]
     fn a_pasted_token_is_cleaned_in_flag_and_file() {
         let read = |text: &str| {
-            let (token, token_file) = (Some(text.to_owned()), None);
+            let token = Some(text.to_owned());
+            let token_file = None;
             JoinArgs {
                 join: None,
                 token,

@@ -29,7 +29,8 @@ fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Resul
     old.kubectl("create secret generic db --from-literal=password=hunter2")
         .ok()?;
     old.down().ok()?;
-    let (dir, config) = (old.home().join("backups"), old.home().join("config.yaml"));
+    let dir = old.home().join("backups");
+    let config = old.home().join("config.yaml");
     fs::write(
         &config,
         "backup-dir: backups\nbackup-interval: 1s\nbackup-keep: 2\n",

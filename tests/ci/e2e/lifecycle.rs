@@ -138,7 +138,8 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
         "/../../control/store/tests/data/snapshot-format-1"
     );
     let cluster = Cluster::new(user)?;
-    let (first, newer) = (cluster.home().join("first"), cluster.home().join("newer"));
+    let first = cluster.home().join("first");
+    let newer = cluster.home().join("newer");
     let mut bytes = fs::read(kept)?;
     fs::write(&first, &bytes)?;
     // This byte follows the eight magic bytes.

@@ -33,7 +33,8 @@ fn write(cluster: &Cluster, name: &str, text: &str) -> Result<String> {
 
 fn a_node_joins_with_a_created_token_until_it_is_revoked(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, worker) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let worker = lan.host(user)?;
     let address = server.address().to_string();
     let text = format!("advertise: {address}\nnode-name: first\nnode-taint: [dedicated=api:NoSchedule]\n");
     let config = write(&server, "config.yaml", &text)?;
@@ -95,7 +96,8 @@ fn a_backup_rebuilds_the_cluster_with_its_secrets_and_ranges(user: User) -> Resu
     let file = |name: &str| new.home().join(name).display().to_string();
     let key = run(user.command(need("age-keygen")?)?.args(["-o", &file("key")]))?;
     let recipient = key.stderr.split_whitespace().last().context("the public key")?;
-    let (plain, encrypted) = (file("plain"), file("encrypted"));
+    let plain = file("plain");
+    let encrypted = file("encrypted");
     old.skiff(format!("backup {encrypted} --recipient {recipient}"))
         .ok()?;
     // The advice is for this user, although the command ends inside a user namespace.

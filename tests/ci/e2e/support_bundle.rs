@@ -63,7 +63,8 @@ fn a_bundle_has_no_secret_and_needs_no_server(user: User) -> Result<()> {
 
 fn a_workers_bundle_has_its_node(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, worker) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let worker = lan.host(user)?;
     server.serve("")?;
     worker.join(&server, "")?;
     server.wait_nodes_ready(&[&worker])?;

@@ -38,7 +38,8 @@ impl Browser {
     /// # Errors
     /// [`crate::UnmetNeed`] without `chromium` and `chromedriver`.
     pub fn start() -> Result<Self> {
-        let (chromium, home) = (need("chromium")?, tempfile::tempdir()?);
+        let chromium = need("chromium")?;
+        let home = tempfile::tempdir()?;
         let mut command = Command::new(need("chromedriver")?);
         command
             .arg("--port=0")

@@ -170,7 +170,8 @@ impl Cluster {
 
     /// Installs a binary as this cluster's `skiff`. It replaces the previous one at the same path, as a package upgrade does.
     pub fn install(&self, binary: &Path) -> Result<()> {
-        let (staged, installed) = (self.dir.path().join("skiff.new"), self.dir.path().join(INSTALLED));
+        let staged = self.dir.path().join("skiff.new");
+        let installed = self.dir.path().join(INSTALLED);
         fs::hard_link(binary, &staged).with_context(|| format!("link {binary:?} to {staged:?}"))?;
         Ok(fs::rename(staged, installed)?)
     }
@@ -330,10 +331,8 @@ impl Cluster {
 
     /// Returns the body of a path of the API, as `kubectl get --raw` does without starting a process.
     pub fn get_raw(&self, path: &str) -> Result<String> {
-        let (client, request) = (
-            self.client_that_asks_once()?,
-            http::Request::get(path).body(Vec::new())?,
-        );
+        let client = self.client_that_asks_once()?;
+        let request = http::Request::get(path).body(Vec::new())?;
         let answer =
             self.block_on(async { tokio::time::timeout(deadline(), client.request_text(request)).await });
         answer?.with_context(|| format!("get {path}"))

@@ -27,7 +27,8 @@ pub(crate) async fn exec(
     let status = process.take_status().context("the stream of the status")?;
     let (stdout, stderr, status) =
         tokio::join!(read_all(process.stdout()), read_all(process.stderr()), status);
-    let (stdout, stderr) = (stdout?, stderr?);
+    let stdout = stdout?;
+    let stderr = stderr?;
     let status =
         status.with_context(|| format!("the connection ended before the command\n{stdout}{stderr}"))?;
     ensure!(

@@ -219,7 +219,8 @@ impl Members {
     /// The command that starts the server of a member.
     pub fn server(&self, number: usize, options: impl Words) -> Command {
         let address = self.address(number);
-        let (ip, port) = (address.ip().to_string(), address.port().to_string());
+        let ip = address.ip().to_string();
+        let port = address.port().to_string();
         let mut words = ["server", "--listen", &ip, "--advertise", &ip, "--port", &port]
             .map(str::to_owned)
             .to_vec();

@@ -43,7 +43,8 @@ fn read(pid: Pid) -> Result<String> {
             continue;
         };
         let (start, end) = range.split_once('-').context("an address range")?;
-        let (start, end) = (u64::from_str_radix(start, 16)?, u64::from_str_radix(end, 16)?);
+        let start = u64::from_str_radix(start, 16)?;
+        let end = u64::from_str_radix(end, 16)?;
         let mut bytes = vec![0; usize::try_from(end - start)?];
         file.read_exact_at(&mut bytes, start)
             .with_context(|| format!("reading {line}"))?;

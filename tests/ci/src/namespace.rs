@@ -120,7 +120,8 @@ impl<'c> Namespace<'c> {
     /// Applies objects, and returns what `kubectl apply` prints. The API client creates the new ones. From the first one that it cannot
     /// create, kubectl takes over, so updates and error messages are kubectl's own.
     pub fn apply(&self, objects: &[Value]) -> Result<String> {
-        let (client, mut printed) = (self.cluster.client(), String::new());
+        let client = self.cluster.client();
+        let mut printed = String::new();
         for (index, object) in objects.iter().enumerate() {
             let created = self.cluster.block_on(async {
                 tokio::time::timeout(deadline(), create(&client, &self.name, object)).await

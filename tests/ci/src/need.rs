@@ -60,7 +60,8 @@ pub fn need_disk(folder: &Path) -> Result<(), UnmetNeed> {
             folder.display()
         ))
     })?;
-    let (free, whole) = (stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize);
+    let free = stat.f_bavail * stat.f_frsize;
+    let whole = stat.f_blocks * stat.f_frsize;
     let needed = whole / 20 + MARGIN;
     if free >= needed {
         return Ok(());

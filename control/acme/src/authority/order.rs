@@ -34,7 +34,8 @@ pub async fn answers(order: &mut Order, hosts: &Hosts, addresses: &[IpAddr]) -> 
             "asks for more authorizations than there are hosts",
         ));
     }
-    let (mut lines, mut authorizations) = (String::new(), order.authorizations());
+    let mut lines = String::new();
+    let mut authorizations = order.authorizations();
     while let Some(mut authorization) = authorizations.next().await.transpose()? {
         if authorization.status != AuthorizationStatus::Pending {
             continue;

@@ -277,7 +277,9 @@ mod tests {
 
     #[test]
     fn failures_back_off_across_leaders_and_recreated_objects() {
-        let (mut ledger, request, mut now) = (Ledger::default(), request(), START);
+        let mut ledger = Ledger::default();
+        let request = request();
+        let mut now = START;
         let goal = ledger.goal("ca", "tls", &request);
         for minutes in [1, 4, 16, 64, 256, 720, 720] {
             assert_eq!(ledger.step(&goal, None, 1, now), Step::Order);
@@ -292,7 +294,8 @@ mod tests {
 
     #[test]
     fn manual_retries_end_at_the_hourly_limit() {
-        let (mut ledger, mut request) = (Ledger::default(), request());
+        let mut ledger = Ledger::default();
+        let mut request = request();
         for attempt in 0..=ORDERS_PER_HOUR {
             request.retry = attempt.to_string();
             let goal = ledger.goal("ca", "tls", &request);

@@ -51,7 +51,8 @@ impl Issuer {
 
     /// Reconciles a namespace, and returns the time until its next turn. May be cancelled at any point.
     pub async fn take_turn(&self, namespace: &str) -> Result<Option<Duration>, Error> {
-        let (api, mut delay) = (&*self.api, None);
+        let api = &*self.api;
+        let mut delay = None;
         let object = find(api, core("namespaces"), "", namespace).await?;
         if let Some(object) = object.filter(|object| !has(object, "metadata.deletionTimestamp")) {
             let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": namespace, "uid": object["metadata"]["uid"]});
@@ -92,7 +93,8 @@ struct Turn<'a> {
 impl Turn<'_> {
     /// Reconciles the Secrets up to the first that needs an order, and returns the time of the next turn.
     async fn run(&mut self, requests: &Requests) -> Result<Timestamp, Error> {
-        let (config, now) = (&self.issuer.settings.config, Timestamp::now());
+        let config = &self.issuer.settings.config;
+        let now = Timestamp::now();
         self.ledger.value.prune(requests, now);
         for (subject, message) in &requests.refusals {
             events::record(
@@ -199,7 +201,8 @@ impl Turn<'_> {
         };
         let entry = self.ledger.value.entry(goal.secret);
         let Err(error) = result else {
-            (entry.order, entry.failure) = (None, None);
+            entry.order = None;
+            entry.failure = None;
             return Ok(());
         };
         if error.ends_order() {
@@ -233,7 +236,8 @@ impl Turn<'_> {
                 KeyPair::from_pem(&pending.key)?,
             ),
             None => {
-                let (order, key) = (order::place(&account, &goal.hosts).await?, KeyPair::generate()?);
+                let order = order::place(&account, &goal.hosts).await?;
+                let key = KeyPair::generate()?;
                 self.ledger
                     .value
                     .record_order(goal, order.url(), key.serialize_pem(), Timestamp::now());

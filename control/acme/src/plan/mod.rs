@@ -115,7 +115,9 @@ impl Requests {
 
 /// Returns the objects that the nodes serve, and all routes, the oldest first.
 fn served<'a>(inputs: &[&'a Input]) -> Vec<&'a Source> {
-    let (mut ingress_classes, mut gateway_classes, mut sources) = (Vec::new(), Vec::new(), Vec::new());
+    let mut ingress_classes = Vec::new();
+    let mut gateway_classes = Vec::new();
+    let mut sources = Vec::new();
     for input in inputs {
         match input {
             Input::IngressClass(name, class) => ingress_classes.push((name.as_str(), *class)),

@@ -96,7 +96,8 @@ pub struct TlsEntry {
 
 impl Input {
     pub fn of(object: &Value) -> Option<Self> {
-        let (spec, name) = (&object["spec"], text(object, "metadata.name").to_owned());
+        let spec = &object["spec"];
+        let name = text(object, "metadata.name").to_owned();
         let source = match text(object, "kind") {
             "IngressClass" => {
                 let class = Class::new(spec["controller"].as_str(), |key| annotation(object, key));
@@ -213,7 +214,8 @@ fn target(object: &Value, reference: &Value) -> Key {
 }
 
 fn ingress(object: &Value) -> Option<Source> {
-    let (rules, tls) = (list(object, "spec.rules"), list(object, "spec.tls"));
+    let rules = list(object, "spec.rules");
+    let tls = list(object, "spec.tls");
     let size = Size {
         rules: rules.len(),
         paths: rules.iter().map(|rule| list(rule, "http.paths").len()).sum(),

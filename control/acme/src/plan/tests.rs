@@ -62,7 +62,8 @@ fn granted(objects: &[Value]) -> String {
 
 #[test]
 fn only_the_first_ingress_namespace_gets_a_host() {
-    let (host, wildcard) = ("www.shop.test", "*.shop.test");
+    let host = "www.shop.test";
+    let wildcard = "*.shop.test";
     let shared = |host| annotated(ingress("b", host), claims::SHARED_WITH_ANNOTATION, "c, a");
     let late = || late_ingress("a", host, 1);
     assert_eq!(granted(&[late(), ingress("b", host)]), "b");

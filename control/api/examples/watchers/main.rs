@@ -58,7 +58,9 @@ async fn main() -> anyhow::Result<()> {
         _ => anyhow::bail!("not a form: {name}"),
     };
     let accept = Accept { form, gzip };
-    let (watchers, rate, seconds): (usize, u32, u32) = (watchers.parse()?, rate.parse()?, seconds.parse()?);
+    let watchers: usize = watchers.parse()?;
+    let rate: u32 = rate.parse()?;
+    let seconds: u32 = seconds.parse()?;
     let changes = (rate * seconds) as usize;
     let api = Api::new(url, token)?;
     let pods = format!("/api/v1/namespaces/{namespace}/pods");

@@ -24,7 +24,8 @@ pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> 
             .as_str()
             .unwrap_or_default()
     };
-    let (namespace, account) = (meta::namespace(secret), noted("name"));
+    let namespace = meta::namespace(secret);
+    let account = noted("name");
     let known = storage.peek("", "serviceaccounts", namespace, account);
     if known.is_none_or(|known| meta::uid(&known) != noted("uid")) {
         return Ok(());
@@ -37,7 +38,8 @@ pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> 
         secret: Some((meta::name(secret).to_owned(), meta::uid(secret).to_owned())),
         ..Request::default()
     };
-    let (tokens, now) = (storage.tokens(), meta::now());
+    let tokens = storage.tokens();
+    let now = meta::now();
     if let Ok(held) = STANDARD.decode(meta::text(secret, "data.token"))
         && let Ok(held) = std::str::from_utf8(&held)
         && let Ok(verified) = tokens.verify(held, now)

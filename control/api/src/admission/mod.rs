@@ -74,7 +74,8 @@ impl Chain {
         if !attributes.is_extensible() {
             return self.ingress_claims.record(attributes, object).await;
         }
-        let (mut policies, mut passes) = (Reinvocations::default(), Passes::default());
+        let mut policies = Reinvocations::default();
+        let mut passes = Passes::default();
         let mut changed = false;
         if attributes.storage.runs(Plugin::MutatingAdmissionPolicy) {
             changed |= self

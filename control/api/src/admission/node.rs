@@ -79,7 +79,8 @@ pub(super) fn check_pod_certificate(attributes: &Attributes<'_>, object: &Value)
     if attributes.operation != Operation::Create {
         return refuse("unexpected operation UPDATE");
     }
-    let (namespace, spec) = (meta::namespace(object), &object["spec"]);
+    let namespace = meta::namespace(object);
+    let spec = &object["spec"];
     let find = |plural, namespace, field| {
         let found = attributes.storage.peek("", plural, namespace, text(spec, field));
         found.unwrap_or_default()
@@ -263,7 +264,8 @@ pub(crate) fn check_delete(ctx: &RequestContext, resource: &Resource, old: &Valu
 /// Returns the changed labels that a node may not set on itself.
 fn restricted_labels(new: &Value, old: &Value) -> Vec<String> {
     let labels = |v: &Value| v["metadata"]["labels"].as_object().cloned().unwrap_or_default();
-    let (new, old) = (labels(new), labels(old));
+    let new = labels(new);
+    let old = labels(old);
     let mut keys: Vec<String> = new.keys().chain(old.keys()).cloned().collect();
     keys.retain(|k| is_restricted(k) && new.get(k) != old.get(k));
     keys

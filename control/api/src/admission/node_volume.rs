@@ -29,7 +29,8 @@ pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), R
         return check_owner(node, new, old);
     }
     let key = format!("{REPORT_PREFIX}{node}");
-    let (mut new, mut old) = (new.clone(), old.clone());
+    let mut new = new.clone();
+    let mut old = old.clone();
     let [report, before] =
         [&mut new, &mut old].map(|volume| meta::child(&mut volume["metadata"], "annotations").remove(&key));
     if let Some(text) = report.as_ref().and_then(Value::as_str)

@@ -181,7 +181,8 @@ impl Write<'_> {
     /// enforce quotas that span namespaces by refusing such an update.
     async fn admit(&self, charges: Vec<Charge>) -> Result<Txn, Status> {
         let user = User::authenticated("system:apiserver", &["system:masters"]);
-        let (ctx, quotas) = (RequestContext::internal(user, ""), self.core(QUOTAS)?);
+        let ctx = RequestContext::internal(user, "");
+        let quotas = self.core(QUOTAS)?;
         let mut txn = Txn::default();
         for Charge { entry, old, new } in charges {
             let attributes = Attributes::update(self.storage, &ctx, quotas, Part::Status, &old);

@@ -71,7 +71,8 @@ fn set_overhead(class: &Value, pod: &mut Value) -> Result<(), Rejection> {
             entries(object, path).map(|(name, amount)| (name.to_owned(), rounded(amount).ok().into()));
         amounts.collect()
     };
-    let (wanted, own) = (amounts(class, "overhead.podFixed"), amounts(pod, "spec.overhead"));
+    let wanted = amounts(class, "overhead.podFixed");
+    let own = amounts(pod, "spec.overhead");
     let has_amount = |(name, amount): (&String, &Value)| {
         // Earlier releases stored bytes rounded up.
         let parse = |value| {

@@ -38,7 +38,8 @@ const KEYS: [&str; 9] = [
 /// Keeps a Service's condition as stored, and records what the user who opts in may scale. Wakes a workload whose spec changes, so
 /// that its rollout runs now.
 pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
-    let (resource, old) = (attributes.resource, attributes.old.unwrap_or(&Value::Null));
+    let resource = attributes.resource;
+    let old = attributes.old.unwrap_or(&Value::Null);
     // Nested writes, which are sleep transitions and writes to `scale`, are left as they are.
     if attributes.ctx.is_nested {
         return;
@@ -83,7 +84,8 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
 
 /// Refuses changed settings that are invalid or not permitted, and returns warnings about settings without effect.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<String>, Status> {
-    let (resource, old) = (attributes.resource, attributes.old.unwrap_or(&Value::Null));
+    let resource = attributes.resource;
+    let old = attributes.old.unwrap_or(&Value::Null);
     let changed = |key: &str| annotation(object, key).filter(|new| Some(*new) != annotation(old, key));
     let warning = |key: &str, why: &str| format!("metadata.annotations[{key}]: has no effect: {why}");
     if !resource.is("", "services") {

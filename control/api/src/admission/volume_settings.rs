@@ -44,7 +44,8 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<S
     }
     let old = old.unwrap_or(&Value::Null);
     let field = if is_claim { ANNOTATIONS } else { "parameters" };
-    let (mut errors, mut warnings) = (Errors::new(), Vec::new());
+    let mut errors = Errors::new();
+    let mut warnings = Vec::new();
     for (key, value) in changed(object, old, field) {
         let effect = if SETTING_KEYS.contains(&key)
             || (is_claim && [REQUEST, SNAPSHOT, RESTORE_FROM].contains(&key))

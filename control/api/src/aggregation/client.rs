@@ -109,7 +109,8 @@ impl Extensions {
         if name.is_empty() && method != Method::GET {
             return Err(Status::bad_request("the object has no name"));
         }
-        let (service, path) = (self.service(resource)?, resource.path(namespace, name)?);
+        let service = self.service(resource)?;
+        let path = resource.path(namespace, name)?;
         self.exchange(user, &service, method, &path, body).await
     }
 
@@ -124,10 +125,8 @@ impl Extensions {
         (namespace, name): (&str, &str),
         new: Option<&Value>,
     ) -> Result<Value, Status> {
-        let (service, path) = (
-            self.service(resource)?,
-            resource.path(namespace, name)? + "/scale",
-        );
+        let service = self.service(resource)?;
+        let path = resource.path(namespace, name)? + "/scale";
         let method = if new.is_some() { Method::PUT } else { Method::GET };
         self.exchange(user, &service, method, &path, new).await
     }
@@ -221,7 +220,8 @@ pub(super) fn collectable<'a>(
 ) -> Vec<ExtensionResource> {
     let mut documents: Vec<_> = documents.collect();
     documents.sort_by_key(|(service, _)| (Reverse(int(&service.0, "spec.versionPriority")), service.name()));
-    let (mut resources, mut seen) = (Vec::new(), HashSet::new());
+    let mut resources = Vec::new();
+    let mut seen = HashSet::new();
     for (service, document) in documents {
         for listed in list(document, "resources") {
             let supports = |verb: &str| list(listed, "verbs").iter().any(|given| given == verb);

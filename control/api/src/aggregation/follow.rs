@@ -101,7 +101,8 @@ impl Follower {
         if !response.status().is_success() {
             return Err(Status::unavailable(format!("watch: {}", response.status())));
         }
-        let (mut body, mut pending) = (response.into_body(), BytesMut::new());
+        let mut body = response.into_body();
+        let mut pending = BytesMut::new();
         while let Some(frame) = body.frame().await {
             let data = frame.map_err(Status::internal)?.into_data().unwrap_or_default();
             pending.extend_from_slice(&data);

@@ -146,7 +146,8 @@ impl Aggregator {
 
     /// The path below `/openapi/v3/` and the hash of the document of each APIService that is available and has one.
     pub(crate) fn openapi_documents(&self, storage: &Storage) -> Vec<(String, String)> {
-        let (services, hashes) = (self.services(storage), self.openapi_hashes.read());
+        let services = self.services(storage);
+        let hashes = self.openapi_hashes.read();
         let available = services
             .iter()
             .filter(|service| !service.is_local() && service.is_available());

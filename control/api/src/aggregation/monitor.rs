@@ -56,10 +56,8 @@ pub(crate) async fn run(aggregator: Arc<Aggregator>, registry: Registry, dialer:
             let task = match previous.remove(service.name()) {
                 Some((known, task)) if !monitor.needs_probe(&known, service) => task,
                 _ => {
-                    let (stop, probe) = (
-                        CancellationToken::new(),
-                        monitor.clone().keep_checking(service.clone()),
-                    );
+                    let stop = CancellationToken::new();
+                    let probe = monitor.clone().keep_checking(service.clone());
                     probes.spawn(stop.clone().run_until_cancelled_owned(probe).map(drop));
                     stop.drop_guard()
                 }
@@ -114,7 +112,8 @@ impl Monitor {
         let probed = probe::run(&self.registry, &self.dialer, service).await;
         match probed {
             Ok(document) => {
-                let (document, uid) = (Arc::new(document), meta::uid(&service.0).to_owned());
+                let document = Arc::new(document);
+                let uid = meta::uid(&service.0).to_owned();
                 self.last_known.lock().insert(uid, document.clone());
                 self.publish_collectable();
                 self.aggregator
@@ -174,10 +173,8 @@ impl Monitor {
         else {
             return Ok(());
         };
-        let (old, status) = (
-            api_service::available(&live),
-            if available { "True" } else { "False" },
-        );
+        let old = api_service::available(&live);
+        let status = if available { "True" } else { "False" };
         let since = match old {
             Some(old) if old["status"] == status => old["lastTransitionTime"].clone(),
             _ => meta::rfc3339(meta::now()).into(),

@@ -82,7 +82,8 @@ pub(super) async fn openapi_hash(
 }
 
 fn check_endpoints(storage: &Storage, reference: &Value, port: u16) -> Result<(), Failure> {
-    let (namespace, name) = (text(reference, "namespace"), text(reference, "name"));
+    let namespace = text(reference, "namespace");
+    let name = text(reference, "name");
     let subject = format!("service/{name} in {namespace:?}");
     let service = storage.try_peek("", "services", namespace, name);
     let service = service.map_err(|status| {

@@ -54,7 +54,8 @@ impl Log {
     /// Returns a log, and the events that it queues.
     pub(super) fn with_queue() -> (Self, Receiver<Line>) {
         let (queue, events) = mpsc::channel();
-        let (room, lost) = (Allowance::new(QUEUE_BYTES), AtomicU64::new(0));
+        let room = Allowance::new(QUEUE_BYTES);
+        let lost = AtomicU64::new(0);
         (Self { queue, room, lost }, events)
     }
 

@@ -444,7 +444,8 @@ rules:
 
     #[test]
     fn who_acts_as_another_is_judged_as_who_he_is() {
-        let (jane, john) = (User::authenticated("jane", &[]), User::authenticated("john", &[]));
+        let jane = User::authenticated("jane", &[]);
+        let john = User::authenticated("john", &[]);
         for (user, other, events_of) in [(&jane, &john, 1), (&john, &jane, 0)] {
             let (trail, events) = begin("/api/v1/namespaces/a/pods");
             trail.identified(user);

@@ -7,7 +7,8 @@ const VALUE_BYTES: usize = 64;
 
 /// Estimates the memory of the `Value` that `json` parses to, without allocating.
 pub(crate) fn parsed_size(json: &[u8]) -> usize {
-    let (mut size, mut rest) = (json.len(), json);
+    let mut size = json.len();
+    let mut rest = json;
     while let Some((byte, after)) = rest.split_first() {
         rest = after;
         match byte {

@@ -221,7 +221,8 @@ impl Strangers {
     }
 
     fn admit(&self, sender: &Stranger) -> Option<Room<'_>> {
-        let (address, mut waiting) = (client(sender.address), self.waiting.lock());
+        let address = client(sender.address);
+        let mut waiting = self.waiting.lock();
         let charge = loop {
             match self.requests.take(&address, sender.cost) {
                 Some(charge) => break charge,
@@ -230,7 +231,8 @@ impl Strangers {
             }
         };
         waiting.latest += 1;
-        let (number, eviction) = (waiting.latest, Arc::default());
+        let number = waiting.latest;
+        let eviction = Arc::default();
         let client = waiting.clients.entry(address.clone()).or_default();
         client.bytes += sender.cost;
         client

@@ -112,7 +112,8 @@ impl Anonymous {
             open.evict(oldest);
         }
         open.latest += 1;
-        let (number, evicted) = (open.latest, CancellationToken::new());
+        let number = open.latest;
+        let evicted = CancellationToken::new();
         open.all.insert(number, evicted.clone());
         let meter = Meter {
             anonymous: self.clone(),

@@ -256,7 +256,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_reader_is_served_and_one_that_stops_is_found() {
-        let (connection, start) = (Backlogs::default(), Instant::now());
+        let connection = Backlogs::default();
+        let start = Instant::now();
         let mut body = sent(&connection, &Budget::default(), Body::full(vec![0; 4 * FRAME])).await;
         let reader = async {
             for _ in 0..3 {
@@ -270,7 +271,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_may_pause_until_its_tenants_pool_is_full() {
-        let (tenant, connection) = (budget(&Budgets::new(1), "tenant"), Backlogs::default());
+        let tenant = budget(&Budgets::new(1), "tenant");
+        let connection = Backlogs::default();
         let frames = |size| Body::stream(stream::repeat(Bytes::from(vec![0; size])));
         let mut paused = sent(&connection, &tenant, frames(POOL_BYTES / 2)).await;
         let first = paused.frame().await;

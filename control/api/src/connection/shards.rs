@@ -48,7 +48,8 @@ impl Shards {
         let least = self.shards.iter().min_by_key(|shard| Arc::strong_count(shard));
         let shard = least.expect("there is one at least");
         // Boxed, or the task would have room for it twice: as it is captured, and as it is awaited.
-        let (load, connection) = (shard.clone(), Box::pin(connection));
+        let load = shard.clone();
+        let connection = Box::pin(connection);
         shard.spawn(async move {
             connection.await;
             drop(load);

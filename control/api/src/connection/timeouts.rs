@@ -72,7 +72,8 @@ impl Activity {
         loop {
             // Polled rather than notified: a request then costs no wakeup.
             sleep_until(deadline).await;
-            let (state, now) = (self.0.lock(), Instant::now());
+            let state = self.0.lock();
+            let now = Instant::now();
             deadline = if state.open > 0 { now } else { state.idle_since } + period;
             if state.open == 0 && deadline <= now {
                 return;
@@ -104,7 +105,8 @@ impl Hold {
         if state.anonymous.is_some() {
             let mut reservation = budget.reservation(Pool::Connections);
             reservation.try_reserve(1)?;
-            (state.anonymous, state.reservation) = (None, reservation);
+            state.anonymous = None;
+            state.reservation = reservation;
         }
         if !self.engaged {
             self.engaged = true;
@@ -132,7 +134,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_deadline_runs_from_the_end_of_the_last_engaged_request() {
-        let (activity, start) = (Activity::new(None), Instant::now());
+        let activity = Activity::new(None);
+        let start = Instant::now();
         let _anonymous = Hold::new(activity.clone());
         let mut watch = Hold::new(activity.clone());
         watch.engage(&Budget::default()).unwrap();

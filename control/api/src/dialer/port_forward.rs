@@ -62,7 +62,8 @@ pub(super) async fn dial(
     let (near, far) = tokio::io::duplex(CHUNK);
     let refusal = Refusal::default();
     tokio::spawn({
-        let (stop, refusal) = (dialer.stop.clone(), refusal.clone());
+        let stop = dialer.stop.clone();
+        let refusal = refusal.clone();
         async move { stop.run_until_cancelled(pump(socket, far, refusal)).await }
     });
     Ok((near, refusal))

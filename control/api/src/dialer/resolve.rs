@@ -56,7 +56,8 @@ impl Backend {
     /// # Errors
     /// 400 if the pod has no address yet.
     pub(crate) fn of_pod(pod: &Value, port: u16, address: PodAddress) -> Result<Self, Status> {
-        let (name, node) = (text(pod, "metadata.name"), text(pod, "spec.nodeName"));
+        let name = text(pod, "metadata.name");
+        let node = text(pod, "spec.nodeName");
         if node.is_empty() || text(pod, "status.podIP").is_empty() {
             return Err(Status::bad_request(format!(
                 "pod {name} does not have an address yet"
@@ -127,7 +128,8 @@ pub(crate) fn endpoint(
     port_name: &str,
     reach: Reach,
 ) -> Result<Backend, Status> {
-    let (namespace, name) = (meta::namespace(service), meta::name(service));
+    let namespace = meta::namespace(service);
+    let name = meta::name(service);
     let slices = match storage.resource("discovery.k8s.io", "v1", "endpointslices") {
         Some(resource) => storage.all(resource, namespace)?.1,
         None => Vec::new(),

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_peer_uses_up_only_its_own_share_of_one_node() {
-        let (shares, peer) = (Shares::default(), Holder::Peer("a".into()));
+        let shares = Shares::default();
+        let peer = Holder::Peer("a".into());
         let mut held: Vec<_> = std::iter::from_fn(|| shares.take("n1", &peer).ok()).collect();
         assert_eq!(held.len(), STREAMS_PER_PEER);
         assert!(shares.take("n2", &peer).is_ok());

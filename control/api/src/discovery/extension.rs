@@ -63,7 +63,8 @@ impl Extension {
         let Some(document) = &self.resources else {
             return json!({"version": self.version, "freshness": "Stale"});
         };
-        let (mut resources, mut positions) = (Vec::<Value>::new(), HashMap::new());
+        let mut resources = Vec::<Value>::new();
+        let mut positions = HashMap::new();
         for listed in list(document, "resources") {
             let name = text(listed, "name");
             let (parent, subresource) = name.split_once('/').unwrap_or((name, ""));

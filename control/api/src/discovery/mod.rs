@@ -34,7 +34,8 @@ pub fn set_commit(commit: &'static str) {
 
 /// `/version`.
 pub(crate) fn version() -> Bytes {
-    let (major, minor) = (skiff_schema::KUBERNETES_MAJOR, skiff_schema::KUBERNETES_MINOR);
+    let major = skiff_schema::KUBERNETES_MAJOR;
+    let minor = skiff_schema::KUBERNETES_MINOR;
     let value = json!({
         "major": major,
         "minor": minor,

@@ -42,7 +42,8 @@ pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Stat
     let is_compressed = response::takes_gzip(call.request.headers());
     let subscription: Subscription = serde_json::from_slice(&body::read(call.request.into_body()).await?)
         .map_err(|error| Status::bad_request(format!("invalid subscription: {error}")))?;
-    let (store, barrier) = (hub.storage.store().clone(), hub.storage.fresh(None));
+    let store = hub.storage.store().clone();
+    let barrier = hub.storage.fresh(None);
     match subscription.revision {
         Some(seen) if seen <= store.revision() => {
             let _ = timeout(BARRIER_TIMEOUT, barrier).await;
@@ -76,7 +77,8 @@ struct Chunk {
 fn chunks(batch: Batch, revision: u64) -> impl Iterator<Item = Chunk> {
     let mut rest = Some(batch.into_iter());
     std::iter::from_fn(move || {
-        let (mut chunk, mut added_bytes) = (Chunk::default(), 0);
+        let mut chunk = Chunk::default();
+        let mut added_bytes = 0;
         for (id, line) in rest.as_mut()? {
             match line {
                 Some(line) => {

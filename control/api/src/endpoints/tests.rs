@@ -66,7 +66,8 @@ impl Node {
 
 #[test]
 fn a_stream_is_woken_only_for_its_keys_and_gets_merged_changes() {
-    let (index, mut node) = (&mut Index::default(), Node::default());
+    let index = &mut Index::default();
+    let mut node = Node::default();
     put(index, "a", "web", "1");
     let inbox = &mut node.join(index, &["n/web", "node:of-a"]);
     assert_eq!(node.read(inbox).unwrap(), "+1");
@@ -83,7 +84,8 @@ fn a_stream_is_woken_only_for_its_keys_and_gets_merged_changes() {
 
 #[test]
 fn a_new_stream_gets_only_the_difference_and_displaces_the_oldest() {
-    let (index, mut node) = (&mut Index::default(), Node::default());
+    let index = &mut Index::default();
+    let mut node = Node::default();
     put(index, "a", "web", "10.0.0.1");
     put(index, "b", "db", "10.0.0.2");
     put(index, "c", "headless", "fd00:0::3");

@@ -22,7 +22,8 @@ pub(super) struct Seats(Arc<Mutex<HashSet<Seat>>>);
 impl Seats {
     /// Occupies the seat for this request, if there is one and it is free.
     pub fn enter(&self, call: &Call) -> Option<Seat> {
-        let (info, resource) = (&call.info, call.row.as_ref()?);
+        let info = &call.info;
+        let resource = call.row.as_ref()?;
         let node = call.user.node().filter(|node| **node == *info.name)?;
         let is_lease = resource.is("coordination.k8s.io", "leases") && &*info.namespace == "kube-node-lease";
         let seat = match info.verb {

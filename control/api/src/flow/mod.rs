@@ -141,7 +141,8 @@ impl FlowControl {
             );
             Status::new(429, "TooManyRequests", message).retry_after(1)
         };
-        let (flow, width) = (schema.flow(&call.user, &call.info), width(storage, call));
+        let flow = schema.flow(&call.user, &call.info);
+        let width = width(storage, call);
         let tenant = tenant(call);
         let admission = self.seats.lock().enter(&schema.level, flow, tenant, width);
         let permit = |ticket| Permit(Held::Level(self.seats.clone(), ticket));
@@ -150,7 +151,8 @@ impl FlowControl {
             Admission::Refused(reason) => return Err(refuse(reason)),
             Admission::Seated(ticket) => permit(ticket),
             Admission::Queued(ticket, seated) => {
-                let (permit, queued) = (permit(ticket), Instant::now());
+                let permit = permit(ticket);
+                let queued = Instant::now();
                 let waited = tokio::time::timeout(QUEUE_TIMEOUT, seated).await;
                 metrics.waited(schema, queued.elapsed());
                 if !matches!(waited, Ok(Ok(()))) {

@@ -162,7 +162,8 @@ impl Seats {
             return Admission::Refused("queue-full");
         };
         self.next_number += 1;
-        let (number, (seated, receiver)) = (self.next_number, oneshot::channel());
+        let number = self.next_number;
+        let (seated, receiver) = oneshot::channel();
         ticket.place = Some((queue, number));
         let queue = level.queues.entry(queue).or_insert(Queue {
             served: level.served,
@@ -223,7 +224,8 @@ impl Seats {
         if wanted == 0 || (*used == 0 && limits.nominal > 0) {
             return true;
         }
-        let (mut offered, mut borrowed) = (0, 0);
+        let mut offered = 0;
+        let mut borrowed = 0;
         for (_, other) in self.levels.iter().enumerate().filter(|(other, _)| *other != at) {
             let Limits {
                 nominal, lendable, ..

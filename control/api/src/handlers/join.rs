@@ -64,7 +64,8 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
         .clone()
         .ok_or_else(|| Status::unavailable("joining is disabled on this server"))?;
     let renewal = is_renewal(&call.info);
-    let (node, key) = (call.user.node().map(str::to_owned), call.certificate.key);
+    let node = call.user.node().map(str::to_owned);
+    let key = call.certificate.key;
     let (head, incoming) = call.request.into_parts();
     let bytes = body::read(incoming).await?;
     let broken = |e: serde_json::Error| Status::bad_request(format!("invalid request: {e}"));

@@ -66,10 +66,8 @@ async fn access(
         .registry
         .try_peek("", "persistentvolumes", "", &request.volume)?
         .unwrap_or_default();
-    let (namespace, own_name) = (
-        text(&volume, "spec.claimRef.namespace"),
-        text(&volume, "spec.claimRef.name"),
-    );
+    let namespace = text(&volume, "spec.claimRef.namespace");
+    let own_name = text(&volume, "spec.claimRef.name");
     let own_claim = app
         .registry
         .try_peek("", "persistentvolumeclaims", namespace, own_name)?
@@ -233,7 +231,8 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
         ));
     }
     app.registry.fresh(None).await?;
-    let (mut listing, mut definitions) = (Listing::default(), Vec::new());
+    let mut listing = Listing::default();
+    let mut definitions = Vec::new();
     if only.is_empty() {
         for (name, definition) in admitting(app, &namespace).await? {
             match definition {
@@ -275,7 +274,8 @@ async fn list_one(
         turn(name.clone(), LISTINGS_PER_REPOSITORY).await?,
     );
     let listed = spawn_blocking(move || {
-        let (_turns, mut listing) = (turns, Listing::default());
+        let _turns = turns;
+        let mut listing = Listing::default();
         listing.add(&name, &definition, &namespace, &claim);
         listing
     });

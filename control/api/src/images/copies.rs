@@ -74,12 +74,14 @@ pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String>
 
 /// Repairs the copies while this member leads. Runs no timer in a cluster without images.
 pub(crate) async fn maintain(service: &ImageService) {
-    let (store, at_risk) = (service.storage.store(), Gauge::<i64>::default());
+    let store = service.storage.store();
+    let at_risk = Gauge::<i64>::default();
     service.storage.register_metrics(|metrics| {
         let help = "Cluster images with too few copies on ready nodes; 0 on followers";
         metrics.register("skiff_images_at_risk", help, at_risk.clone());
     });
-    let (mut audited, mut failed) = (Instant::now(), BTreeSet::new());
+    let mut audited = Instant::now();
+    let mut failed = BTreeSet::new();
     loop {
         if let Ok(mut changes) = store.watch(catalog::PREFIX.as_bytes(), store.revision())
             && store.count(Image::PREFIX.as_bytes()) + store.count(Trash::PREFIX.as_bytes()) == 0
@@ -184,7 +186,8 @@ async fn audit(service: &ImageService) -> Result<(), Status> {
 
 /// Unpins deleted images on the nodes that answer, and returns the bytes freed.
 pub(super) async fn empty_trash(service: &ImageService) -> Result<u64, Status> {
-    let (store, mut freed) = (service.storage.store(), 0);
+    let store = service.storage.store();
+    let mut freed = 0;
     let trash = catalog::list::<Trash>(store, "")?;
     let mut pins = BTreeMap::<_, Vec<_>>::new();
     for (pin, Trash(nodes)) in &trash {

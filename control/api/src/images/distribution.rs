@@ -141,7 +141,8 @@ async fn read_from(
     digest: &str,
     media_type: &str,
 ) -> Option<Response<Body>> {
-    let (method, path) = (call.request.method(), format!("/images/pushed/{digest}/0"));
+    let method = call.request.method();
+    let path = format!("/images/pushed/{digest}/0");
     let found = link.send(method.clone(), &path, Body::empty()).await.ok()?;
     let mut response = Response::builder()
         .header(header::CONTENT_TYPE, media_type)

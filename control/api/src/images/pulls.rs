@@ -271,7 +271,8 @@ mod tests {
 
     #[test]
     fn a_full_list_takes_a_new_node_only_now_and_then() {
-        let (mut pulled, now) = (Pulled::default(), Timestamp::now());
+        let mut pulled = Pulled::default();
+        let now = Timestamp::now();
         for node in 0..100 {
             pulled.add_node(&node.to_string(), now);
         }

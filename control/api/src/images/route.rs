@@ -53,7 +53,8 @@ pub(crate) fn is_distribution(path: &str) -> bool {
 
 impl Route {
     pub fn parse<B>(request: &Request<B>) -> Result<Self, Status> {
-        let (method, path) = (request.method().as_str(), request.uri().path());
+        let method = request.method().as_str();
+        let path = request.uri().path();
         match (below(path, PUBLIC), below(path, REGISTRY)) {
             (Some(""), _) | (_, Some("")) => return Ok(Self::Ping),
             (_, Some(rest)) => return Self::in_repository(method, rest),
@@ -179,7 +180,8 @@ pub(crate) fn authorize<B>(service: &ImageService, user: &User, request: &Reques
     if user.is_in("system:unauthenticated") {
         return Err(Status::unauthorized());
     }
-    let (route, is_node) = (Route::parse(request)?, user.is_in("system:nodes"));
+    let route = Route::parse(request)?;
+    let is_node = user.is_in("system:nodes");
     let (verb, name) = match &route {
         Route::Resolve(_) | Route::Similar(_) | Route::Enlist(_) | Route::List if is_node => return Ok(()),
         Route::Report | Route::Recall if is_node => return Ok(()),

@@ -69,10 +69,12 @@ impl AsyncRead for Metered {
             ready!(this.stream.poll_read_ready(cx))?;
             // The sender is dropped unused only when its runtime ends.
             let _ = ready!(Pin::new(this.next_turn.get_or_insert_with(queue_for_turn)).poll(cx));
-            (this.left, this.next_turn) = (TURN_BYTES, None);
+            this.left = TURN_BYTES;
+            this.next_turn = None;
         }
         // A read that finds no input ends the turn.
-        let (left, before) = (std::mem::take(&mut this.left), buffer.filled().len());
+        let left = std::mem::take(&mut this.left);
+        let before = buffer.filled().len();
         ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;
         let count = buffer.filled().len() - before;
         this.left = left.saturating_sub(count);

@@ -185,13 +185,18 @@ fn serve_relayed(Relayed(client, upgraded): Relayed, member: Arc<Peer>, app: &Ar
 async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Arc<App>) {
     let peer = remote.address;
     let stop = app.stop.clone();
-    let (revoking, key) = (app.clone(), remote.clone());
+    let revoking = app.clone();
+    let key = remote.clone();
     let meter = slot.as_ref().map(Slot::meter);
-    let (timeouts, activity) = (app.timeouts, Activity::new(slot));
+    let timeouts = app.timeouts;
+    let activity = Activity::new(slot);
     let backlogs = Arc::new(Backlogs::default());
-    let (requests, responses) = (activity.clone(), backlogs.clone());
+    let requests = activity.clone();
+    let responses = backlogs.clone();
     let service = service_fn(move |request| {
-        let (app, remote, responses) = (app.clone(), remote.clone(), responses.clone());
+        let app = app.clone();
+        let remote = remote.clone();
+        let responses = responses.clone();
         let mut hold = Hold::new(requests.clone());
         let meter = meter.as_ref().filter(|meter| meter.is_anonymous()).cloned();
         async move {

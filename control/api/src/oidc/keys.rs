@@ -184,7 +184,8 @@ impl IssuerKeys {
                         None => tracing::info!(issuer, "fetched the OIDC issuer's keys"),
                     }
                 }
-                (fetched.count, fetched.error) = (number, error);
+                fetched.count = number;
+                fetched.error = error;
             });
             tokio::time::sleep(MIN_INTERVAL).await;
             let _ = tokio::time::timeout(interval, self.wanted.notified()).await;

@@ -87,7 +87,8 @@ pub(crate) fn items(storage: &Storage, resource: &Resource, items: &mut [Object]
     for Object { entry, bytes } in items {
         let (revision, redacted) = cache.entry(entry.key.clone()).or_default();
         if *revision != entry.mod_revision {
-            (*revision, *redacted) = (entry.mod_revision, object(resource, bytes));
+            *revision = entry.mod_revision;
+            *redacted = object(resource, bytes);
         }
         *bytes = redacted.clone();
     }

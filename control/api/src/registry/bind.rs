@@ -106,7 +106,8 @@ impl Registry {
             async move { self.admit_binding(ctx, &binding, object).await }
         };
         let admitted: Vec<_> = bindings.iter().map(admit).collect();
-        let (mut bindings, mut open) = (bindings.to_vec(), Vec::new());
+        let mut bindings = bindings.to_vec();
+        let mut open = Vec::new();
         let mut objects = vec![Value::Null; bindings.len()];
         for (index, verdict) in futures::future::join_all(admitted).await.into_iter().enumerate() {
             match verdict {

@@ -137,7 +137,8 @@ async fn mark_aliases(
 
 /// Deletes the built-in IngressClass, but not another controller's class of the same name.
 async fn remove_ingress_class(registry: &Registry) -> Result<(), Status> {
-    let (plural, name) = ("ingressclasses", ingress::BUILT_IN_CLASS);
+    let plural = "ingressclasses";
+    let name = ingress::BUILT_IN_CLASS;
     let live = registry.peek(NETWORKING, plural, "", name);
     let live = live.filter(|live| live["spec"]["controller"] == ingress::BUILT_IN_CONTROLLER);
     let Some(resource) = live.and(registry.any_version(NETWORKING, plural)) else {
@@ -165,7 +166,8 @@ fn service_cidr(ranges: DualRange) -> Value {
 }
 
 async fn mark_range_ready(registry: &Registry) -> Result<(), Status> {
-    let (group, plural) = (NETWORKING, "servicecidrs");
+    let group = NETWORKING;
+    let plural = "servicecidrs";
     let live = registry.peek(group, plural, "", DEFAULT_RANGE);
     let live = live.filter(|live| list(live, "status.conditions").is_empty());
     let (Some(live), Some(resource)) = (live, registry.any_version(group, plural)) else {

@@ -230,7 +230,8 @@ impl Registry {
         object_key: &Bytes,
         object: &Value,
     ) -> Result<(Txn, Option<Value>), Status> {
-        let (resource, name) = (attributes.resource, meta::name(object));
+        let resource = attributes.resource;
+        let name = meta::name(object);
         let guard = admission::namespace::guard(self, resource, meta::namespace(object), name)?;
         let mut allocation = Allocation::default();
         let mut allocated = is_service(resource).then(|| object.clone());

@@ -232,7 +232,8 @@ impl Registry {
         let entry = entry?;
         let Ok(old) = self.parse(&entry) else {
             let (txn, new) = self.plan_unreadable_delete(ctx, target, options, &entry)?;
-            let (old, gone) = (Arc::new(new.clone()), !meta::deleting(&new));
+            let old = Arc::new(new.clone());
+            let gone = !meta::deleting(&new);
             if ctx.dry_run {
                 return Ok(Plan::Nothing(answer(resource, &old, wire(resource, new), gone)));
             }

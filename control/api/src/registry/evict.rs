@@ -191,10 +191,8 @@ impl Registry {
 /// Whether the budget lets this unready pod go without counting it.
 fn may_go_unready(budget: &Value) -> bool {
     let status = &budget["status"];
-    let (healthy, desired) = (
-        status["currentHealthy"].as_i64().unwrap_or(0),
-        status["desiredHealthy"].as_i64().unwrap_or(0),
-    );
+    let healthy = status["currentHealthy"].as_i64().unwrap_or(0);
+    let desired = status["desiredHealthy"].as_i64().unwrap_or(0);
     match budget["spec"]["unhealthyPodEvictionPolicy"].as_str() {
         Some("AlwaysAllow") => true,
         _ => {

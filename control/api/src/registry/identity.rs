@@ -83,7 +83,8 @@ fn fill_type(resource: &Resource, object: &mut Value) -> Result<(), Status> {
             "the API version in the data ({version}) does not match the expected API version ({expected})"
         )));
     }
-    let (no_kind, no_version) = (kind.is_empty(), version.is_empty());
+    let no_kind = kind.is_empty();
+    let no_version = version.is_empty();
     if no_kind {
         map.insert("kind".into(), json!(resource.kind));
     }

@@ -287,7 +287,8 @@ impl Registry {
         force: bool,
     ) -> Result<Written, Status> {
         let resource = target.resource;
-        let (manager, subresource) = (applier(ctx)?, part.name());
+        let manager = applier(ctx)?;
+        let subresource = part.name();
         let api_version = api_version_of(resource);
         let Some(ty) = resource.schema.layout() else {
             return Err(Status::unsupported_media_type(ACCEPTED));

@@ -23,7 +23,8 @@ impl Registry {
             let Some(object) = resource.and_then(|resource| placeholder(resource, &entry)) else {
                 continue;
             };
-            let (version, kind) = (meta::text(&object, "apiVersion"), meta::text(&object, "kind"));
+            let version = meta::text(&object, "apiVersion");
+            let kind = meta::text(&object, "kind");
             let registry = self.clone();
             Undecodable::new(version, kind, &object["metadata"], why).report(
                 "apiserver",

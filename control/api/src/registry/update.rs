@@ -174,7 +174,8 @@ impl Registry {
         entry: Result<Entry, Status>,
         change: &mut impl FnMut(&Arc<Value>) -> Result<Value, Status>,
     ) -> Result<Plan<Written, Planned>, Status> {
-        let (entry, resource) = (entry?, update.target.resource);
+        let entry = entry?;
+        let resource = update.target.resource;
         let stored = self.parse(&entry)?;
         let entry = self.presented(resource, entry).await?;
         let old = if resource.custom.is_some() {

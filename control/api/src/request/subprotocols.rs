@@ -10,7 +10,8 @@ pub(crate) fn split(headers: &HeaderMap) -> (Vec<&str>, Vec<&str>) {
     let names = values
         .filter_map(|value| value.to_str().ok())
         .flat_map(|value| value.split(','));
-    let (mut tokens, mut others) = (Vec::new(), Vec::new());
+    let mut tokens = Vec::new();
+    let mut others = Vec::new();
     for name in names.map(str::trim) {
         match name.strip_prefix(TOKEN_PREFIX) {
             Some(token) => tokens.push(token),

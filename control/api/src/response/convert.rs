@@ -20,7 +20,8 @@ fn split(json: &[u8]) -> serde_json::Result<(Value, Vec<&RawValue>)> {
     let Ok(members) = serde_json::from_slice::<BTreeMap<String, &RawValue>>(json) else {
         return whole();
     };
-    let (mut head, mut items) = (Map::new(), Vec::new());
+    let mut head = Map::new();
+    let mut items = Vec::new();
     for (name, value) in members {
         if name == "items" {
             items = serde_json::from_str(value.get()).unwrap_or_default();

@@ -151,7 +151,9 @@ mod tests {
         let parts = texts.each_ref().map(|text| compressor.compress(text));
         assert!(parts[4].bytes.len() < 20_000, "{} bytes", parts[4].bytes.len());
         for order in [[0, 1, 2, 3, 4], [4, 2, 2, 0, 1], [3, 4, 4, 1, 3]] {
-            let (mut stream, mut whole, mut expected) = (Stream::default(), Vec::new(), Vec::new());
+            let mut stream = Stream::default();
+            let mut whole = Vec::new();
+            let mut expected = Vec::new();
             let mut reader = write::GzDecoder::new(Vec::new());
             for (turn, at) in order.into_iter().enumerate() {
                 let piece = if turn % 2 == 0 {

@@ -35,7 +35,9 @@ pub(super) fn indent(json: Bytes) -> Bytes {
 
 /// Visits the pieces of the indented text. A piece that starts a line comes with the number of spaces before it.
 fn each_token(json: &[u8], mut visit: impl FnMut(Option<usize>, &[u8])) {
-    let (mut at, mut depth, mut previous) = (0, 0_usize, 0);
+    let mut at = 0;
+    let mut depth = 0_usize;
+    let mut previous = 0;
     while let Some(&byte) = json.get(at) {
         let start = at;
         at += 1;

@@ -264,7 +264,8 @@ fn stored_type(key: &[u8], json: &[u8]) -> Result<Option<Type>, DecodeError> {
     let Some(resource) = at.built_in() else {
         return custom_type(at.group, json).map(Some);
     };
-    let (api_version, kind) = (api_version_of(resource), &resource.kind);
+    let api_version = api_version_of(resource);
+    let kind = &resource.kind;
     let head = [
         "{\"apiVersion\":\"",
         &*api_version,

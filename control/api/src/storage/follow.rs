@@ -95,7 +95,8 @@ impl Follower {
 
     /// Lists the objects, and starts a watch at the revision of that list.
     fn list(&mut self) -> Result<(), Status> {
-        let (store, prefix) = (self.storage.store(), prefix(&self.resource, ""));
+        let store = self.storage.store();
+        let prefix = prefix(&self.resource, "");
         let page = self.storage.scan_stored(prefix.clone())?;
         self.watch = Some(store.watch(&prefix, page.revision)?);
         self.listed = page.entries.into_iter();

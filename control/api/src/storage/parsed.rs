@@ -140,7 +140,8 @@ mod tests {
             );
             Arc::downgrade(&value)
         };
-        let (first, second) = (put("a", 1), put("a", 2));
+        let first = put("a", 1);
+        let second = put("a", 2);
         assert_eq!((first.strong_count(), second.strong_count()), (0, 1));
         // Neither a late older revision nor the eviction of the first insertion removes the second revision.
         put("a", 1);

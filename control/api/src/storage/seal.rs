@@ -316,7 +316,9 @@ mod tests {
             std::fs::write(&path, [1; 32]).unwrap();
             Seal::new(FileKeys::open(&path).unwrap(), store.clone())
         };
-        let (first, second, gone) = (member("first"), member("second"), member("gone"));
+        let first = member("first");
+        let second = member("second");
+        let gone = member("gone");
         let old = first.seal(b"s", b"old", 0).unwrap();
         assert!(!first.is_of_present_file());
 

@@ -63,7 +63,8 @@ impl<'a> Location<'a> {
             .ok()?
             .strip_prefix("/registry/")?
             .splitn(4, '/');
-        let (group, plural) = (parts.next()?, parts.next()?);
+        let group = parts.next()?;
+        let plural = parts.next()?;
         let group = if group == "core" { "" } else { group };
         Some(Self {
             group,

@@ -97,13 +97,11 @@ mod tests {
 
     #[test]
     fn a_recent_proposal_vouches_only_for_its_own_bytes() {
-        let (verified, value) = (
-            Verified::default(),
-            Value {
-                bytes: "ab".into(),
-                revision_at: Some(1),
-            },
-        );
+        let verified = Verified::default();
+        let value = Value {
+            bytes: "ab".into(),
+            revision_at: Some(1),
+        };
         verified.propose(b"key", &value);
         assert!(verified.was_proposed(b"key", b"a12b"));
         assert!(!verified.was_proposed(b"other", b"a12b"));

@@ -116,7 +116,8 @@ impl Stats {
 }
 
 pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Result<Value, Status> {
-    let (namespace, name) = (info.namespace.as_str(), info.name.as_str());
+    let namespace = info.namespace.as_str();
+    let name = info.name.as_str();
     let (kind, is_pod) = match info.resource.as_str() {
         _ if !info.subresource.is_empty() => return Err(Status::no_such_path()),
         "nodes" if namespace.is_empty() => ("NodeMetrics", false),

@@ -91,7 +91,8 @@ impl<R: Report> History<R> {
     }
 
     fn span(&self) -> Option<Span<R>> {
-        let ((start, earlier), (end, latest)) = (self.samples.front()?, self.samples.back()?);
+        let (start, earlier) = self.samples.front()?;
+        let (end, latest) = self.samples.back()?;
         self.failed.is_none().then(|| Span {
             earlier: earlier.clone(),
             latest: latest.clone(),
@@ -125,7 +126,8 @@ impl<R: Report> Scraper<R> {
         for node in nodes {
             pending.push(async move { self.span(&node).await.map(|span| (node, span)) });
         }
-        let (mut spans, deadline) = (HashMap::new(), Instant::now() + DEADLINE);
+        let mut spans = HashMap::new();
+        let deadline = Instant::now() + DEADLINE;
         while let Ok(Some(span)) = tokio::time::timeout_at(deadline, pending.next()).await {
             spans.extend(span);
         }

@@ -118,7 +118,8 @@ pub(crate) async fn start(
     storage.fresh(options.resource_version).await?;
     let prefix = narrowed(resource, &namespace, &selector);
     let node = selected_node(resource, &selector).map(<[u8]>::to_vec);
-    let (mut initial, mut reservation) = (Vec::new(), Reservation::default());
+    let mut initial = Vec::new();
+    let mut reservation = Reservation::default();
     let after = if send_all {
         let mut page = match &node {
             Some(node) => storage.store().indexed(&prefix, node).map(StoredEntry::from),

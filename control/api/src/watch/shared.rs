@@ -178,7 +178,8 @@ mod tests {
     #[test]
     fn who_watches_the_same_is_in_one_feed_as_long_as_somebody_does() {
         let shared = Shared::default();
-        let (one, two) = (shared.join(key(b"/a/")), shared.join(key(b"/a/")));
+        let one = shared.join(key(b"/a/"));
+        let two = shared.join(key(b"/a/"));
         assert!(Arc::ptr_eq(&one, &two));
         let other = shared.join(key(b"/b/"));
         assert_ne!(one.0, other.0);
@@ -206,7 +207,8 @@ mod tests {
             shared.span(&feed, 7, false).is_none(),
             "nobody else would take it"
         );
-        let (_second, other) = (shared.join(key(b"/a/")), shared.join(key(b"/b/")));
+        let _second = shared.join(key(b"/a/"));
+        let other = shared.join(key(b"/b/"));
         shared.keep(&feed, 7, false, &span(9, 10));
         // A concurrent watcher has read further. The first span stays, because others may have taken it.
         shared.keep(&feed, 7, false, &span(11, 20));

@@ -27,7 +27,8 @@ pub fn start_controllers(cluster: &Cluster) -> DropGuard {
         load_balancer_pool: None,
         has_autoscaler: true,
     };
-    let (registry, stop) = (cluster.server.registry(), CancellationToken::new());
+    let registry = cluster.server.registry();
+    let stop = CancellationToken::new();
     let extensions = cluster.server.extensions();
     let guard = stop.clone().drop_guard();
     tokio::spawn(async move {

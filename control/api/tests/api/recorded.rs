@@ -98,10 +98,12 @@ async fn generated_requests_get_the_answers_of_kubernetes() -> Result<()> {
     let recorded = std::io::read_to_string(flate2::read::GzDecoder::new(std::fs::File::open(RECORDED)?))?;
     ensure!(recorded.lines().count() > 3000);
     let cluster = Cluster::start_with_services("10.96.0.0/16").await?;
-    let (admin, mut last) = (cluster.admin()?, Bytes::new());
+    let admin = cluster.admin()?;
+    let mut last = Bytes::new();
     for line in recorded.lines() {
         let step: Value = serde_json::from_str(line)?;
-        let (request, expected) = (&step["request"], &step["answer"]);
+        let request = &step["request"];
+        let expected = &step["answer"];
         let answer = send(&admin, request, last).await?;
         // The requests that set the server up have no recorded answer.
         ensure!(

@@ -122,7 +122,8 @@ fn claims_map_to_a_user_or_a_reason() {
 
 #[test]
 fn only_the_issuers_keys_and_the_configured_algorithms_sign() {
-    let ((own, keys), (other, _)) = (key(), key());
+    let (own, keys) = key();
+    let (other, _) = key();
     let verdict = |key, algorithm, id| judge(&rules(), &keys, &token(key, algorithm, id, &json!({})));
     assert!(verdict(&own, Algorithm::ES256, None).contains("#jane"));
     let secret = EncodingKey::from_secret(b"secret");

@@ -58,9 +58,11 @@ impl Policy {
     /// ClusterRoles. Objects that do not parse grant nothing.
     pub fn build<'a>(objects: impl Iterator<Item = &'a Value>) -> Self {
         let mut policy = Self::default();
-        let (mut cluster_roles, mut bindings) = (BTreeMap::new(), Vec::new());
+        let mut cluster_roles = BTreeMap::new();
+        let mut bindings = Vec::new();
         for object in objects {
-            let (namespace, name) = (text(object, "metadata.namespace"), text(object, "metadata.name"));
+            let namespace = text(object, "metadata.namespace");
+            let name = text(object, "metadata.name");
             match text(object, "kind") {
                 "ClusterRole" => {
                     cluster_roles.insert(name, object);
@@ -89,7 +91,8 @@ impl Policy {
     fn add_binding(&mut self, binding: &Value) {
         let kind = text(binding, "kind");
         let namespace = (kind == "RoleBinding").then(|| text(binding, "metadata.namespace").to_owned());
-        let (role_kind, role) = (text(binding, "roleRef.kind"), text(binding, "roleRef.name"));
+        let role_kind = text(binding, "roleRef.kind");
+        let role = text(binding, "roleRef.name");
         let Some(rules) = self.find_role(role_kind, namespace.as_deref().unwrap_or_default(), role) else {
             return;
         };

@@ -195,7 +195,8 @@ impl Url {
             if !is_valid || !port.bytes().all(|digit| digit.is_ascii_digit()) {
                 return None;
             }
-            (url.host, rest) = (host.to_owned(), path);
+            url.host = host.to_owned();
+            rest = path;
         }
         url.path = rest.to_owned();
         let is_escape = |after: &str| after.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;

@@ -47,7 +47,8 @@ fn index_of<'b, 'v>(args: &[CowVal<'b, 'v>], occurrence: Occurrence) -> Outcome<
         let found = position(&items, &*args[1])?;
         return index(found.map(|found| if last { items.len() - 1 - found } else { found }));
     }
-    let (text, wanted) = (as_str(&*args[0])?, as_str(&*args[1])?);
+    let text = as_str(&*args[0])?;
+    let wanted = as_str(&*args[1])?;
     let start = match args.get(2) {
         Some(offset) => {
             let offset = as_int(&**offset)?;
@@ -73,14 +74,18 @@ fn index_of<'b, 'v>(args: &[CowVal<'b, 'v>], occurrence: Occurrence) -> Outcome<
 }
 
 fn replace<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
-    let (text, from, to) = (as_str(&*args[0])?, as_str(&*args[1])?, as_str(&*args[2])?);
+    let text = as_str(&*args[0])?;
+    let from = as_str(&*args[1])?;
+    let to = as_str(&*args[2])?;
     let count = text.matches(from).take(limit(args.get(3))?).count();
     cost::charge_bytes(count.saturating_mul(to.len() + 1))?;
     string(text.replacen(from, to, count))
 }
 
 fn split<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
-    let (text, separator, limit) = (as_str(&*args[0])?, as_str(&*args[1])?, limit(args.get(2))?);
+    let text = as_str(&*args[0])?;
+    let separator = as_str(&*args[1])?;
+    let limit = limit(args.get(2))?;
     if !separator.is_empty() {
         return strings(text.splitn(limit, separator));
     }

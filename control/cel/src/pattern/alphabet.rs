@@ -40,7 +40,9 @@ impl Alphabet {
                 }
             }
         }
-        let (mut membership, mut groups, mut intervals) = (0, HashMap::new(), Vec::new());
+        let mut membership = 0;
+        let mut groups = HashMap::new();
+        let mut intervals = Vec::new();
         for (first, toggled) in edges {
             membership ^= toggled;
             if !first.is_ascii() {

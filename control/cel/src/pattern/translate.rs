@@ -3,7 +3,8 @@
 /// In Go, Perl classes are ASCII, classes have neither nesting nor set operators, a brace that starts no repetition is literal, and
 /// `\Q…\E` quotes.
 pub(super) fn translate(pattern: &str) -> String {
-    let (mut out, mut rest) = (String::with_capacity(pattern.len()), pattern);
+    let mut out = String::with_capacity(pattern.len());
+    let mut rest = pattern;
     while let Some(c) = next(&mut rest) {
         match c {
             '\\' if rest.starts_with('Q') => {
@@ -88,7 +89,9 @@ fn class(out: &mut String, rest: &mut &str) {
         out.push('^');
         *rest = after;
     }
-    let (mut is_first, mut can_start_range, mut in_range) = (true, false, false);
+    let mut is_first = true;
+    let mut can_start_range = false;
+    let mut in_range = false;
     while let Some(c) = next(rest) {
         // The longest name is `:^xdigit:]`.
         let named = rest
@@ -101,7 +104,8 @@ fn class(out: &mut String, rest: &mut &str) {
             (']', _) if !is_first => return out.push(']'),
             ('-', _) if can_start_range && !rest.starts_with(']') => {
                 out.push('-');
-                (can_start_range, in_range) = (false, true);
+                can_start_range = false;
+                in_range = true;
                 continue;
             }
             (_, Some(end)) => {
@@ -116,6 +120,8 @@ fn class(out: &mut String, rest: &mut &str) {
                 true
             }
         };
-        (is_first, can_start_range, in_range) = (false, is_single && !in_range, false);
+        is_first = false;
+        can_start_range = is_single && !in_range;
+        in_range = false;
     }
 }

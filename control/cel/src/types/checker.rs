@@ -52,7 +52,8 @@ impl<'a> Checker<'a> {
                 Type::generic("list", vec![items])
             }
             Expr::Map(map) => {
-                let (mut keys, mut values) = (Type::Unknown, Type::Unknown);
+                let mut keys = Type::Unknown;
+                let mut values = Type::Unknown;
                 for entry in &map.entries {
                     if let EntryExpr::MapEntry(entry) = &entry.expr {
                         keys = self.element(&keys, &entry.key, false)?;
@@ -173,7 +174,8 @@ impl<'a> Checker<'a> {
         let target = call.target.as_deref().map(|target| &target.expr);
         match (name, target, call.args.last().map(|last| &last.expr)) {
             (op::LOGICAL_AND | op::LOGICAL_OR, ..) => {
-                let (expected, operands) = (Type::plain("bool"), self.infer_all(&call.args)?);
+                let expected = Type::plain("bool");
+                let operands = self.infer_all(&call.args)?;
                 match operands.iter().find(|found| expected.join(found).is_none()) {
                     Some(found) => Err(self.mismatch(&expected, found)),
                     None => Ok(expected),
@@ -198,7 +200,8 @@ impl<'a> Checker<'a> {
     }
 
     fn overloaded(&mut self, call: &'a CallExpr) -> Inferred<'a> {
-        let (mut name, mut arguments) = (call.func_name.clone(), Vec::new());
+        let mut name = call.func_name.clone();
+        let mut arguments = Vec::new();
         if let Some(target) = &call.target {
             name.insert(0, '.');
             match &target.expr {

@@ -89,7 +89,9 @@ macro_rules! caches {
             /// Starts the watches of the built-in kinds, which run until `stop`.
             pub fn feed(self: &Arc<Self>, api: &Arc<dyn Api>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
                 $({
-                    let (caches, api, stop) = (self.clone(), api.clone(), stop.clone());
+                    let caches = self.clone();
+                    let api = api.clone();
+                    let stop = stop.clone();
                     tasks.spawn(async move {
                         tokio::select! {
                             () = caches.$field.feed(&api) => {}

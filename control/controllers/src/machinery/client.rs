@@ -137,7 +137,8 @@ impl Client {
         };
         patch["metadata"]["resourceVersion"] = json!(old.metadata().resource_version);
         patch["metadata"]["uid"] = json!(old.metadata().uid);
-        let (namespace, name) = (old.namespace(), old.name());
+        let namespace = old.namespace();
+        let name = old.name();
         let patched = self
             .api
             .patch(resource, namespace, name, subresource, PatchKind::Merge, &patch)
@@ -198,7 +199,8 @@ impl Client {
                 propagation: Some("Background"),
                 ..DeleteOptions::default()
             };
-            let (namespace, name) = (text("namespace"), text("name"));
+            let namespace = text("namespace");
+            let name = text("name");
             match self.api.delete(kind.name(), namespace, name, &options).await {
                 // A conflict means another object of that name, which the next list will have.
                 Err(error) if !matches!(error.code, 404 | 409) => {
@@ -260,8 +262,10 @@ fn typed_difference<T: serde::Serialize + PartialEq>(old: &T, new: &T) -> serde_
     if old == new {
         return Ok(None);
     }
-    let (old, new) = (serde_json::to_string(old)?, serde_json::to_string(new)?);
-    let (old, new): (Fields<'_>, Fields<'_>) = (serde_json::from_str(&old)?, serde_json::from_str(&new)?);
+    let old = serde_json::to_string(old)?;
+    let new = serde_json::to_string(new)?;
+    let old: Fields<'_> = serde_json::from_str(&old)?;
+    let new: Fields<'_> = serde_json::from_str(&new)?;
     let changed = |own: &Fields<'_>, other: &Fields<'_>| -> serde_json::Result<Value> {
         own.iter()
             .filter(|(name, json)| other.get(*name).map(|other| other.get()) != Some(json.get()))

@@ -77,14 +77,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_panic_delays_only_its_own_key_or_controller_and_is_counted() {
-        let (controller, metrics) = (Faulty::default(), Metrics::default());
+        let controller = Faulty::default();
+        let metrics = Metrics::default();
         let done = controller.done.clone();
         let running = supervise(controller, Worker::new("faulty", &metrics));
         tokio::time::timeout(2 * RESTART_DELAY, running)
             .await
             .unwrap_err();
         assert_eq!(*done.lock(), ["good", "bad"]);
-        let (mut registry, mut text) = (Registry::default(), String::new());
+        let mut registry = Registry::default();
+        let mut text = String::new();
         metrics.register(&mut registry);
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         for line in [

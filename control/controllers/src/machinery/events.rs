@@ -126,7 +126,8 @@ impl Recorder {
 
 /// Updates the Event, or creates it if it is new or has expired.
 async fn write(event: QueuedEvent) {
-    let (resource, namespace) = (resource_of::<Event>(), namespace_of(&event.about));
+    let resource = resource_of::<Event>();
+    let namespace = namespace_of(&event.about);
     let Write {
         name,
         message,

@@ -136,7 +136,8 @@ impl<K: QueueKey> Queue<K> {
 
     /// Keeps a key from running again within `pause` from now.
     pub fn pause(&self, key: &K, pause: Duration) {
-        let (now, paused) = (Instant::now(), &mut self.state.lock().paused);
+        let now = Instant::now();
+        let paused = &mut self.state.lock().paused;
         paused.retain(|_, until| *until > now);
         paused.insert(key.clone(), now + pause);
     }
@@ -322,7 +323,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_key_that_read_many_objects_waits_before_its_next_run() {
-        let (queue, start) = (Queue::default(), Instant::now());
+        let queue = Queue::default();
+        let start = Instant::now();
         for (key, objects) in [("large", 10_000), ("small", 10)] {
             queue.add(key);
             assert_eq!(queue.next().await, key);
@@ -372,9 +374,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_tenant_whose_keys_hang_occupies_only_its_share() {
-        let (queue, key) = (Queue::with_namespace_limit(2), |name: &str| {
-            Key::new(&name[..1], name)
-        });
+        let queue = Queue::with_namespace_limit(2);
+        let key = |name: &str| Key::new(&name[..1], name);
         for name in ["a1", "a2", "a3", "b1"] {
             queue.add(key(name));
         }

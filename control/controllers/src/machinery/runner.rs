@@ -111,16 +111,15 @@ mod tests {
     async fn no_flood_of_hanging_reconciles_delays_the_keys_of_another_namespace() {
         for seed in 0..20 {
             let mut random = StdRng::seed_from_u64(seed);
-            let (parallel, red, blue) = (
-                random.random_range(2..40),
-                random.random_range(40..2000),
-                random.random_range(1..50),
-            );
+            let parallel = random.random_range(2..40);
+            let red = random.random_range(40..2000);
+            let blue = random.random_range(1..50);
             let keys = |namespace, count| {
                 (0..count).map(move |number: usize| Key::new(namespace, number.to_string()))
             };
             let all = || keys("red", red).chain(keys("blue", blue)).collect();
-            let (hanging, done) = (&AtomicUsize::new(0), &AtomicUsize::new(0));
+            let hanging = &AtomicUsize::new(0);
+            let done = &AtomicUsize::new(0);
             let reconcile = |key: Key| async move {
                 if key.namespace == "red" {
                     hanging.fetch_add(1, Ordering::Relaxed);
@@ -129,7 +128,8 @@ mod tests {
                 done.fetch_add(1, Ordering::Relaxed);
                 Ok(None)
             };
-            let (worker, queue) = (Worker::new("test", &Metrics::default()), Queue::default());
+            let worker = Worker::new("test", &Metrics::default());
+            let queue = Queue::default();
             let process = worker.process(&queue, parallel, all, reconcile);
             let _ = tokio::time::timeout(Duration::from_millis(1), process).await;
             let counts = [hanging, done].map(|count| count.load(Ordering::Relaxed));

@@ -57,7 +57,8 @@ impl Work {
 
     /// Starts to wait for the claims of a reservation that has been written.
     pub fn finish_reservation(&mut self, Reserved { reservation, result }: Reserved) {
-        let (uid, now) = (reservation.pod.uid(), Instant::now());
+        let uid = reservation.pod.uid();
+        let now = Instant::now();
         let current = self.reservations.get_mut(uid);
         let Some(current) = current.filter(|current| current.deadline == reservation.deadline) else {
             return;

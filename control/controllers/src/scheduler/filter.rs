@@ -201,7 +201,8 @@ impl<'a> PodContext<'a> {
             reasons.extend(no_room("Too many pods"));
         }
         let mut check = |name: &str, of: &dyn Fn(&Amounts) -> i64| {
-            let (wanted, allocatable) = (of(&self.requests), of(&state.allocatable));
+            let wanted = of(&self.requests);
+            let allocatable = of(&state.allocatable);
             let used = of(&state.used).saturating_add(of(&delta.requests));
             if wanted > 0 && wanted > allocatable.saturating_sub(used) {
                 let is_room = wanted <= allocatable;

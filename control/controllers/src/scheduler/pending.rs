@@ -51,7 +51,9 @@ impl Pending {
             let same = known.pod.spec == pod.spec && known.pod.labels() == pod.labels();
             known.pod = pod;
             if !same {
-                (known.parked_until, known.back_off, known.attempts) = (None, now, 0);
+                known.parked_until = None;
+                known.back_off = now;
+                known.attempts = 0;
             }
             return;
         }
@@ -188,7 +190,8 @@ impl Pending {
 
 impl Waiting {
     fn activate(&mut self, now: Instant) {
-        (self.parked_until, self.back_off) = (None, now);
+        self.parked_until = None;
+        self.back_off = now;
     }
 
     fn when(&self) -> Instant {

@@ -131,7 +131,8 @@ impl Reporter {
             return None;
         }
         self.writing.insert(uid.clone(), None);
-        let (client, permits) = (self.client.clone(), self.permits.clone());
+        let client = self.client.clone();
+        let permits = self.permits.clone();
         Some(async move {
             // A preemption does not wait behind the conditions of other pods.
             let _permit = if report.victims.is_empty() {

@@ -144,7 +144,8 @@ impl Snapshot {
             Some(known) => known.clone(),
             None => Arc::new(pod.labels().clone()),
         };
-        let (uid, placed) = (pod.uid(), Box::new(Placed::new(pod, labels)));
+        let uid = pod.uid();
+        let placed = Box::new(Placed::new(pod, labels));
         let known = self.nodes.get(node).and_then(|n| n.pods.get(uid));
         if known == Some(&placed) {
             return Placement::default();

@@ -200,7 +200,8 @@ impl<'a> Topology<'a> {
     }
 
     fn count_all(&mut self, snapshot: &Snapshot) {
-        let (pod, namespaces) = (self.pod, self.namespaces);
+        let pod = self.pod;
+        let namespaces = self.namespaces;
         let mut counts = AffinityCounts::default();
         let mut points: HashMap<Domain, i64> = HashMap::new();
         let preferred = preferred_terms(pod).map(|(weight, t)| (weight, Term::new(t, pod, namespaces)));
@@ -226,7 +227,8 @@ impl<'a> Topology<'a> {
                 );
             }
         }
-        (self.counts, self.preferred) = (counts, points);
+        self.counts = counts;
+        self.preferred = points;
     }
 
     fn count_own_terms(&self, counts: &mut AffinityCounts, placed: &Placed, node: &Node, sign: i64) {
@@ -291,7 +293,8 @@ impl<'a> Topology<'a> {
     /// Checks the required affinity and anti-affinity on a node.
     pub fn check_affinity(&self, node: &Node, delta: &TopologyDelta) -> Result<(), Vec<Reason>> {
         type Counts = HashMap<Domain, i64>;
-        let (counts, delta) = (&self.counts, &delta.counts);
+        let counts = &self.counts;
+        let delta = &delta.counts;
         let is_occupied = |domain: &Domain, counts: [&Counts; 2]| {
             counts.iter().filter_map(|c| c.get(domain)).sum::<i64>() > 0
         };

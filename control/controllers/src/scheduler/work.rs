@@ -146,7 +146,8 @@ impl Work {
         self.assumed.remove(uid);
         self.reservations.remove(uid);
         self.evicted.remove(uid);
-        let (placed, nominated) = (self.snapshot.remove(uid), self.nominations.remove(uid));
+        let placed = self.snapshot.remove(uid);
+        let nominated = self.nominations.remove(uid);
         let Some(node) = placed.or(nominated) else {
             return false;
         };
@@ -186,7 +187,8 @@ impl Work {
                 self.pending.defer(pod.uid(), now);
                 continue;
             }
-            let (began, pod) = (Instant::now(), Arc::clone(pod));
+            let began = Instant::now();
+            let pod = Arc::clone(pod);
             let _attempt = super::span(&pod).entered();
             match self.choose(&pod) {
                 Ok(choice) => {

@@ -27,8 +27,10 @@ pub(super) fn plan(pod: &Pod, next_address: impl FnOnce() -> String, now: &Time)
         } else {
             next_address()
         };
-        (status.pod_ip, status.pod_ips) = (Some(ip.clone()), Some(vec![PodIP { ip }]));
-        (status.host_ip, status.host_ips) = (Some(ADDRESS.into()), Some(vec![HostIP { ip: ADDRESS.into() }]));
+        status.pod_ip = Some(ip.clone());
+        status.pod_ips = Some(vec![PodIP { ip }]);
+        status.host_ip = Some(ADDRESS.into());
+        status.host_ips = Some(vec![HostIP { ip: ADDRESS.into() }]);
         status.start_time = Some(now.clone());
     }
     let is_changed =

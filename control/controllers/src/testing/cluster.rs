@@ -68,7 +68,9 @@ impl Cluster {
             metrics: crate::Metrics::default(),
         };
         let stop = CancellationToken::new();
-        let (api, clock, token) = (self.api.clone(), self.clock.clone(), stop.clone());
+        let api = self.api.clone();
+        let clock = self.clock.clone();
+        let token = stop.clone();
         if self.has_gateway {
             let resolver = crate::resolve_gateways(api.clone(), self.pool.is_some(), resolved);
             tokio::spawn(stop.clone().run_until_cancelled_owned(resolver));

@@ -502,7 +502,8 @@ impl Api for MemoryApi {
         merge(&mut new, patch);
         // A status write leaves the spec alone, and the other way round.
         if subresource == "status" {
-            let (status, annotations) = (new["status"].take(), new["metadata"]["annotations"].take());
+            let status = new["status"].take();
+            let annotations = new["metadata"]["annotations"].take();
             new = (*old).clone();
             new["status"] = status;
             if !annotations.is_null() {

@@ -93,7 +93,8 @@ fn populate(api: &MemoryApi, namespace: &str, number: usize) {
         "web",
         json!({"spec": {"minAvailable": 1, "selector": {"matchLabels": selector}}}),
     );
-    let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
+    let modes = json!(["ReadWriteOnce"]);
+    let size = json!({"storage": "1Gi"});
     put(
         "",
         "persistentvolumeclaims",
@@ -132,7 +133,8 @@ fn fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
 /// Runs the controllers for two minutes, and returns the fields of the objects of `blue`. The names of `neighbours` sort first.
 async fn outcome(neighbours: &[usize]) -> BTreeSet<String> {
     let mut cluster = Cluster::new();
-    (cluster.has_gateway, cluster.pool) = (true, Some("192.0.2.0/24".parse().unwrap()));
+    cluster.has_gateway = true;
+    cluster.pool = Some("192.0.2.0/24".parse().unwrap());
     let api = cluster.api.clone();
     api.install::<VolumeSnapshot>(true);
     api.install::<VolumeSnapshotContent>(false);

@@ -69,7 +69,8 @@ pub fn bind(
     patterns: &mut Patterns,
     room: usize,
 ) -> Binding {
-    let (mut binding, mut attached) = (Binding::default(), BTreeMap::new());
+    let mut binding = Binding::default();
+    let mut attached = BTreeMap::new();
     for reference in &route.spec.parent_refs {
         let key = reference
             .kind_or(Kind::Gateway)

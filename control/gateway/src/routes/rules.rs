@@ -46,7 +46,8 @@ pub fn resolve(
         namespace: &route.meta.namespace,
         findings: Findings::default(),
     };
-    let (mut rules, everything) = (Vec::new(), [spec::Match::default()]);
+    let mut rules = Vec::new();
+    let everything = [spec::Match::default()];
     let mut has_lost_guard = false;
     for (index, spec) in route.spec.rules.iter().enumerate() {
         let specs = if spec.matches.is_empty() {

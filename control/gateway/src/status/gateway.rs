@@ -55,7 +55,9 @@ struct Builder<'a> {
 
 impl Builder<'_> {
     fn gateway(&self, allocation: Option<&Fault>) -> Option<Update> {
-        let (gateway, meta, stored) = (self.gateway, self.gateway.meta(), self.gateway.object.status());
+        let gateway = self.gateway;
+        let meta = self.gateway.meta();
+        let stored = self.gateway.object.status();
         let accepted = match &gateway.refusal {
             Some(fault) => Condition::unless("Accepted", Some(fault)),
             None => accepted(&gateway.listeners, |listener| self.refusal(listener).is_none()),
@@ -151,7 +153,9 @@ impl Builder<'_> {
     }
 
     fn listener_set(&self, set: &ListenerSet) -> Option<Update> {
-        let (meta, stored, accepted) = (&set.object.meta, set.object.status(), self.set_accepted(set));
+        let meta = &set.object.meta;
+        let stored = set.object.status();
+        let accepted = self.set_accepted(set);
         let unprogrammed = match accepted.holds {
             true => self.none_programmed(set.listeners.iter()),
             false => Some(accepted.detail.clone()),
@@ -208,7 +212,8 @@ impl Builder<'_> {
         ];
         let is_https = |one: &Listener| one.has_port && one.protocol == Some(Protocol::Https);
         let overlaps = |other: &Listener| {
-            let (own, other) = (&listener.spec, &other.spec);
+            let own = &listener.spec;
+            let other = &other.spec;
             own.port == other.port
                 && covers(&own.hostname, &other.hostname) != covers(&other.hostname, &own.hostname)
         };

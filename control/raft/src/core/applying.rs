@@ -20,7 +20,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         let mut changed = Vec::new();
         let any = !entries.is_empty();
         for entry in entries {
-            (self.applied.index, self.applied.term) = (entry.index, entry.term);
+            self.applied.index = entry.index;
+            self.applied.term = entry.term;
             self.log_bytes += (entry.data.len() + entry.context.len() + 64) as u64;
             let id = self.own_id(&entry.context);
             match entry.get_entry_type() {

@@ -153,7 +153,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 ..Default::default()
             };
             let meta = snapshot.mut_metadata();
-            (meta.index, meta.term) = (at.index, at.term);
+            meta.index = at.index;
+            meta.term = at.term;
             meta.set_conf_state(decode_members(&at.members).map_err(|error| chain(&error))?);
             Ok(snapshot)
         });

@@ -34,7 +34,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     /// that this member has no space for: earlier, no member could be elected, and reads would have no leader.
     pub(super) fn hand_over_from_a_full_disk(&mut self) {
         let raft = &self.raw.raft;
-        let (committed, persisted) = (raft.raft_log.committed, raft.raft_log.persisted);
+        let committed = raft.raft_log.committed;
+        let persisted = raft.raft_log.persisted;
         if !self.shared.full.load(Ordering::Relaxed)
             || raft.state != StateRole::Leader
             || raft.lead_transferee.is_some()

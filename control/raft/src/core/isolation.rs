@@ -138,7 +138,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             tracing::info!(heir, "transferring leadership: no follower responds");
             let mut message = Message::default();
             message.set_msg_type(MessageType::MsgTimeoutNow);
-            (message.from, message.to, message.term) = (self.member, *heir, raft.term);
+            message.from = self.member;
+            message.to = *heir;
+            message.term = raft.term;
             self.outputs.push(Output::Send(message));
         }
     }

@@ -246,8 +246,10 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                         MessageType::MsgTimeoutNow | MessageType::MsgSnapshot
                     ) => {}
             Request::Message(message) => {
-                let (from, term) = (message.from, message.term);
-                let (kind, refused) = (message.get_msg_type(), message.reject);
+                let from = message.from;
+                let term = message.term;
+                let kind = message.get_msg_type();
+                let refused = message.reject;
                 self.update_isolation(&message);
                 if let Err(error) = self.raw.step(*message) {
                     tracing::debug!(%error, "message of another member not taken");

@@ -55,10 +55,12 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 ids.extend(self.own_id(&entry.context));
                 message.entries.push(entry);
             }
-            let (term, leader) = (self.raw.raft.term, self.raw.raft.leader_id);
+            let term = self.raw.raft.term;
+            let leader = self.raw.raft.leader_id;
             for id in &ids {
                 if let Some(proposed) = self.proposed.get_mut(id) {
-                    (proposed.term, proposed.leader) = (term, leader);
+                    proposed.term = term;
+                    proposed.leader = leader;
                 }
             }
             if let Err(error) = self.raw.step(message) {

@@ -117,13 +117,16 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
 /// Writes a new member's initial state. A group of one starts after an imaginary entry 1 of term 1, so that a member
 /// that joins later with an empty log always learns the membership from a snapshot.
 fn first_start<D: LogDisk>(config: &Config, log: &D) -> Result<Start, LogError> {
-    let (mut members, mut hard) = (ConfState::default(), HardState::default());
+    let mut members = ConfState::default();
+    let mut hard = HardState::default();
     let mut base = Position::default();
     match config.first_start {
         FirstStart::Alone => {
             members.voters = vec![config.member];
-            (base.index, base.term) = (1, 1);
-            (hard.term, hard.commit) = (1, 1);
+            base.index = 1;
+            base.term = 1;
+            hard.term = 1;
+            hard.commit = 1;
         }
         FirstStart::Join => {}
         FirstStart::Past => return Err(LogError::Damaged("all of its data is gone".into())),

@@ -58,7 +58,8 @@ pub fn is_established(crd: &Value) -> bool {
 
 /// The resources of a definition under its accepted names, one for each version that is served or stored.
 pub fn resources(crd: &Value) -> Vec<Arc<Resource>> {
-    let (group, versions) = (text(crd, "spec.group"), list(crd, "spec.versions"));
+    let group = text(crd, "spec.group");
+    let versions = list(crd, "spec.versions");
     let api_version = |version: &Value| format!("{group}/{}", text(version, "name"));
     let compile = |version: &Value| {
         let schema = &version["schema"]["openAPIV3Schema"];

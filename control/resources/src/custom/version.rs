@@ -30,11 +30,9 @@ pub(super) fn deprecation(crd: &Value, version: &Value) -> Option<String> {
     if let Some(own) = version["deprecationWarning"].as_str() {
         return Some(own.to_owned()).filter(|own| !own.is_empty());
     }
-    let (group, kind, name) = (
-        text(crd, "spec.group"),
-        text(crd, "spec.names.kind"),
-        text(version, "name"),
-    );
+    let group = text(crd, "spec.group");
+    let kind = text(crd, "spec.names.kind");
+    let name = text(version, "name");
     let usable = list(crd, "spec.versions")
         .iter()
         .filter(|other| flag(other, "served") && !flag(other, "deprecated"));

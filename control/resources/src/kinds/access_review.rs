@@ -13,13 +13,12 @@ pub(crate) struct AccessReview;
 
 impl Strategy for AccessReview {
     fn check_create(&self, errors: &mut Errors, object: &Value) {
-        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let path = Path::root("spec");
+        let spec = &object["spec"];
         let mut refuse =
             |field: &str, detail: &str| errors.invalid(&path.field(field), spec[field].clone(), detail);
-        let (has_resource, has_url) = (
-            has(spec, "resourceAttributes"),
-            has(spec, "nonResourceAttributes"),
-        );
+        let has_resource = has(spec, "resourceAttributes");
+        let has_url = has(spec, "nonResourceAttributes");
         match (has_resource, has_url) {
             (true, true) => refuse(
                 "nonResourceAttributes",

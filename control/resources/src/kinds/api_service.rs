@@ -45,7 +45,8 @@ impl Strategy for ApiService {
         backend(errors, &object["spec"]);
         let conditions = Path::root("status.conditions");
         for (index, condition) in list(object, "status.conditions").iter().enumerate() {
-            let (status, known) = (text(condition, "status"), ["True", "False", "Unknown"]);
+            let status = text(condition, "status");
+            let known = ["True", "False", "Unknown"];
             errors.one_of(&conditions.index(index).field("status"), status, &known);
         }
     }
@@ -81,8 +82,10 @@ impl Strategy for ApiService {
 
 /// Validates the name, group, version and priorities.
 fn identity(errors: &mut Errors, object: &Value) {
-    let (path, spec) = (Path::root("spec"), &object["spec"]);
-    let (group, version) = (text(spec, "group"), text(spec, "version"));
+    let path = Path::root("spec");
+    let spec = &object["spec"];
+    let group = text(spec, "group");
+    let version = text(spec, "version");
     let expected = format!("{version}.{group}");
     for field in ["metadata.generateName", "metadata.name"] {
         let name = text(object, field);
@@ -109,10 +112,8 @@ fn identity(errors: &mut Errors, object: &Value) {
 /// Validates the Service and how its certificate is verified.
 fn backend(errors: &mut Errors, spec: &Value) {
     let path = Path::root("spec");
-    let (has_bundle, insecure) = (
-        !text(spec, "caBundle").is_empty(),
-        flag(spec, "insecureSkipTLSVerify"),
-    );
+    let has_bundle = !text(spec, "caBundle").is_empty();
+    let insecure = flag(spec, "insecureSkipTLSVerify");
     let insecure_path = path.field("insecureSkipTLSVerify");
     let Some(service) = get(spec, "service") else {
         if has_bundle {

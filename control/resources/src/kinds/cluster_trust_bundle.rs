@@ -37,7 +37,8 @@ pub(crate) const TRUST_BUNDLE: Declared = Declared {
 };
 
 fn check(errors: &mut Errors, object: &Value, old: Option<&Value>) {
-    let (name, signer) = (text(object, "metadata.name"), text(object, SIGNER));
+    let name = text(object, "metadata.name");
+    let signer = text(object, SIGNER);
     errors.invalid_each(&Path::root("metadata.name"), name, bundle_name(signer, name));
     if !signer.is_empty() {
         certificate::signer_name(errors, &Path::root(SIGNER), signer);

@@ -273,7 +273,8 @@ fn attachment(errors: &mut Errors, spec: &Value, is_new: bool) {
         required_text(errors, &SPEC, spec, "attacher");
     }
     fields::formatted(errors, &SPEC, spec, "nodeName", names::dns1123_subdomain);
-    let (path, source) = (SPEC.field("source"), &spec["source"]);
+    let path = SPEC.field("source");
+    let source = &spec["source"];
     let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     match (
         has(source, "inlineVolumeSpec"),

@@ -182,7 +182,8 @@ pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
 
 /// Validates `spec.template` of a kind whose pods run until they are deleted.
 pub(super) fn replicated_template(errors: &mut Errors, spec: &Value, is_selected: bool, kind: &str) {
-    let (at, template) = (Path::root("spec.template"), &spec["template"]);
+    let at = Path::root("spec.template");
+    let template = &spec["template"];
     if !is_selected {
         errors.invalid(
             &at.field("metadata").field("labels"),
@@ -276,7 +277,8 @@ fn strategy(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 errors.required(&at, "this should be defaulted and never be nil");
                 return;
             };
-            let (unavailable, surge) = (get(rolling, "maxUnavailable"), get(rolling, "maxSurge"));
+            let unavailable = get(rolling, "maxUnavailable");
+            let surge = get(rolling, "maxSurge");
             count_or_percent(errors, &at.field("maxUnavailable"), unavailable);
             count_or_percent(errors, &at.field("maxSurge"), surge);
             if is_zero(unavailable) && is_zero(surge) {

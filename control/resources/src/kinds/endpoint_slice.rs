@@ -127,7 +127,8 @@ fn endpoints(errors: &mut Errors, endpoints: &[Value], kind: &str) {
             errors.too_many(&at, addresses.len(), MAX_ADDRESSES);
         }
         for (i, address) in addresses.iter().enumerate() {
-            let (at, address) = (at.index(i), address.as_str().unwrap_or_default());
+            let at = at.index(i);
+            let address = address.as_str().unwrap_or_default();
             let parsed = address.parse::<IpAddr>().ok();
             match kind {
                 "IPv4" | "IPv6" if parsed.is_some_and(|ip| ip.is_ipv4() != (kind == "IPv4")) => {

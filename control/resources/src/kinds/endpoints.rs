@@ -82,7 +82,8 @@ impl Strategy for Endpoints {
         let mut found = Vec::new();
         let subsets = list(object, "subsets");
         for subset in subsets {
-            let (ports, addresses) = (list(subset, "ports"), list(subset, "addresses"));
+            let ports = list(subset, "ports");
+            let addresses = list(subset, "addresses");
             if ports.is_empty() {
                 found.extend(addresses.iter().map(|a| text(a, "ip").to_owned()));
             }

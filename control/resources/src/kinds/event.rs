@@ -248,10 +248,8 @@ fn source(event: &Value) -> String {
 /// Requires the involved object to be in the event's namespace; events of cluster-scoped objects are in `default` or
 /// `kube-system`. An event with `eventTime` may refer to another namespace.
 fn about(errors: &mut Errors, event: &Value) {
-    let (own, theirs) = (
-        text(event, "metadata.namespace"),
-        text(event, "involvedObject.namespace"),
-    );
+    let own = text(event, "metadata.namespace");
+    let theirs = text(event, "involvedObject.namespace");
     let path = Path::root("involvedObject.namespace");
     if theirs.is_empty() {
         if !matches!(own, "default" | "kube-system") {

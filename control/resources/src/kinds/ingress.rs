@@ -175,7 +175,8 @@ fn route(errors: &mut Errors, path: &Path<'_>, route: &Value) {
     let Some(kind) = route["pathType"].as_str() else {
         return errors.required(&path.field("pathType"), "pathType must be specified");
     };
-    let (at, url) = (path.field("path"), text(route, "path"));
+    let at = path.field("path");
+    let url = text(route, "path");
     let is_literal = matches!(kind, "Exact" | "Prefix");
     if !TYPES.contains(&kind) {
         errors.not_supported(&path.field("pathType"), kind, &TYPES);
@@ -225,10 +226,8 @@ fn reference(errors: &mut Errors, path: &Path<'_>, reference: &Value) {
 }
 
 fn status(errors: &mut Errors, object: &Value) {
-    let (path, balancer) = (
-        Path::root("status.loadBalancer"),
-        &object["status"]["loadBalancer"],
-    );
+    let path = Path::root("status.loadBalancer");
+    let balancer = &object["status"]["loadBalancer"];
     fields::each(errors, &path, balancer, "ingress", |errors, path, point| {
         fields::member(errors, path, point, "ip", |errors, path, ip| {
             validate::ip(errors, path, text(ip, ""))

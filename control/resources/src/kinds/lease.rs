@@ -27,7 +27,8 @@ impl Strategy for Lease {
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         metadata::extension_object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let path = Path::root("spec");
+        let spec = &object["spec"];
         fields::positive(errors, &path, spec, "leaseDurationSeconds");
         counter(errors, &path, spec, "leaseTransitions");
     }

@@ -73,7 +73,8 @@ impl Strategy for NetworkPolicy {
                 }
             }
         }
-        let (types, types_path) = (list(spec, "policyTypes"), path.field("policyTypes"));
+        let types = list(spec, "policyTypes");
+        let types_path = path.field("policyTypes");
         if types.len() > DIRECTIONS.len() {
             errors.invalid(
                 &types_path,
@@ -126,7 +127,8 @@ fn policy_port(errors: &mut Errors, path: &Path<'_>, value: &Value) {
         get(value, "protocol"),
         &["SCTP", "TCP", "UDP"],
     );
-    let (first, last) = (get(value, "port"), int(value, "endPort"));
+    let first = get(value, "port");
+    let last = int(value, "endPort");
     if first.is_some() {
         port_or_name(errors, &path.field("port"), first);
     }

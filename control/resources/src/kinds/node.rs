@@ -220,7 +220,9 @@ fn taints(errors: &mut Errors, taints: &[Value]) {
     let mut seen = HashSet::new();
     for (i, taint) in taints.iter().enumerate() {
         let path = path.index(i);
-        let (key, value, effect) = (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
+        let key = text(taint, "key");
+        let value = text(taint, "value");
+        let effect = text(taint, "effect");
         errors.invalid_each(&path.field("key"), key, names::qualified_name(key));
         errors.invalid_each(&path.field("value"), value, names::label_value(value));
         errors.one_of(

@@ -159,10 +159,8 @@ fn issued(spec: &Value, status: &Value) -> Result<(), (&'static str, String)> {
     let block = pem::parse(chain).map_err(|error| (CHAIN, error.to_string()))?;
     let leaf = x509_parser::parse_x509_certificate(block.contents());
     let (_, leaf) = leaf.map_err(|error| (CHAIN, error.to_string()))?;
-    let (start, end) = (
-        leaf.validity().not_before.timestamp(),
-        leaf.validity().not_after.timestamp(),
-    );
+    let start = leaf.validity().not_before.timestamp();
+    let end = leaf.validity().not_after.timestamp();
     let time = |field| Some(text(status, field).parse::<jiff::Timestamp>().ok()?.as_second());
     let lifetimes = HOUR..=int(spec, "maxExpirationSeconds").unwrap_or(DAY);
     let refreshes = start + REFRESH_MARGIN..=end - REFRESH_MARGIN;

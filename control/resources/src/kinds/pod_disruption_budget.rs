@@ -36,10 +36,8 @@ impl Strategy for PodDisruptionBudget {
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         metadata::extension_object(errors, object, Scope::Namespaced, names::path_segment);
         let path = Path::root("spec");
-        let (least, most) = (
-            get(object, "spec.minAvailable"),
-            get(object, "spec.maxUnavailable"),
-        );
+        let least = get(object, "spec.minAvailable");
+        let most = get(object, "spec.maxUnavailable");
         if least.is_some() && most.is_some() {
             errors.invalid(
                 &path,
@@ -63,7 +61,8 @@ impl Strategy for PodDisruptionBudget {
             get(object, "spec.unhealthyPodEvictionPolicy"),
             &["AlwaysAllow", "IfHealthyBudget"],
         );
-        let (path, status) = (Path::root("status"), &object["status"]);
+        let path = Path::root("status");
+        let status = &object["status"];
         fields::standard_conditions(errors, &path, status);
         for field in [
             "disruptionsAllowed",

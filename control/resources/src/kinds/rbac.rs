@@ -206,7 +206,8 @@ impl RoleBinding {
 }
 
 fn subject(errors: &mut Errors, path: &Path<'_>, subject: &Value, is_cluster_wide: bool) {
-    let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
+    let name = text(subject, "name");
+    let group = text(subject, "apiGroup");
     if name.is_empty() {
         errors.required(&path.field("name"), "");
     }

@@ -49,7 +49,8 @@ impl Strategy for ReplicationController {
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let path = Path::root("spec");
+        let spec = &object["spec"];
         counter(errors, &path, spec, "minReadySeconds");
         if is_empty(spec, "selector") {
             errors.required(&path.field("selector"), "");

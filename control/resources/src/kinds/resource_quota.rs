@@ -88,7 +88,8 @@ impl Strategy for ResourceQuota {
         let used = get(object, "status.used");
         let mut hard: Vec<(&str, &Value)> = entries(object, "status.hard").collect();
         hard.sort_unstable_by_key(|(name, _)| *name);
-        let (mut requests, mut limits) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut limits = Vec::new();
         for (name, amount) in hard {
             let used = used
                 .and_then(|u| u.get(name))
@@ -163,7 +164,8 @@ pub(crate) fn is_standard(name: &str) -> bool {
 /// Validates one entry of the resource list in `field`.
 fn amount(errors: &mut Errors, field: &str, name: &str, value: &Value) {
     let path = Path::root(field);
-    let (at, malformed) = (path.key(name), names::qualified_name(name));
+    let at = path.key(name);
+    let malformed = names::qualified_name(name);
     let is_qualified = name.contains('/');
     if !is_qualified && !is_standard(name) {
         if malformed.is_empty() && name != "storage" {
@@ -187,7 +189,8 @@ fn spec(errors: &mut Errors, object: &Value) {
     }
     let given = list(object, "spec.scopes").iter().filter_map(Value::as_str);
     let given: BTreeSet<&str> = given.collect();
-    let (path, shown) = (Path::root("spec.scopes"), &object["spec"]["scopes"]);
+    let path = Path::root("spec.scopes");
+    let shown = &object["spec"]["scopes"];
     if !given.iter().all(|scope| is_scope(scope)) {
         errors.invalid(&path, shown.clone(), "unsupported scope");
     }
@@ -227,9 +230,11 @@ fn scope_set(errors: &mut Errors, path: &Path<'_>, shown: &Value, scopes: &BTree
 
 fn scope_selector(errors: &mut Errors, object: &Value) {
     const PATH: &str = "spec.scopeSelector.matchExpressions";
-    let (path, expressions) = (Path::root(PATH), list(object, PATH));
+    let path = Path::root(PATH);
+    let expressions = list(object, PATH);
     for expression in expressions {
-        let (scope, operator) = (text(expression, "scopeName"), text(expression, "operator"));
+        let scope = text(expression, "scopeName");
+        let operator = text(expression, "operator");
         if !is_scope(scope) {
             errors.invalid(&path.field("scopeName"), scope, "unsupported scope");
         }

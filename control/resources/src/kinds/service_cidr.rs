@@ -48,7 +48,8 @@ pub(crate) const IP_ADDRESS: Declared = Declared {
 };
 
 fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {
-    let (path, cidrs) = (Path::root("spec.cidrs"), list(object, "spec.cidrs"));
+    let path = Path::root("spec.cidrs");
+    let cidrs = list(object, "spec.cidrs");
     if let Some(before) = old.map(|old| list(old, "spec.cidrs")) {
         // An update may only add the second family.
         if cidrs.len() != before.len() && (before.len(), cidrs.len()) != (1, 2) {

@@ -84,7 +84,8 @@ impl Strategy for StatefulSet {
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         validate_mutable(errors, object);
-        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let path = Path::root("spec");
+        let spec = &object["spec"];
         let service = text(spec, "serviceName");
         if !service.is_empty() {
             errors.invalid_each(&path.field("serviceName"), service, names::dns1123_label(service));
@@ -216,7 +217,8 @@ fn update_strategy(errors: &mut Errors, path: &Path<'_>, strategy: &Value) {
         }
         ("RollingUpdate", Some(rolling)) => {
             counter(errors, &at, rolling, "partition");
-            let (at, unavailable) = (at.field("maxUnavailable"), get(rolling, "maxUnavailable"));
+            let at = at.field("maxUnavailable");
+            let unavailable = get(rolling, "maxUnavailable");
             count_or_percent(errors, &at, unavailable);
             if is_zero(unavailable) {
                 errors.invalid(&at, unavailable.cloned().unwrap_or_default(), "cannot be 0");

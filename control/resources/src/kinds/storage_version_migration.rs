@@ -10,7 +10,8 @@ use crate::{
 pub(crate) const MIGRATION: Declared = Declared {
     status: Some(fields::conditions),
     validate: |errors, object, _| {
-        let (path, resource) = (Path::root("spec.resource"), &object["spec"]["resource"]);
+        let path = Path::root("spec.resource");
+        let resource = &object["spec"]["resource"];
         fields::name(errors, &path, resource, "resource", names::dns1035_label);
         if !text(resource, "group").is_empty() {
             fields::optional_name(errors, &path, resource, "group", names::dns1123_subdomain);

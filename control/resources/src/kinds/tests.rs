@@ -49,10 +49,8 @@ fn an_established_definition_refuses_a_bad_bundle_and_a_bad_root() {
 fn a_volume_may_gain_a_secret_for_expansion_but_not_lose_its_attributes_class() {
     let old = json!({"spec": {"csi": {"driver": "a"}, "volumeAttributesClassName": "a"}});
     let faults = |field: &str, value: Value| added_faults("PersistentVolume", &old, field, value);
-    let (secret, class) = (
-        json!({"name": "a", "namespace": "a"}),
-        "spec.volumeAttributesClassName",
-    );
+    let secret = json!({"name": "a", "namespace": "a"});
+    let class = "spec.volumeAttributesClassName";
     assert_eq!(faults("spec.csi.controllerExpandSecretRef", secret), "");
     assert_eq!(faults(class, Value::Null), class);
 }
@@ -99,10 +97,8 @@ fn an_autoscaler_annotation_has_the_bytes_that_go_writes() {
 #[test]
 fn a_definition_with_a_stored_fault_can_gain_a_version() {
     let version = |name: &str, storage: bool, schema: &Value| json!({"name": name, "storage": storage, "schema": {"openAPIV3Schema": schema}});
-    let (faulty, valid) = (
-        json!({"type": "object", "$schema": "x"}),
-        json!({"type": "object"}),
-    );
+    let faulty = json!({"type": "object", "$schema": "x"});
+    let valid = json!({"type": "object"});
     let old = json!({"spec": {"versions": [version("v1", true, &faulty)]}});
     let versions = json!([version("v1", false, &faulty), version("v2", true, &valid)]);
     assert_eq!(

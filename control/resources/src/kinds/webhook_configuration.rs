@@ -49,9 +49,11 @@ impl Strategy for WebhookConfiguration {
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         metadata::extension_object(errors, object, Scope::Cluster, names::dns1123_subdomain);
-        let (root, mut seen) = (Path::root("webhooks"), HashSet::new());
+        let root = Path::root("webhooks");
+        let mut seen = HashSet::new();
         for (index, hook) in list(object, "webhooks").iter().enumerate() {
-            let (path, name) = (root.index(index), text(hook, "name"));
+            let path = root.index(index);
+            let name = text(hook, "name");
             validate_webhook(errors, &path, hook);
             if !name.is_empty() && !seen.insert(name) {
                 errors.duplicate(&path.field("name"), name);

@@ -43,7 +43,8 @@ pub(super) fn usage(pod: &Value, now: i64) -> Amounts {
         "containers": held(pod, "spec.containers", "status.containerStatuses"),
         "initContainers": held(pod, "spec.initContainers", "status.initContainerStatuses"),
     });
-    let (mut requests, mut limits) = (pod_requests(&spec), pod_limits(&spec));
+    let mut requests = pod_requests(&spec);
+    let mut limits = pod_limits(&spec);
     apply_pod_level(&mut requests, pod, "resources.requests");
     apply_pod_level(&mut limits, pod, "resources.limits");
     let mut overhead = amounts(get(pod, "spec.overhead"));

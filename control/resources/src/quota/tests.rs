@@ -172,7 +172,8 @@ fn scopes_select_pods() {
 fn an_object_that_enters_a_scope_is_charged_in_full() {
     let quota =
         json!({"spec": {"hard": {"persistentvolumeclaims": "1"}, "scopes": ["VolumeAttributesClass"]}});
-    let (old, new) = (json!({}), json!({"spec": {"volumeAttributesClassName": "gold"}}));
+    let old = json!({});
+    let new = json!({"spec": {"volumeAttributesClassName": "gold"}});
     let requested = |old| core(CLAIMS).requested(&quota, &new, Some(old), 0).unwrap().len();
     assert_eq!((requested(&old), requested(&new)), (1, 0));
 }

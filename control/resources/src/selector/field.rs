@@ -82,7 +82,9 @@ impl FieldSelector {
 
 /// The terms between unescaped commas.
 fn terms(text: &str) -> Vec<&str> {
-    let (mut found, mut start, mut escaped) = (Vec::new(), 0, false);
+    let mut found = Vec::new();
+    let mut start = 0;
+    let mut escaped = false;
     for (i, c) in text.char_indices() {
         match c {
             _ if escaped => escaped = false,

@@ -167,7 +167,8 @@ fn only_some_fields_may_change() {
         ),
         ("ServiceCIDR", "spec.cidrs", json!(["10.2.0.0/24"]), false),
     ] {
-        let (old, mut new) = (sample(kind), sample(kind));
+        let old = sample(kind);
+        let mut new = sample(kind);
         set(&mut new, path, value);
         let errors = super::row(&old).strategy.validate_update(Part::Main, &new, &old);
         assert_eq!(errors.is_empty(), is_allowed, "{kind}: {errors:?}");

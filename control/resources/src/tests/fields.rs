@@ -66,7 +66,8 @@ impl Schemas {
     /// Lists the fields of the type `name`, and those below the fields that are honoured.
     fn walk(&self, kind: &'static str, name: &str, path: &str, classes: &Classes, found: &mut Vec<Place>) {
         for (field, schema) in self.0[name]["properties"].as_object().into_iter().flatten() {
-            let (key, path) = ((name.to_owned(), field.clone()), format!("{path}.{field}"));
+            let key = (name.to_owned(), field.clone());
+            let path = format!("{path}.{field}");
             let (inner, index) = schema.get("items").map_or((schema, ""), |items| (items, "[0]"));
             if let Some(inner) = type_name(inner).filter(|inner| *inner != COPIED)
                 && classes.get(&key) == Some(&"honoured")
@@ -123,7 +124,8 @@ fn classes() -> Classes {
         .filter(|line| !line.starts_with('#'))
     {
         let mut words = line.split(' ');
-        let (name, class) = (words.next().unwrap(), words.next().unwrap());
+        let name = words.next().unwrap();
+        let class = words.next().unwrap();
         assert!(matches!(class, "honoured" | "warned" | "refused"), "{line}");
         for field in words {
             assert_eq!(
@@ -202,7 +204,8 @@ fn every_field_is_classified() {
 
 #[test]
 fn every_field_behaves_as_classified_wherever_it_is_set() {
-    let (schemas, classes) = (Schemas::published(), classes());
+    let schemas = Schemas::published();
+    let classes = classes();
     let mut used = BTreeSet::new();
     for path in ACTING {
         identifiers(&Path::new(env!("CARGO_MANIFEST_DIR")).join(path), &mut used);

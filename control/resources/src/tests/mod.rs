@@ -18,10 +18,8 @@ use crate::{Resource, find_kind};
 
 /// The row an object belongs to.
 fn row(object: &Value) -> &'static Resource {
-    let (version, kind) = (
-        object["apiVersion"].as_str().unwrap(),
-        object["kind"].as_str().unwrap(),
-    );
+    let version = object["apiVersion"].as_str().unwrap();
+    let kind = object["kind"].as_str().unwrap();
     find_kind(version, kind).unwrap_or_else(|| panic!("no row for {version} {kind}"))
 }
 

@@ -28,7 +28,8 @@ fn created(kind: &str, field: &str, value: Value) -> Value {
 
 /// Returns the paths of the errors of an update, joined by spaces.
 fn refused(old: &Value, part: Part, field: &str, value: Value) -> String {
-    let (resource, mut new) = (row(old), old.clone());
+    let resource = row(old);
+    let mut new = old.clone();
     set(&mut new, field, value);
     resource.strategy.default(&mut new);
     resource.strategy.prepare_update(part, &mut new, old);

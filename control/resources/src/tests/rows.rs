@@ -151,7 +151,8 @@ fn names_are_consistent() {
                 .into_iter()
                 .find(|s| s["kind"] == row.kind.as_ref())
                 .unwrap();
-            let (mut new, mut old) = (sample.clone(), sample);
+            let mut new = sample.clone();
+            let mut old = sample;
             new["status"] = serde_json::json!({"phase": "new"});
             old["status"] = serde_json::json!({"phase": "old"});
             row.strategy.prepare_update(crate::Part::Main, &mut new, &old);

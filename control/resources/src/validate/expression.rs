@@ -35,7 +35,8 @@ pub(crate) fn compiles(
 
 /// Checks the `matchConditions` of a webhook or of a policy's `spec`.
 pub(crate) fn match_conditions(errors: &mut Errors, path: &Path<'_>, owner: &Value, scope: &Scope<'_>) {
-    let (path, conditions) = (path.field("matchConditions"), list(owner, "matchConditions"));
+    let path = path.field("matchConditions");
+    let conditions = list(owner, "matchConditions");
     if conditions.len() > MAX_MATCH_CONDITIONS {
         return errors.too_many(&path, conditions.len(), MAX_MATCH_CONDITIONS);
     }

@@ -100,7 +100,8 @@ pub(crate) fn at_most(errors: &mut Errors, path: &Path<'_>, object: &Value, fiel
 
 /// Requires every entry of `status.conditions` to have a type of its own.
 pub(crate) fn conditions(errors: &mut Errors, object: &Value) {
-    let (path, status) = (Path::root("status"), &object["status"]);
+    let path = Path::root("status");
+    let status = &object["status"];
     unique(errors, &path, status, "conditions", "type");
     each(errors, &path, status, "conditions", |errors, path, condition| {
         required_text(errors, path, condition, "type");

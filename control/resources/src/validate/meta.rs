@@ -90,7 +90,8 @@ pub fn attachments(errors: &mut Errors, root: &Path<'_>, metadata: &Value) {
         &root.field("ownerReferences"),
         list(metadata, "ownerReferences"),
     );
-    let (path, finalizers) = (root.field("finalizers"), list(metadata, "finalizers"));
+    let path = root.field("finalizers");
+    let finalizers = list(metadata, "finalizers");
     for name in finalizers.iter().map(|name| name.as_str().unwrap_or_default()) {
         errors.invalid_each(&path, name, names::qualified_name(name));
     }
@@ -172,7 +173,8 @@ fn owners(errors: &mut Errors, path: &Path<'_>, owners: &[Value]) {
     }
     let mut controllers = owners.iter().filter(|owner| flag(owner, "controller"));
     if let (Some(first), Some(second)) = (controllers.next(), controllers.next()) {
-        let (first, second) = (text(first, "name"), text(second, "name"));
+        let first = text(first, "name");
+        let second = text(second, "name");
         errors.invalid(
             path,
             owners.to_vec(),

@@ -80,7 +80,8 @@ pub(crate) fn container_resource_name(name: &str) -> Vec<String> {
 
 /// `limits` and `requests` of a container: known names, amounts that are quantities, requests within limits.
 pub fn requirements(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
-    let (limits, requests) = (path.field("limits"), path.field("requests"));
+    let limits = path.field("limits");
+    let requests = path.field("requests");
     for (name, value) in entries(resources, "limits") {
         container_amount(errors, &limits.key(name), name, value);
     }

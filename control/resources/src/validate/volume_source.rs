@@ -130,7 +130,8 @@ fn azure_disk(errors: &mut Errors, path: &Path<'_>, source: &Value) {
 }
 
 fn fibre_channel(errors: &mut Errors, path: &Path<'_>, source: &Value) {
-    let (at, targets) = (path.field("targetWWNs"), list(source, "targetWWNs"));
+    let at = path.field("targetWWNs");
+    let targets = list(source, "targetWWNs");
     match (targets, list(source, "wwids")) {
         ([], []) => return errors.required(&at, "must specify either targetWWNs or wwids, but not both"),
         ([], _) => return,

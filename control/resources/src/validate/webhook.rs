@@ -65,7 +65,8 @@ pub(crate) fn service(errors: &mut Errors, path: &Path<'_>, service: &Value) {
             "port is not valid: must be between 1 and 65535, inclusive",
         );
     }
-    let (at, url_path) = (path.field("path"), text(service, "path"));
+    let at = path.field("path");
+    let url_path = text(service, "path");
     if matches!(url_path, "" | "/") {
         return;
     }
@@ -140,7 +141,8 @@ pub(crate) fn rule(errors: &mut Errors, path: &Path<'_>, rule: &Value) {
             errors.required(&path.field(field).index(index), "");
         }
     }
-    let (at, resources) = (path.field("resources"), list(rule, "resources"));
+    let at = path.field("resources");
+    let resources = list(rule, "resources");
     let has = |pattern: &str| resources.iter().any(|resource| resource == pattern);
     let without_subresource = resources
         .iter()

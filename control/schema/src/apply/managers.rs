@@ -205,7 +205,8 @@ pub(super) fn cap(entries: &mut Vec<Entry>) {
         if first == at {
             continue;
         }
-        let (set, time) = (entries[at].set.to_set(), entries[at].time.clone());
+        let set = entries[at].set.to_set();
+        let time = entries[at].time.clone();
         let bucket = &mut entries[first];
         bucket.set.add(set);
         bucket.time = time;

@@ -104,7 +104,8 @@ pub fn apply<'a>(
     }
 
     let delta = compare(live, Some(&merged), shape);
-    let (changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
+    let changed = scope.owned(delta.changed);
+    let removed = scope.owned(delta.removed);
 
     if !force {
         refuse_conflicts(&entries, &changed, live, shape, writer)?;
@@ -163,7 +164,8 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
     }
     let zero = old.is_none().then(|| zero(layout));
     let delta = compare(old.or(zero.as_ref()), Some(new), scope.shape);
-    let (changed, removed) = (scope.owned(delta.changed), scope.owned(delta.removed));
+    let changed = scope.owned(delta.changed);
+    let removed = scope.owned(delta.removed);
     if sent.is_none() && changed.is_empty() && removed.is_empty() && old.is_some() {
         put_managed(new, stored());
         return;
@@ -319,10 +321,8 @@ impl<'a> Scope<'a> {
 fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<'_>) -> Value {
     let all = |value: &Value| walk::with_named_fields(&walk::field_set(value, shape), shape);
     let left = |value: Option<Value>| value.unwrap_or_else(|| Value::Object(serde_json::Map::new()));
-    let (last, held) = (
-        walk::with_named_fields(last, shape),
-        walk::with_named_fields(held, shape),
-    );
+    let last = walk::with_named_fields(last, shape);
+    let held = walk::with_named_fields(held, shape);
     let everything = all(&merged);
     // This removes all previously applied fields, then restores the fields that have an owner, and then those that were never applied but
     // were removed with a parent.

@@ -110,11 +110,13 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
     let (Some(old_edges), Some(new_edges)) = (item_edges(list, old), item_edges(list, new)) else {
         return Value::Array(new.to_vec());
     };
-    let (in_old, in_new) = (positions(&old_edges), positions(&new_edges));
+    let in_old = positions(&old_edges);
+    let in_new = positions(&new_edges);
     let mut shared = new_edges.iter().filter(|edge| in_old.contains_key(edge.as_str()));
     let mut next_shared = shared.next();
     let mut merged = Vec::with_capacity(old.len().max(new.len()));
-    let (mut left, mut right) = (0, 0);
+    let mut left = 0;
+    let mut right = 0;
     while left < old.len() || right < new.len() {
         if left < old.len() && right < new.len() {
             let edge = &old_edges[left];

@@ -79,7 +79,8 @@ fn adapt(schema: &mut Value, format: Format) {
 
 fn downgrade(keywords: &mut Map<String, Value>) {
     let is_set = |keyword| keywords.get(keyword).is_some_and(|flag| *flag == true);
-    let (is_nullable, is_open) = (is_set("nullable"), is_set(PRESERVE));
+    let is_nullable = is_set("nullable");
+    let is_open = is_set(PRESERVE);
     if let Some(properties) = keywords.get("properties") {
         let is_required = |name: &&Value| properties[name.as_str().unwrap_or_default()]["nullable"] != true;
         let required = keywords.get("required").and_then(Value::as_array);

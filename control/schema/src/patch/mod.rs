@@ -73,7 +73,8 @@ mod tests {
         proptest! {
             #[test]
             fn the_patch_of_a_difference_makes_the_difference(from in json_value(), to in json_value()) {
-                let (from, to) = (json!({"spec": from}), json!({"spec": to}));
+                let from = json!({"spec": from});
+                let to = json!({"spec": to});
                 let patch = serde_json::to_value(json_patch::diff(&from, &to)).unwrap();
                 prop_assert_eq!(super::json_patch(&from, &patch), Ok(to));
             }

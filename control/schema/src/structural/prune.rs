@@ -59,7 +59,8 @@ impl Pruner {
         match value {
             Value::Object(members) => self.visit_object(members, schema, preserve)?,
             Value::Array(items) => {
-                let (schema, parent) = (schema.and_then(|schema| schema.items.as_deref()), self.path.len());
+                let schema = schema.and_then(|schema| schema.items.as_deref());
+                let parent = self.path.len();
                 for (index, item) in items.iter_mut().enumerate() {
                     // Writing into a string does not fail.
                     let _ = write!(self.path, "[{index}]");
@@ -90,7 +91,8 @@ impl Pruner {
         preserve: bool,
     ) -> Result<(), PatchError> {
         let embedded = schema.is_some_and(|schema| schema.embedded);
-        let (parent, mut dropped) = (self.path.len(), Vec::new());
+        let parent = self.path.len();
+        let mut dropped = Vec::new();
         let was_quiet = self.is_quiet;
         let is_free_form =
             schema.is_none_or(|schema| schema.properties.is_empty() && schema.additional.is_none());

@@ -250,7 +250,8 @@ mod tests {
     #[tokio::test]
     async fn a_join_displaces_the_holder_before_any_node_exists() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, fresh) = (open(&dir).await, certificate(Origin::Joined, i64::MAX));
+        let store = open(&dir).await;
+        let fresh = certificate(Origin::Joined, i64::MAX);
         register(&store, "n", "old").await.unwrap();
         assert!(!is_superseded(&store, "old", &fresh));
         register(&store, "n", "new").await.unwrap();
@@ -277,7 +278,8 @@ mod tests {
 
     #[tokio::test]
     async fn unrecorded_joins_end_with_the_later_one_in_either_order() {
-        let (early, late) = (certificate(Origin::Joined, 1), certificate(Origin::Joined, 2));
+        let early = certificate(Origin::Joined, 1);
+        let late = certificate(Origin::Joined, 2);
         for order in [
             [("early", &early), ("late", &late)],
             [("late", &late), ("early", &early)],
@@ -295,7 +297,8 @@ mod tests {
     #[tokio::test]
     async fn a_local_node_that_meets_a_connected_holder_loses_for_good() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, local) = (open(&dir).await, certificate(Origin::Local, 1));
+        let store = open(&dir).await;
+        let local = certificate(Origin::Local, 1);
         register(&store, "n", "holder").await.unwrap();
         assert_eq!(refusal(&store, "rival", &local, true).await, Some(NODE_DISPLACED));
         assert_eq!(
@@ -309,7 +312,8 @@ mod tests {
     #[tokio::test]
     async fn an_expired_certificate_is_renewed_only_for_the_unrevoked_holder() {
         let dir = tempfile::tempdir().unwrap();
-        let (store, expired) = (open(&dir).await, certificate(Origin::Joined, i64::MAX));
+        let store = open(&dir).await;
+        let expired = certificate(Origin::Joined, i64::MAX);
         assert!(may_renew(&store, "a", &expired).await.is_err());
         assert!(Name::read(&store, "n").stored().is_none());
         register(&store, "n", "a").await.unwrap();

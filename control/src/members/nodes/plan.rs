@@ -79,7 +79,9 @@ impl Registration {
         if !holder.is_empty() && holder != key {
             self.displace(&holder);
         }
-        (self.since, self.is_presumed, self.missing_since) = (since, false, None);
+        self.since = since;
+        self.is_presumed = false;
+        self.missing_since = None;
     }
 
     /// Records that `key` has lost the name.

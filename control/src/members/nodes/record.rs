@@ -254,7 +254,8 @@ mod tests {
             store.commit(txn).await.unwrap();
             Name::read(&store, "n").node().unwrap().is_abandoned
         };
-        let (worker, beside_server) = (|| json!({}), || json!({role::LABEL: ""}));
+        let worker = || json!({});
+        let beside_server = || json!({role::LABEL: ""});
         assert!(is_abandoned(worker(), "").await, "it may be of 0.1.0");
         Name::read(&store, "n")
             .put(&Registration::default())

@@ -125,7 +125,8 @@ impl History {
 
     /// The newest events that weigh at most `bytes`, in order, and the floor that they allow.
     pub fn tail(&self, bytes: usize) -> (Revision, Vec<Event>) {
-        let (mut weighs, mut floor) = (0, self.floor);
+        let mut weighs = 0;
+        let mut floor = self.floor;
         for event in self.blocks.iter().flat_map(Block::events).rev() {
             weighs += weight(event);
             if weighs > bytes {
@@ -151,7 +152,8 @@ impl History {
 ///
 /// The compressing and freeing happen without the lock, so some blocks of a history that moves on may be missed.
 pub(crate) fn pack<Guard: DerefMut<Target = History>>(lock: impl Fn() -> Guard) -> usize {
-    let (count, mut freed) = (lock().blocks.len(), 0);
+    let count = lock().blocks.len();
+    let mut freed = 0;
     for at in 1..count.saturating_sub(1) {
         let untried = lock().blocks.get(at).and_then(Block::untried).cloned();
         if let Some(events) = untried {

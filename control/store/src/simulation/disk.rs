@@ -63,7 +63,8 @@ impl SimDisk {
             members: encode_members(&members),
         };
         let mut hard = HardState::default();
-        (hard.term, hard.commit) = (1, 1);
+        hard.term = 1;
+        hard.commit = 1;
         let disk = Self::empty(lies);
         disk.reset(&base, &hard).unwrap();
         disk

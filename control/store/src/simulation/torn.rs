@@ -47,13 +47,15 @@ impl Content {
 /// If the log does not open, or matches neither the state before the record nor the state after it.
 pub fn survives(disk: &SimDisk, record: &Record, random: &mut impl Rng) -> bool {
     let dir = tempfile::tempdir().unwrap();
-    let (file, note) = (dir.path().join(FILE), dir.path().join(NOTE));
+    let file = dir.path().join(FILE);
+    let note = dir.path().join(NOTE);
     let before = Content::of(disk);
     let log = open(dir.path());
     log.reset(&before.base, &before.hard).unwrap();
     let entries = before.entries.clone();
     log.append(&Record { entries, hard: None }).unwrap();
-    let (mut left, noted) = (fs::read(&file).unwrap(), fs::read(&note).unwrap());
+    let mut left = fs::read(&file).unwrap();
+    let noted = fs::read(&note).unwrap();
     log.append(record).unwrap();
     let after = Content::of(&log);
     drop(log);

@@ -195,7 +195,8 @@ proptest! {
     ) {
         let config = config(revisions, history_bytes);
         let mut state = State::default();
-        let (mut now, mut revision) = (ModelState::new(), 1);
+        let mut now = ModelState::new();
+        let mut revision = 1;
         let mut thens = BTreeMap::from([(1, now.clone())]);
         for (step, txn) in txns.into_iter().enumerate() {
             let held = model(&mut now, &mut revision, &txn);
@@ -278,7 +279,8 @@ proptest! {
                 let before = state.revision;
                 state.apply(txn, &config, |note| watched.topics.note(&note, &mut topics)).ok();
                 everything.extend(state.history.after(before).cloned());
-                let (prefix, index) = (Bytes::from("/registry/core/events/"), state.index.as_ref().expect("it was set"));
+                let prefix = Bytes::from("/registry/core/events/");
+                let index = state.index.as_ref().expect("it was set");
                 let scanned = state.map.iter().filter(|entry| entry.key.starts_with(&prefix) && has_term(&entry.to_entry()));
                 let scanned: Vec<_> = scanned.map(|entry| &entry.key).collect();
                 let rebuilt = Index::build(index.definition.clone(), &state.map);
@@ -289,7 +291,8 @@ proptest! {
             wake(&mut topics);
             if polls % 8 == 0 && let Some((after, prefix, in_rounds, by_term)) = starts.next() {
                 let state = watched.state.read();
-                let (floor, now) = (state.history.floor, state.revision);
+                let floor = state.history.floor;
+                let now = state.revision;
                 drop(state);
                 let delivery = if in_rounds { Delivery::InRounds } else { Delivery::AtOnce };
                 let begun = if by_term {

@@ -43,7 +43,8 @@ fn child_writes_until_it_is_killed() {
         let store = Store::open(config(Path::new(&dir))).await.unwrap();
         let mut writers = Vec::new();
         for writer in 0..8 {
-            let (store, prefix) = (store.clone(), prefix.clone());
+            let store = store.clone();
+            let prefix = prefix.clone();
             writers.push(tokio::spawn(async move {
                 for number in 0.. {
                     let key = format!("/{prefix}/{writer}/{}", number % 40);
@@ -139,7 +140,8 @@ async fn check(dir: &Path, acknowledged: &BTreeMap<String, u64>) {
             "the value is not the one of its revision"
         );
     }
-    let (oldest, now) = (store.oldest(), store.revision());
+    let oldest = store.oldest();
+    let now = store.revision();
     assert!(acknowledged.values().all(|revision| *revision <= now));
 
     // Every write changed one key: so a watch from the oldest revision has each revision once.

@@ -51,7 +51,8 @@ async fn the_disk_holds_three_times_the_live_data_and_the_log_window_whatever_wa
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn so_do_the_disks_of_three_members() {
     let dir = tempfile::tempdir().unwrap();
-    let (wires, config) = (Wires::default(), small_window(dir.path()));
+    let wires = Wires::default();
+    let config = small_window(dir.path());
     let stores = soon(wires.connect(dir.path(), &config)).await;
     let places = (1..=3).map(|member| dir.path().join(member.to_string()));
     grow_churn_and_shrink(&stores.into_iter().zip(places).collect::<Vec<_>>(), &config).await;
@@ -70,7 +71,8 @@ fn small_window(dir: &Path) -> Config {
 async fn grow_churn_and_shrink(members: &[(Store, PathBuf)], config: &Config) {
     let (leader, _) = &members[0];
     let value = noise(0, 256 << 10);
-    let (mut most_live, mut most_used) = (0, 0);
+    let mut most_live = 0;
+    let mut most_used = 0;
     let plan = [
         (0..256, 256, false),
         (256..640, 256, false),
@@ -259,7 +261,8 @@ async fn a_torn_tail_costs_only_the_record_that_was_being_written() {
     let header = std::fs::metadata(path.with_file_name("0000000000000001.rewrite"))
         .unwrap()
         .len();
-    let (last, end) = ((lengths[18] - header) as usize, (lengths[19] - header) as usize);
+    let last = (lengths[18] - header) as usize;
+    let end = (lengths[19] - header) as usize;
     // The cases are reserved space after the data, the record truncated anywhere, and bits flipped anywhere in it.
     let mut torn = vec![
         [&whole[..end], &[0; 4096]].concat(),
@@ -300,7 +303,8 @@ async fn after_a_loss_of_power_everything_acknowledged_is_there_whatever_became_
     let confirmed = dir.path().join("log/confirmed");
     let rewrite = dir.path().join("log/0000000000000001.rewrite");
     let header = std::fs::metadata(rewrite).unwrap().len();
-    let (mut ends, mut notes) = (Vec::new(), Vec::new());
+    let mut ends = Vec::new();
+    let mut notes = Vec::new();
     for number in 0..20 {
         soon(store.commit(put(&format!("/{number}"), "a value of some length")))
             .await
@@ -312,7 +316,8 @@ async fn after_a_loss_of_power_everything_acknowledged_is_there_whatever_became_
     drop(skiff_store_when_free(dir.path()).await);
     let (path, whole) = last_log_file(dir.path());
     for acknowledged in [1, 8, 19] {
-        let (end, next) = (ends[acknowledged - 1], ends[acknowledged]);
+        let end = ends[acknowledged - 1];
+        let next = ends[acknowledged];
         let kept: [&[u8]; 5] = [
             &[],
             b"0123456789ab",

@@ -154,7 +154,8 @@ async fn many_commits_share_one_fsync() {
         soon(writer).await.unwrap();
     }
     let after = store.log_stats();
-    let (commits, syncs) = (after.proposals - before.proposals, after.syncs - before.syncs);
+    let commits = after.proposals - before.proposals;
+    let syncs = after.syncs - before.syncs;
     assert_eq!((commits, store.revision()), (640, 641));
     assert!(syncs < commits / 4, "{syncs} fsyncs for {commits} commits");
 }
@@ -211,7 +212,8 @@ async fn every_watcher_sees_every_change_under_its_prefix() {
             let mut watch = store.watch(prefix.as_bytes(), 1).unwrap();
             let expected = if number % 2 == 0 { 400 } else { 100 };
             tokio::spawn(async move {
-                let (mut last, mut seen) = (1, 0);
+                let mut last = 1;
+                let mut seen = 0;
                 while seen < expected {
                     for event in watch.next().await.unwrap() {
                         assert!(event.revision > last && event.entry.key.starts_with(prefix.as_bytes()));
@@ -329,7 +331,8 @@ async fn watches_of_a_key_or_a_filter_are_not_disturbed_by_other_changes() {
         }
     };
     write(2).await;
-    let (mut reading, left_behind) = (watches(), watches());
+    let mut reading = watches();
+    let left_behind = watches();
     expect_last(&mut reading).await;
     write(30).await;
     expect_last(&mut reading).await;

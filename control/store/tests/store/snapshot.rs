@@ -84,7 +84,8 @@ async fn a_stopped_store_is_saved_with_what_is_only_in_its_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("store");
     let store = filled(&path).await;
-    let (before, revision) = (all(&store), store.revision());
+    let before = all(&store);
+    let revision = store.revision();
     let in_use = Offline::open(&path, 1).err();
     assert!(matches!(in_use, Some(OpenError::Locked { .. })), "{in_use:?}");
     // No checkpoint is written when it is dropped.
@@ -168,7 +169,8 @@ async fn the_last_of_three_members_goes_on_alone_with_all_it_has() {
         stores[0].commit(put(&format!("/{number}"), "v")).await.unwrap();
     }
     stores[1].read_barrier().await.unwrap();
-    let (before, revision) = (all(&stores[1]), stores[1].revision());
+    let before = all(&stores[1]);
+    let revision = stores[1].revision();
     // All members stop; two lose their disks.
     wires.cut();
     drop(stores);

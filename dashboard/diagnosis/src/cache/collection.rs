@@ -112,7 +112,8 @@ impl Source {
     }
 
     async fn list(&self) -> Result<(Collection, String), Failure> {
-        let (mut collection, mut next) = (Collection::default(), String::new());
+        let mut collection = Collection::default();
+        let mut next = String::new();
         loop {
             let query = [
                 ("fieldSelector", &*self.fields),

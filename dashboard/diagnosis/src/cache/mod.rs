@@ -67,7 +67,8 @@ impl<T: Clone + Default> Feed<T> {
     pub fn update(&self, change: impl FnOnce(&mut T)) {
         let mut state = self.state.lock();
         change(Arc::make_mut(&mut state.data));
-        (state.loaded, state.failure) = (true, None);
+        state.loaded = true;
+        state.failure = None;
         self.changes.send_replace(());
     }
 
@@ -195,7 +196,8 @@ impl Cache {
         F: Future<Output = Result<T, Failure>> + Send,
     {
         self.read(feeds, format!("{source} {version}"), |feed| {
-            let (api, source) = (self.api.clone(), source.to_owned());
+            let api = self.api.clone();
+            let source = source.to_owned();
             async move {
                 loop {
                     let result = fetch(api.clone(), source.clone()).await;
@@ -231,7 +233,8 @@ impl Cache {
             changes: self.changes.clone(),
         });
         running.insert(key.clone(), feed.clone());
-        let (task, feeds) = (tokio::spawn(run(feed.clone())), feeds.clone());
+        let task = tokio::spawn(run(feed.clone()));
+        let feeds = feeds.clone();
         tokio::spawn(async move {
             while feed.expiry() > Instant::now() {
                 tokio::time::sleep_until(feed.expiry()).await;

@@ -19,7 +19,8 @@ pub struct Faults<'a> {
 
 impl<'a> Faults<'a> {
     pub fn of(report: &'a Report) -> Self {
-        let (mut by_uid, mut by_service) = (HashMap::new(), HashMap::new());
+        let mut by_uid = HashMap::new();
+        let mut by_service = HashMap::new();
         for problem in &report.problems {
             let object = &*problem.subject.object;
             // The map shows a missing Service and failed requests at the rule that has them, and not at all rules of the Ingress.

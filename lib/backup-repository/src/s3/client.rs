@@ -63,7 +63,8 @@ pub enum Upload {
 impl Upload {
     /// Returns the length and the value of `Content-MD5`, without which a bucket with Object Lock refuses an upload.
     fn measure(&self) -> io::Result<(u64, String)> {
-        let (mut digest, mut length) = (Md5::new(), 0);
+        let mut digest = Md5::new();
+        let mut length = 0;
         for chunk in self.chunks()? {
             let chunk = chunk?;
             digest.update(&chunk);
@@ -130,10 +131,8 @@ impl Client {
 
     /// Reads a range that is not empty. Returns `None` if there is no such object.
     pub fn read(&self, permits: &Permits, path: &str, range: Range<u64>) -> Result<Option<Bytes>, Error> {
-        let (length, range) = (
-            range.end - range.start,
-            format!("bytes={}-{}", range.start, range.end - 1),
-        );
+        let length = range.end - range.start;
+        let range = format!("bytes={}-{}", range.start, range.end - 1);
         let timeout = if length < 1 << 20 {
             REQUEST_TIMEOUT
         } else {
@@ -193,7 +192,8 @@ impl Client {
 
     /// Returns the names and sizes below a prefix.
     pub fn list(&self, permits: &Permits, dir: &str, depth: Depth) -> Result<Vec<(String, u64)>, Error> {
-        let (mut found, mut token) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut token = None;
         // The number of pages is bounded too, because a page may be empty.
         for _ in 0..depth.max_entries() / 100 {
             let operation = Operation::List {
@@ -221,7 +221,8 @@ impl Client {
         limit: u64,
         request: &dyn Fn(String) -> io::Result<RequestBuilder>,
     ) -> Result<Bytes, Error> {
-        let (mut backoff, mut first_failure) = (Backoff::new(FIRST_RETRY, LONGEST_RETRY), None);
+        let mut backoff = Backoff::new(FIRST_RETRY, LONGEST_RETRY);
+        let mut first_failure = None;
         loop {
             // A signature expires, so each attempt gets its own.
             let request = request(permits(operation, checksum)?).map_err(Error::Client)?;

@@ -33,7 +33,8 @@ pub struct Signer<'a> {
 impl Signer<'_> {
     /// Returns the URL of an operation. With a `checksum`, an upload must send that value as its `Content-MD5`.
     pub fn sign(&self, operation: &Operation, checksum: Option<&str>) -> Result<String, Error> {
-        let (prefix, mut query) = (self.prefix, BTreeMap::new());
+        let prefix = self.prefix;
+        let mut query = BTreeMap::new();
         let (method, object) = match operation {
             Operation::Read(path) => (Method::Get, format!("{prefix}{path}")),
             Operation::Write(path) => (Method::Put, format!("{prefix}{path}")),

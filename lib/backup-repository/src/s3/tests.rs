@@ -21,7 +21,8 @@ fn bucket(answers: &[(&str, &str)]) -> (Client, Permits, JoinHandle<Vec<String>>
     }));
     let serve = move |answer: String| {
         let (mut stream, _) = listener.accept().unwrap();
-        let (mut reader, mut request) = (BufReader::new(&stream), String::new());
+        let mut reader = BufReader::new(&stream);
+        let mut request = String::new();
         while !request.ends_with("\r\n\r\n") {
             reader.read_line(&mut request).unwrap();
         }

@@ -143,7 +143,8 @@ impl Scratch {
     /// Moves all states over the byte at `at`. Returns the number of visits, and whether a match ends before that byte.
     fn advance(&mut self, nfa: &NFA, value: &[u8], at: usize) -> (usize, bool) {
         self.round += 1;
-        let (mut visits, mut is_match) = (0, false);
+        let mut visits = 0;
+        let mut is_match = false;
         while let Some(id) = self.now.pop() {
             visits += 1;
             if std::mem::replace(&mut self.visited[id], self.round) == self.round {

@@ -40,7 +40,8 @@ fn memory(pattern: &Pattern) -> usize {
 
 #[test]
 fn generated_expressions_match_and_capture_as_in_regex() {
-    let (random, mut matches) = (&mut StdRng::seed_from_u64(1), 0);
+    let random = &mut StdRng::seed_from_u64(1);
+    let mut matches = 0;
     for _ in 0..400 {
         let source = expression(random, 5);
         for (extent, wrapped) in [
@@ -54,7 +55,8 @@ fn generated_expressions_match_and_capture_as_in_regex() {
             let mut builder = regex::bytes::RegexBuilder::new(&wrapped);
             let reference = builder.unicode(false).dot_matches_new_line(true).build().unwrap();
             for length in 0..8 {
-                let (value, steps) = (text(random, length), Steps::default());
+                let value = text(random, length);
+                let steps = Steps::default();
                 let expected = reference.captures(&value);
                 assert_eq!(
                     pattern.matches(&value, &steps),
@@ -80,7 +82,8 @@ fn generated_expressions_match_and_capture_as_in_regex() {
 
 #[test]
 fn no_expression_takes_more_memory_than_its_cost_or_has_more_than_ten_groups() {
-    let (random, mut compiled) = (&mut StdRng::seed_from_u64(2), 0);
+    let random = &mut StdRng::seed_from_u64(2);
+    let mut compiled = 0;
     for _ in 0..1000 {
         let count = *[1, 1, 5, 60].choose(random).unwrap();
         let source = expression(random, 3).repeat(count);
@@ -96,7 +99,8 @@ fn no_expression_takes_more_memory_than_its_cost_or_has_more_than_ten_groups() {
 #[test]
 fn the_steps_suffice_for_usual_sites_and_end_a_costly_match() {
     let random = &mut StdRng::seed_from_u64(3);
-    let (steps, long) = (Steps::default(), [b"/app/".to_vec(), text(random, 8000)].concat());
+    let steps = Steps::default();
+    let long = [b"/app/".to_vec(), text(random, 8000)].concat();
     for number in 0..5000 {
         let other = Pattern::prefix(&format!("/app{number}(/|$)(.*)")).unwrap();
         assert!(!other.matches(&long, &steps));
@@ -110,7 +114,8 @@ fn the_steps_suffice_for_usual_sites_and_end_a_costly_match() {
     let costly = Pattern::prefix(".*(.?){200}z").unwrap();
     assert!(!costly.matches(&long, &steps) && steps.are_exhausted());
     // The first match is cheap, but the groups of the longest one are not.
-    let (steps, costly) = (Steps::default(), Pattern::prefix("(.*)(.?){200}").unwrap());
+    let steps = Steps::default();
+    let costly = Pattern::prefix("(.*)(.?){200}").unwrap();
     assert!(costly.matches(&long, &steps) && !steps.are_exhausted());
     assert!(costly.captures(&long, &steps).is_none() && steps.are_exhausted());
 }

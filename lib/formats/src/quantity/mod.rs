@@ -206,7 +206,9 @@ fn scaled(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
     let cap = MAX_UNITS * NANO;
     let digits = whole.bytes().chain(fraction.bytes()).skip_while(|&d| d == b'0');
     // More digits than an i128 holds: those further right only matter for rounding up.
-    let (mut mantissa, mut dropped, mut inexact) = (0i128, 0i32, false);
+    let mut mantissa = 0i128;
+    let mut dropped = 0i32;
+    let mut inexact = false;
     for digit in digits {
         if mantissa < i128::pow(10, 27) {
             mantissa = mantissa * 10 + i128::from(digit - b'0');
@@ -280,7 +282,8 @@ impl fmt::Display for Quantity {
             }
             return write!(f, "{n}{}", ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"][step]);
         }
-        let (mut n, mut exponent) = (self.nanos, -9);
+        let mut n = self.nanos;
+        let mut exponent = -9;
         while exponent < 18 && n % 1000 == 0 {
             n /= 1000;
             exponent += 3;

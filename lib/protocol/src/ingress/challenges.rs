@@ -28,7 +28,8 @@ pub fn line(host: &str, key_authorization: &str, addresses: &[IpAddr]) -> String
 pub fn find<'a>(lines: &'a str, host: &str, token: &str, pool_address: Option<IpAddr>) -> Option<&'a str> {
     lines.lines().find_map(|line| {
         let mut words = line.split(' ');
-        let (name, answer) = (words.next()?, words.next()?);
+        let name = words.next()?;
+        let answer = words.next()?;
         let is_match = name.eq_ignore_ascii_case(host) && answer.split_once('.')?.0 == token;
         (is_match && pool_address.is_none_or(|address| words.any(|word| word.parse() == Ok(address))))
             .then_some(answer)

@@ -132,7 +132,8 @@ pub trait Lookup {
 /// Any of the Middlewares cannot be honoured, so the routes must be closed.
 pub fn resolve(all: &impl Lookup, namespace: &str, annotation: &str) -> Result<Redirect, Fault> {
     let own_prefix = format!("{}-", id(namespace, ""));
-    let (mut room, mut first) = (MAX_MIDDLEWARES, None);
+    let mut room = MAX_MIDDLEWARES;
+    let mut first = None;
     for reference in annotation.split(',') {
         let id = reference.trim().strip_suffix(PROVIDER);
         let id = id.filter(|id| id.len() <= MAX_ID_BYTES);

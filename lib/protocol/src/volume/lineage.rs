@@ -204,7 +204,8 @@ impl FromStr for Lineage {
     fn from_str(text: &str) -> Result<Self, InvalidLineage> {
         let parse = || {
             let mut words = text.split(' ');
-            let (tenure, forgotten) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+            let tenure = words.next()?.parse().ok()?;
+            let forgotten = words.next()?.parse().ok()?;
             let timelines = words.take(MAX_TIMELINES + 1).map(|word| {
                 let (id, count) = word.split_once(':')?;
                 Some(Generation(id.parse().ok()?, count.parse().ok()?))

@@ -159,7 +159,8 @@ fn keep(text: &str) -> Option<BTreeMap<String, u16>> {
     let mut counts = BTreeMap::new();
     for rule in text.split(',') {
         let (period, count) = rule.split_once('=')?;
-        let (period, count) = (period.trim(), count.trim().parse().ok()?);
+        let period = period.trim();
+        let count = count.trim().parse().ok()?;
         if !KEEP_PERIODS.contains(&period) || count == 0 || counts.insert(period.into(), count).is_some() {
             return None;
         }

@@ -83,7 +83,8 @@ mod tests {
         for seed in 0..100 {
             let mut random = StdRng::seed_from_u64(seed);
             let size = random.random_range(2000..8000);
-            let (allowance, mut held) = (Allowance::new(size), Vec::new());
+            let allowance = Allowance::new(size);
+            let mut held = Vec::new();
             assert_eq!(
                 Vec::from_iter(std::iter::from_fn(|| allowance.take("lone", 1))).len(),
                 size.div_ceil(2)

@@ -114,11 +114,14 @@ mod tests {
     fn no_flood_evicts_an_entry_of_a_tenant_with_less_than_an_equal_share() {
         for seed in 0..100 {
             let mut random = StdRng::seed_from_u64(seed);
-            let (capacity, floods) = (random.random_range(20..100), random.random_range(1..6));
-            let (mut cache, own) = (Cache::new(capacity, Duration::MAX), capacity / (floods + 1) - 1);
+            let capacity = random.random_range(20..100);
+            let floods = random.random_range(1..6);
+            let mut cache = Cache::new(capacity, Duration::MAX);
+            let own = capacity / (floods + 1) - 1;
             (0..own).for_each(|key| cache.insert("blue", key, ()));
             for _ in 0..500 {
-                let (tenant, key) = (random.random_range(0..floods), own + random.random_range(0..300));
+                let tenant = random.random_range(0..floods);
+                let key = own + random.random_range(0..300);
                 match random.random_range(0..6) {
                     0 => cache.remove(&key),
                     1 => cache.insert(tenant, key, ()),

@@ -20,7 +20,8 @@ fn whatever_other_tenants_hold_or_queue_a_newcomer_gets_a_slot_at_once() {
         let limits = limits(&mut random);
         let limiter = Limiter::new(limits);
         let others = Vec::from_iter((0..random.random_range(1..limits.total)).map(|n| format!("red-{n}")));
-        let (mut waiting, mut held) = (Vec::new(), Vec::new());
+        let mut waiting = Vec::new();
+        let mut held = Vec::new();
         for _ in 0..300 {
             match random.random_range(0..6) {
                 0 if !held.is_empty() => drop(held.swap_remove(random.random_range(0..held.len()))),
@@ -49,8 +50,10 @@ fn whatever_other_tenants_hold_or_queue_a_newcomer_gets_a_slot_at_once() {
 fn under_a_lock_an_item_waits_for_at_most_one_of_each_other_tenant() {
     for seed in 0..200 {
         let mut random = StdRng::seed_from_u64(seed);
-        let (mut turns, others) = (Turns::new(Limits::new(1)), random.random_range(1..8));
-        let (mut overtaken, mut served) = (None, 0);
+        let mut turns = Turns::new(Limits::new(1));
+        let others = random.random_range(1..8);
+        let mut overtaken = None;
+        let mut served = 0;
         for _ in 0..300 {
             for _ in 0..random.random_range(0..4) {
                 turns.push(&format!("red-{}", random.random_range(0..others)), ());
@@ -77,7 +80,9 @@ fn a_lone_tenant_has_all_its_slots_and_is_served_in_order() {
     for seed in 0..100 {
         let mut random = StdRng::seed_from_u64(seed);
         let limits = limits(&mut random);
-        let (mut turns, mut expected, mut running) = (Turns::new(limits), VecDeque::new(), 0);
+        let mut turns = Turns::new(limits);
+        let mut expected = VecDeque::new();
+        let mut running = 0;
         for item in 0..300 {
             if running > 0 && random.random_bool(0.45) {
                 turns.finish("red");
@@ -119,7 +124,8 @@ fn a_flood_whose_work_hangs_costs_another_tenant_no_item_of_the_backlog() {
         let mut random = StdRng::seed_from_u64(seed);
         let capacity = random.random_range(10..40);
         let backlog = Backlog::new(capacity, limits(&mut random));
-        let (done, mut expected) = (RefCell::new(Vec::new()), Vec::new());
+        let done = RefCell::new(Vec::new());
+        let mut expected = Vec::new();
         let work = async |item: Option<u32>| match item {
             Some(item) => done.borrow_mut().push(item),
             None => std::future::pending().await,

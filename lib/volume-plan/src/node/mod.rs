@@ -274,7 +274,8 @@ impl View<'_> {
     }
 
     fn volume_change(&self) -> Option<Change> {
-        let (placement, disk) = (&self.status.placement, self.disk);
+        let placement = &self.status.placement;
+        let disk = self.disk;
         let is_staged = placement
             .fill
             .as_ref()
@@ -304,7 +305,9 @@ impl View<'_> {
     }
 
     fn former_volume_change(&self) -> Option<Change> {
-        let (status, own, owner) = (self.status, self.disk.lineage(VOLUME_ID), self.owner_lineage());
+        let status = self.status;
+        let own = self.disk.lineage(VOLUME_ID);
+        let owner = self.owner_lineage();
         let is_continued = own
             .zip(owner.as_ref())
             .is_some_and(|(own, owner)| owner.covers(own));
@@ -343,7 +346,8 @@ impl View<'_> {
         let Some(candidate) = Candidate::of(self.node, copy, self.status) else {
             return is_retired.then_some(Change::Discard(copy.id));
         };
-        let (own, owner) = (&candidate.lineage, self.owner_lineage());
+        let own = &candidate.lineage;
+        let owner = self.owner_lineage();
         match owner {
             // An incoming copy is set aside and not deleted, because the owner of a cancelled move may have died unnoticed.
             _ if copy.kind == CopyKind::Incoming => is_retired.then_some(Change::SetCopyAside(copy.id)),
@@ -362,7 +366,8 @@ impl View<'_> {
     /// Returns the jobs that are wanted, the most urgent first. A job is returned even if the volume that it needs is missing, so that its
     /// failure reports that.
     pub fn jobs(&self) -> Vec<Job> {
-        let (placement, disk) = (&self.status.placement, self.disk);
+        let placement = &self.status.placement;
+        let disk = self.disk;
         if !self.is_owner() {
             return Vec::new();
         }

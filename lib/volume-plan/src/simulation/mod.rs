@@ -202,8 +202,10 @@ impl World {
 
     /// Simulates a user's command, or a fault.
     fn disturb(&mut self) {
-        let (at, id) = (self.rng.random_range(0..3), self.new_id());
-        let (status, node) = (&mut self.control.status, &mut self.nodes[at]);
+        let at = self.rng.random_range(0..3);
+        let id = self.new_id();
+        let status = &mut self.control.status;
+        let node = &mut self.nodes[at];
         match self.rng.random_range(0..27) {
             0..5 => {
                 let _ = controller::start_move(status, id, NAMES[at], None, None);
@@ -369,7 +371,8 @@ impl World {
             user(self);
             self.step();
             controller::set_standby(&mut self.control.status, None, Id(0));
-            let (status, owner) = (&self.control.status, self.owner());
+            let status = &self.control.status;
+            let owner = self.owner();
             let is_tidy = |at: usize| {
                 let own = self.visible(at).filter(|copy| copy.volume == self.control.volume);
                 let mut others = own.filter(|copy| copy.id != VOLUME_ID || at != owner);
@@ -422,7 +425,8 @@ fn a_complete_copy_outlives_its_owner_and_a_cancelled_move() {
         while world.nodes[1].rows() == 0 {
             world.step();
         }
-        (world.nodes[0].is_cut_off, world.nodes[0].pod) = (true, Pod::Absent);
+        world.nodes[0].is_cut_off = true;
+        world.nodes[0].pod = Pod::Absent;
         controller::cancel(&mut world.control.status, "cancelled").unwrap();
         (0..500).for_each(|_| world.step());
         assert_eq!(

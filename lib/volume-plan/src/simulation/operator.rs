@@ -105,7 +105,8 @@ impl Operator {
     /// Takes a snapshot of a machine that is both the server and the owner, and returns to it after a backup.
     fn revert_machine(&mut self, world: &mut World) {
         let at = world.owner();
-        let (disk, control) = (world.nodes[at].disk.clone(), world.control.clone());
+        let disk = world.nodes[at].disk.clone();
+        let control = world.control.clone();
         world.run(40);
         order_backup(world);
         world.run(80);
@@ -236,7 +237,8 @@ impl Operator {
 }
 
 fn order_backup(world: &mut World) {
-    let (id, time) = (world.new_id(), Default::default());
+    let id = world.new_id();
+    let time = Default::default();
     world.control.status.placement.backup = Some(BackupOrder { id, time });
 }
 

@@ -28,11 +28,9 @@ pub enum Relation {
 impl Relation {
     /// Compares `one` with `other`.
     pub fn of(one: &Candidate, other: &Candidate) -> Self {
-        let (continuations, one, other) = (
-            (one.continues(other), other.continues(one)),
-            &one.lineage,
-            &other.lineage,
-        );
+        let continuations = (one.continues(other), other.continues(one));
+        let one = &one.lineage;
+        let other = &other.lineage;
         match continuations {
             _ if one.is_unverified() || other.is_unverified() => Self::Unknown,
             (true, true) => Self::Same,

@@ -259,7 +259,8 @@ pub fn paused_retention(status: &Status, claim: &str) -> Option<Problem> {
 }
 
 fn problems(status: &Status, now: Timestamp) -> Vec<Problem> {
-    let (placement, mut problems) = (&status.placement, Vec::new());
+    let placement = &status.placement;
+    let mut problems = Vec::new();
     let mut add = |reason, message| problems.push(Problem { reason, message });
     if status.is_surveying {
         add(

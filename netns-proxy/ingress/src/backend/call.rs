@@ -154,7 +154,8 @@ impl Call<'_> {
                     return Box::pin(self.send_to_successor(socket, take_request(head, body, false))).await;
                 }
                 tried.clear();
-                (refusal, started) = (Refusal::NoBackends, Instant::now());
+                refusal = Refusal::NoBackends;
+                started = Instant::now();
                 now = started;
                 continue;
             };
@@ -183,7 +184,8 @@ impl Call<'_> {
                         sender
                     }
                     Err(error) => {
-                        (refusal, now) = (error, Instant::now());
+                        refusal = error;
+                        now = Instant::now();
                         if now - started >= self.connect_timeout * CONNECT_BUDGET {
                             return Err(refusal);
                         }
@@ -210,7 +212,8 @@ impl Call<'_> {
                 }
                 Err(SendError::Final(refusal)) => return Err(refusal),
                 Err(error @ (SendError::Unsent(_, fault) | SendError::Lost(fault))) => {
-                    (refusal, now) = (Refusal::BadGateway(fault), Instant::now());
+                    refusal = Refusal::BadGateway(fault);
+                    now = Instant::now();
                     if is_reused {
                         self.pool.evict(key);
                     } else {
@@ -237,7 +240,8 @@ impl Call<'_> {
         if caller.must_wait() {
             return None;
         }
-        let (balancer, preferred) = (&self.group.balancer, self.preferred.filter(|_| tried.is_empty()));
+        let balancer = &self.group.balancer;
+        let preferred = self.preferred.filter(|_| tried.is_empty());
         let hashed = self.hash.map(|hash| self.group.endpoints_for(hash));
         let hashed = hashed.into_iter().flatten().take(MAX_HASHED);
         let mut wanted = preferred
@@ -257,7 +261,8 @@ impl Call<'_> {
         let mut sender = handshake(stream, self.http2)
             .await
             .map_err(|error| Refusal::BadGateway(self.fault_of(&error)))?;
-        let (progress, now) = (request.body().progress(), Instant::now());
+        let progress = request.body().progress();
+        let now = Instant::now();
         let deadline = self.limit.map(|limit| now + limit);
         let outcome = self
             .await_response(pin!(sender.send(request)), progress.as_deref(), now, deadline)
@@ -314,14 +319,17 @@ impl Call<'_> {
 
     /// Connects to any backend of the group, for a protocol other than HTTP.
     pub async fn open(&self, caller: &mut Caller) -> Result<(Stream, Option<Lease>), Refusal> {
-        let (mut started, mut tried, mut refusal) = (Instant::now(), Vec::new(), Refusal::NoBackends);
+        let mut started = Instant::now();
+        let mut tried = Vec::new();
+        let mut refusal = Refusal::NoBackends;
         while started.elapsed() < self.connect_timeout * CONNECT_BUDGET {
             let Some(lease) = self.pick(&tried, Instant::now(), caller) else {
                 if let Some(socket) = caller.wait(self.group, refusal).await? {
                     return Ok((self.through_successor(socket, None).await?, None));
                 }
                 tried.clear();
-                (refusal, started) = (Refusal::NoBackends, Instant::now());
+                refusal = Refusal::NoBackends;
+                started = Instant::now();
                 continue;
             };
             match self.connect(&lease, None, caller).await {

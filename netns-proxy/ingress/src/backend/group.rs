@@ -141,7 +141,8 @@ mod tests {
             address: ([10, 42, 0, *last], 80).into(),
             terminating: false,
         };
-        let (group, backends) = (Group::default(), endpoints.iter().map(backend).collect());
+        let group = Group::default();
+        let backends = endpoints.iter().map(backend).collect();
         group.set(
             &BackendGroup {
                 backends,
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn hashes_spread_evenly_and_only_those_of_a_lost_endpoint_move() {
-        let (before, after) = (choices(&[1, 2, 3, 4]), choices(&[4, 2, 1]));
+        let before = choices(&[1, 2, 3, 4]);
+        let after = choices(&[4, 2, 1]);
         for endpoint in 1..=4 {
             let share = before.iter().filter(|chosen| **chosen == endpoint).count();
             assert!((900..1100).contains(&share), "{share}");

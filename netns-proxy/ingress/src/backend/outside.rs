@@ -73,7 +73,8 @@ impl Outside {
         if let Ok(mut expires) = Arc::clone(&expires).try_lock_owned()
             && *expires <= Instant::now()
         {
-            let (group, lookups) = (Arc::clone(&group), self.lookups.clone());
+            let group = Arc::clone(&group);
+            let lookups = self.lookups.clone();
             tokio::spawn(async move {
                 let (namespace, host, port) = key;
                 let Ok(_turn) = timeout(TURN_TIMEOUT, lookups.acquire(&namespace)).await else {

@@ -176,8 +176,11 @@ mod tests {
         for seed in 0..200 {
             let random = &mut StdRng::seed_from_u64(seed);
             let (near, mut far) = duplex(random.random_range(1..300));
-            let (mut stream, mut buffer, mut received) = (Respelling::new(near), Vec::new(), Vec::new());
-            let (mut waiting, mut is_announced) = (3, false);
+            let mut stream = Respelling::new(near);
+            let mut buffer = Vec::new();
+            let mut received = Vec::new();
+            let mut waiting = 3;
+            let mut is_announced = false;
             while waiting > 0 || !buffer.is_empty() {
                 // The next request may be announced and encoded while the previous one is still being written.
                 if waiting > 0 && !is_announced && random.random_bool(0.3) {
@@ -186,7 +189,8 @@ mod tests {
                 }
                 if is_announced && random.random_bool(0.5) {
                     buffer.extend(request("hOST", "x-real-IP").bytes());
-                    (waiting, is_announced) = (waiting - 1, false);
+                    waiting = waiting - 1;
+                    is_announced = false;
                 }
                 if !buffer.is_empty() {
                     let written = stream.write(&buffer).await.unwrap();

@@ -71,7 +71,8 @@ impl Disk {
         descriptor: Permit,
         expected: u64,
     ) -> io::Result<BodyFile> {
-        let (disk, namespace) = (Arc::clone(self), owner.namespace.clone());
+        let disk = Arc::clone(self);
+        let namespace = owner.namespace.clone();
         let create = move || {
             let file = tempfile::tempfile_in(&disk.directory)?;
             let spare = disk.spare_bytes(&file)?;
@@ -163,7 +164,8 @@ impl BodyFile {
 
     /// Appends both parts, or after an error neither. The error is `QuotaExceeded` if the budget has no room.
     pub async fn append(&mut self, first: Arc<Vec<u8>>, second: Bytes) -> io::Result<()> {
-        let (open, offset) = (Arc::clone(&self.open), self.length);
+        let open = Arc::clone(&self.open);
+        let offset = self.length;
         let count = (first.len() + second.len()) as u64;
         let write = move || {
             let OpenFile { file, charge } = &*open;
@@ -181,7 +183,8 @@ impl BodyFile {
 
     /// Reads `limit` bytes at `offset`, or fewer at the end of the file.
     pub fn read(&self, offset: u64, limit: usize) -> impl Future<Output = io::Result<Vec<u8>>> + use<> {
-        let (open, count) = (Arc::clone(&self.open), (self.length - offset).min(limit as u64));
+        let open = Arc::clone(&self.open);
+        let count = (self.length - offset).min(limit as u64);
         async move {
             let shared = Arc::clone(&open);
             let read = move || {

@@ -77,7 +77,8 @@ impl Admission {
         let own = weight(holder).max(LIGHT_CLIENT);
         let sample = self.sample();
         let candidates = sample.iter().filter_map(|client| {
-            let (idle, theirs) = (client.idle_time()?, weight(client.holder));
+            let idle = client.idle_time()?;
+            let theirs = weight(client.holder);
             let may_yield = theirs > own || idle >= MIN_IDLE && own == theirs.max(LIGHT_CLIENT);
             may_yield.then_some(((theirs, idle), client))
         });

@@ -196,7 +196,8 @@ impl OpenRequest {
 
     /// Exchanges the memory of the request for that of its response's head, which a client can leave unread.
     pub fn begin_response(&mut self, headers: &HeaderMap) -> Result<(), Refusal> {
-        let (client, head) = (&*self.client, memory::size(headers));
+        let client = &*self.client;
+        let head = memory::size(headers);
         let cost = std::mem::replace(&mut self.cost, Ok(0)).unwrap_or(0);
         let account = &mut client.activity.lock().account;
         account.end_wait(client.memory(), cost + std::mem::take(self.reserved.get_mut()));
@@ -373,7 +374,8 @@ impl Client {
     /// connection that is in use stays open until a response has carried `Connection: close`.
     async fn drained(&self) {
         self.worker.proxy.servers.draining.cancelled().await;
-        let (limit, started) = (self.worker.timeouts().drain_idle, Instant::now());
+        let limit = self.worker.timeouts().drain_idle;
+        let started = Instant::now();
         let may_end = || {
             let activity = self.activity.lock();
             let is_idle = activity.open_requests == 0 && activity.header_since.is_none();

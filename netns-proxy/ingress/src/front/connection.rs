@@ -39,7 +39,8 @@ pub(super) async fn serve(
             abort(&stream);
             return Ok(());
         };
-        let (proxy, sender) = (&worker.proxy, remote.ip().to_canonical());
+        let proxy = &worker.proxy;
+        let sender = remote.ip().to_canonical();
         let (address, permit) = if proxy.config.proxy_protocol && is_in(&proxy.config.trusted_proxies, sender)
         {
             // The future is boxed, so that no connection keeps the header's buffer.
@@ -130,7 +131,9 @@ fn limited<T>(
 
 /// Returns the ClientHello, and every byte that was read for it.
 async fn read_hello(socket: &mut ClientSocket) -> io::Result<(Accepted, Vec<u8>)> {
-    let (mut acceptor, mut received, mut buffer) = (Acceptor::default(), Vec::new(), [0; HELLO_READ_BYTES]);
+    let mut acceptor = Acceptor::default();
+    let mut received = Vec::new();
+    let mut buffer = [0; HELLO_READ_BYTES];
     while received.len() < MAX_HEADER_BYTES {
         let mut new = match socket.read(&mut buffer).await? {
             0 => return Err(io::ErrorKind::UnexpectedEof.into()),

@@ -223,7 +223,8 @@ impl Account {
         // A slow download can keep the socket busy while many heads pass, but only one for each stream can wait.
         let heads = (self.heads + bytes).min(MAX_STREAMS as usize * largest);
         self.set_output(memory, self.output - self.heads + heads)?;
-        (self.heads, self.largest_head) = (heads, largest);
+        self.heads = heads;
+        self.largest_head = largest;
         Ok(())
     }
 
@@ -231,7 +232,8 @@ impl Account {
     pub fn flush_heads(&mut self, memory: &Memory) {
         // A decrease is never refused.
         let _ = self.set_output(memory, self.output - self.heads);
-        (self.heads, self.largest_head) = (0, 0);
+        self.heads = 0;
+        self.largest_head = 0;
     }
 
     /// Counts a request until [`Self::end_wait`].

@@ -74,7 +74,8 @@ async fn read(stream: &mut TcpStream) -> Result<Option<IpAddr>, Error> {
         include_tlvs: false,
         ..ParseConfig::default()
     };
-    let (mut buffer, mut taken) = ([0; MAX_BYTES], 0);
+    let mut buffer = [0; MAX_BYTES];
+    let mut taken = 0;
     while taken < MAX_BYTES {
         let seen = match stream.peek(&mut buffer[taken..]).await? {
             0 => return Err(Error::Read(io::ErrorKind::UnexpectedEof.into())),

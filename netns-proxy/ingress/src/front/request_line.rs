@@ -42,7 +42,8 @@ impl Position {
                 .and_then(|length| length.checked_sub(seen))
                 .map_or(Self::Unknown, Self::Body);
         }
-        let (mut refused, mut at) = (Vec::new(), 0);
+        let mut refused = Vec::new();
+        let mut at = 0;
         while let Some(byte) = bytes.get(at) {
             let left = bytes.len() - at;
             let step;
@@ -86,7 +87,8 @@ fn character_length(bytes: &[u8]) -> Option<usize> {
 }
 
 fn encode(bytes: &[u8], offsets: &[usize]) -> Vec<u8> {
-    let (mut encoded, mut start) = (Vec::new(), 0);
+    let mut encoded = Vec::new();
+    let mut start = 0;
     for &offset in offsets {
         encoded.extend(&bytes[start..offset]);
         encoded.extend(percent_encode_byte(bytes[offset]).bytes());
@@ -201,7 +203,8 @@ mod tests {
         let encoded = request.replace("/`?\"", "/%60?%22");
         for size in 1..=request.len() {
             for (length, second) in [(Some(body.len() as u64), &encoded), (None, &request)] {
-                let (mut position, reads) = (Position::Method, request.as_bytes().chunks(size));
+                let mut position = Position::Method;
+                let reads = request.as_bytes().chunks(size);
                 let passed = reads
                     .clone()
                     .chain(reads)

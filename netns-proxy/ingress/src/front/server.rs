@@ -121,11 +121,9 @@ impl Server {
         listener.set_nonblocking(true)?;
         keepalive::configure(&listener)?;
         let listener = TcpListener::from_std(listener)?;
-        let (proxy, workers, signals) = (
-            Arc::clone(&self.proxy),
-            Arc::clone(&self.threads.workers),
-            Arc::clone(&self.signals),
-        );
+        let proxy = Arc::clone(&self.proxy);
+        let workers = Arc::clone(&self.threads.workers);
+        let signals = Arc::clone(&self.signals);
         self.signals
             .open
             .spawn(self.proxy.servers.open.track_future(async move {

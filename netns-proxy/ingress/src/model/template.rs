@@ -90,7 +90,8 @@ impl std::str::FromStr for HashKey {
     type Err = TemplateError;
 
     fn from_str(text: &str) -> Result<Self, TemplateError> {
-        let (mut parameters, mut fields) = (Vec::new(), Vec::new());
+        let mut parameters = Vec::new();
+        let mut fields = Vec::new();
         let template = Template::parse(text, |name| {
             match name.split_once('_') {
                 Some(("arg", parameter)) => parameters.push(parameter.to_owned()),

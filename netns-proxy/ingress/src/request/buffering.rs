@@ -26,10 +26,8 @@ pub(super) async fn buffer(
     silence: Option<Duration>,
 ) -> Result<(), Refusal> {
     let declared = body.size_hint().exact();
-    let (namespace, sender) = (
-        exchange.target.route.namespace(),
-        Holder::outside(facts.origin.ip),
-    );
+    let namespace = exchange.target.route.namespace();
+    let sender = Holder::outside(facts.origin.ip);
     let mut writer = Writer::new(exchange.request.client(), namespace, sender, declared);
     loop {
         let frame = timeout(silence.unwrap_or(Duration::MAX), body.frame()).await;

@@ -118,10 +118,8 @@ async fn send(
     facts: &Facts,
     original: &Parts,
 ) -> Result<response::Parts, Refusal> {
-    let (worker, mut head) = (
-        exchange.worker(),
-        subrequest(&exchange.request, auth, facts, original)?,
-    );
+    let worker = exchange.worker();
+    let mut head = subrequest(&exchange.request, auth, facts, original)?;
     let (group, tls, http2) = match &auth.server {
         AuthServer::Service(upstream, authority) => {
             head.headers.insert(header::HOST, authority.clone());
@@ -141,7 +139,8 @@ async fn send(
         }
         AuthServer::SameHost => {
             let (target, _) = facts.route(exchange.request.client(), &head)?;
-            let (rule, protected) = (&target.route.rule, &exchange.target.route);
+            let rule = &target.route.rule;
+            let protected = &exchange.target.route;
             let namespace = target.route.namespace();
             if namespace != protected.namespace() && !protected.tenancy.shared_with.contains(namespace) {
                 return Err(Refusal::ForeignAuthServer);

@@ -19,7 +19,8 @@ use crate::{
 
 /// Runs the filters that can answer a request, and returns the first answer as `Err`.
 pub(super) fn answer(exchange: &mut Exchange, facts: &Facts, head: &Parts) -> Result<(), Answer> {
-    let (route, request) = (&exchange.target.route, &exchange.request);
+    let route = &exchange.target.route;
+    let request = &exchange.request;
     let client = request.client();
     let on_this_host = |target: &str| {
         url::absolute(
@@ -114,7 +115,8 @@ pub(super) fn edit_response(
     facts: &Facts,
     response: &mut Response<ResponseBody>,
 ) -> Result<(), Refusal> {
-    let (rule, status) = (exchange.rule(), response.status());
+    let rule = exchange.rule();
+    let status = response.status();
     let headers = response.headers_mut();
     for filter in exchange.target.filters(exchange.choice) {
         match filter {

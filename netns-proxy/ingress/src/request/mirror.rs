@@ -33,9 +33,11 @@ pub(super) fn start(exchange: &Exchange, facts: &Facts, head: &Parts, body: &mut
             && let Some(turn) = COPIES.try_acquire(exchange.target.route.namespace())
             && let Ok(descriptor) = budget.take(Pool::Cache, Holder::Process, 1)
         {
-            let (worker, upstream) = (Arc::clone(exchange.worker()), mirror.upstream.clone());
+            let worker = Arc::clone(exchange.worker());
+            let upstream = mirror.upstream.clone();
             let caller = facts.caller(&group, head);
-            let (head, body) = (head.clone(), body.copy());
+            let head = head.clone();
+            let body = body.copy();
             tokio::spawn(async move {
                 let _permits = (turn, descriptor);
                 let mut call = worker.call(&group, upstream.tls.as_ref(), upstream.http2);

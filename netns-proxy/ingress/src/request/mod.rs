@@ -108,10 +108,12 @@ pub(crate) async fn handle(
         }
     };
     if let Err(refusal) = filters::edit_response(&exchange, &facts, &mut response) {
-        (response, rest) = (Answer::from(refusal).into_response(is_head), Rest::Nothing);
+        response = Answer::from(refusal).into_response(is_head);
+        rest = Rest::Nothing;
     }
     if let Err(refusal) = exchange.request.begin_response(response.headers()) {
-        (response, rest) = (Answer::from(refusal).into_response(is_head), Rest::Nothing);
+        response = Answer::from(refusal).into_response(is_head);
+        rest = Rest::Nothing;
     }
     announce_close(&exchange.request, &mut response);
     exchange.responded(response.status());

@@ -86,7 +86,8 @@ impl RateLimiter {
             Some(limit) => Some(self.enter(key, limit)?),
             None => None,
         };
-        let (mut buckets, namespace) = (self.buckets.lock(), Holder::namespace_of(owner));
+        let mut buckets = self.buckets.lock();
+        let namespace = Holder::namespace_of(owner);
         let advanced = limits.rates.iter().map(|rate| {
             let key = self.keys.hash_one((key, rate.interval));
             let due = buckets.get(namespace, key).map_or(now, |due| now.max(due));
@@ -117,7 +118,9 @@ mod tests {
 
     #[test]
     fn a_client_gets_its_burst_and_then_the_rate() {
-        let (limiter, start, second) = (RateLimiter::default(), Instant::now(), Duration::from_secs(1));
+        let limiter = RateLimiter::default();
+        let start = Instant::now();
+        let second = Duration::from_secs(1);
         let limits = RateLimits {
             rates: vec![Rate {
                 interval: second,
@@ -138,7 +141,8 @@ mod tests {
 
     #[test]
     fn the_clients_of_one_namespace_displace_none_of_another() {
-        let (mut buckets, now) = (Buckets::default(), Instant::now());
+        let mut buckets = Buckets::default();
+        let now = Instant::now();
         let [blue, red] = ["blue/a", "red/a"].map(Holder::namespace_of);
         buckets.put(blue, 0, now);
         for key in 0..=MAX_BUCKETS as u64 {

@@ -73,7 +73,8 @@ mod tests {
         let text = format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}");
         far.write_all(text.as_bytes()).await.unwrap();
         let client = tokio::spawn(async move {
-            let (mut body, mut ahead) = (response.await.unwrap().into_body(), ReadAhead::default());
+            let mut body = response.await.unwrap().into_body();
+            let mut ahead = ReadAhead::default();
             ahead.start(&mut body).await;
             let cx = &mut Context::from_waker(Waker::noop());
             [(); N].map(|()| match ahead.poll_frame(cx, &mut body) {

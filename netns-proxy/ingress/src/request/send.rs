@@ -37,7 +37,8 @@ pub(super) async fn send(
             .request
             .reserve_memory(Writer::memory_for(body.size_hint().exact()))?;
     }
-    let (rule, mut call) = (exchange.rule(), exchange.call()?);
+    let rule = exchange.rule();
+    let mut call = exchange.call()?;
     call.spares_backend = is_grpc && !call.http2;
     call.http2 = is_grpc || call.http2 && !facts.is_upgrade;
     call.timeouts = stage_timeouts(&rule.limits, exchange.worker().timeouts(), is_grpc);
@@ -128,7 +129,8 @@ async fn attempts(
         drop(outcome);
         sleep(retry.backoff).await;
         call.count_retry();
-        (*head, retries) = (copy, retries + 1);
+        *head = copy;
+        retries = retries + 1;
     }
 }
 

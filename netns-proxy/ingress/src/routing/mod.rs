@@ -151,11 +151,9 @@ impl Router {
     }
 
     fn rebuild(&self, routes: Vec<Arc<Route>>, registry: &mut Registry) -> Self {
-        let (mut hosts, mut lists, mut layout) = (
-            HostMap::default(),
-            Vec::<Vec<_>>::new(),
-            Vec::with_capacity(routes.len()),
-        );
+        let mut hosts = HostMap::default();
+        let mut lists = Vec::<Vec<_>>::new();
+        let mut layout = Vec::with_capacity(routes.len());
         for route in routes {
             let position = *hosts.get_or_insert(&route.host, lists.len());
             layout.push((Arc::clone(&route), position));

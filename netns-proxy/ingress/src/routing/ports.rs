@@ -84,7 +84,8 @@ impl<'a> Port<'a> {
         let Some(ingress) = self.ingress else {
             return Some(listener);
         };
-        let (ingress, router) = (ingress.router.load(), listener.spec.table.router.load());
+        let ingress = ingress.router.load();
+        let router = listener.spec.table.router.load();
         let owner = ingress.owner(name);
         let yields = |position: &usize| owner.is_some_and(|owner| router.ordered[*position].yield_to(owner));
         let nearest = router
@@ -130,7 +131,8 @@ impl Ports {
     }
 
     pub fn set_sites(&self, sites: Vec<Site>) {
-        let (old, mut new) = (self.sites.load(), Sites::default());
+        let old = self.sites.load();
+        let mut new = Sites::default();
         for site in sites {
             let key = (site.address.map(|address| address.to_canonical()), site.port);
             for spec in site.listeners {
@@ -211,7 +213,8 @@ impl Ports {
     /// Decides how to serve a connection that does not start with HTTP. `server_name` is empty without SNI.
     pub fn handshake(&self, local: SocketAddr, server_name: &str) -> io::Result<Handshake> {
         let no_route = || io::Error::other(Refusal::NoRoute);
-        let (sites, name) = (self.sites.load(), canonical_name(server_name));
+        let sites = self.sites.load();
+        let name = canonical_name(server_name);
         let port = self.port(&sites, local).ok_or_else(no_route)?;
         let session = |clients| Session {
             server_name: name.to_string(),
@@ -255,7 +258,8 @@ impl Ports {
     }
 
     fn build_ingress_config(&self) -> io::Result<Arc<ServerConfig>> {
-        let (certificates, fallback) = (Arc::clone(&self.certificates), Certificate::self_signed()?);
+        let certificates = Arc::clone(&self.certificates);
+        let fallback = Certificate::self_signed()?;
         let resolve = move |hello: &rustls::server::ClientHello<'_>| {
             let name = canonical_name(hello.server_name().unwrap_or_default());
             let certificates = certificates.load();

@@ -42,7 +42,8 @@ fn address(target: &Arc<Target>) -> usize {
 
 impl Tenants {
     pub fn new(targets: Vec<Arc<Target>>) -> Self {
-        let (mut members, mut reservation) = (Map::<&str, (usize, Vec<_>)>::default(), None);
+        let mut members = Map::<&str, (usize, Vec<_>)>::default();
+        let mut reservation = None;
         for (position, target) in targets.iter().enumerate() {
             if target.route.path == PathMatch::Reserved {
                 reservation.get_or_insert(position);
@@ -113,7 +114,8 @@ impl Tenants {
         }
         let normalized = path::normalize(head.uri.path());
         let path = path::read(normalized.as_deref().unwrap_or(head.uri.path()), Reading::Strict);
-        let (mut earliest, mut claimant) = (usize::MAX, first);
+        let mut earliest = usize::MAX;
+        let mut claimant = first;
         for tenant in &self.tenants {
             if tenant.first > earliest {
                 break;
@@ -124,7 +126,8 @@ impl Tenants {
                 .select(&Query::new(head), &path, Reading::Strict, None);
             let position = target.map_or(usize::MAX, |target| self.positions[&address(target)]);
             if position < earliest {
-                (earliest, claimant) = (position, tenant);
+                earliest = position;
+                claimant = tenant;
             }
         }
         Some(&claimant.paths)

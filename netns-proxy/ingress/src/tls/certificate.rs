@@ -125,7 +125,8 @@ impl Roots {
     /// # Errors
     /// If it is empty, or a certificate is malformed.
     pub fn from_pem(bundle: &[u8]) -> Result<Self, CertificateError> {
-        let (given, mut store) = (parse_chain(bundle)?, RootCertStore::empty());
+        let given = parse_chain(bundle)?;
+        let mut store = RootCertStore::empty();
         for certificate in &given {
             store
                 .add(certificate.clone())

@@ -41,12 +41,14 @@ impl Backend {
     {
         let (port, address) = refusing();
         let listener = TcpListener::bind(address).await.unwrap();
-        let (accepted, closed) = (Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default());
+        let accepted = Arc::<AtomicUsize>::default();
+        let closed = Arc::<AtomicUsize>::default();
         let stopping = CancellationToken::new();
         let state = (accepted.clone(), closed.clone(), stopping.clone());
         let accepting = tokio::spawn(async move {
             while let Some(Ok((stream, _))) = state.2.run_until_cancelled(listener.accept()).await {
-                let ((accepted, closed, stopping), handler) = (state.clone(), handler.clone());
+                let (accepted, closed, stopping) = state.clone();
+                let handler = handler.clone();
                 accepted.fetch_add(1, SeqCst);
                 stream.set_nodelay(true).unwrap();
                 let service = service_fn(move |request| {

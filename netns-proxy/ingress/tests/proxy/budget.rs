@@ -57,7 +57,8 @@ async fn idle_connections_from_many_addresses_yield_to_a_new_client() {
     eventually(|| all() / 2 + counter(&fixture, "shed") + counter(&fixture, "evicted") == idle.len()).await;
     assert_eq!(all(), SIZE * 7 / 8);
     // The connections become evictable after a second.
-    let (evicted, shed_at_first) = (counter(&fixture, "evicted"), counter(&fixture, "shed"));
+    let evicted = counter(&fixture, "evicted");
+    let shed_at_first = counter(&fixture, "shed");
     let mut admitted = None;
     soon(async {
         while held(budget, 1) == 0 {

@@ -115,7 +115,8 @@ async fn the_proxy_asks_for_the_body_and_the_backend_gets_no_trailers() {
 
 #[tokio::test]
 async fn an_upload_that_fails_reaches_no_backend_and_leaves_nothing_on_disk() {
-    let (backend, folder) = (storing().await, tempfile::tempdir().unwrap());
+    let backend = storing().await;
+    let folder = tempfile::tempdir().unwrap();
     let fixture = buffering(backend.address, |config| config.buffer_dir = folder.path().into());
     let client = begin_upload(&fixture, 300 * KIB).await;
     eventually(|| on_disk(&fixture) >= 200 * KIB).await;
@@ -145,7 +146,8 @@ async fn an_upload_that_fails_reaches_no_backend_and_leaves_nothing_on_disk() {
 
 #[tokio::test]
 async fn without_room_a_declared_length_is_streamed_and_any_other_body_is_refused() {
-    let (backend, folder) = (storing().await, tempfile::tempdir().unwrap());
+    let backend = storing().await;
+    let folder = tempfile::tempdir().unwrap();
     let full = buffering(backend.address, |config| config.buffer_bytes = 300 * KIB as u64);
     let broken = buffering(backend.address, |config| {
         config.buffer_dir = folder.path().join("missing")
@@ -164,7 +166,8 @@ async fn without_room_a_declared_length_is_streamed_and_any_other_body_is_refuse
         let mut client = begin_upload(&fixture, 500 * KIB).await;
         assert_has(&until_closed(&mut client).await, &answer);
         let mut client = fixture.client(false).await;
-        let (small, large) = (pattern(64 * KIB), pattern(500 * KIB));
+        let small = pattern(64 * KIB);
+        let large = pattern(500 * KIB);
         assert_stored(&mut client, without_length(&small), &small).await;
         assert_stored(&mut client, text(large.clone()), &large).await;
     }
@@ -175,7 +178,8 @@ async fn a_body_whose_room_is_taken_halfway_continues_as_a_stream() {
     let backend = storing().await;
     // One client may hold 1,000 KiB.
     let fixture = buffering(backend.address, |config| config.buffer_bytes = 3000 * KIB as u64);
-    let (data, (sender, body)) = (pattern(900 * KIB), streamed());
+    let data = pattern(900 * KIB);
+    let (sender, body) = streamed();
     let mut client = fixture.client(false).await;
     let upload = request("PUT").header("content-length", data.len()).body(body);
     let (response, _rival) = tokio::join!(client.send(upload.unwrap()), async {
@@ -201,7 +205,8 @@ async fn a_body_whose_room_is_taken_halfway_continues_as_a_stream() {
 
 #[tokio::test]
 async fn the_time_of_an_upload_does_not_count_against_the_search_for_a_backend() {
-    let ((_socket, refused), backend) = (crate::backends::refusing(), storing().await);
+    let (_socket, refused) = crate::backends::refusing();
+    let backend = storing().await;
     let fixture = buffering(refused, |config| config.timeouts.connect = 2 * SHORT);
     fixture
         .proxy

@@ -13,7 +13,8 @@ async fn a_drain_closes_a_connection_only_after_telling_its_client() {
     const REQUEST: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
     let backend = Backend::echoing().await;
     let fixture = Fixture::new(&[backend.address]);
-    let (mut http1, mut http2) = (fixture.send(REQUEST).await, fixture.client(true).await);
+    let mut http1 = fixture.send(REQUEST).await;
+    let mut http2 = fixture.client(true).await;
     assert_has(&read_head(&mut http1).await, &["200", "!close"]);
     assert_eq!(http2.fetch(request("GET")).await.0, 200);
 

@@ -60,7 +60,8 @@ async fn each_kind_of_backend_failure_has_its_status() {
 
 #[tokio::test]
 async fn a_failed_connect_moves_any_request_to_another_backend() {
-    let ((_socket, refused), backend) = (refusing(), Backend::echoing().await);
+    let (_socket, refused) = refusing();
+    let backend = Backend::echoing().await;
     let fixture = Fixture::with(&[], |config| config.timeouts.connect = 5 * SHORT);
     // A terminating backend is the last resort, so both others are tried first.
     fixture
@@ -101,7 +102,8 @@ async fn only_an_idempotent_request_is_resent_after_a_pooled_connection_closes()
 
 #[tokio::test]
 async fn a_leaving_backend_finishes_open_requests_and_gets_no_new_ones() {
-    let (old, new) = (Backend::echoing().await, Backend::describing("new").await);
+    let old = Backend::echoing().await;
+    let new = Backend::describing("new").await;
     let fixture = Fixture::new(&[old.address]);
     let (upload, body) = streamed();
     let mut slow = fixture.client(false).await;
@@ -132,7 +134,8 @@ async fn a_rolling_update_under_load_fails_no_request() {
     let fixture = Fixture::with(&[backends[0].address], |config| config.threads = 2);
     let done = CancellationToken::new();
     let load = (0..8).map(|number| {
-        let (fixture, done) = (&fixture, &done);
+        let fixture = &fixture;
+        let done = &done;
         async move {
             let mut client = fixture.client(number % 2 == 0).await;
             while !done.is_cancelled() {
@@ -185,7 +188,8 @@ async fn a_client_that_leaves_cancels_its_backend_request() {
 async fn stopping_closes_listeners_and_idle_connections_and_waits_for_open_requests() {
     let backend = Backend::echoing().await;
     let fixture = Fixture::with(&[backend.address], |config| config.threads = 2);
-    let (mut idle, mut busy) = (Vec::new(), Vec::new());
+    let mut idle = Vec::new();
+    let mut busy = Vec::new();
     for http2 in [false, true] {
         let mut client = fixture.client(http2).await;
         client.fetch(request("GET")).await;
@@ -225,7 +229,8 @@ async fn stopping_ends_what_outlasts_the_grace_period() {
 
 #[tokio::test]
 async fn a_grpc_request_does_not_eject_an_http1_backend() {
-    let (http1, other) = (Scripted::start().await, Backend::describing("other").await);
+    let http1 = Scripted::start().await;
+    let other = Backend::describing("other").await;
     let address = http1.address();
     let fixture = Fixture::new(&[address]);
     let serve = async {

@@ -40,7 +40,8 @@ impl FaultSink for Recorded {
 
 /// Sends `request` twice through a new proxy, and returns the one fault that is reported if the status is 502.
 async fn fault_of(backend: SocketAddr, tls: Option<BackendTlsOptions>, request: &str) -> Option<Fault> {
-    let (fixture, recorded) = (Fixture::new(&[backend]), Arc::new(Recorded::default()));
+    let fixture = Fixture::new(&[backend]);
+    let recorded = Arc::new(Recorded::default());
     fixture.proxy.set_fault_sink(recorded.clone());
     fixture.set_rule(|rule| rule.backends[0].upstream.tls = tls.map(BackendTls::new));
     let responses = [fixture.ask(request).await, fixture.ask(request).await];
@@ -55,7 +56,8 @@ async fn fault_of(backend: SocketAddr, tls: Option<BackendTlsOptions>, request: 
 
 /// Starts a server that answers the first bytes of each connection with `response`.
 async fn answering(response: impl Into<Vec<u8>>) -> SocketAddr {
-    let (listener, response) = (TcpListener::bind(LOOPBACK).await.unwrap(), response.into());
+    let listener = TcpListener::bind(LOOPBACK).await.unwrap();
+    let response = response.into();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -79,10 +81,8 @@ async fn presenting(
         .unwrap()
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
-    let (acceptor, listener) = (
-        TlsAcceptor::from(Arc::new(config)),
-        TcpListener::bind(LOOPBACK).await.unwrap(),
-    );
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind(LOOPBACK).await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
@@ -113,7 +113,9 @@ fn verified(roots: Roots, name: &str) -> Option<BackendTlsOptions> {
 /// Returns an X.509 v1 certificate for `key` whose other fields are empty.
 fn version_1(key: &KeyPair) -> Vec<u8> {
     let sequence = |contents: &[u8]| [&[0x30, u8::try_from(contents.len()).unwrap()][..], contents].concat();
-    let (serial, empty, signature) = (vec![2, 1, 1], sequence(&[]), vec![3, 1, 0]);
+    let serial = vec![2, 1, 1];
+    let empty = sequence(&[]);
+    let signature = vec![3, 1, 0];
     let signed = sequence(&[serial, empty.repeat(4), key.subject_public_key_info()].concat());
     sequence(&[signed, empty, signature].concat())
 }
@@ -168,7 +170,8 @@ async fn each_failure_of_tls_is_reported_once() {
         );
     }
 
-    let (own, signing_key) = (issue("app.test"), KeyPair::generate().unwrap());
+    let own = issue("app.test");
+    let signing_key = KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(["app.test".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(2000, 1, 1);
     let cert = params.self_signed(&signing_key).unwrap();
@@ -206,9 +209,12 @@ async fn each_failure_of_tls_is_reported_once() {
 
 #[tokio::test]
 async fn an_old_certificate_passes_only_unverified_and_with_its_own_key() {
-    let (own, stranger) = (issue("app.test"), KeyPair::generate().unwrap());
-    let (old, new) = (version_1(&own.signing_key), own.cert.der().to_vec());
-    let (verifying, invalid) = (verified(roots(&own), "app.test"), Some(Fault::CertificateInvalid));
+    let own = issue("app.test");
+    let stranger = KeyPair::generate().unwrap();
+    let old = version_1(&own.signing_key);
+    let new = own.cert.der().to_vec();
+    let verifying = verified(roots(&own), "app.test");
+    let invalid = Some(Fault::CertificateInvalid);
     for version in [&TLS12, &TLS13] {
         for (certificate, key, tls, fault) in [
             (&old, &own.signing_key, unverified(), None),
@@ -225,7 +231,8 @@ async fn an_old_certificate_passes_only_unverified_and_with_its_own_key() {
 
 #[tokio::test]
 async fn the_proxy_presents_a_version_1_certificate_and_takes_one_from_an_unchecked_client() {
-    let (backend, own) = (Backend::describing("web").await, issue("app.test"));
+    let backend = Backend::describing("web").await;
+    let own = issue("app.test");
     let encoded = BASE64_STANDARD.encode(version_1(&own.signing_key));
     let pem = format!("-----BEGIN CERTIFICATE-----\n{encoded}\n-----END CERTIFICATE-----\n");
     let old = Certificate::from_pem(pem.as_bytes(), own.signing_key.serialize_pem().as_bytes()).unwrap();

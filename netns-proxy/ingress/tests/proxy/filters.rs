@@ -53,7 +53,8 @@ async fn a_rewrite_keeps_the_clients_text_inside_its_place() {
 #[tokio::test]
 async fn redirects_name_the_port_that_the_client_can_reach() {
     let fixture = Fixture::new(&[]);
-    let (http, https) = (fixture.http.port(), fixture.https.port());
+    let http = fixture.http.port();
+    let https = fixture.https.port();
     for (is_permanent, statuses) in [(true, ["301", "308"]), (false, ["302", "307"])] {
         let port = Some(444);
         let redirect = HttpsRedirect::Traefik { is_permanent, port };
@@ -163,7 +164,8 @@ async fn cors_grants_only_listed_origins_and_never_names_one_for_the_wildcard_of
 
 #[tokio::test]
 async fn a_mirror_gets_the_body_and_a_stalled_one_delays_nothing() {
-    let (backend, mirror) = (Backend::echoing().await, Scripted::start().await);
+    let backend = Backend::echoing().await;
+    let mirror = Scripted::start().await;
     let fixture = Fixture::new(&[backend.address]);
     fixture
         .proxy
@@ -245,10 +247,8 @@ async fn overrides_then_cookies_then_weights_choose_the_backend() {
     let fixture = Fixture::new(&[one.address, two.address]);
     fixture.proxy.set_backends("new", group(&[new.address], &[]));
     fixture.set_rule(|rule| {
-        (rule.backends, rule.falls_back) = (
-            vec![backend("web", 3), backend("new", 1), backend("never", 0)],
-            true,
-        );
+        rule.backends = vec![backend("web", 3), backend("new", 1), backend("never", 0)];
+        rule.falls_back = true;
         rule.overrides.push(Override {
             field: Field::Cookie("try".into()),
             value: ValueMatch::Exact("always".into()),

@@ -64,7 +64,8 @@ fn outside(host: &str, server: &Backend) -> AuthServer {
 async fn no_spelling_or_forged_address_passes_a_source_range() {
     let backend = Backend::describing("web").await;
     let fixture = Fixture::new(&[backend.address]);
-    let (mut wide, mut narrow) = (guarded("/", office), route("", prefix("/app"), "web"));
+    let mut wide = guarded("/", office);
+    let mut narrow = route("", prefix("/app"), "web");
     wide.conditions.pattern = Pattern::prefix("/(app|x)/secret").ok();
     narrow.conditions.pattern = Pattern::prefix("/app").ok();
     fixture.proxy.set_table(table([
@@ -100,7 +101,8 @@ async fn addresses_and_passwords_combine() {
     ] {
         fixture.proxy.set_table(table([guarded("/", |guards| {
             office(guards);
-            (guards.satisfy_any, guards.deny) = (satisfy_any, vec!["192.0.2.9/32".parse().unwrap()]);
+            guards.satisfy_any = satisfy_any;
+            guards.deny = vec!["192.0.2.9/32".parse().unwrap()];
             guards.basic = Some(BasicAuth {
                 challenge: "Basic".parse().unwrap(),
                 passwords: Passwords::parse(b"a:{PLAIN}b"),
@@ -170,7 +172,8 @@ async fn only_the_exact_form_of_a_challenge_needs_no_login() {
 
 #[tokio::test]
 async fn the_authentication_server_decides_and_alone_states_the_identity() {
-    let (backend, sso) = (Backend::describing("web").await, server().await);
+    let backend = Backend::describing("web").await;
+    let sso = server().await;
     let fixture = Fixture::new(&[backend.address]);
     fixture.proxy.set_backends("sso", group(&[sso.address], &[]));
     for server in [
@@ -229,10 +232,8 @@ async fn neither_loopback_nor_a_catch_all_route_is_asked_for_consent() {
 
 #[tokio::test]
 async fn a_rate_limit_outlives_a_change_of_routes_and_refusals_are_logged() {
-    let (backend, log) = (
-        Backend::describing("web").await,
-        tempfile::NamedTempFile::new().unwrap(),
-    );
+    let backend = Backend::describing("web").await;
+    let log = tempfile::NamedTempFile::new().unwrap();
     let fixture = Fixture::with(&[backend.address], |config| {
         config.access_log = Some(log.path().into())
     });
@@ -269,9 +270,11 @@ async fn a_rate_limit_outlives_a_change_of_routes_and_refusals_are_logged() {
 async fn a_pattern_protects_all_it_matches_and_a_guest_blocks_nothing() {
     let backend = Backend::describing("web").await;
     let fixture = Fixture::new(&[backend.address]);
-    let (mut confined, mut guest) = (guarded("/admin", office), guarded("/CART", office));
+    let mut confined = guarded("/admin", office);
+    let mut guest = guarded("/CART", office);
     confined.conditions.pattern = Pattern::prefix("/admin").ok();
-    (guest.owner, guest.conditions.pattern) = ("guest/site".into(), Pattern::prefix("/CART").ok());
+    guest.owner = "guest/site".into();
+    guest.conditions.pattern = Pattern::prefix("/CART").ok();
     fixture
         .proxy
         .set_table(table([route("", prefix("/"), "web"), confined, guest]));

@@ -241,7 +241,8 @@ async fn header_names_keep_their_case_in_both_directions_and_in_a_resend() {
     const RESPONSE: &str = "HTTP/1.1 204 No Content\r\nETag: 1\r\nx-lower: 2\r\n\r\n";
     let listener = TcpListener::bind(LOOPBACK).await.unwrap();
     let fixture = Fixture::new(&[listener.local_addr().unwrap()]);
-    let (mut client, mut pooled) = (fixture.send("").await, None);
+    let mut client = fixture.send("").await;
+    let mut pooled = None;
     for _ in 0..2 {
         client.write_all(REQUEST.as_bytes()).await.unwrap();
         // The second request finds its pooled connection closing, and is sent again.

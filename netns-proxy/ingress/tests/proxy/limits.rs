@@ -78,7 +78,8 @@ async fn a_client_that_does_not_read_blocks_its_backend_and_is_dropped() {
     let _client = fixture.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
     let (mut upstream, _) = backend.next().await;
     upstream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-    let (block, mut mebibytes) = (vec![0; 1 << 20], 0);
+    let block = vec![0; 1 << 20];
+    let mut mebibytes = 0;
     while soon(upstream.write_all(&block)).await.is_ok() {
         mebibytes += 1;
         assert!(mebibytes < 128, "more than socket buffers can hold");

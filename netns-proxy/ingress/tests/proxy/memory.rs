@@ -106,10 +106,8 @@ impl Site {
     }
 
     fn metric(&self, name: &str) -> usize {
-        let (metrics, name) = (
-            self.fixture.proxy.metrics().into_text(),
-            format!("skiff_ingress_memory_{name} "),
-        );
+        let metrics = self.fixture.proxy.metrics().into_text();
+        let name = format!("skiff_ingress_memory_{name} ");
         metrics
             .lines()
             .find_map(|line| line.strip_prefix(&name))
@@ -132,10 +130,13 @@ async fn generated_floods_hold_one_share_wherever_they_wait_and_leave_room_for_o
     let site = Site::start().await;
     for seed in 0..12 {
         let random = &mut StdRng::seed_from_u64(seed);
-        let (path, is_http2) = (WAITING_PATHS[seed as usize % 3], seed % 2 == 0);
-        let (fields, length) = (random.random_range(1..60), random.random_range(20_000..50_000));
+        let path = WAITING_PATHS[seed as usize % 3];
+        let is_http2 = seed % 2 == 0;
+        let fields = random.random_range(1..60);
+        let length = random.random_range(20_000..50_000);
         let mut responses = Vec::new();
-        let (count, mut shared) = (2 * SHARE / length, None);
+        let count = 2 * SHARE / length;
+        let mut shared = None;
         site.waiting.0.store(0, SeqCst);
         let refusals = site.metric("refusals_total");
         for _ in 0..count {
@@ -157,7 +158,8 @@ async fn generated_floods_hold_one_share_wherever_they_wait_and_leave_room_for_o
         // Each request waits, gets 503, or loses its connection while its head is read.
         let ended = || responses.iter().filter(|response| response.is_finished()).count();
         eventually(|| site.waiting.0.load(SeqCst) + ended() >= count).await;
-        let (waiting, held) = (count - ended(), site.metric("bytes"));
+        let waiting = count - ended();
+        let held = site.metric("bytes");
         assert!(
             held <= SHARE && waiting * length <= SHARE,
             "seed {seed}: {waiting} hold {held}"
@@ -390,7 +392,8 @@ async fn an_upload_goes_on_while_other_addresses_fill_the_memory() {
         let Client::Http2(mut sender) = Client::over(site.connect(client).await, true).await else {
             unreachable!()
         };
-        let (waiting, refusals) = (site.waiting.0.load(SeqCst), site.metric("refusals_total"));
+        let waiting = site.waiting.0.load(SeqCst);
+        let refusals = site.metric("refusals_total");
         for sent in 1.. {
             let head = request("GET")
                 .uri("http://app.test/silent")
@@ -448,7 +451,8 @@ async fn the_metrics_of_a_namespace_are_bounded_and_lose_no_request() {
     let Site {
         fixture, _backends, ..
     } = Site::start().await;
-    let (host, long) = ("h".repeat(250), "a".repeat(2000));
+    let host = "h".repeat(250);
+    let long = "a".repeat(2000);
     let mut routes: Vec<_> = (0..3000)
         .map(|number| route(&host, prefix(&format!("/{long}{number}")), "web"))
         .collect();

@@ -136,7 +136,8 @@ async fn tls_and_streams_begin_after_the_header_and_address_rules_see_the_client
         route
     };
     let other = b"PROXY TCP4 192.0.2.8 192.0.2.1 4000 80\r\n";
-    let (backend, own) = (Backend::describing("web").await, issue("app.test"));
+    let backend = Backend::describing("web").await;
+    let own = issue("app.test");
     let secure = async |to, header: &[u8]| handshake(open(to, 1, header).await, "app.test", &own, "h2").await;
 
     let fixture = start(backend.address, |_| {});

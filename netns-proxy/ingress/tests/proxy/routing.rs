@@ -9,7 +9,8 @@ use crate::{
 
 /// Starts a proxy with a backend per route, which is named after its group.
 async fn serving(routes: &[(&str, PathMatch, &'static str)]) -> (Fixture, Vec<Backend>) {
-    let (fixture, mut backends) = (Fixture::new(&[]), Vec::new());
+    let fixture = Fixture::new(&[]);
+    let mut backends = Vec::new();
     for (_, _, name) in routes {
         let backend = Backend::describing(name).await;
         fixture.proxy.set_backends(name, group(&[backend.address], &[]));
@@ -108,7 +109,8 @@ async fn no_spelling_of_a_path_reaches_a_backend_under_another_route() {
 
 #[tokio::test]
 async fn updates_apply_to_open_connections_and_keep_counters_and_pools() {
-    let (one, two) = (Backend::describing("one").await, Backend::describing("two").await);
+    let one = Backend::describing("one").await;
+    let two = Backend::describing("two").await;
     let fixture = Fixture::new(&[one.address]);
     let mut client = fixture.client(false).await;
     assert_eq!(client.fetch(request("GET")).await.0, 200);
@@ -150,7 +152,8 @@ async fn reports_and_metrics_count_each_route() {
     eventually(|| fixture.report().in_flight == 0).await;
 
     let report = serde_json::to_value(fixture.proxy.report()).unwrap();
-    let (median, slowest) = (&report[0]["latencyP50"], &report[0]["latencyP99"]);
+    let median = &report[0]["latencyP50"];
+    let slowest = &report[0]["latencyP99"];
     assert!(median.as_u64().unwrap() <= slowest.as_u64().unwrap());
     let expected = serde_json::json!({
         "ingress": "shop/front", "host": "*.test", "path": "/", "pathType": "Prefix", "service": "shop/web",

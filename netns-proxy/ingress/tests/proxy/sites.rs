@@ -53,7 +53,8 @@ pub fn https(fixture: &Fixture, host: &str, own: &Issued, clients: Option<&Issue
 
 #[tokio::test]
 async fn a_site_ranks_routes_as_the_gateway_api_does_and_leaves_other_hosts_to_ingresses() {
-    let (fixture, mut backends) = (Fixture::new(&[]), Vec::new());
+    let fixture = Fixture::new(&[]);
+    let mut backends = Vec::new();
     for name in ["query", "header", "method", "wildcard", "any", "ingress"] {
         let backend = Backend::describing(name).await;
         fixture.proxy.set_backends(name, group(&[backend.address], &[]));
@@ -101,7 +102,8 @@ async fn a_site_ranks_routes_as_the_gateway_api_does_and_leaves_other_hosts_to_i
 #[tokio::test]
 async fn no_connection_carries_a_request_past_a_check_of_client_certificates() {
     let backend = Backend::describing("web").await;
-    let (fixture, own) = (Fixture::new(&[backend.address]), issue("*.shop.test"));
+    let fixture = Fixture::new(&[backend.address]);
+    let own = issue("*.shop.test");
     serve(
         &fixture,
         fixture.https,
@@ -168,7 +170,8 @@ async fn backends_are_verified_and_no_rule_uses_the_connection_of_another() {
 #[tokio::test]
 async fn passthrough_leaves_tls_to_the_backend_unless_the_client_is_refused() {
     let backend = Backend::describing("web").await;
-    let (inner, own) = (Fixture::new(&[backend.address]), issue("app.test"));
+    let inner = Fixture::new(&[backend.address]);
+    let own = issue("app.test");
     serve(&inner, inner.https, [https(&inner, "", &own, None)]);
     let fixture = Fixture::new(&[inner.https]);
     let mut passthrough = route("app.test", PathMatch::Passthrough, "web");

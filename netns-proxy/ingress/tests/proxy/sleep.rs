@@ -44,8 +44,10 @@ struct Sleeper {
 }
 
 fn asleep(timeout: Duration) -> (Fixture, Sleeper) {
-    let (fixture, host) = (Fixture::new(&[]), Namespace::current("test").unwrap());
-    let (node, dialer) = (Arc::clone(&host), Arc::new(Here(Arc::clone(&host))));
+    let fixture = Fixture::new(&[]);
+    let host = Namespace::current("test").unwrap();
+    let node = Arc::clone(&host);
+    let dialer = Arc::new(Here(Arc::clone(&host)));
     let proxy = Proxy::start(Config {
         node,
         host,
@@ -107,7 +109,8 @@ impl Sleeper {
 
 #[tokio::test]
 async fn a_held_body_arrives_whole_and_never_on_a_connection_from_before_the_sleep() {
-    let ((fixture, web), backend) = (asleep(LONG), Backend::echoing().await);
+    let (fixture, web) = asleep(LONG);
+    let backend = Backend::echoing().await;
     let body = "0123456789".repeat(300_000);
     for (http2, kind) in [
         (false, "text/plain"),
@@ -130,7 +133,8 @@ async fn a_held_body_arrives_whole_and_never_on_a_connection_from_before_the_sle
 
 #[tokio::test]
 async fn a_refusing_backend_is_dialled_until_it_listens_and_a_tunnel_is_activity() {
-    let ((fixture, web), (socket, address)) = (asleep(LONG), refusing());
+    let (fixture, web) = asleep(LONG);
+    let (socket, address) = refusing();
     web.set(&[address]);
     let upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\n\r\n";
     let mut client = fixture
@@ -152,7 +156,8 @@ async fn a_refusing_backend_is_dialled_until_it_listens_and_a_tunnel_is_activity
 
 #[tokio::test]
 async fn a_tcp_stream_is_held_and_is_activity() {
-    let ((fixture, web), backend) = (asleep(LONG), Scripted::start().await);
+    let (fixture, web) = asleep(LONG);
+    let backend = Scripted::start().await;
     let routes = [route("", PathMatch::Default, "web")];
     sites::serve(
         &fixture,
@@ -167,11 +172,9 @@ async fn a_tcp_stream_is_held_and_is_activity() {
 
 #[tokio::test]
 async fn monitors_and_refused_clients_neither_wake_nor_count() {
-    let ((fixture, web), backend, auth) = (
-        asleep(LONG),
-        Backend::describing("web").await,
-        guards::server().await,
-    );
+    let (fixture, web) = asleep(LONG);
+    let backend = Backend::describing("web").await;
+    let auth = guards::server().await;
     let began = std::time::Instant::now();
     for (backends, expected) in [(&[backend.address][..], "200 OK"), (&[], "does not wake it")] {
         web.set(backends);
@@ -211,12 +214,11 @@ fn authenticated_by(group: &str) -> Guards {
 
 #[tokio::test]
 async fn an_authentication_server_a_canary_and_a_mirror_wake() {
-    let ((fixture, web), main) = (asleep(LONG), Backend::describing("main").await);
-    let (auth, canary, mirror) = (
-        guards::server().await,
-        Backend::describing("canary").await,
-        Scripted::start().await,
-    );
+    let (fixture, web) = asleep(LONG);
+    let main = Backend::describing("main").await;
+    let auth = guards::server().await;
+    let canary = Backend::describing("canary").await;
+    let mirror = Scripted::start().await;
     fixture.proxy.set_backends("main", group(&[main.address], &[]));
     fixture.set_rule(|rule| {
         rule.backends = vec![backend("main", 1)];

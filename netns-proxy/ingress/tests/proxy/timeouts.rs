@@ -61,8 +61,10 @@ async fn a_timeout_ends_the_wait_for_headers_and_for_a_body() {
         },
     ] {
         fixture.set_rule(|rule| rule.limits = limits);
-        let (mut unanswered, _silent) = (fixture.send(GET).await, backend.next().await);
-        let (mut client, (mut server, _)) = (fixture.send(GET).await, backend.next().await);
+        let mut unanswered = fixture.send(GET).await;
+        let _silent = backend.next().await;
+        let mut client = fixture.send(GET).await;
+        let (mut server, _) = backend.next().await;
         server
             .write_all(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n")
             .await

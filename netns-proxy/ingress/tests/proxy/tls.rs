@@ -106,8 +106,10 @@ async fn certificates_are_chosen_by_sni_and_reloaded_live() {
 
 #[test]
 fn unusable_certificates_get_a_specific_error() {
-    let (one, other) = (issue("*.shop.test"), issue("other.test"));
-    let (chain, key) = (one.cert.pem(), one.signing_key.serialize_pem());
+    let one = issue("*.shop.test");
+    let other = issue("other.test");
+    let chain = one.cert.pem();
+    let key = one.signing_key.serialize_pem();
     let garbage = |kind| format!("-----BEGIN {kind}-----\nAAAA\n-----END {kind}-----\n");
     let error = |chain: &str, key: &str| Certificate::from_pem(chain.as_bytes(), key.as_bytes()).unwrap_err();
     assert!(matches!(error("", &key), CertificateError::NoCertificate));

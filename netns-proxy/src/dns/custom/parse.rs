@@ -78,7 +78,8 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn all(&mut self) -> Result<Custom, Fault> {
-        let (files, mut custom) = (self.files, Custom::default());
+        let files = self.files;
+        let mut custom = Custom::default();
         for key in files.keys() {
             if key.ends_with(".override") {
                 let directives = self.open(key)?;
@@ -91,7 +92,8 @@ impl<'a> Parser<'a> {
         }
         for key in files.keys() {
             if !self.used.contains(key.as_str()) {
-                (self.key, self.line) = (key.as_str(), 1);
+                self.key = key.as_str();
+                self.line = 1;
                 self.ignore(Fault::UnusedKey);
             }
         }
@@ -169,14 +171,16 @@ impl<'a> Parser<'a> {
         } else {
             zones.to_vec()
         };
-        let (mut hosts, mut except) = (Hosts::new(HOSTS_TTL), Vec::new());
+        let mut hosts = Hosts::new(HOSTS_TTL);
+        let mut except = Vec::new();
         let reverse = !directive
             .block
             .iter()
             .any(|option| option.words[0] == "no_reverse");
         // A hosts file must be a key of the ConfigMap; files of the node are never read.
         if let Some(&path) = directive.words.get(1) {
-            let (file, key) = (path.rsplit('/').next().unwrap_or(path), self.key);
+            let file = path.rsplit('/').next().unwrap_or(path);
+            let key = self.key;
             if self.files.contains_key(file) {
                 for entry in self.open(file)? {
                     self.host(&mut hosts, &zones, &entry, reverse)?;
@@ -258,7 +262,8 @@ impl<'a> Parser<'a> {
         {
             self.ignore(Fault::ClusterDomain);
         }
-        let (mut targets, mut to_host) = (Vec::new(), false);
+        let mut targets = Vec::new();
+        let mut to_host = false;
         for &word in &words[2..] {
             if word == "/etc/resolv.conf" {
                 to_host = true;
@@ -291,7 +296,8 @@ impl<'a> Parser<'a> {
             .map(|ip| SocketAddr::new(ip, 53))
             .or_else(|_| text.parse::<SocketAddr>());
         let address = address.map_err(|_| expected("IP, IP:PORT or /etc/resolv.conf", word))?;
-        let (ip, cluster) = (address.ip().to_canonical(), self.cluster);
+        let ip = address.ip().to_canonical();
+        let cluster = self.cluster;
         // Pods in the host's network reach this server in 127.53.0.0/16.
         if ip == cluster.dns || matches!(ip, IpAddr::V4(ip) if ip.octets().starts_with(&[127, 53])) {
             self.ignore(Fault::Loop(address));

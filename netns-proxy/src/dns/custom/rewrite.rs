@@ -79,7 +79,8 @@ impl Rewrite {
 
 /// Applies each rule at most once. Returns `None` if a result is not a name.
 pub(super) fn apply(rules: &[Rewrite], name: &Name, only_exact: bool) -> Option<Name> {
-    let (mut name, mut text) = (name.clone(), None);
+    let mut name = name.clone();
+    let mut text = None;
     for rule in rules
         .iter()
         .filter(|rule| !only_exact || matches!(rule.from, Pattern::Exact(_)))

@@ -34,7 +34,8 @@ struct Lexer<'a> {
 impl<'a> Lexer<'a> {
     fn block(&mut self, depth: usize) -> Result<Vec<Directive<'a>>, Fault> {
         let mut all: Vec<Directive<'a>> = Vec::new();
-        let (opened_at, mut in_line) = (self.line, false);
+        let opened_at = self.line;
+        let mut in_line = false;
         while let Some(token) = self.token()? {
             match (token, all.last_mut()) {
                 ("\n", _) => {}

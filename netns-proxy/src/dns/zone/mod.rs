@@ -331,7 +331,8 @@ impl Zone {
         let is_asked = |(port, protocol, _): &&NamedPort| {
             only.is_none_or(|(name, label)| port == name && label_of(*protocol) == label)
         };
-        let (mut answers, mut additionals) = (Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut additionals = Vec::new();
         for (target, address, ports) in of_service.chain(of_endpoints) {
             let mut ports = ports.iter().filter(is_asked).peekable();
             if ports.peek().is_some() {

@@ -115,7 +115,8 @@ pub(super) fn clear_acls(dir: &Path) -> Result<(), Error> {
 /// Gives a complete file the attributes of its node. The owner is set first, because changing it clears setuid bits and capabilities.
 pub(super) fn apply(path: &Path, node: &Node) -> Result<(), Error> {
     let meta = &node.meta;
-    let (uid, gid) = (meta.uid.unwrap_or(0), meta.gid.unwrap_or(0));
+    let uid = meta.uid.unwrap_or(0);
+    let gid = meta.gid.unwrap_or(0);
     let owned = lchown(path, Some(uid), Some(gid)).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => {
             io::Error::other(format!("{uid}:{gid} is outside this node's ID ranges"))

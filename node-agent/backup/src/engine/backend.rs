@@ -129,7 +129,8 @@ impl Backend {
         if let Some(blob) = self.windows.lock().iter().find_map(cut) {
             return Ok(blob);
         }
-        let (is_small, aligned) = (end - start < WINDOW_BYTES / 4, start - start % WINDOW_BYTES);
+        let is_small = end - start < WINDOW_BYTES / 4;
+        let aligned = start - start % WINDOW_BYTES;
         let range = if is_small {
             aligned..end.max(aligned + WINDOW_BYTES)
         } else {
@@ -191,7 +192,8 @@ impl ReadBackend for Backend {
 
 impl WriteBackend for Backend {
     fn write_bytes(&self, kind: FileType, id: &Id, _: bool, content: BytesList) -> RusticResult<()> {
-        let (path, bytes) = (self.path(kind, id), Bytes::from(content.into_vec().concat()));
+        let path = self.path(kind, id);
+        let bytes = Bytes::from(content.into_vec().concat());
         if kind == FileType::Snapshot {
             *self.withheld.lock() = Some((path, bytes));
             return Ok(());

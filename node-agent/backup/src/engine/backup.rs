@@ -59,7 +59,8 @@ impl Engine {
     }
 
     pub(super) fn initialize(&self) -> Result<(), Error> {
-        let (store, keys) = (&self.backend.store, format!("{}/keys", self.backend.dir));
+        let store = &self.backend.store;
+        let keys = format!("{}/keys", self.backend.dir);
         let (name, content) = self.grant.key.file();
         if !store
             .list(&keys, Depth::Shallow)?

@@ -144,7 +144,8 @@ impl Engine {
             .create_new(!exists)
             .open(path)
             .at("create", path)?;
-        let (mut content, mut offset) = (node.content.as_deref().unwrap_or_default(), 0);
+        let mut content = node.content.as_deref().unwrap_or_default();
+        let mut offset = 0;
         // A power cut can lose any part of what an earlier attempt wrote, so only its hash shows that a piece is there.
         while exists && let Some((id, rest)) = content.split_first() {
             let mut piece = vec![0; repository.get_index_entry(id)?.data_length() as usize];
@@ -153,7 +154,8 @@ impl Engine {
             {
                 break;
             }
-            (content, offset) = (rest, offset + piece.len() as u64);
+            content = rest;
+            offset = offset + piece.len() as u64;
             self.count_restored(&piece);
         }
         file.set_len(offset)
@@ -183,7 +185,8 @@ impl Engine {
 
 /// Writes all but the blocks of zeros. restic's format does not record holes.
 fn write_sparse(file: &File, offset: u64, bytes: &[u8]) -> std::io::Result<()> {
-    let (mut unwritten, mut at) = (0, 0);
+    let mut unwritten = 0;
+    let mut at = 0;
     while at < bytes.len() {
         let end = bytes
             .len()

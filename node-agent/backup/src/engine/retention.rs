@@ -66,7 +66,8 @@ impl Engine {
         content: &Content,
         keep: &BTreeMap<String, u16>,
     ) -> Result<Option<Vec<SnapshotId>>, Error> {
-        let (mut own, time) = (Vec::new(), content.time);
+        let mut own = Vec::new();
+        let time = content.time;
         // A backup from a clock that was ahead must not push out the real ones.
         for backup in self
             .ancestors(&self.backups()?.0, &content.lineage)
@@ -106,7 +107,8 @@ impl Engine {
     }
 
     pub(super) fn prune(&self, grace: Span) -> Result<(), Error> {
-        let (store, packs) = (&self.backend.store, format!("{}/data", self.backend.dir));
+        let store = &self.backend.store;
+        let packs = format!("{}/data", self.backend.dir);
         for (name, _) in store.list(&packs, Depth::Deep)? {
             if name
                 .strip_suffix(".tmp")
@@ -126,7 +128,8 @@ impl Engine {
 
     /// Fails if a data blob and a tree have the same ID. rustic takes them for duplicates, and would drop one.
     fn check_distinct_ids(&self) -> Result<(), Error> {
-        let (mut trees, mut data) = (HashSet::new(), HashSet::new());
+        let mut trees = HashSet::new();
+        let mut data = HashSet::new();
         for file in self.repository()?.stream_files::<IndexFile>()? {
             let (_, index) = file?;
             for blob in index

@@ -32,7 +32,10 @@ pub(super) struct Source {
 impl Source {
     /// Returns the number of entries, and the bytes of the files without their holes.
     pub fn measure(&self) -> Result<(u64, u64), Error> {
-        let (mut pending, mut entries, mut bytes, mut length) = (vec![self.root.clone()], 0, 0, 0);
+        let mut pending = vec![self.root.clone()];
+        let mut entries = 0;
+        let mut bytes = 0;
+        let mut length = 0;
         while let Some((_, node, stat)) = self.advance(&mut pending)? {
             entries += 1;
             length = node.meta.size.saturating_add(length);
@@ -90,7 +93,8 @@ impl ReadSource for Source {
     }
 
     fn entries(&self) -> Self::Iter {
-        let (source, mut pending) = (self.clone(), vec![self.root.clone()]);
+        let source = self.clone();
+        let mut pending = vec![self.root.clone()];
         Box::new(std::iter::from_fn(move || {
             let (path, node, _) = source.check(source.advance(&mut pending))??;
             let saved_as = Path::new(ROOT).join(path.strip_prefix(&source.root).ok()?);

@@ -50,7 +50,8 @@ impl Engine {
 
 impl Fixture {
     fn new() -> Self {
-        let (base, tree) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let base = TempDir::new().unwrap();
+        let tree = TempDir::new().unwrap();
         let data = [
             (key::LOCATION, base.path().display().to_string()),
             (key::PASSWORD, "secret".into()),
@@ -322,7 +323,8 @@ fn a_restore_in_progress_keeps_its_data_when_its_backup_expires() {
 
 #[test]
 fn a_failed_write_leaves_no_packs() {
-    let (f, packs) = (Fixture::new(), AtomicUsize::new(0));
+    let f = Fixture::new();
+    let packs = AtomicUsize::new(0);
     let is_pack =
         |operation: &Operation| matches!(operation, Operation::Write(path) if path.contains("/data/"));
     let full = f.limited("v", move |operation| {
@@ -419,7 +421,8 @@ fn a_rejected_backup_is_not_the_latest_even_after_its_volume_is_gone() {
 
 #[test]
 fn backups_vouch_for_those_that_the_volume_has_forgotten() {
-    let (f, mut ids) = (Fixture::new(), 100..);
+    let f = Fixture::new();
+    let mut ids = 100..;
     let engine = f.engine("v");
     let mut save = |keep: &[(String, u16)]| {
         let restarted = ids
@@ -452,7 +455,8 @@ fn backups_vouch_for_those_that_the_volume_has_forgotten() {
 #[test]
 fn pruning_holds_a_lock_and_leaves_none_and_waits_for_any_other() {
     let f = Fixture::new();
-    let (locks, engine) = (f.base.path().join("n/c/locks"), f.engine("v"));
+    let locks = f.base.path().join("n/c/locks");
+    let engine = f.engine("v");
     engine.prepare_backup().unwrap();
     assert!(f.base.path().join("n/c/data/ff").is_dir());
     let count = move || fs::read_dir(&locks).unwrap().count();
@@ -489,10 +493,8 @@ fn a_restore_goes_on_with_the_files_that_are_intact() {
     fs::hard_link(f.path("intact"), f.path("link")).unwrap();
     symlink("intact", f.path("symlink")).unwrap();
     f.save(&f.engine("v"), 1).unwrap();
-    let (staging, backup) = (
-        TempDir::new().unwrap(),
-        f.engine("v").choose(&Selection::Latest).unwrap(),
-    );
+    let staging = TempDir::new().unwrap();
+    let backup = f.engine("v").choose(&Selection::Latest).unwrap();
     let tree = staging.path().join("data");
     let attempt = || {
         let engine = f.engine("v");
@@ -600,10 +602,8 @@ impl ReadSource for Crafted {
     }
 
     fn entries(&self) -> Self::Iter {
-        let (uid, gid) = (
-            Some(rustix::process::getuid().as_raw()),
-            Some(rustix::process::getgid().as_raw()),
-        );
+        let uid = Some(rustix::process::getuid().as_raw());
+        let gid = Some(rustix::process::getgid().as_raw());
         let entry = |(path, name, kind): &(&str, String, NodeType)| {
             let node = Node::new_node(
                 name.as_ref(),

@@ -95,7 +95,8 @@ impl Setup {
         let faults = Arc::new(Mutex::new(Vec::new()));
         let all = Arc::clone(&faults);
         let dial = move || {
-            let ((near, far), (sender, receiver)) = (tokio::io::duplex(64 << 10), mpsc::unbounded_channel());
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let (sender, receiver) = mpsc::unbounded_channel();
             all.lock().push(sender);
             tokio::spawn(serve(far, all.lock().len(), max_streams, receiver));
             std::future::ready(Ok(near))
@@ -147,7 +148,8 @@ async fn a_lease_waits_neither_for_unread_responses_nor_for_slow_requests() {
 #[tokio::test(start_paused = true)]
 async fn watches_beyond_the_servers_limit_get_another_connection_while_they_last() {
     for limit in [10, MAX_STREAMS] {
-        let (setup, mut watches) = (Setup::new(limit), Vec::new());
+        let setup = Setup::new(limit);
+        let mut watches = Vec::new();
         for _ in 0..2 * limit {
             watches.push(timeout(MOMENT, setup.get(QUIET)).await.unwrap().unwrap());
         }

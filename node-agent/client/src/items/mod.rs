@@ -103,7 +103,8 @@ impl<K: Watched> Item<K> {
             Self::Decoded(object) => return Ok(object),
             Self::Undecodable(item) => item,
         };
-        let (version, kind) = (K::api_version(&()), K::kind(&()));
+        let version = K::api_version(&());
+        let kind = K::kind(&());
         Undecodable::new(&version, &kind, &item.object["metadata"], &item.cause)
             .report("kubelet", |event| create_event(client.clone(), event));
         let stand_in = stand_in::of(&kind).and_then(|build| K::deserialize(&build(&item)).ok());

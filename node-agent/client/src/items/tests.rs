@@ -27,7 +27,9 @@ async fn read<K: Watched>(odd: Value) -> (Vec<Event<K>>, mpsc::UnboundedReceiver
     );
     let (writes, written) = mpsc::unbounded_channel();
     let server = tower::service_fn(move |request: Request<Body>| {
-        let (list, changes, writes) = (list.clone(), changes.clone(), writes.clone());
+        let list = list.clone();
+        let changes = changes.clone();
+        let writes = writes.clone();
         async move {
             let body = if request.method() == Method::POST {
                 let event = request.into_body().collect_bytes().await.unwrap();

@@ -36,7 +36,8 @@ impl Connector {
             move || ready(connector.connect()),
             move || tls.get(),
         );
-        let (servers, same) = (Arc::clone(&self.servers), Arc::clone(&transport));
+        let servers = Arc::clone(&self.servers);
+        let same = Arc::clone(&transport);
         tasks.spawn_until_stop(async move {
             loop {
                 servers.failed_back.notified().await;

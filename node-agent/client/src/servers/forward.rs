@@ -168,7 +168,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_agent_connects_while_the_port_refuses_clients() {
-        let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::default());
+        let dir = tempfile::tempdir().unwrap();
+        let tasks = Tasks::default();
         let (server, connector) = start(dir.path(), &tasks).await;
         tokio::spawn(async move {
             while let Ok((mut socket, _)) = server.accept().await {
@@ -197,7 +198,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_upload_goes_on_when_the_server_takes_nothing_for_long() {
-        let (dir, tasks) = (tempfile::tempdir().unwrap(), Tasks::default());
+        let dir = tempfile::tempdir().unwrap();
+        let tasks = Tasks::default();
         let (server, connector) = start(dir.path(), &tasks).await;
         let mut client = connector.connect().unwrap();
         let data = vec![7; 16 << 20];

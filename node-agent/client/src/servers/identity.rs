@@ -233,7 +233,8 @@ fn age_and_lifetime(pem: &str, now: SystemTime) -> anyhow::Result<(i64, i64)> {
         CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| anyhow::anyhow!("certificate: {e}"))?;
     let (_, certificate) = x509_parser::parse_x509_certificate(&der).context("certificate")?;
     let validity = certificate.validity();
-    let (from, to) = (validity.not_before.timestamp(), validity.not_after.timestamp());
+    let from = validity.not_before.timestamp();
+    let to = validity.not_after.timestamp();
     let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs() as i64;
     Ok((now - from, to - from))
 }

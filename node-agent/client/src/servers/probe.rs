@@ -88,7 +88,9 @@ async fn choose(
 ) -> Option<String> {
     let begun = Instant::now();
     let mut deadline = begun + FAILOVER_TIMEOUT;
-    let (mut fastest, mut refusing, mut has_current_failed) = (None, Vec::new(), false);
+    let mut fastest = None;
+    let mut refusing = Vec::new();
+    let mut has_current_failed = false;
     while let Ok(Some((server, status))) = tokio::time::timeout_at(deadline, answers.next()).await {
         has_current_failed |= server == current;
         match status {

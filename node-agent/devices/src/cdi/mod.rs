@@ -120,7 +120,8 @@ impl Catalog {
 
     /// Returns the edits of the devices `KIND=NAME`.
     pub fn resolve(&self, names: &[String]) -> Result<Edits, ResolveError> {
-        let (mut edits, mut seen) = (Edits::default(), Vec::new());
+        let mut edits = Edits::default();
+        let mut seen = Vec::new();
         for name in names {
             let entry = self
                 .entries

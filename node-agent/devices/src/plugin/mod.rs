@@ -152,7 +152,8 @@ pub(crate) async fn serve(devices: Devices) {
             sleep(backoff.next_delay()).await;
             continue;
         };
-        let (devices, dir) = (devices.clone(), dir.clone());
+        let devices = devices.clone();
+        let dir = dir.clone();
         tokio::spawn(async move {
             let _permit = permit;
             let _ = tokio::time::timeout(2 * CALL_TIMEOUT, devices.serve_connection(stream, &dir)).await;

@@ -13,7 +13,8 @@ impl Response {
     /// Returns the edits that the response asks for. Blocks.
     pub fn edits(&self, catalog: &Catalog, paths: &HostPaths) -> Result<Edits, Cause> {
         let mut edits = Edits::default();
-        (edits.plugin_env, edits.annotations) = (self.envs.clone(), self.annotations.clone());
+        edits.plugin_env = self.envs.clone();
+        edits.annotations = self.annotations.clone();
         for device in &self.devices {
             edits.add_node(
                 paths.locate(device.host_path.as_ref()),

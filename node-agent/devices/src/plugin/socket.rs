@@ -79,7 +79,8 @@ impl Server {
     pub async fn next_call(&mut self) -> io::Result<(u32, Vec<u8>)> {
         loop {
             let head = self.stream.read_u32().await?;
-            let (length, kind) = (head >> 8, head as u8);
+            let length = head >> 8;
+            let kind = head as u8;
             let flags = self.stream.read_u8().await?;
             let id = self.stream.read_u32().await? & (u32::MAX >> 1);
             let buffered: usize = self.bodies.values().map(Vec::len).sum();

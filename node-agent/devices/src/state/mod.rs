@@ -159,10 +159,8 @@ impl State {
             .iter()
             .filter(|device| self.shares.get(&device.kind) != Some(&0))
         {
-            let (count, shares) = (
-                resources.entry(device.kind.clone()).or_default(),
-                self.shares_of(device),
-            );
+            let count = resources.entry(device.kind.clone()).or_default();
+            let shares = self.shares_of(device);
             count.capacity += shares;
             count.allocatable += if device.is_healthy { shares } else { 0 };
         }

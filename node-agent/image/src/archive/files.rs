@@ -85,7 +85,8 @@ impl Files {
         let whole = Section::whole(input.try_clone()?)?;
         if input.metadata()?.is_file() && input.stream_position()? == 0 && !is_compressed(&whole.magic()?) {
             return Self::list(tar::Archive::new(input).entries_with_seek()?, |entry| {
-                let (offset, length) = (entry.raw_file_position(), entry.size());
+                let offset = entry.raw_file_position();
+                let length = entry.size();
                 ensure!(
                     offset.saturating_add(length) <= whole.length,
                     "the archive is truncated"
@@ -100,13 +101,13 @@ impl Files {
         progress.start(whole.length);
         let file =
             Arc::new(tempfile::tempfile_in(spool).with_context(|| format!("create a file in {spool:?}"))?);
-        let (mut writer, mut end) = (BufWriter::with_capacity(256 << 10, &*file), 0);
+        let mut writer = BufWriter::with_capacity(256 << 10, &*file);
+        let mut end = 0;
         let mut tar = tar::Archive::new(decompress(progress.counting(input))?);
         let files = Self::list(tar.entries()?, |entry| {
-            let (offset, length) = (
-                end,
-                io::copy(entry, &mut writer).with_context(|| format!("copy the archive to {spool:?}"))?,
-            );
+            let offset = end;
+            let length =
+                io::copy(entry, &mut writer).with_context(|| format!("copy the archive to {spool:?}"))?;
             end += length;
             Ok(Section {
                 file: file.clone(),
@@ -173,7 +174,8 @@ impl Files {
     }
 
     pub fn document(&self, path: &str) -> Result<Vec<u8>> {
-        let (mut section, mut bytes) = (self.open(path)?, Vec::new());
+        let mut section = self.open(path)?;
+        let mut bytes = Vec::new();
         ensure!(
             section.length <= MAX_DOCUMENT_BYTES as u64,
             "{path:?} is larger than 16 MiB"

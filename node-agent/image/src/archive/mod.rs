@@ -146,10 +146,12 @@ fn docker_archive(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
 }
 
 fn oci_layout(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
-    let (index, raw): (Document, Value) = (files.json("index.json")?, files.json("index.json")?);
+    let index: Document = files.json("index.json")?;
+    let raw: Value = files.json("index.json")?;
     let entries = index.manifests.unwrap_or_default();
     let rank = |entry: &Descriptor| host.rank(entry.platform.as_ref());
-    let (mut found, mut no_platform) = (Vec::new(), None);
+    let mut found = Vec::new();
+    let mut no_platform = None;
     for entry in &entries {
         // Entries with one name are the platforms of one image.
         let rivals = entries.iter().filter(|other| label(other) == label(entry));
@@ -188,7 +190,8 @@ fn label(entry: &Descriptor) -> Option<&String> {
 
 /// Follows an entry of `index.json` to the manifest for this platform.
 fn resolve(files: &Files, host: &Host, entry: &Descriptor, platforms: Vec<Value>) -> Result<LocalImage> {
-    let (mut search, mut digests) = (Search::on(host.clone()), vec![entry.digest.clone()]);
+    let mut search = Search::on(host.clone());
+    let mut digests = vec![entry.digest.clone()];
     let mut step = search.visit(&files.blob(&entry.digest)?)?;
     let manifest = loop {
         match step {

@@ -72,13 +72,11 @@ impl Archive {
     }
 
     fn upload(&self, image: &LocalImage) -> Result<Upload> {
-        let (mut upload, mut budget) = (
-            Upload {
-                names: names(image),
-                ..Upload::default()
-            },
-            MAX_MANIFESTS,
-        );
+        let mut upload = Upload {
+            names: names(image),
+            ..Upload::default()
+        };
+        let mut budget = MAX_MANIFESTS;
         let named = image
             .digests
             .iter()
@@ -182,7 +180,8 @@ mod tests {
 
     #[test]
     fn an_upload_has_the_platforms_that_the_archive_has_whole() {
-        let (dir, mut blobs) = (tempfile::tempdir().unwrap(), Blobs::default());
+        let dir = tempfile::tempdir().unwrap();
+        let mut blobs = Blobs::default();
         let platforms = ["amd64", "arm64", "s390x", "riscv64"].map(|architecture| {
             let mut image = blobs.image("sh", &[layer(&[entry(architecture, "")])]);
             image["platform"]["architecture"] = architecture.into();

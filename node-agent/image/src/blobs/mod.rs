@@ -181,7 +181,8 @@ impl BlobWriter {
 
     /// Lets [`ImageStore::open_blob`] find the blob before it is complete.
     pub(crate) fn offer(&mut self, key: &BlobKey) -> io::Result<()> {
-        let (file, extent) = (self.file.as_file().try_clone()?, self.extent.subscribe());
+        let file = self.file.as_file().try_clone()?;
+        let extent = self.extent.subscribe();
         let reader = self.reader.insert(Arc::new(BlobReader { file, extent }));
         let mut growing = self.store.inner.growing.lock();
         growing.retain(|_, reader| reader.strong_count() > 0);
@@ -246,7 +247,8 @@ impl ImageStore {
         let key = BlobKey::pushed(digest)?;
         let alone = self.lock("scrub").await;
         self.on_disk(move |store| {
-            let (path, _alone) = (store.blob_path(&key), alone);
+            let path = store.blob_path(&key);
+            let _alone = alone;
             let file = File::open(&path)?;
             let mut content = Hashing::new(&file);
             io::copy(&mut content, &mut io::sink())?;

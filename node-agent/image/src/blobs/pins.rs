@@ -40,7 +40,8 @@ impl ImageStore {
     /// # Errors
     /// `NotFound` if a blob is not in the store.
     pub fn pin(&self, id: &str, blobs: &[Blob]) -> io::Result<()> {
-        let (path, _lock) = (self.pin_path(id)?, self.lock_pins()?);
+        let path = self.pin_path(id)?;
+        let _lock = self.lock_pins()?;
         if let Some(Blob { digest, size }) = blobs.iter().find(|blob| !self.has_blob(blob)) {
             return Err(io::Error::new(
                 io::ErrorKind::NotFound,
@@ -59,7 +60,8 @@ impl ImageStore {
 
     /// Removes pins, and those of their blobs that no other pin has and no push has asked for since. Returns the bytes freed.
     pub fn unpin(&self, ids: &[String]) -> io::Result<u64> {
-        let (mut last_pinned, _lock) = (BTreeMap::new(), self.lock_pins()?);
+        let mut last_pinned = BTreeMap::new();
+        let _lock = self.lock_pins()?;
         for id in ids {
             let path = self.pin_path(id)?;
             let pinned_at = match path.metadata() {

@@ -7,7 +7,8 @@ use crate::{Config, testing};
 
 /// Uploads a blob, long ago.
 fn upload(store: &ImageStore, content: &str) -> Blob {
-    let (digest, mut writer) = (sha256(content.as_bytes()), store.create_blob().unwrap());
+    let digest = sha256(content.as_bytes());
+    let mut writer = store.create_blob().unwrap();
     writer.append(content.as_bytes()).unwrap();
     writer
         .file
@@ -54,10 +55,8 @@ async fn a_reader_follows_a_growing_blob_and_fails_with_its_digest() {
     let (_dir, store) = testing::store(Config::default());
     for (content, is_right) in [("abc", true), ("abd", false)] {
         let digest = sha256(content.as_bytes());
-        let (key, mut writer) = (
-            BlobKey::pulled("r.test/a", &digest, None),
-            store.create_blob().unwrap(),
-        );
+        let key = BlobKey::pulled("r.test/a", &digest, None);
+        let mut writer = store.create_blob().unwrap();
         writer.offer(&key).unwrap();
         let mut chunks = store.open_blob(&key).unwrap().chunks(1);
         writer.append(b"abc").unwrap();

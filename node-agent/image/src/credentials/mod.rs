@@ -53,7 +53,8 @@ impl Keyring {
 
     fn add_auths(&mut self, config: &Value) -> Result<()> {
         let auths = field(config, "auths").unwrap_or(config).as_object();
-        let (first, mut result) = (self.0.len(), Ok(()));
+        let first = self.0.len();
+        let mut result = Ok(());
         for (key, entry) in auths.into_iter().flatten() {
             match decode(entry) {
                 Ok(credentials) => self.add(key, credentials),

@@ -27,7 +27,9 @@ impl DirectoryTimes {
 
     /// Calls `set` for each note. The last call for a path has the time that counts.
     pub fn replay(&self, mut set: impl FnMut(&Path, i64)) -> io::Result<()> {
-        let (mut is_given, mut mtime, mut path) = ([0], [0; 8], Vec::new());
+        let mut is_given = [0];
+        let mut mtime = [0; 8];
+        let mut path = Vec::new();
         for pass in [[0], [1]] {
             let mut file = self.0.get_ref();
             file.rewind()?;
@@ -56,7 +58,8 @@ mod tests {
 
     #[test]
     fn the_last_given_time_of_each_directory_counts() {
-        let (mut random, mut expected) = (StdRng::seed_from_u64(0), BTreeMap::new());
+        let mut random = StdRng::seed_from_u64(0);
+        let mut expected = BTreeMap::new();
         let mut times = DirectoryTimes::create(&std::env::temp_dir()).unwrap();
         for _ in 0..3000 {
             let path = PathBuf::from(random.random_range(0..1000).to_string());

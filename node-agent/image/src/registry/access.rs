@@ -57,7 +57,8 @@ impl Answers {
         let access = &mut self.access;
         access.denied.append(&mut source.denied);
         access.not_found.append(&mut source.not_found);
-        (access.granted, access.digests) = (source.granted, source.digests);
+        access.granted = source.granted;
+        access.digests = source.digests;
         for list in [&mut access.denied, &mut access.not_found, &mut self.unrefused] {
             list.truncate(MAX_FINGERPRINTS);
         }

@@ -197,12 +197,14 @@ impl Http {
             .build()
             .map_err(|error| anyhow::Error::new(error.without_url()))?;
         let copy = || first.try_clone().expect("bodies are buffered");
-        let (mut url, mut is_get) = (first.url().clone(), false);
+        let mut url = first.url().clone();
+        let mut is_get = false;
         for _ in 0..=MAX_REDIRECTS {
             let is_trusted = may_receive_credentials(first.url(), &url);
             // A request's body holds a password or a refresh token, so it must not follow the redirect.
             if !is_trusted && !is_get && first.body().is_some() {
-                let (from, to) = (authority(first.url()), authority(&url));
+                let from = authority(first.url());
+                let to = authority(&url);
                 return Err(anyhow::anyhow!("{from} redirects a login to another server, {to}").into());
             }
             let hop = || {
@@ -212,7 +214,8 @@ impl Http {
                     request.headers_mut().remove(AUTHORIZATION);
                 }
                 if is_get {
-                    (*request.method_mut(), *request.body_mut()) = (Method::GET, None);
+                    *request.method_mut() = Method::GET;
+                    *request.body_mut() = None;
                     request.headers_mut().remove(CONTENT_TYPE);
                 }
                 request
@@ -246,10 +249,8 @@ impl Http {
         if self.listener_check(url).is_none() {
             return Ok(());
         }
-        let (host, port) = (
-            url.host_str().unwrap_or_default(),
-            url.port_or_known_default().unwrap_or_default(),
-        );
+        let host = url.host_str().unwrap_or_default();
+        let port = url.port_or_known_default().unwrap_or_default();
         // If the name does not resolve, the request either fails in the same way or goes to a proxy. Its response is checked too.
         let resolved = tokio::net::lookup_host(format!("{host}:{port}")).await;
         let addresses: Vec<_> = resolved.into_iter().flatten().collect();

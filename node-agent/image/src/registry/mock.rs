@@ -97,10 +97,8 @@ impl Server {
         mut answer: impl FnMut(&Request) -> Response + Send + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let (host, requests) = (
-            listener.local_addr().unwrap().to_string(),
-            Arc::new(Mutex::new(Vec::new())),
-        );
+        let host = listener.local_addr().unwrap().to_string();
+        let requests = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::downgrade(&requests);
         std::thread::spawn(move || {
             while let (Ok((stream, _)), Some(log)) = (listener.accept(), log.upgrade()) {

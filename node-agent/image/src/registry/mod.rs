@@ -104,7 +104,8 @@ impl Goal for DigestOnly {
     type Output = String;
 
     async fn reach(puller: &Puller<'_>) -> Result<(String, Vec<String>), Error> {
-        let (session, name) = (&puller.session, puller.tag_or_digest());
+        let session = &puller.session;
+        let name = puller.tag_or_digest();
         let failed = |error| puller.failed(FETCH_MANIFEST, error);
         let digest = match session.manifest_digest(name).await.map_err(failed)? {
             Some(digest) => digest,
@@ -146,7 +147,8 @@ struct Tries<'a> {
 impl Pull<'_> {
     /// Tries the mirrors of the registry, then the registry itself.
     async fn try_sources<G: Goal>(&self, answers: &mut Answers) -> Result<G::Output, Error> {
-        let (reference, mut failures) = (self.reference, Vec::new());
+        let reference = self.reference;
+        let mut failures = Vec::new();
         for mirror in self.mirrors() {
             match self.try_source::<G>(Some(&mirror), answers).await {
                 Ok(output) => return Ok(output),
@@ -171,7 +173,8 @@ impl Pull<'_> {
 
     /// Returns the mirrors of the flags, and then those of the registries file.
     fn mirrors(&self) -> Vec<Mirror<'_>> {
-        let (config, repository) = (&self.store.inner.config, self.reference.repository());
+        let config = &self.store.inner.config;
+        let repository = self.reference.repository();
         let of_flags = config
             .mirrors
             .iter()
@@ -320,7 +323,8 @@ impl Pull<'_> {
                     } else {
                         credentials
                     };
-                    (access.granted, access.digests) = (Some(tries.source.fingerprint(needed)), digests);
+                    access.granted = Some(tries.source.fingerprint(needed));
+                    access.digests = digests;
                     return Ok(output);
                 }
                 Err(error) => error,
@@ -388,7 +392,8 @@ struct Puller<'a> {
 
 impl LayerSource for Puller<'_> {
     fn name(&self) -> String {
-        let (root, credentials) = (self.session.root, self.session.credentials);
+        let root = self.session.root;
+        let credentials = self.session.credentials;
         // The image's repository also names the upstream of a mirror. A registry may limit the rate of each user.
         let repository = crate::repository(self.pull.reference);
         format!("{root} {repository} {credentials:?}")
@@ -493,7 +498,8 @@ impl Puller<'_> {
         tag_or_digest: &str,
         mut granted: Option<String>,
     ) -> Result<(Box<Manifest>, Vec<String>), Error> {
-        let (mut search, mut digests) = (Search::new(), Vec::new());
+        let mut search = Search::new();
+        let mut digests = Vec::new();
         let mut name = tag_or_digest.to_owned();
         let invalid = |error| self.pull.broken("read the manifest", error);
         loop {

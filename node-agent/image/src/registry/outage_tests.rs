@@ -44,11 +44,13 @@ fn registry(content: &str) -> impl Fn(&Request) -> Response + Send + use<> {
 }
 
 async fn answers(store: &ImageStore, server: &Server, password: Option<&str>) -> Answers {
-    let (mut answers, mut keyring) = (Answers::default(), Keyring::default());
+    let mut answers = Answers::default();
+    let mut keyring = Keyring::default();
     if let Some(password) = password {
         keyring.add(&server.host, Credentials::Basic("user".into(), password.into()));
     }
-    let (image, progress) = (server.image(), Progress::default());
+    let image = server.image();
+    let progress = Progress::default();
     let result = store.pull_noting(&image, &keyring, &progress, &mut answers).await;
     assert_eq!(result.is_ok(), answers.access.granted.is_some(), "{result:?}");
     answers
@@ -88,7 +90,8 @@ async fn a_registry_that_refuses_is_not_down() {
 #[tokio::test]
 async fn a_grant_matches_only_the_credentials_that_the_registry_asked_for() {
     for is_private in [true, false] {
-        let ((_dir, store), serve) = (node(None), registry("one"));
+        let (_dir, store) = node(None);
+        let serve = registry("one");
         let is_down = Arc::new(parking_lot::Mutex::new(false));
         let state = is_down.clone();
         let server = Server::start(move |request| match *state.lock() {
@@ -119,14 +122,13 @@ async fn a_peer_has_every_blob_of_its_image_and_passes_them_on() {
     // The base layer comes with an image of another repository.
     answers(&first, &Server::start(registry("other")), None).await;
     let server = Server::start(registry("one"));
-    let (image, digest) = (
-        server.image(),
-        answers(&first, &server, None).await.access.digests.remove(0),
-    );
+    let image = server.image();
+    let digest = answers(&first, &server, None).await.access.digests.remove(0);
     drop(server);
     first.prune(false, &[]).unwrap();
 
-    let ((_second_dir, second), peer) = (node(Some(&first)), || vec!["peer".to_owned()]);
+    let (_second_dir, second) = node(Some(&first));
+    let peer = || vec!["peer".to_owned()];
     let forged = image.replace("team", "forged");
     assert!(second.pull_from_peers(&forged, &digest, peer()).await.is_err());
     second.pull_from_peers(&image, &digest, peer()).await.unwrap();

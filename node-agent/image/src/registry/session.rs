@@ -72,7 +72,8 @@ impl Session<'_> {
         chunks: mpsc::Sender<Bytes>,
         progress: &Progress,
     ) -> Result<(), RequestError> {
-        let (mut received, mut backoff) = (offset, Backoff::default());
+        let mut received = offset;
+        let mut backoff = Backoff::default();
         loop {
             let mut response = self.get("blobs", &blob.digest, received).await?;
             // A server may ignore `Range` and start again.
@@ -100,7 +101,8 @@ impl Session<'_> {
                 position += chunk.len() as u64;
                 let new = chunk.split_off(known as usize);
                 if !new.is_empty() {
-                    (received, backoff) = (position, Backoff::default());
+                    received = position;
+                    backoff = Backoff::default();
                     progress.advance(new.len() as u64);
                     if chunks.send(new).await.is_err() {
                         return Ok(());

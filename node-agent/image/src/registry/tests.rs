@@ -37,7 +37,8 @@ fn message(error: Error) -> String {
 
 /// Pulls into a new store, and checks the layer and the progress.
 async fn pull_with(config: Config, image: &str, keyring: &Keyring) -> Result<(), String> {
-    let ((_dir, store), progress) = (testing::store(config), Progress::default());
+    let (_dir, store) = testing::store(config);
+    let progress = Progress::default();
     let image = store
         .pull_with(image, keyring, &progress)
         .await
@@ -104,7 +105,8 @@ async fn ten_pulls_of_a_tag_get_its_manifests_once_and_a_moved_tag_is_noticed() 
         heads += usize::from(request.method == "HEAD");
         serve(&blobs, &tops[usize::from(heads > 10)], request)
     });
-    let ((_dir, store), name) = (testing::store(Config::default()), server.image());
+    let (_dir, store) = testing::store(Config::default());
+    let name = server.image();
     let pulls = (0..10).map(|_| store.pull(&name, &Credentials::Anonymous));
     let images = futures::future::try_join_all(pulls).await.unwrap();
     assert!(images.iter().all(|image| image.process.cmd == ["old"]));
@@ -119,7 +121,8 @@ async fn ten_pulls_of_a_tag_get_its_manifests_once_and_a_moved_tag_is_noticed() 
 
 #[tokio::test]
 async fn an_image_in_the_store_is_still_denied_without_credentials() {
-    let (server, (_dir, store)) = (with_password(), testing::store(Config::default()));
+    let server = with_password();
+    let (_dir, store) = testing::store(Config::default());
     let login = Credentials::Basic("user".into(), "right".into());
     let image = store.pull(&server.image(), &login).await.unwrap();
     for name in [&server.image(), &image.digests[0]] {
@@ -141,7 +144,8 @@ async fn a_registry_without_head_works() {
 #[tokio::test]
 async fn a_broken_download_resumes_whether_or_not_the_server_knows_ranges() {
     for knows_ranges in [true, false] {
-        let (registry, mut tries) = (registry(), 0);
+        let registry = registry();
+        let mut tries = 0;
         let server = Server::start(move |request| {
             let mut response = registry(request);
             if !request.header("range").is_empty() {
@@ -179,7 +183,8 @@ async fn a_download_that_never_gets_further_blames_the_connection() {
 
 #[tokio::test]
 async fn retry_after_is_obeyed_and_a_long_one_is_reported() {
-    let (registry, mut answers) = (registry(), vec!["Thu, 01 Jan 2015 00:00:00 GMT", "1"]);
+    let registry = registry();
+    let mut answers = vec!["Thu, 01 Jan 2015 00:00:00 GMT", "1"];
     let server = Server::start(move |request| match answers.pop() {
         Some(wait) => refusal(429, "slow down").header("Retry-After", wait),
         None => registry(request),
@@ -198,7 +203,9 @@ async fn retry_after_is_obeyed_and_a_long_one_is_reported() {
 
 #[tokio::test]
 async fn a_token_is_replaced_whenever_it_is_refused() {
-    let (registry, mut issued, mut valid) = (registry(), 0, String::new());
+    let registry = registry();
+    let mut issued = 0;
+    let mut valid = String::new();
     // Each token works once, and the first not at all.
     let server = Server::start(move |request| {
         if request.path == "/token?service=s&scope=repository%3Ateam%2Fapp%3Apull" {
@@ -261,7 +268,8 @@ async fn an_identity_token_is_exchanged() {
 
 #[tokio::test]
 async fn a_redirect_target_and_a_mirror_never_get_the_registrys_credentials() {
-    let (cdn, mirror) = (with_tokens(|_| token("good")), with_password());
+    let cdn = with_tokens(|_| token("good"));
+    let mirror = with_password();
     let target = cdn.host.clone();
     let server = Server::start(move |request| match request.header("authorization") {
         LOGIN => Response::new(307, "").header("Location", format!("http://{target}{}", request.path)),
@@ -296,7 +304,8 @@ fn redirecting_once(mut next: impl FnMut(&Request) -> Response + Send + 'static)
 async fn credentials_stay_with_their_origin_on_every_hop() {
     let cdn = redirecting_once(registry());
     let tokens = redirecting_once(|_| token("good"));
-    let (cdn_host, token_host) = (cdn.host.clone(), tokens.host.clone());
+    let cdn_host = cdn.host.clone();
+    let token_host = tokens.host.clone();
     let server = Server::start(move |request| {
         let to = |host| Response::new(307, "").header("Location", format!("http://{host}{}", request.path));
         match request.header("authorization") {
@@ -378,7 +387,8 @@ async fn a_mirror_may_be_a_url_with_a_path_and_its_failure_is_reported() {
 
 #[tokio::test]
 async fn a_configured_mirror_gets_its_own_login_and_the_rewritten_name() {
-    let (origin, registry) = (Server::start(|_| refusal(403, "blocked")), registry());
+    let origin = Server::start(|_| refusal(403, "blocked"));
+    let registry = registry();
     let mirror = Server::start(move |request| match request.header("authorization") {
         LOGIN if request.path.starts_with("/hub/copies/app/") => registry(request),
         _ => refusal(401, "log in").header("WWW-Authenticate", r#"Basic realm="r""#),
@@ -420,7 +430,8 @@ async fn a_configured_mirror_gets_its_own_login_and_the_rewritten_name() {
 
 #[tokio::test]
 async fn the_nodes_login_files_are_used_and_a_broken_one_is_named() {
-    let (server, dir) = (with_password(), tempfile::tempdir().unwrap());
+    let server = with_password();
+    let dir = tempfile::tempdir().unwrap();
     let logins = ["missing", "broken", "good"].map(|name| dir.path().join(name));
     let config = Config {
         user_files: UserFiles {
@@ -515,10 +526,8 @@ async fn pull_and_import_choose_the_same_platform() {
     variant["platform"]["variant"] = json!("v2");
     foreign["platform"]["architecture"] = json!("s390x");
     unmarked["platform"] = Value::Null;
-    let (only_foreign, only_plain) = (
-        blobs.index(std::slice::from_ref(&foreign)),
-        blobs.index(std::slice::from_ref(&plain)),
-    );
+    let only_foreign = blobs.index(std::slice::from_ref(&foreign));
+    let only_plain = blobs.index(std::slice::from_ref(&plain));
     for (entries, expected) in [
         (vec![unmarked.clone(), variant, plain], "plain"),
         (vec![foreign.clone(), unmarked], "unmarked"),
@@ -608,7 +617,8 @@ impl crate::ListenerCheck for Tenant {
 
 #[tokio::test]
 async fn a_tenants_listener_is_no_registry_even_after_a_redirect_or_if_it_opens_during_the_request() {
-    let (tenant, honest) = (Server::start(registry()), Server::start(registry()));
+    let tenant = Server::start(registry());
+    let honest = Server::start(registry());
     let target = tenant.host.clone();
     let redirecting = Server::start(move |request| {
         Response::new(307, "").header("Location", format!("http://{target}{}", request.path))

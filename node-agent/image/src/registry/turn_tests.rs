@@ -47,7 +47,8 @@ async fn pull(store: ImageStore, image: String) {
 async fn no_pulls_from_a_stalled_registry_hold_up_another_namespace_or_outlast_their_callers() {
     for seed in 0..6 {
         let mut random = StdRng::seed_from_u64(seed);
-        let (all, stalled) = (layers(6), Arc::new(Notify::new()));
+        let all = layers(6);
+        let stalled = Arc::new(Notify::new());
         let (dir, store) = testing::store(Config::default());
         // The agents of a local cluster share a store.
         let other_agent = ImageStore::open(Config {
@@ -55,11 +56,13 @@ async fn no_pulls_from_a_stalled_registry_hold_up_another_namespace_or_outlast_t
             ..Config::default()
         });
         let red = [store.clone(), other_agent.unwrap()][seed as usize % 2].for_namespace("red");
-        let (mut pulls, mut registries) = (JoinSet::new(), Vec::new());
+        let mut pulls = JoinSet::new();
+        let mut registries = Vec::new();
         for _ in 0..random.random_range(1..PULLS.total * 2) {
             let count = random.random_range(1..=all.len());
             let own = Vec::from_iter(all.sample(&mut random, count).cloned());
-            let ((release, released), stalled) = (mpsc::channel::<()>(), stalled.clone());
+            let (release, released) = mpsc::channel::<()>();
+            let stalled = stalled.clone();
             let slow = registry(&own, move || {
                 stalled.notify_one();
                 let _ = released.recv();
@@ -90,7 +93,8 @@ async fn a_slow_layer_is_downloaded_once_by_one_namespace_or_from_one_source() {
                 std::thread::sleep(NEIGHBOUR_TIMEOUT * 6);
             })
         };
-        let (a, b) = (start(), start());
+        let a = start();
+        let b = start();
         let pulls = pulls.map(|(namespace, source)| {
             let server = if source == "a" { &a } else { &b };
             pull(store.for_namespace(namespace), server.image())
@@ -111,7 +115,8 @@ fn zstd_layers(count: usize) -> Vec<Vec<u8>> {
 #[tokio::test]
 async fn a_zstd_layer_waits_for_a_decoder_of_its_namespace_and_holds_up_no_other() {
     let (_dir, store) = testing::store(Config::default());
-    let (decoders, diff_id) = (&store.inner.decoders, sha256(&layers(1)[0]));
+    let decoders = &store.inner.decoders;
+    let diff_id = sha256(&layers(1)[0]);
     let take = |_| decoders.slots.try_acquire("red").unwrap();
     let taken = Vec::from_iter((0..DECODERS.per_tenant).map(take));
     let server = registry(&zstd_layers(1), || {});
@@ -127,7 +132,8 @@ async fn a_zstd_layer_waits_for_a_decoder_of_its_namespace_and_holds_up_no_other
 #[tokio::test]
 async fn zstd_layers_that_stall_or_are_abandoned_hold_no_decoder() {
     let (_dir, store) = testing::store(Config::default());
-    let (blob, diff_id) = (zstd_layers(1).remove(0), sha256(&layers(1)[0]));
+    let blob = zstd_layers(1).remove(0);
+    let diff_id = sha256(&layers(1)[0]);
     let stores =
         Vec::from_iter((0..DECODERS.total * 2).map(|number| store.for_namespace(&number.to_string())));
     let mut stalled = Vec::new();
@@ -142,9 +148,11 @@ async fn zstd_layers_that_stall_or_are_abandoned_hold_no_decoder() {
     let take = |_| store.inner.decoders.slots.try_acquire("red").unwrap();
     let taken = Vec::from_iter((0..DECODERS.per_tenant).map(take));
 
-    let (red, runtime) = (store.for_namespace("red"), tokio::runtime::Handle::current());
+    let red = store.for_namespace("red");
+    let runtime = tokio::runtime::Handle::current();
     let abandoned = tokio_util::sync::CancellationToken::new();
-    let (id, token) = (diff_id.clone(), abandoned.clone());
+    let id = diff_id.clone();
+    let token = abandoned.clone();
     let waiting = tokio::task::spawn_blocking(move || red.unpack_pulled(&id, &blob[..], &runtime, &token));
     timeout(DEADLINE, store.inner.decoders.queued(&diff_id))
         .await

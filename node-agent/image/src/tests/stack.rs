@@ -29,7 +29,8 @@ fn import(store: &ImageStore, dir: &Path, layers: &[Vec<Entry>]) -> Image {
         "sh",
         &layers.iter().map(|entries| layer(entries)).collect::<Vec<_>>(),
     );
-    let (layout, progress) = (dir.join("layout"), Progress::default());
+    let layout = dir.join("layout");
+    let progress = Progress::default();
     blobs.write_layout(&layout, &top);
     let archive = crate::Archive::open(&layout, None, Some("r.test/app:v1"), dir, &progress).unwrap();
     store
@@ -48,10 +49,8 @@ impl Model {
     /// Applies an entry. Returns false for one below a file or symlink, or a whiteout of nothing: there containerd and umoci differ.
     fn apply(&mut self, entry: &Entry) -> bool {
         let path = Path::new(&entry.path);
-        let (parent, name) = (
-            path.parent().unwrap(),
-            path.file_name().unwrap().to_str().unwrap(),
-        );
+        let parent = path.parent().unwrap();
+        let name = path.file_name().unwrap().to_str().unwrap();
         if parent.ancestors().any(|above| self.0.get(above) == Some(&false)) {
             return false;
         }
@@ -136,10 +135,12 @@ fn random_layer(random: &mut StdRng, model: &mut Model) -> Vec<Entry> {
 
 fn random_stack(seed: u64) -> Vec<Vec<Entry>> {
     let mut random = StdRng::seed_from_u64(seed);
-    let (mut model, mut layers) = (Model::default(), Vec::<Vec<Entry>>::new());
+    let mut model = Model::default();
+    let mut layers = Vec::<Vec<Entry>>::new();
     for _ in 0..random.random_range(2..8) {
         layers.push(random_layer(&mut random, &mut model));
-        let (repeated, mut after) = (layers.choose(&mut random).unwrap().clone(), model.clone());
+        let repeated = layers.choose(&mut random).unwrap().clone();
+        let mut after = model.clone();
         if random.random_bool(0.5) && repeated.iter().all(|entry| after.apply(entry)) {
             model = after;
             layers.push(repeated);
@@ -150,7 +151,8 @@ fn random_stack(seed: u64) -> Vec<Vec<Entry>> {
 
 /// One line per file below `root`.
 fn describe(root: &Path) -> Vec<String> {
-    let (mut lines, mut pending) = (Vec::new(), vec![root.to_owned()]);
+    let mut lines = Vec::new();
+    let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
             // An overlay lists the whiteouts of a directory that it does not merge, as it does under containerd.
@@ -160,7 +162,8 @@ fn describe(root: &Path) -> Vec<String> {
             let content = metadata
                 .is_file()
                 .then(|| (fs::read(&path).unwrap().len(), metadata.mtime()));
-            let (name, link) = (path.strip_prefix(root).unwrap(), fs::read_link(&path).ok());
+            let name = path.strip_prefix(root).unwrap();
+            let link = fs::read_link(&path).ok();
             lines.push(format!(
                 "{name:?} {:?} {content:?} {link:?}",
                 Attributes::of(&path).unwrap()
@@ -188,7 +191,8 @@ fn random_layer_stacks_give_the_root_filesystem_that_umoci_unpacks() {
         None::<&str>,
     )
     .unwrap();
-    let (mut repeating, mut inheriting) = (0, 0);
+    let mut repeating = 0;
+    let mut inheriting = 0;
     for seed in 0..SEEDS {
         let user_xattr = seed % 2 == 0;
         let (dir, store) = testing::store(Config {

@@ -31,14 +31,18 @@ fn encode(records: &[Record]) -> Vec<u8> {
 /// Plays a sender that lists a root and `entries`, whose files have one block, and then sends `changes`.
 fn feed(pair: &Pair, entries: &[(&str, Kind)], changes: &[Record]) -> Result<Summary> {
     let mut records = vec![Record::Hello(VERSION, true), Record::Turn(0)];
-    let (mut replica, mut reply, control) = (Replica::open(&pair.dir)?, Vec::new(), Control::default());
+    let mut replica = Replica::open(&pair.dir)?;
+    let mut reply = Vec::new();
+    let control = Control::default();
     replica
         .receive(&encode(&records)[..], &mut reply, None, &control)
         .unwrap_err();
     let Record::Seed(seed) = Reader::new(&reply[..]).read()? else {
         panic!("no seed")
     };
-    let (mut page, mut digest, own) = (Vec::new(), 0, pair.dir.metadata().unwrap());
+    let mut page = Vec::new();
+    let mut digest = 0;
+    let own = pair.dir.metadata().unwrap();
     for (path, kind) in [("", Kind::Dir)].iter().chain(entries).cloned() {
         let mut entry = Entry {
             path: path.into(),
@@ -64,7 +68,8 @@ fn feed(pair: &Pair, entries: &[(&str, Kind)], changes: &[Record]) -> Result<Sum
 fn a_receiver_refuses_what_is_not_a_tree_and_stays_as_it_was() {
     let pair = Pair::new();
     let link = |first: &str| Kind::Link(first.into());
-    let (empty, file) = (Record::Content(Content::default()), [("z", Kind::File)]);
+    let empty = Record::Content(Content::default());
+    let file = [("z", Kind::File)];
     feed(
         &pair,
         &[("a", Kind::File), ("b", link("a"))],
@@ -72,7 +77,8 @@ fn a_receiver_refuses_what_is_not_a_tree_and_stays_as_it_was() {
     )
     .unwrap();
     let before = snapshot(&pair.data());
-    let (outside, long) = (pair.source.to_str().unwrap(), "a".repeat(256));
+    let outside = pair.source.to_str().unwrap();
+    let long = "a".repeat(256);
     let mut listings = vec![
         vec![("a", Kind::Symlink(outside.into())), ("a/b", Kind::Fifo)],
         vec![("a", Kind::Dir), ("a/..", Kind::Dir)],
@@ -161,7 +167,8 @@ fn a_sender_reads_only_regular_files_of_its_tree() {
 
 #[test]
 fn live_passes_survive_a_tenant_that_swaps_and_changes_files() {
-    let (mut pair, is_done) = (Pair::new(), AtomicBool::new(false));
+    let mut pair = Pair::new();
+    let is_done = AtomicBool::new(false);
     shell(
         &pair.source,
         "mkdir -p out in/dir in/random; echo secret >out/f; cd in; echo public | tee file other >dir/f

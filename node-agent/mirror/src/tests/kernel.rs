@@ -168,12 +168,14 @@ fn a_full_disk_at_any_point_leaves_the_old_or_the_new_tree() {
         "mkdir small; mount -t tmpfs -o size=1m,nr_inodes=100 none small",
     );
     let mut pair = Pair::within(&dir, &dir.join("small"));
-    let ([old, new], filler) = (pair.two_versions(), dir.join("small/filler"));
+    let [old, new] = pair.two_versions();
+    let filler = dir.join("small/filler");
     for point in 0.. {
         pair.source = old.clone();
         pair.send(Some("old")).unwrap();
         pair.source = new.clone();
-        let (mut points, path) = (0.., filler.clone());
+        let mut points = 0..;
+        let path = filler.clone();
         let fill = move || points.next() == Some(point) && fs::write(&path, vec![1; MIB as usize]).is_ok();
         if let failed @ Err(_) = hooked(fill, || pair.send(Some("new"))).unwrap() {
             assert_permanent(failed, "space");
@@ -280,7 +282,8 @@ fn ids_are_those_of_the_user_namespace_and_unmapped_ones_are_errors() {
         return;
     }
     let Some(dir) = isolated() else { return };
-    let (root, rootless) = (Pair::within(&dir, &dir), Pair::within(&dir, &dir));
+    let root = Pair::within(&dir, &dir);
+    let rootless = Pair::within(&dir, &dir);
     let there = || with_rootless("receive", &rootless.dir, |stream| give(&root.source, stream));
     let back = || with_rootless("send", &rootless.data(), |stream| take(&root.dir, stream));
     let set =

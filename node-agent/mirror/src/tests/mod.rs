@@ -129,7 +129,8 @@ impl Pair {
     /// Returns the results of the sender and the receiver, which read no more than `limits`.
     fn exchange(&self, pass: Pass, label: Option<&str>, limits: [u64; 2]) -> [Result<Summary>; 2] {
         thread::scope(|scope| {
-            let (up, down) = (io::pipe().unwrap(), io::pipe().unwrap());
+            let up = io::pipe().unwrap();
+            let down = io::pipe().unwrap();
             let sender = scope.spawn(move || {
                 send(
                     &self.source,

@@ -7,10 +7,13 @@ use super::*;
 /// Interleaves random changes with passes that succeed, are cut or are killed. A label must always name the tree.
 pub fn run_history(pair: &Pair, seed: u64) {
     println!("seed {seed}");
-    let (mut random, mut labelled) = (Mutator::new(seed), HashMap::new());
+    let mut random = Mutator::new(seed);
+    let mut labelled = HashMap::new();
     random.mutate(&pair.source, 15);
     for round in 0..16 {
-        let (label, count, had_label) = (round.to_string(), random.below(10), pair.label().is_some());
+        let label = round.to_string();
+        let count = random.below(10);
+        let had_label = pair.label().is_some();
         random.mutate(&pair.source, count);
         labelled.insert(label.clone(), snapshot(&pair.source));
         if random.below(6) == 0 {
@@ -48,7 +51,8 @@ fn random_histories_keep_every_label_true() {
 #[test]
 fn a_labelled_replica_is_old_or_new_after_a_kill_at_any_point() {
     let mut pair = Pair::new();
-    let ([old, new], mut labels) = (pair.two_versions(), Vec::new());
+    let [old, new] = pair.two_versions();
+    let mut labels = Vec::new();
     for point in 0.. {
         pair.source = old.clone();
         pair.send(Some("old")).unwrap();
@@ -158,7 +162,8 @@ fn a_still_pass_notices_a_change_after_the_file_was_read() {
         pair.write("a", 0, 10);
         pair.write("b", 0, MIB);
         settle();
-        let (file, copied) = (pair.source.join("a"), pair.data().join("b"));
+        let file = pair.source.join("a");
+        let copied = pair.data().join("b");
         let change = move || {
             copied.exists()
                 && File::options()
@@ -201,7 +206,8 @@ fn a_label_needs_a_still_pass_and_the_tree() {
 
 #[test]
 fn a_pass_shows_progress_and_stops_when_cancelled() {
-    let (pair, control) = (Pair::new(), Arc::new(Control::default()));
+    let pair = Pair::new();
+    let control = Arc::new(Control::default());
     pair.write("file", 0, 4 * MIB);
     let observer = control.clone();
     let cancel = move || {

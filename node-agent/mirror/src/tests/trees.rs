@@ -35,15 +35,15 @@ pub fn paths(root: &Path) -> Vec<PathBuf> {
 pub fn snapshot(root: &Path) -> Snapshot {
     let mut inodes = HashMap::new();
     let describe = |path: PathBuf| {
-        let (stat, name) = (
-            path.symlink_metadata().unwrap(),
-            path.strip_prefix(root).unwrap().to_owned(),
-        );
+        let stat = path.symlink_metadata().unwrap();
+        let name = path.strip_prefix(root).unwrap().to_owned();
         let first = inodes.entry(stat.ino()).or_insert(name.clone());
         let content = stat
             .is_file()
             .then(|| (stat.len(), XxHash3_128::oneshot(&fs::read(&path).unwrap())));
-        let (mut keys, mut value, mut xattrs) = ([0; 4096], [0; 4096], BTreeMap::new());
+        let mut keys = [0; 4096];
+        let mut value = [0; 4096];
+        let mut xattrs = BTreeMap::new();
         llistxattr(&path, &mut keys).unwrap();
         for key in str::from_utf8(&keys).unwrap().split('\0') {
             if !["", "security.selinux"].contains(&key) && !key.starts_with("trusted.SGI") {
@@ -124,12 +124,15 @@ impl Mutator {
         let dirs: Vec<_> = all.iter().filter(|path| path.is_dir()).collect();
         // The order of these names differs from their order as paths.
         let name = self.pick(&[&b"a"[..], b"a.b", b"a\x01", b"a0", b"b", b"\xff\n"]);
-        let (old, new) = (self.pick(&all), self.pick(&dirs).join(OsStr::from_bytes(name)));
+        let old = self.pick(&all);
+        let new = self.pick(&dirs).join(OsStr::from_bytes(name));
         let file = || match old.is_file() {
             true => File::options().write(true).open(&old),
             false => Err(io::ErrorKind::InvalidInput.into()),
         };
-        let (offset, length, id) = (self.size(), self.size(), self.pick(&[0, 10, 999, 65534]));
+        let offset = self.size();
+        let length = self.size();
+        let id = self.pick(&[0, 10, 999, 65534]);
         let set = |name: &str, value: &[u8]| Ok(lsetxattr(&old, name, value, XattrFlags::empty())?);
         match self.below(26) {
             0..4 => File::create_new(new)?.write_all_at(&self.bytes(length), 0),
@@ -164,7 +167,8 @@ impl Mutator {
                 self.pick(&["user.a", "system.posix_acl_access"]),
             )?),
             _ => {
-                let (file, time) = (file()?, old.metadata()?.modified()?);
+                let file = file()?;
+                let time = old.metadata()?.modified()?;
                 file.write_all_at(&self.bytes(length), offset)?;
                 file.set_modified(time)
             }

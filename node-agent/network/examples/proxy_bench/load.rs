@@ -49,7 +49,8 @@ fn measure(
     let begin = Instant::now();
     let running: Vec<_> = (0..threads)
         .map(|_| {
-            let (stop, work) = (Arc::clone(&stop), work.clone());
+            let stop = Arc::clone(&stop);
+            let work = work.clone();
             thread::spawn(move || work(&stop))
         })
         .collect();

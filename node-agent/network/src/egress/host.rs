@@ -72,7 +72,8 @@ pub(super) async fn update_ranges(
     wanted: Vec<IpNet>,
     gone: Vec<IpNet>,
 ) -> Result<(), Error> {
-    let (own, name) = (address(config), names.host.clone());
+    let own = address(config);
+    let name = names.host.clone();
     let services: Vec<IpNet> = config.service_cidr.all().collect();
     run_in_host(host, move || -> Result<(), Refused> {
         let index = link::index_of(&name)?;

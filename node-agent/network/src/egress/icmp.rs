@@ -266,7 +266,8 @@ warn!("pods cannot ping external hosts: the host's sysctl net.ipv4.ping_group_ra
             io::Result::Ok(socket)
         });
         let to_pod = made.await??;
-        let (flows, answers) = (Arc::clone(&self.flows), Arc::clone(&to_world));
+        let flows = Arc::clone(&self.flows);
+        let answers = Arc::clone(&to_world);
         let task = tokio::spawn(async move {
             let mut buffer = vec![0; MAX_PACKET_BYTES as usize];
             while let Ok(Ok(length)) = timeout(IDLE, answers.recv(&mut buffer)).await {
@@ -320,13 +321,15 @@ mod tests {
         }
         packet[20] = 0;
         assert_eq!(request(&packet), None, "an answer");
-        (packet[20], packet[9]) = (8, 6);
+        packet[20] = 8;
+        packet[9] = 6;
         assert_eq!(request(&packet), None, "TCP");
     }
 
     #[test]
     fn the_newer_echo_requests_are_taken_as_well() {
-        let (pod, far) = (Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 2), Ipv6Addr::LOCALHOST);
+        let pod = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 2);
+        let far = Ipv6Addr::LOCALHOST;
         let header = [&[0x60, 0, 0, 0, 0, 9, 58, 64][..], &pod.octets(), &far.octets()].concat();
         let packet = [&header[..], &[128, 0, 0, 0, 1, 2, 0, 7, 42]].concat();
         let (key, message) = request(&packet).unwrap();

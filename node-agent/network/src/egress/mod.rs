@@ -273,7 +273,8 @@ impl Ipv4Egress {
     }
 
     async fn start(config: &Config, relay: &Relay) -> Result<(Self, Option<Obstacle>), Error> {
-        let (node, host) = (&relay.node, &relay.host);
+        let node = &relay.node;
+        let host = &relay.host;
         let mut obstacle = None;
         if !config.rootless && config.egress.is_none_or(|way| way == Way::Masquerade) {
             // A kernel that cannot list chains cannot masquerade either, and says so below.

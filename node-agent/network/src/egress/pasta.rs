@@ -136,10 +136,8 @@ impl Launcher {
 
     fn command(&self, log: File) -> Command {
         let mut command = Command::new(&self.program);
-        let (near, far) = (
-            self.names.node_address.to_string(),
-            self.names.host_address.to_string(),
-        );
+        let near = self.names.node_address.to_string();
+        let far = self.names.host_address.to_string();
         command
             .args([
                 "--foreground",
@@ -203,7 +201,8 @@ impl Launcher {
                 ));
             }
         }
-        let (names, hold) = (self.names.clone(), self.hold);
+        let names = self.names.clone();
+        let hold = self.hold;
         run_in_node(&self.node, move || {
             masquerade::route_outbound(INTERFACE, &names, hold)
         })

@@ -110,7 +110,8 @@ impl Names {
             .as_fd()
             .try_clone_to_owned()
             .map_err(Error::of("keep the node namespace"))?;
-        let (name, group) = (self.host.clone(), self.group);
+        let name = self.host.clone();
+        let group = self.group;
         run_in_host(host, move || -> Result<(), Error> {
             let known = link::find(&name).map_err(Error::of("find the host's interface"))?;
             let paired = match (&uplink, &known) {

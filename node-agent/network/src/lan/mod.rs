@@ -64,7 +64,8 @@ impl Lan {
             .map_or_else(create, Ok)
             .map_err(Error::of("create a network namespace"))?;
         let host = network.builders.namespace(&address.to_string(), netns);
-        let (address, wire) = (network.config.pod_cidr.pair(address), network.peer_network.wire());
+        let address = network.config.pod_cidr.pair(address);
+        let wire = network.peer_network.wire();
         pod::connect(
             &network.node,
             network.node_address,

@@ -664,7 +664,8 @@ mod tests {
             assert_eq!(Timestamp::of(&key[..23]), None);
             Timestamp::of(&key).unwrap()
         };
-        let (question, answer) = (Direction::Original, Direction::Reply);
+        let question = Direction::Original;
+        let answer = Direction::Reply;
         let found = spans(vec![
             noted(2, 7, answer, 5_300),
             noted(2, 7, question, 1_000),

@@ -121,7 +121,8 @@ impl<D: Dial> Answerer<D> {
             if let Some(retransmitted) = held.get(&handshake) {
                 retransmitted.notify_one();
             } else if let Some(share) = self.shares.take(handshake.from.ip()) {
-                let (answerer, retransmitted) = (Arc::clone(&self), Arc::new(Notify::new()));
+                let answerer = Arc::clone(&self);
+                let retransmitted = Arc::new(Notify::new());
                 held.insert(handshake, Arc::clone(&retransmitted));
                 tasks.spawn(async move {
                     answerer.answer(&syn, &retransmitted).await;
@@ -199,7 +200,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_dial_lasts_as_long_as_the_client_retransmits() {
         for (retransmissions, end) in [(&[][..], 3), (&[1, 3, 7, 15], 33), (&[1, 2, 3, 4, 5, 7], 17)] {
-            let (retransmitted, start) = (Notify::new(), Instant::now());
+            let retransmitted = Notify::new();
+            let start = Instant::now();
             let client = async {
                 for second in retransmissions {
                     sleep_until(start + Duration::from_secs(*second)).await;

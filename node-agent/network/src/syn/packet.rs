@@ -94,7 +94,8 @@ fn addresses_and_tcp(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
         return (packet[9] == TCP).then_some((address(12)?, address(16)?, &packet[length..]));
     }
     let address = |at: usize| Some(Ipv6Addr::from(*packet.get(at..)?.first_chunk::<16>()?).into());
-    let (mut next, mut rest) = (*packet.get(6)?, packet.get(40..)?);
+    let mut next = *packet.get(6)?;
+    let mut rest = packet.get(40..)?;
     while V6_EXTENSIONS.contains(&next) {
         let &[following, length] = rest.first_chunk()?;
         (next, rest) = (following, rest.get((usize::from(length) + 1) * 8..)?);

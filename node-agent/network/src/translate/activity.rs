@@ -57,7 +57,8 @@ impl Translation {
     pub(super) async fn set_watched(&self, front: Front, excluded: Option<Vec<IpNet>>) -> io::Result<()> {
         let mut watched = self.watched.lock().await;
         let number = number(front);
-        let (name, key) = (format!("ends-{number:08x}"), Key::Mark(number));
+        let name = format!("ends-{number:08x}");
+        let key = Key::Mark(number);
         let table = if watched.is_empty() {
             new_table
         } else {

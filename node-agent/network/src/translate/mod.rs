@@ -167,7 +167,8 @@ impl Translation {
         if !self.is_earlier.swap(false, Relaxed) {
             return;
         }
-        let (all, pods) = (std::mem::take(&mut *fronts), self.pods);
+        let all = std::mem::take(&mut *fronts);
+        let pods = self.pods;
         let emptied = self.in_node(move || set_up(pods).map_err(|refused| refused.source));
         let mut outcome = emptied.await;
         // The proxy forwards each Service until its translation is installed.

@@ -136,7 +136,8 @@ mod tests {
     const BACKEND: &str = "10.42.3.3:8080";
 
     fn tcp(from: &str, to: &str, sequence: u32, acknowledged: u32, flags: u8) -> Vec<u8> {
-        let (from, to): (SocketAddrV4, SocketAddrV4) = (from.parse().unwrap(), to.parse().unwrap());
+        let from: SocketAddrV4 = from.parse().unwrap();
+        let to: SocketAddrV4 = to.parse().unwrap();
         let mut packet = vec![0x45, 0, 0, 40, 0, 0, 0, 0, 64, TCP, 0, 0];
         packet.extend(from.ip().octets());
         packet.extend(to.ip().octets());

@@ -159,7 +159,8 @@ impl StreamHandle<'_> {
         let (mut read, mut write) = tokio::io::split(stream);
         let packets = &mut self.packets;
         let sending = async {
-            let (mut waiting, mut frames) = (Vec::new(), Vec::new());
+            let mut waiting = Vec::new();
+            let mut frames = Vec::new();
             while packets.recv_many(&mut waiting, 64).await > 0 {
                 frames.clear();
                 for packet in waiting.drain(..) {

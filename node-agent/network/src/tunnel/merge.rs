@@ -100,7 +100,8 @@ impl MergeBuffer {
     fn takes(&self, room: usize, segment: &Segment<'_>) -> bool {
         let first = self.packet(room);
         let own = segment.packet;
-        let (ip, headers) = (self.ip, self.headers);
+        let ip = self.ip;
+        let headers = self.headers;
         let alike = |range: std::ops::Range<usize>| first[range.clone()] == own[range];
         // Type of service and flow; time to live.
         let same_ip = if ip == 20 {
@@ -197,7 +198,8 @@ impl Merger {
         let mut growing = self.growing.remove(at);
         let mut header = Header::default();
         if growing.count > 1 {
-            let (packet, ip) = (&mut growing.bytes[self.room..], growing.ip);
+            let packet = &mut growing.bytes[self.room..];
+            let ip = growing.ip;
             let length = packet.len();
             offload::set_length(packet, ip);
             let pseudo = offload::fold(offload::pseudo_sum(packet, 6, length - ip));
@@ -228,7 +230,8 @@ mod tests {
     /// Returns the output's headers and packets, with merged packets split again.
     fn merged(packets: &[Vec<u8>]) -> (Vec<Header>, Vec<Vec<u8>>) {
         let mut merger = Merger::new(ROOM);
-        let (mut headers, mut cut) = (Vec::new(), Vec::new());
+        let mut headers = Vec::new();
+        let mut cut = Vec::new();
         let mut emit = |frame: &mut [u8]| {
             let header = Header::parse(frame).expect("a header");
             cut.extend(all(&header, &frame[ROOM..]));

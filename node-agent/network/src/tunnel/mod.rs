@@ -139,7 +139,8 @@ impl Tunnel {
             ("tunnel-out", Shared::outbound as fn(&Shared)),
             ("tunnel-in", Shared::inbound),
         ] {
-            let (shared, runtime) = (Arc::clone(&shared), succession::runtime());
+            let shared = Arc::clone(&shared);
+            let runtime = succession::runtime();
             let thread = std::thread::Builder::new().name(name.into()).spawn(move || {
                 if is_loading {
                     runtime.block_on(succession::reached(Phase::Serving));
@@ -328,7 +329,8 @@ impl Shared {
 
     /// From the device to the peers.
     fn outbound(&self) {
-        let (mut buffer, mut scratch) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
+        let mut scratch = Vec::new();
         let mut batch = Batch::default();
         while self.wait(&self.device, None) {
             let peers = Arc::clone(&self.peers.read());
@@ -346,7 +348,8 @@ impl Shared {
                 let Some(peer) = offload::destination(packet).and_then(|to| peers.at(to)) else {
                     continue;
                 };
-                let (carrier, to) = (peer.carriers.present(), peer.endpoint());
+                let carrier = peer.carriers.present();
+                let to = peer.endpoint();
                 peer.note_traffic();
                 let mut tunnel = peer.tunnel(&self.secret);
                 offload::split(&header, packet, &mut scratch, |packet| {
@@ -558,9 +561,12 @@ mod tests {
         let end = |secret: &StaticSecret, other: &StaticSecret| {
             Tunn::new(secret.clone(), PublicKey::from(other), None, None, 7, None)
         };
-        let (mut here, mut there, mut liar) = (end(&own, &peer), end(&peer, &own), end(&stranger, &own));
+        let mut here = end(&own, &peer);
+        let mut there = end(&peer, &own);
+        let mut liar = end(&stranger, &own);
         let from = Some(IpAddr::from([192, 0, 2, 1]));
-        let (mut asked, mut answer) = ([0; HANDSHAKE_BYTES], [0; HANDSHAKE_BYTES]);
+        let mut asked = [0; HANDSHAKE_BYTES];
+        let mut answer = [0; HANDSHAKE_BYTES];
         let mut ask = |end: &mut Tunn| match end.format_handshake_initiation(&mut asked, true) {
             TunnResult::WriteToNetwork(packet) => packet.to_vec(),
             other => panic!("{other:?}"),

@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn packets_of_any_sizes_arrive_as_they_were_added() {
-        let (one, other) = (socket(), socket());
+        let one = socket();
+        let other = socket();
         let to = other.inner().local_addr().expect("address");
         let sizes = [1400_usize, 1400, 1400, 700, 1400, 32, 32, 32, 1000, 0, 1000];
         let mut batch = Batch::default();

@@ -151,10 +151,12 @@ pub async fn a_denied_connection_counts_as_failed_on_every_path() -> Result<()> 
 
 pub async fn a_flow_that_another_node_denies_counts_as_failed() -> Result<()> {
     let (_dirs, nodes) = host::two_nodes(config).await?;
-    let (client, server) = (pod(&nodes[0], "client").await?, pod(&nodes[1], "server").await?);
+    let client = pod(&nodes[0], "client").await?;
+    let server = pod(&nodes[1], "server").await?;
     echo_udp(server.udp(53).await?, "server");
     let proxy = proxy_of(&nodes[0]);
-    let (to, backend) = ("10.43.0.10:53".parse()?, [(server.address, 53).into()]);
+    let to = "10.43.0.10:53".parse()?;
+    let backend = [(server.address, 53).into()];
     proxy
         .set(service("far", "10.43.0.10", Protocol::Udp, 53, &backend))
         .await?;
@@ -204,7 +206,8 @@ async fn outside_clients(rootless: bool) -> Result<()> {
     let hosts: [IpAddr; 2] = [HOST.into(), "2001:db8::1".parse()?];
     let gateways: [IpAddr; 2] = [host::NEIGHBOUR.into(), "2001:db8::7".parse()?];
     for (family, cluster_ip) in ["10.43.0.10", "fd00:43::7"].into_iter().enumerate() {
-        let (friend, backend) = (both(&friend)[family], SocketAddr::new(both(&server)[family], 80));
+        let friend = both(&friend)[family];
+        let backend = SocketAddr::new(both(&server)[family], 80);
         let node = network
             .node_address()
             .all()

@@ -83,10 +83,8 @@ pub async fn a_pods_sysctls_for_interfaces_apply_to_its_own() -> Result<()> {
 pub async fn pods_reach_each_other_and_a_service_in_both_families() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let network = PodNetwork::start(dual(dir.path())).await?;
-    let (one, two) = (
-        DualStackPod::attach(&network, "one").await?,
-        DualStackPod::attach(&network, "two").await?,
-    );
+    let one = DualStackPod::attach(&network, "one").await?;
+    let two = DualStackPod::attach(&network, "two").await?;
     ensure!(one.addresses[1] == "fd00:42:0:3::2".parse::<IpAddr>()?);
     two.serve("two").await?;
     for (own, to) in one.addresses.into_iter().zip(two.addresses) {
@@ -156,11 +154,9 @@ pub async fn pods_reach_each_other_and_a_service_in_both_families() -> Result<()
 pub async fn a_pod_has_no_other_ipv6_address_than_its_own() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let network = PodNetwork::start(dual(dir.path())).await?;
-    let (liar, victim, target) = (
-        DualStackPod::attach(&network, "liar").await?,
-        DualStackPod::attach(&network, "victim").await?,
-        DualStackPod::attach(&network, "target").await?,
-    );
+    let liar = DualStackPod::attach(&network, "liar").await?;
+    let victim = DualStackPod::attach(&network, "victim").await?;
+    let target = DualStackPod::attach(&network, "target").await?;
     let addresses = liar
         .namespace
         .run(|| std::fs::read_to_string("/proc/thread-self/net/if_inet6"))

@@ -20,7 +20,8 @@ pub async fn outbound_datagrams_of_one_socket_keep_one_port() -> Result<()> {
     give_host_an_address(&network).await?;
     let one = pod(&network, "one").await?;
     let bind = || UdpSocket::bind((HOST, 0));
-    let (servers, stranger) = ([bind().await?, bind().await?, bind().await?], bind().await?);
+    let servers = [bind().await?, bind().await?, bind().await?];
+    let stranger = bind().await?;
     let mut outside = Vec::new();
     for client in [one.udp(0).await?, one.udp(0).await?] {
         let mut seen = std::collections::BTreeSet::new();

@@ -50,7 +50,8 @@ async fn reaches_the_world(pod: &Pod, socket: &UdpSocket) -> Result<()> {
 }
 
 async fn becomes(network: &PodNetwork, way: EgressMode, obstacle: Option<EgressObstacle>) -> Result<()> {
-    let (mut status, wanted) = (network.egress_status(), EgressStatus { way, obstacle });
+    let mut status = network.egress_status();
+    let wanted = EgressStatus { way, obstacle };
     let _ = timeout(SOON, status.wait_for(|status| *status == wanted)).await;
     ensure!(
         *status.borrow() == wanted,

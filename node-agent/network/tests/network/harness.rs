@@ -72,7 +72,9 @@ pub fn run(tests: &[Test]) -> ExitCode {
     let selected = tests.iter().filter(|test| {
         filters.is_empty() || filters.iter().any(|filter| test.name.contains(filter.as_str()))
     });
-    let (mut failed, mut skipped, mut count) = (0, 0, 0);
+    let mut failed = 0;
+    let mut skipped = 0;
+    let mut count = 0;
     for test in selected {
         count += 1;
         if let Some(reason) = unmet(test) {
@@ -185,7 +187,8 @@ fn child(tests: &[Test], chosen: &str) -> ExitCode {
 
 /// Moves this process, single-threaded yet, into namespaces of its own.
 fn isolate(as_root: bool) {
-    let (uid, gid) = (getuid(), getgid());
+    let uid = getuid();
+    let gid = getgid();
     let mut flags = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS;
     if !as_root {
         flags |= CloneFlags::CLONE_NEWUSER;

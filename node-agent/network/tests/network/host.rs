@@ -97,7 +97,8 @@ pub async fn two_nodes(config: fn(&Path) -> Config) -> Result<([TempDir; 2], Vec
     ip("address add 192.0.2.1/32 dev lo")?;
     let dirs = [tempfile::tempdir()?, tempfile::tempdir()?];
     let ranges: [DualRange; 2] = ["10.42.3.0/24".parse()?, "10.42.4.0/24".parse()?];
-    let (mut nodes, mut peers) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut peers = Vec::new();
     for (number, range) in (1..).zip(ranges) {
         let network = PodNetwork::start(Config {
             pod_cidr: range,

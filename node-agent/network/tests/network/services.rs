@@ -173,7 +173,8 @@ pub async fn udp_services_answer_from_the_service_address() -> Result<()> {
             &backends,
         ))
         .await?;
-    let (left, right) = (client.udp(0).await?, client.udp(0).await?);
+    let left = client.udp(0).await?;
+    let right = client.udp(0).await?;
     let mut names = Vec::new();
     for socket in [&left, &right] {
         let name = ask_udp(socket, address, "a").await?;

@@ -55,10 +55,8 @@ pub async fn a_syn_is_held_until_a_backend_listens() -> Result<()> {
         (1, false, None),
     ];
     for (port, (family, is_known, affinity)) in (80..).zip(cases) {
-        let (address, backend) = (
-            ["10.43.0.10", "fd00:43::7"][family],
-            [SocketAddr::new(both(&server)[family], port)],
-        );
+        let address = ["10.43.0.10", "fd00:43::7"][family];
+        let backend = [SocketAddr::new(both(&server)[family], port)];
         let set = |backends| {
             proxy.set(Service {
                 affinity,

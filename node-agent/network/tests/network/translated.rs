@@ -381,7 +381,8 @@ pub async fn a_client_that_does_not_wait_for_its_answer_is_no_failure() -> Resul
 
 pub async fn datagrams_for_a_service_come_to_another_node_from_their_own_pod() -> Result<()> {
     let (_dirs, nodes) = host::two_nodes(config).await?;
-    let (client, server) = (pod(&nodes[0], "client").await?, pod(&nodes[1], "server").await?);
+    let client = pod(&nodes[0], "client").await?;
+    let server = pod(&nodes[1], "server").await?;
     let far = server.udp(53).await?;
     let at: SocketAddr = "10.43.0.10:53".parse()?;
     let proxy = proxy_of(&nodes[0]);

@@ -268,7 +268,8 @@ fn credited_memory(pod: &Pod, container: &Container) -> i64 {
     };
     let mut containers_only = pod.clone();
     if let Some(spec) = &mut containers_only.spec {
-        (spec.resources, spec.overhead) = (None, None);
+        spec.resources = None;
+        spec.overhead = None;
     }
     let unclaimed = whole.saturating_sub(requested(&containers_only, "memory")).max(0);
     own.saturating_add(unclaimed / init_and_main(pod).count().max(1) as i64)

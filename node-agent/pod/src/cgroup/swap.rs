@@ -113,7 +113,8 @@ mod tests {
             ("3Gi", "NotRequired", true),
             ("3Gi", "RestartContainer", false),
         ] {
-            let (old, new) = (pod("1Gi", "2Gi", 0, policy), pod(request, "3Gi", 0, policy));
+            let old = pod("1Gi", "2Gi", 0, policy);
+            let new = pod(request, "3Gi", 0, policy);
             assert_eq!(forbids_resize(&support(true, true), &old, &new), expected);
             assert_eq!(forbids_resize(&support(true, true), &new, &old), expected);
             assert!(!forbids_resize(&support(false, true), &old, &new));

@@ -169,7 +169,8 @@ mod tests {
 
     #[test]
     fn a_privileged_container_gets_only_a_localhost_profile() {
-        let (privileged, none) = (json!({"privileged": true}), json!({}));
+        let privileged = json!({"privileged": true});
+        let none = json!({});
         assert_request(&privileged, "", &none, Request::Unconfined);
         assert_request(&privileged, "runtime/default", &none, Request::Unconfined);
         assert_request(&privileged, "localhost/x", &none, Request::Localhost("x"));

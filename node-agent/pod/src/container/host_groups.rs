@@ -50,7 +50,8 @@ impl HostGroups {
         if volumes.peek().is_none() {
             return Self::default();
         }
-        let (unmapped, security) = (unmapped_group(), pod.spec.as_ref());
+        let unmapped = unmapped_group();
+        let security = pod.spec.as_ref();
         let security = security.and_then(|spec| spec.security_context.clone());
         let needs = volumes.map(|(name, bind)| (name, need_of_volume(bind, user, unmapped)));
         Self::decide(needs, &security.unwrap_or_default(), user)
@@ -153,7 +154,8 @@ fn need_of_volume(bind: &Bind, user: &User, unmapped: u32) -> Need {
 
 /// Compares the `wanted` bits of a file's mode with what the container's user and the node's user have.
 fn need_of_file(path: &Path, file: &Metadata, wanted: u32, user: &User, unmapped: u32) -> Need {
-    let (of_group, of_others) = (file.mode() >> 3 & wanted, file.mode() & wanted);
+    let of_group = file.mode() >> 3 & wanted;
+    let of_others = file.mode() & wanted;
     let is_owner = file.uid() == user.uid && file.uid() != unmapped;
     if is_owner || file.gid() != unmapped {
         return Need::Nothing;
@@ -179,7 +181,9 @@ fn is_device(file: &Metadata) -> bool {
 
 /// Returns the device nodes in a directory. Subdirectories are searched only in `/dev`, as for `/dev/bus/usb`.
 fn devices_in(top: &Path) -> Vec<(PathBuf, Metadata)> {
-    let (mut dirs, mut found, mut budget) = (vec![top.to_owned()], Vec::new(), MAX_ENTRIES);
+    let mut dirs = vec![top.to_owned()];
+    let mut found = Vec::new();
+    let mut budget = MAX_ENTRIES;
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().take(budget).flatten() {
             budget -= 1;
@@ -255,7 +259,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let owner = fs::metadata(dir.path()).unwrap();
         // The directory's own group stands in for an unmapped one.
-        let (stranger, unmapped) = (user(owner.uid() + 1, 0), owner.gid());
+        let stranger = user(owner.uid() + 1, 0);
+        let unmapped = owner.gid();
         let need = |path: &Path, mode, access, unmapped| {
             fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
             need_of_volume(&bind(path, "/v", access), &stranger, unmapped)

@@ -70,7 +70,8 @@ pub(crate) async fn start(
 ) -> Result<ContainerState, StartError> {
     let mut mounts = request.container.volume_mounts.iter().flatten();
     let has_peers = mounts.any(|mount| Propagation::of(mount) == Propagation::Bidirectional);
-    let (mounted, name) = (Arc::clone(&request.mounted), request.container.name.clone());
+    let mounted = Arc::clone(&request.mounted);
+    let name = request.container.name.clone();
     let dir = context.config.dirs.pod(&request.pod).containers();
     let started = run(context, request).await;
     if has_peers {
@@ -207,7 +208,8 @@ fn build(
     pid_of: Option<u32>,
     mut edits: Edits,
 ) -> Result<(supervisor::Container, Option<String>), CreateError> {
-    let (pod, container) = (&*request.pod, &request.container);
+    let pod = &*request.pod;
+    let container = &request.container;
     let dirs = context.config.dirs.pod(pod);
     let pod_security = pod
         .spec
@@ -386,7 +388,8 @@ fn add_pod_files(
     context: &Context,
     request: &StartRequest,
 ) -> Result<(), CreateError> {
-    let (container, dirs) = (&request.container, context.config.dirs.pod(&request.pod));
+    let container = &request.container;
+    let dirs = context.config.dirs.pod(&request.pod);
     binds.extend(files(&dirs, container));
     // Most CSI drivers mount the host's /dev. Only root can create a mount point there, and a mount in a Bidirectional one would stay
     // on the host.

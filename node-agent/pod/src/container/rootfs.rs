@@ -19,7 +19,8 @@ pub(super) fn create(
     match source {
         Source::Bundle { rootfs, .. } => Ok(RootFs::Dir(rootfs.clone())),
         Source::Image(image) => {
-            let (upper, work) = (instance.join("upper"), instance.join("work"));
+            let upper = instance.join("upper");
+            let work = instance.join("work");
             for dir in [&upper, &work] {
                 // A writable layer belongs to one instance; existing files are from one that never ran.
                 skiff_sys::tree::remove(dir).map_err(CreateError::RemoveStale)?;

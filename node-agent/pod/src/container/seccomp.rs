@@ -87,17 +87,16 @@ mod tests {
 
     #[test]
     fn without_the_default_only_those_who_ask_are_filtered() {
-        let (silent, asks) = (json!({}), json!({"seccompProfile": {"type": "RuntimeDefault"}}));
+        let silent = json!({});
+        let asks = json!({"seccompProfile": {"type": "RuntimeDefault"}});
         for (is_default_on, pod, container, is_filtered) in [
             (true, &silent, &silent, true),
             (false, &silent, &silent, false),
             (false, &asks, &silent, true),
             (false, &silent, &asks, true),
         ] {
-            let (pod, container) = (
-                from_value(pod.clone()).unwrap(),
-                from_value(container.clone()).unwrap(),
-            );
+            let pod = from_value(pod.clone()).unwrap();
+            let container = from_value(container.clone()).unwrap();
             let found = filter(Path::new(""), is_default_on, &pod, &container).unwrap();
             assert_eq!(matches!(found, spec::Filter::Default), is_filtered);
         }

@@ -289,7 +289,8 @@ mod tests {
         nix::sys::stat::mknod(&whiteout, SFlag::S_IFCHR, Mode::empty(), 0).unwrap();
         assert_eq!(read("etc/passwd"), None);
         assert_eq!(read("hidden/file").as_deref(), Some("0"));
-        let (hidden, flags) = (layers[1].join("hidden"), rustix::fs::XattrFlags::empty());
+        let hidden = layers[1].join("hidden");
+        let flags = rustix::fs::XattrFlags::empty();
         rustix::fs::setxattr(&hidden, "user.overlay.opaque", b"y", flags).unwrap();
         assert_eq!(read("hidden/file"), None);
         assert_eq!(read("hidden/other").as_deref(), Some("1"));

@@ -157,7 +157,8 @@ mod tests {
     #[test]
     fn only_regular_files_inside_the_volume_are_read() {
         let dir = tempfile::tempdir().unwrap();
-        let (volume, outside) = (dir.path().join("volume"), dir.path().join("outside"));
+        let volume = dir.path().join("volume");
+        let outside = dir.path().join("outside");
         std::fs::create_dir(&volume).unwrap();
         std::fs::write(&outside, "A='outside'").unwrap();
         std::fs::write(volume.join("env"), "A='inside'").unwrap();

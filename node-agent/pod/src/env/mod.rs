@@ -55,7 +55,8 @@ pub(crate) struct Input<'a> {
 
 /// Returns the names of the ConfigMaps and Secrets that a container's environment refers to.
 pub(crate) fn references(container: &Container) -> (Vec<String>, Vec<String>) {
-    let (mut maps, mut secrets) = (Vec::new(), Vec::new());
+    let mut maps = Vec::new();
+    let mut secrets = Vec::new();
     for from in container.env_from.iter().flatten() {
         maps.extend(from.config_map_ref.iter().map(|r| r.name.clone()));
         secrets.extend(from.secret_ref.iter().map(|r| r.name.clone()));
@@ -392,7 +393,8 @@ mod tests {
     #[test]
     fn command_and_args_replace_entrypoint_and_cmd() {
         let container = |value| serde_json::from_value::<Container>(value).expect("container");
-        let (entry, cmd) = (vec!["e".to_owned()], vec!["c".to_owned()]);
+        let entry = vec!["e".to_owned()];
+        let cmd = vec!["c".to_owned()];
         let given = vec![("A".to_owned(), "1".to_owned())];
         let run = |value| arguments(&container(value), &entry, &cmd, &given);
         assert_eq!(run(json!({"name": "x"})), ["e", "c"]);

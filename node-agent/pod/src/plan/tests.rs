@@ -408,7 +408,8 @@ fn init_containers_run_again_in_a_new_sandbox() {
     for (name, next) in [("i1", exited(0, 6)), ("s", running()), ("i2", exited(0, 7))] {
         assert_eq!(plan(&pod, &view, at(7)).actions, [start(name)]);
         let instance = view.containers.get_mut(name).expect(name);
-        (instance.state, instance.started) = (next, true);
+        instance.state = next;
+        instance.started = true;
     }
     assert_eq!(plan(&pod, &view, at(7)).actions, [start("a")]);
 }
@@ -637,7 +638,9 @@ fn a_replacement_lasts_until_the_new_instance_runs_or_a_step_fails() {
     ] {
         let mut view = view(&[("a", state)]);
         let instance = view.containers.get_mut("a").expect("instance");
-        (instance.image_name, instance.image, instance.attempt) = (name.into(), image, 1);
+        instance.image_name = name.into();
+        instance.image = image;
+        instance.attempt = 1;
         assert_eq!(is_replacing(&pod(spec.clone()), &view), expected, "{view:?}");
         assert!(!is_replacing(&deleted(spec.clone(), 30), &view));
     }

@@ -120,7 +120,8 @@ impl Client {
                 None => no_such_host(host),
             }
         })?;
-        let (mut failed, mut errored) = (None, None);
+        let mut failed = None;
+        let mut errored = None;
         for address in addresses {
             let connected = match &self.network {
                 Some(network) if !self.is_host_network || network.is_redirected(address.ip()) => {

@@ -98,10 +98,8 @@ fn url(endpoint: &Endpoint, action: &HTTPGetAction) -> Result<Url, ActionError> 
 fn headers(action: &HTTPGetAction, caller: Caller) -> Result<HeaderMap, ActionError> {
     let mut headers = HeaderMap::new();
     for header in action.http_headers.iter().flatten() {
-        let (name, value) = (
-            HeaderName::try_from(&header.name),
-            HeaderValue::try_from(&header.value),
-        );
+        let name = HeaderName::try_from(&header.name);
+        let value = HeaderValue::try_from(&header.value);
         let (Ok(name), Ok(value)) = (name, value) else {
             return Err(ActionError::Header(header.name.clone()));
         };

@@ -55,7 +55,8 @@ pub(crate) fn render(mut pods: Vec<(Arc<Pod>, ProbeMetrics)>) -> String {
     pods.retain(|(pod, _)| pod::ended(pod).is_none());
     // Durations have no `pod_uid`, so those of a pod replace those of an older one with its name.
     pods.sort_by_key(|(pod, _)| pod.metadata.creation_timestamp.clone());
-    let (mut totals, mut durations) = (Vec::new(), BTreeMap::new());
+    let mut totals = Vec::new();
+    let mut durations = BTreeMap::new();
     for (pod, metrics) in pods {
         for ((container, kind), counts) in metrics.0.lock().iter() {
             let labels = vec![

@@ -76,7 +76,8 @@ impl<'a> Journal<'a> {
             .into_iter()
             .map_while(Result::ok)
             .collect();
-        let (mut resumed, mut hooked) = (Ok(()), Ok(()));
+        let mut resumed = Ok(());
+        let mut hooked = Ok(());
         for step in steps.iter().rev() {
             match step {
                 Undo::Thaw(freezer) => resumed = resumed.and(freezer.thaw()),

@@ -71,7 +71,8 @@ impl Pods {
         method: Quiesce,
         limit: Duration,
     ) -> Result<Paused, QuiesceError> {
-        let (mut rested, mut turns) = (Vec::new(), Vec::new());
+        let mut rested = Vec::new();
+        let mut turns = Vec::new();
         // The rests of all pods are awaited first, because this wait holds up no probe.
         for target in self.targets(pod_uids)? {
             let rest = timeout(TURN_TIMEOUT, Arc::clone(&target.state.rest).lock_owned()).await;

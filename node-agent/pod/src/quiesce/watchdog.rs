@@ -112,7 +112,8 @@ pub(super) async fn converse(
     let (reader, mut writer) = tokio::net::UnixStream::from_std(socket)?.into_split();
     writer.write_all(&line(request)?).await?;
     let mut ended = std::pin::pin!(async {
-        let (mut lines, mut paused) = (BufReader::new(reader).lines(), Some(paused));
+        let mut lines = BufReader::new(reader).lines();
+        let mut paused = Some(paused);
         while let Ok(Some(line)) = lines.next_line().await {
             match serde_json::from_str(&line).map_err(io::Error::from)? {
                 Reply::Paused => {

@@ -303,8 +303,12 @@ fn phase(pod: &Pod, view: &View, containers: &[(Kind, Container)], terminal: boo
         .as_ref()
         .and_then(|spec| spec.restart_policy.as_deref())
         .unwrap_or("Always");
-    let (mut pending_init, mut failed_init) = (false, false);
-    let (mut waiting, mut running, mut stopped, mut succeeded) = (0, 0, 0, 0);
+    let mut pending_init = false;
+    let mut failed_init = false;
+    let mut waiting = 0;
+    let mut running = 0;
+    let mut stopped = 0;
+    let mut succeeded = 0;
     for (kind, container) in containers {
         let instance = view.containers.get(&container.name);
         let state = instance.map_or(&State::Waiting, |instance| &instance.state);

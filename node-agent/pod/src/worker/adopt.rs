@@ -56,8 +56,9 @@ impl Worker {
             self.attach_sandbox(handle);
             for (name, attempt) in self.view.adopt(&self.pod) {
                 // The log is linked again, because releases up to 0.2.0 made no links.
-                let (dirs, uid, container) =
-                    (self.dirs.clone(), pod::uid(&self.pod).to_owned(), name.clone());
+                let dirs = self.dirs.clone();
+                let uid = pod::uid(&self.pod).to_owned();
+                let container = name.clone();
                 let link = move || instance_files::link_log(&dirs, &uid, &container, attempt);
                 let lane = self.dirs.data.clone();
                 tokio::spawn(async move { skiff_tasks::offload::on_path(&lane, link).await });

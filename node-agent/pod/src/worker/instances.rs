@@ -67,7 +67,9 @@ impl Worker {
                 }
             }
         }
-        let (context, pod, key) = (self.context.clone(), self.pod.clone(), name.clone());
+        let context = self.context.clone();
+        let pod = self.pod.clone();
+        let key = name.clone();
         let task = self.spawn(async move {
             let result = context.puller.ensure(&pod, &container).await;
             Msg::Image(name, container.image, result)
@@ -147,7 +149,8 @@ impl Worker {
             mounted,
             object_cache: Arc::clone(&self.object_cache),
         };
-        let (context, sender) = (self.context.clone(), self.sender.clone());
+        let context = self.context.clone();
+        let sender = self.sender.clone();
         let activity = Arc::clone(&self.shared.activity);
         let task = async move {
             let _unpaused = activity.read().await;
@@ -293,8 +296,10 @@ impl Worker {
                 match (hook, self.handle.clone()) {
                     (Some(hook), Some(handle)) => {
                         instance.hooking = true;
-                        let (context, pod) = (self.context.clone(), self.pod.clone());
-                        let (name, ip) = (name.to_owned(), self.ip());
+                        let context = self.context.clone();
+                        let pod = self.pod.clone();
+                        let name = name.to_owned();
+                        let ip = self.ip();
                         let id = model::instance_id(&name, attempt);
                         let task = self.spawn(async move {
                             let result =
@@ -412,7 +417,8 @@ impl Worker {
         let Some(started_at) = instance.state.started_at() else {
             return;
         };
-        let (sender, owned) = (self.sender.clone(), name.to_owned());
+        let sender = self.sender.clone();
+        let owned = name.to_owned();
         let report =
             Arc::new(move |verdict| sender.send(Msg::Probed(owned.clone(), attempt, verdict)).is_ok());
         let target = probe::Target {

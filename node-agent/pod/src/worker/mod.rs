@@ -236,7 +236,9 @@ impl Worker {
             }
             Action::Volumes => {
                 self.view.volumes = Step::Doing;
-                let (context, pod, leaving) = (self.context.clone(), self.pod.clone(), self.leaving.clone());
+                let context = self.context.clone();
+                let pod = self.pod.clone();
+                let leaving = self.leaving.clone();
                 self.spawn(async move {
                     Msg::Volumes(context.volumes.set_up(&pod, &leaving).await.map(Arc::new))
                 });

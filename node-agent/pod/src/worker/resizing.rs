@@ -104,7 +104,8 @@ impl Worker {
             self.view.pod_level_is_uncertain = true;
             self.save();
         }
-        let (context, pod) = (self.context.clone(), self.pod.clone());
+        let context = self.context.clone();
+        let pod = self.pod.clone();
         self.spawn(async move {
             let id = model::instance_id(&name, attempt);
             let result = cgroup_update::resize(&context, &pod, &handle, &container, id, pod_follows).await;
@@ -151,7 +152,8 @@ impl Worker {
         self.view.resize = Step::Doing;
         self.view.pod_level_is_uncertain = true;
         self.save();
-        let (context, pod) = (self.context.clone(), self.pod.clone());
+        let context = self.context.clone();
+        let pod = self.pod.clone();
         self.spawn(async move {
             let result = cgroup_update::resize_pod(&context, &pod, &handle).await;
             Msg::PodResized(pod, result)

@@ -13,7 +13,9 @@ use crate::{
 
 impl Worker {
     pub(super) fn create_sandbox(&mut self) {
-        let (context, pod, sender) = (self.context.clone(), self.allocated_pod(), self.sender.clone());
+        let context = self.context.clone();
+        let pod = self.allocated_pod();
+        let sender = self.sender.clone();
         self.view.pod_level = Some(pod_level(&pod));
         let leaving = self.leaving.clone();
         self.spawn(async move {
@@ -23,8 +25,10 @@ impl Worker {
 
     /// Attaches an adopted sandbox to the network.
     pub(super) fn attach_sandbox(&self, handle: Arc<Handle>) {
-        let (context, pod) = (self.context.clone(), self.pod.clone());
-        let (known, leaving) = (self.view.ip, self.leaving.clone());
+        let context = self.context.clone();
+        let pod = self.pod.clone();
+        let known = self.view.ip;
+        let leaving = self.leaving.clone();
         self.spawn(async move {
             let attached = sandbox::attach(&context, &pod, &handle, known, &leaving).await;
             Msg::Sandbox(attached.map(|ip| (handle, ip)))
@@ -32,7 +36,9 @@ impl Worker {
     }
 
     pub(super) fn tear_down_sandbox(&mut self) {
-        let (context, pod, handle) = (self.context.clone(), self.pod.clone(), self.handle.take());
+        let context = self.context.clone();
+        let pod = self.pod.clone();
+        let handle = self.handle.take();
         self.spawn(async move {
             sandbox::tear_down(&context, &pod, handle).await;
             Msg::TornDown

@@ -110,7 +110,8 @@ impl Peers for Cluster {
     }
 
     fn request_scrub(&self, node: &str, digest: &str) {
-        let (transfers, node) = (self.0.transfers.clone(), node.to_owned());
+        let transfers = self.0.transfers.clone();
+        let node = node.to_owned();
         if let Ok(request) = Request::post(format!("/images/scrub/{digest}")).body(transfer::empty()) {
             tokio::spawn(async move {
                 tokio::time::timeout(OPTIONAL_TIMEOUT, transfers.send(&node, request)).await

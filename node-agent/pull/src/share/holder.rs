@@ -70,14 +70,16 @@ impl Holder {
     }
 
     async fn route(&self, from: &Caller, request: Request<Incoming>) -> io::Result<Response<Body>> {
-        let (Self { store, uploads, .. }, (head, body)) = (self, request.into_parts());
+        let Self { store, uploads, .. } = self;
+        let (head, body) = request.into_parts();
         let segments: Vec<_> = head.uri.path().split('/').skip(2).collect();
         match (head.method.as_str(), &segments[..]) {
             ("GET", [kind @ ("pushed" | "pulled"), id, offset]) => {
                 let key = BlobKey::parse(kind, id)?;
                 let offset = offset.parse().map_err(|_| ErrorKind::InvalidInput)?;
                 let blob = store.on_disk(move |store| store.open_blob(&key)).await?;
-                let (size, mut permit) = (blob.size(), None);
+                let size = blob.size();
+                let mut permit = None;
                 if let (None, Caller::Node(peer)) = (size, from) {
                     let slot = self.growing_reads.try_acquire(peer);
                     permit = Some(slot.ok_or(ErrorKind::ResourceBusy)?);
@@ -107,7 +109,8 @@ impl Holder {
                 json(uploads.park(id, uploads.append(uploads.take(id)?, body).await?))
             }
             ("PUT", ["uploads", id, digest]) => {
-                let (key, upload) = (BlobKey::pushed(digest)?, uploads.take(id)?);
+                let key = BlobKey::pushed(digest)?;
+                let upload = uploads.take(id)?;
                 let committed = store.on_disk(move |_| upload.writer.commit(&key, key.id()));
                 json(committed.await?)
             }
@@ -118,7 +121,8 @@ impl Holder {
             }
             ("GET", ["pins"]) => json(store.on_disk(ImageStore::whole_pins).await?),
             ("PUT", &["pins", id]) => {
-                let (id, Pin { blobs, sources }) = (id.to_owned(), parse(body).await?);
+                let id = id.to_owned();
+                let Pin { blobs, sources } = parse(body).await?;
                 store.copy_blobs(&blobs, sources).await?;
                 json(store.on_disk(move |store| store.pin(&id, &blobs)).await?)
             }

@@ -75,7 +75,8 @@ impl Uploads {
 
     /// Keeps an upload for the next request, and returns its length.
     pub fn park(&self, id: &str, upload: Upload) -> u64 {
-        let (length, mut idle) = (upload.writer.length(), self.idle.lock());
+        let length = upload.writer.length();
+        let mut idle = self.idle.lock();
         idle.uploads.insert(id.into(), (Instant::now(), upload));
         if !idle.is_expiring {
             idle.is_expiring = true;

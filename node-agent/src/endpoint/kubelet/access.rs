@@ -192,7 +192,8 @@ mod tests {
 
     #[test]
     fn answers_expire_and_denials_evict_no_grant() {
-        let (cache, now) = (Cache::new(), Instant::now());
+        let cache = Cache::new();
+        let now = Instant::now();
         cache.put(0, Some("scraper"), now);
         (1..=1000).for_each(|key| cache.put(key, None, now));
         assert_eq!(

@@ -59,7 +59,8 @@ fn list(limit: usize) -> io::Result<Option<BTreeSet<SocketAddr>>> {
         flags,
         Some(netlink::SOCK_DIAG),
     )?);
-    let (mut found, mut buffer) = (Vec::new(), vec![0; 32 << 10]);
+    let mut found = Vec::new();
+    let mut buffer = vec![0; 32 << 10];
     'families: for family in [AddressFamily::INET, AddressFamily::INET6] {
         // The request is an `nlmsghdr` followed by an `inet_diag_req_v2`.
         let head = [

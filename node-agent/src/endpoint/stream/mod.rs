@@ -146,7 +146,8 @@ impl Node for Streams {
                 None => failed(400, format!("{text}: ContainerCreating")),
             }
         };
-        let (mut file, old) = (path(instance.attempt), instance.attempt.checked_sub(1).map(path));
+        let mut file = path(instance.attempt);
+        let old = instance.attempt.checked_sub(1).map(path);
         let current = file.clone();
         let check = move || (current.exists(), old.filter(|path| path.exists()));
         let (exists, old) = on_path(&dirs.logs, check).await;

@@ -146,7 +146,8 @@ impl Control {
 #[async_trait]
 impl SessionControl for Control {
     fn resize(&self, columns: u16, rows: u16) {
-        let (handle, id) = (Arc::clone(&self.handle), self.id.clone());
+        let handle = Arc::clone(&self.handle);
+        let id = self.id.clone();
         let exec = match &self.kind {
             Kind::Exec { exec, .. } => Some(*exec),
             Kind::Attach { .. } => None,

@@ -110,7 +110,8 @@ impl Evictor {
 
     /// Measures the signals and publishes the conditions.
     async fn observe(&mut self) -> Vec<Observation> {
-        let (thresholds, dir) = (self.config.hard.clone(), self.dirs.data.clone());
+        let thresholds = self.config.hard.clone();
+        let dir = self.dirs.data.clone();
         let disks = on_path(&self.dirs.data, move || {
             pressure::observe(&thresholds, &dir, Group::Disks)
         });
@@ -177,7 +178,8 @@ impl Evictor {
 
     /// Removes the logs of finished pods and of previous container instances; their writable layers are gone already.
     async fn remove_dead_containers(&self, low: Observation) {
-        let (node_dirs, workers) = (self.dirs.clone(), self.pods.workers());
+        let node_dirs = self.dirs.clone();
+        let workers = self.pods.workers();
         let _ = blocking(move || {
             for worker in workers {
                 let dirs = node_dirs.pod(&worker.state.pod());
@@ -203,13 +205,16 @@ impl Evictor {
 
     /// Evicts the first pod in the ranking and waits until it has released its resources. Returns false if there is none.
     async fn evict_one(&self, low: &Observation) -> bool {
-        let (node_dirs, workers, signal) = (self.dirs.clone(), self.pods.workers(), low.threshold.signal);
+        let node_dirs = self.dirs.clone();
+        let workers = self.pods.workers();
+        let signal = low.threshold.signal;
         let measured = blocking(move || Ok((candidates(&node_dirs, &workers, signal), workers))).await;
         let (candidates, workers) = measured.unwrap_or_default();
         let Some(victim) = policy::victim(&candidates, low) else {
             return false;
         };
-        let (namespace, name) = (pod::namespace(&victim.pod), pod::name(&victim.pod));
+        let namespace = pod::namespace(&victim.pod);
+        let name = pod::name(&victim.pod);
         warn!(
             namespace,
             name,

@@ -88,7 +88,8 @@ mod tests {
     }
 
     fn order(low: &Observation) -> Vec<String> {
-        let (mut left, mut order) = (candidates(), Vec::new());
+        let mut left = candidates();
+        let mut order = Vec::new();
         while let Some(name) = victim(&left, low).map(|one| pod::name(&one.pod).to_owned()) {
             left.retain(|one| pod::name(&one.pod) != name);
             order.push(name);

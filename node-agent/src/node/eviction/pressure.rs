@@ -137,7 +137,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_condition_outlasts_its_cause_by_the_transition_period() {
-        let (start, mut history) = (Instant::now(), History::default());
+        let start = Instant::now();
+        let mut history = History::default();
         let mut at = |seconds, available| {
             let now = start + Duration::from_secs(seconds);
             let observed = [observation("pid.available<100", available)];

@@ -232,7 +232,8 @@ fn parse(entry: &str) -> Result<Threshold, ThresholdError> {
     let (name, value) = entry
         .split_once('<')
         .ok_or_else(|| ThresholdError::Syntax(entry.into()))?;
-    let (name, value) = (name.trim(), value.trim());
+    let name = name.trim();
+    let value = value.trim();
     let signal = Signal::ALL.into_iter().find(|signal| signal.name() == name);
     let level = match value.strip_suffix('%') {
         Some(percent) => (percent.parse().ok())

@@ -84,7 +84,8 @@ async fn a_tail_does_not_grow_with_its_log() {
     files.look(&path).await.unwrap();
     files.keep_last(1).await.unwrap();
     std::fs::write(&path, log(0..3)).unwrap();
-    let ((sender, mut receiver), options) = (mpsc::channel(1), options("tailLines=1"));
+    let (sender, mut receiver) = mpsc::channel(1);
+    let options = options("tailLines=1");
     files
         .copy(&options, &mut Output::new(sender, &options))
         .await
@@ -239,7 +240,8 @@ async fn following_sees_every_line_once_across_a_rotation_and_ends_with_the_cont
 async fn a_log_that_cannot_be_watched_is_polled_and_a_failure_is_its_last_line() {
     let dir = tempfile::tempdir().unwrap();
     // No watch can be added to a missing directory.
-    let (logs, options) = (dir.path().join("late"), options("follow=true"));
+    let logs = dir.path().join("late");
+    let options = options("follow=true");
     let path = logs.join("0.log");
     let running = || Some(std::future::pending().boxed());
     let reader = open(&path, &options, running()).await.unwrap();

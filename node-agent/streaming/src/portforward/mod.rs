@@ -135,7 +135,8 @@ async fn forward(data: Stream, error: Stream, pod: Pod) {
         .header("port")
         .and_then(|p| p.parse::<u16>().ok())
         .unwrap_or_default();
-    let (writer, errors) = (data.writer(), error.writer());
+    let writer = data.writer();
+    let errors = error.writer();
     let connected = match pod.dial(port).await {
         Ok(connected) => connected,
         Err(text) => {
@@ -150,7 +151,8 @@ async fn forward(data: Stream, error: Stream, pod: Pod) {
 
 /// Moves bytes until the pod's output ends, or the client resets the stream.
 pub async fn carry(mut data: Stream, connected: impl Duplex) {
-    let (writer, broken) = (data.writer(), data.broken());
+    let writer = data.writer();
+    let broken = data.broken();
     let (mut from_pod, mut to_pod) = tokio::io::split(connected);
     let up = async {
         while let Some(bytes) = data.receive().await {

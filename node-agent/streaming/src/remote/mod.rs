@@ -162,7 +162,8 @@ pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut
     } = session;
     let is_writing = AtomicBool::new(false);
     let from_client = async {
-        let (mut stdin, mut has_sent) = (stdin, false);
+        let mut stdin = stdin;
+        let mut has_sent = false;
         while let Some(input) = inputs.recv().await {
             match input {
                 Input::Stdin(bytes) => {
@@ -240,7 +241,8 @@ async fn copy_out<T>(
     is_input_blocked: impl Fn() -> bool,
     output: &mut impl Output,
 ) -> io::Result<T> {
-    let (mut out, mut err) = (vec![0; CHUNK], vec![0; CHUNK]);
+    let mut out = vec![0; CHUNK];
+    let mut err = vec![0; CHUNK];
     let mut exit = std::pin::pin!(exit);
     let mut ended = None;
     while stdout.is_some() || stderr.is_some() {

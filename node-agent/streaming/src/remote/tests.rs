@@ -193,7 +193,8 @@ impl Output for Closed {
 #[tokio::test(start_paused = true)]
 async fn a_silent_process_that_reads_no_input_is_hung_up_when_its_client_has_left() {
     let process = Arc::new(Process::default());
-    let ((_stdout, their_stdout), (their_stdin, _stdin)) = (duplex(64), duplex(64));
+    let (_stdout, their_stdout) = duplex(64);
+    let (their_stdin, _stdin) = duplex(64);
     let session = Session {
         stdin: Some(Box::new(their_stdin)),
         stdout: Some(Box::new(their_stdout)),

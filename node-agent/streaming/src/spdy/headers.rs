@@ -56,7 +56,8 @@ impl Decompressor {
         let mut plain = Vec::with_capacity(1024);
         let mut input = block;
         loop {
-            let (before_in, before_out) = (self.0.total_in(), self.0.total_out());
+            let before_in = self.0.total_in();
+            let before_out = self.0.total_out();
             let result = self.0.decompress_vec(input, &mut plain, FlushDecompress::Sync);
             let consumed = usize::try_from(self.0.total_in() - before_in).unwrap_or_default();
             input = &input[consumed.min(input.len())..];
@@ -170,7 +171,8 @@ mod tests {
 
     #[test]
     fn blocks_of_one_connection_build_on_each_other() {
-        let (mut compressor, mut decompressor) = (Compressor::new(), Decompressor::new());
+        let mut compressor = Compressor::new();
+        let mut decompressor = Decompressor::new();
         for round in 0..20 {
             let id = round.to_string();
             let block = compressor

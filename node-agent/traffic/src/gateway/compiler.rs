@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn only_the_changes_of_a_namespace_wait_for_its_new_expressions() {
-        let (mut compiler, mut served) = (Compiler::default(), HashMap::new());
+        let mut compiler = Compiler::default();
+        let mut served = HashMap::new();
         let mut advance = |compiler: &mut Compiler| {
             let changes = compiler.advance(&served);
             let mut keys = Vec::from_iter(changes.keys().cloned());

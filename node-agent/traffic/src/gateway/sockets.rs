@@ -110,12 +110,10 @@ impl Sockets {
     async fn claim(&mut self, context: &Context, tables: &Tables) {
         let mut claims: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (listener, _) in tables.listeners() {
-            let (own, new) = (
-                claims
-                    .entry(owner(&listener.gateway, &listener.socket))
-                    .or_default(),
-                claim(context, listener),
-            );
+            let own = claims
+                .entry(owner(&listener.gateway, &listener.socket))
+                .or_default();
+            let new = claim(context, listener);
             if !own.contains(&new) {
                 own.push(new);
             }

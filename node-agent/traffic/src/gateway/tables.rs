@@ -46,7 +46,8 @@ impl Tables {
             }
         }
         // `changed` collects the keys of changed listeners and certificates, and `stale` those of the routes to translate.
-        let (mut changed, mut stale) = (HashSet::new(), HashSet::new());
+        let mut changed = HashSet::new();
+        let mut stale = HashSet::new();
         for (key, item) in items {
             match item {
                 Some(Item::Route(route)) => self.compiler.set(key, route),

@@ -29,7 +29,8 @@ pub(super) fn route(
             .filter_map(move |one| Some((index, conditions(one, patterns)?)))
     });
     let matches: Vec<_> = matches.collect();
-    let (mut variants, mut all) = (HashMap::new(), Vec::new());
+    let mut variants = HashMap::new();
+    let mut all = Vec::new();
     for attachment in &route.attachments {
         let identity = attachment.identity.as_deref();
         let is_passthrough = is_passthrough(&attachment.listener);

@@ -53,7 +53,8 @@ impl Compiler {
             usize::MAX
         };
         self.has_started = true;
-        let (previous, mut begun) = (std::mem::take(&mut self.ready), std::mem::take(&mut self.pending));
+        let previous = std::mem::take(&mut self.ready);
+        let mut begun = std::mem::take(&mut self.pending);
         self.is_busy = false;
         self.room.clear();
         let mut fitting = wanted.to_vec();

@@ -11,10 +11,8 @@ pub(super) struct Events(pub Recorder);
 
 impl FaultSink for Events {
     fn report(&self, route: &Route, service: &str, fault: Fault) {
-        let (reason, message) = (
-            format!("Backend{fault:?}"),
-            format!("502 for Service {service}: {fault}"),
-        );
+        let reason = format!("Backend{fault:?}");
+        let message = format!("502 for Service {service}: {fault}");
         self.0
             .record(reference(route), Severity::Warning, &reason, message);
     }

@@ -32,13 +32,15 @@ impl Scheme {
 
     /// Claims the port `number` for this scheme, or withdraws the claim on a default port. A configured port is always claimed.
     async fn claim(self, context: &Context, number: Option<u16>) -> io::Result<()> {
-        let (greeting, address) = (self.greeting(), context.config.ingress.address);
+        let greeting = self.greeting();
+        let address = context.config.ingress.address;
         let mut claims = Vec::from_iter(own::of_ingress(&context.config, greeting));
         // The configured port 0 stands for any, so the port that was opened needs a claim of its own.
         let other = number.filter(|number| claims.iter().all(|claim| claim.address.port() != *number));
         claims
             .extend(other.map(|number| Claim::new(Role::Ingress(greeting), Protocol::Tcp, address, number)));
-        let (owner, last) = (ingress_owner(greeting), claims.last().copied());
+        let owner = ingress_owner(greeting);
+        let last = claims.last().copied();
         context.ports.claim(owner, claims);
         context.commit_ports().await;
         Ok(last.map_or(Ok(()), |claim| context.ports.ask(owner, claim))?)
@@ -145,7 +147,8 @@ impl Listeners {
             return Err(io::Error::from_raw_os_error(libc::EADDRINUSE));
         }
         scheme.claim(context, Some(number)).await?;
-        let (owner, address) = (ingress_owner(scheme.greeting()), context.config.ingress.address);
+        let owner = ingress_owner(scheme.greeting());
+        let address = context.config.ingress.address;
         let [http, https] = [self.status.http, self.status.https].map(|known| Some(known?.port()));
         let announce = |number| {
             let (http, https) = if tls { (http, number) } else { (number, https) };

@@ -65,7 +65,8 @@ where
                 return true;
             }
             Event::Apply(object) => {
-                let (key, objects) = (key(&object), self.objects.get_or_insert_default());
+                let key = key(&object);
+                let objects = self.objects.get_or_insert_default();
                 let new = (self.summarize)(object);
                 // An equal summary is not replaced, because readers detect changes by pointer.
                 if objects.get(&key) != Some(&new) {
@@ -85,7 +86,8 @@ where
 /// Returns a client for lists and watches that waits out 403 and 404, the answers of a 0.1.0 server, instead of failing.
 fn waiting_client(client: Client) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (client, (head, _)) = (client.clone(), request.into_parts());
+        let client = client.clone();
+        let (head, _) = request.into_parts();
         async move {
             let mut is_logged = false;
             loop {
@@ -129,10 +131,8 @@ mod tests {
                 response.body(Body::from(list.to_vec())).unwrap(),
             ))
         });
-        let (mut mirror, start) = (
-            Mirror::<Ingress, ()>::new(Client::new(server, ""), drop),
-            Instant::now(),
-        );
+        let mut mirror = Mirror::<Ingress, ()>::new(Client::new(server, ""), drop);
+        let start = Instant::now();
         mirror.changed().await;
         assert!((40..=80).contains(&start.elapsed().as_secs()));
         assert!(mirror.objects.unwrap().contains_key("site"));

@@ -96,7 +96,8 @@ impl State {
 
 /// Starts the controller once the pod network is up.
 pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Arc<Table>, state: Arc<State>) {
-    let (loading, mut status) = (succession::loading("ingress"), state.status.subscribe());
+    let loading = succession::loading("ingress");
+    let mut status = state.status.subscribe();
     context.tasks.spawn(async move {
         let _loading = loading;
         let _ = status.wait_for(Option::is_some).await;
@@ -233,7 +234,8 @@ impl Controller {
 
     /// Brings the proxy up to date. Returns `None` while an input is missing, and otherwise whether the problems may have changed.
     fn configure(&mut self) -> Option<bool> {
-        let (ingresses, none) = (self.ingresses.objects.as_ref()?, class::Classes::new());
+        let ingresses = self.ingresses.objects.as_ref()?;
+        let none = class::Classes::new();
         let classes = match &self.classes.objects {
             Some(classes) => classes,
             None if ingresses.is_empty() => &none,

@@ -66,7 +66,8 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
             false => *first_with.entry(name).or_insert(node),
         });
         for other in linked.chain(ingress.exceeded.as_ref().map(|_| 0)) {
-            let (one, other) = (root(&mut parents, node), root(&mut parents, other));
+            let one = root(&mut parents, node);
+            let other = root(&mut parents, other);
             parents[one.max(other)] = one.min(other);
         }
     }

@@ -246,7 +246,8 @@ mod tests {
         let node = serde_json::from_str(include_str!("../../../tests/golden/v1/node.json")).unwrap();
         let mut roster = Roster::new("a");
         roster.apply(Event::Apply(node));
-        let (tunnel, relay) = (roster.peers().remove(0), roster.relay_peers().remove(0));
+        let tunnel = roster.peers().remove(0);
+        let relay = roster.relay_peers().remove(0);
         let endpoint: SocketAddr = "198.51.100.1:51820".parse().unwrap();
         assert_eq!((tunnel.endpoint, relay.address), (endpoint, endpoint));
         assert_eq!(tunnel.range.to_string(), "10.42.1.0/24,fd00:42:0:1::/64");

@@ -152,7 +152,8 @@ impl Watches {
     /// because rules from a part of the peers would deny the rest.
     fn rules(&mut self, own: &[PodFacts]) -> Option<Shares> {
         if self.unsettled >= MAX_UNSETTLED_UPDATES {
-            (self.unsettled, self.wide_until) = (0, Instant::now() + WIDE_PERIOD);
+            self.unsettled = 0;
+            self.wide_until = Instant::now() + WIDE_PERIOD;
         }
         let is_wide = Instant::now() < self.wide_until;
         let covers_dns = self.follow_dns_switch(is_wide);
@@ -279,7 +280,8 @@ pub(crate) fn start(
     let first_list = context.node.readiness.require("NetworkPolicies");
     let local_pods = Arc::new(local_pods);
     let own = {
-        let (context, local_pods) = (Arc::clone(&context), Arc::clone(&local_pods));
+        let context = Arc::clone(&context);
+        let local_pods = Arc::clone(&local_pods);
         async move || {
             let addresses = context.network().await.addresses().await;
             let pods = local_pods();

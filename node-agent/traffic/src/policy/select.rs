@@ -40,7 +40,8 @@ pub(super) struct PodFacts {
 impl PodFacts {
     /// Returns the facts of a pod with the addresses in its status; `None` if it has no address of its own or has terminated.
     pub fn of(pod: &Pod) -> Option<Self> {
-        let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
+        let spec = pod.spec.as_ref()?;
+        let status = pod.status.as_ref()?;
         let ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         if ended || spec.host_network == Some(true) {
             return None;
@@ -121,7 +122,8 @@ impl RuleInputs<'_> {
         let resolver = self.resolver.map(|resolver| &resolver.pod);
         let local = || self.own.iter().chain(resolver);
         let all = || local().chain(self.others.iter().copied());
-        let (own, pods) = (by_namespace(local()), by_namespace(all()));
+        let own = by_namespace(local());
+        let pods = by_namespace(all());
         let mut policies: BTreeMap<&str, Vec<&NetworkPolicySpec>> = BTreeMap::new();
         for policy in self.policies.values() {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
@@ -346,7 +348,9 @@ impl<'w> Evaluation<'w> {
             return Ok(Peers::default());
         };
         // `seen` keeps a pod that many peers select from taking memory for each.
-        let (mut pods, mut seen, mut ranges) = (Vec::new(), HashSet::new(), Vec::new());
+        let mut pods = Vec::new();
+        let mut seen = HashSet::new();
+        let mut ranges = Vec::new();
         for peer in peers {
             if let Some(ip_block) = &peer.ip_block {
                 self.budget

@@ -90,7 +90,8 @@ async fn no_policies_of_one_namespace_change_the_rules_of_another_or_take_unboun
         {
             return Ok(());
         }
-        let (operation, source) = (String::new(), io::Error::from_raw_os_error(libc::EMSGSIZE));
+        let operation = String::new();
+        let source = io::Error::from_raw_os_error(libc::EMSGSIZE);
         Err(Arc::new(skiff_pod_network::Error { operation, source }))
     };
     let mut closed = 0;
@@ -102,7 +103,8 @@ async fn no_policies_of_one_namespace_change_the_rules_of_another_or_take_unboun
         let mut policies = BTreeMap::from([policy("blue", 0, ingress, json!([]))]);
         let alone = shares(&policies, &own, &others).all();
         for number in 0..random.random_range(1..3) {
-            let (ingress, egress) = (large_rules(&mut random, "from"), large_rules(&mut random, "to"));
+            let ingress = large_rules(&mut random, "from");
+            let egress = large_rules(&mut random, "to");
             policies.extend([policy("red", number, ingress, egress)]);
         }
         let shares = shares(&policies, &own, &others);
@@ -131,7 +133,8 @@ async fn no_policies_of_one_namespace_change_the_rules_of_another_or_take_unboun
 
 #[test]
 fn a_hundred_policies_on_a_full_node_of_a_large_namespace_are_within_its_share() {
-    let (own, others) = (pods("blue", 1, 110), pods("blue", 2, 5000));
+    let own = pods("blue", 1, 110);
+    let others = pods("blue", 2, 5000);
     let policies = (0..100).map(|number| {
         // The first policy has every pod as a peer.
         let app = if number == 0 { "web" } else { "other" };

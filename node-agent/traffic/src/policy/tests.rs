@@ -301,7 +301,8 @@ async fn a_pod_starts_when_its_rules_are_in_force_whatever_the_api_knows_of_it()
     assert_eq!(answers, [Ok(()), Ok(())]);
     assert_eq!(given.len(), 1, "both at once: {given:?}");
     assert_eq!(given[0].keys().collect::<Vec<_>>(), [&WEB]);
-    let (others, ports) = (hosts(&[[10, 0, 1, 2]]), None);
+    let others = hosts(&[[10, 0, 1, 2]]);
+    let ports = None;
     assert_eq!(given[0][&WEB].ingress, Some(vec![Allow { others, ports }]));
 }
 

@@ -192,10 +192,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(FILE);
         std::fs::write(&file, content.to_string()).unwrap();
-        let (saved, mut table) = (
-            Saved::read(&file).unwrap().unwrap(),
-            Table::new(Policy::default()),
-        );
+        let saved = Saved::read(&file).unwrap().unwrap();
+        let mut table = Table::new(Policy::default());
         saved.restore(&mut table);
         Saved::of(&table, &saved.server_ports, saved.trust)
             .write(&file)

@@ -60,7 +60,8 @@ fn registry(port: u16) -> Claim {
 /// Reserves the ports of the configured registries that a name, or an address that appears later, shows to be on this machine. A
 /// reservation lasts until the agent ends. Returns when there is no other registry left.
 pub(crate) async fn follow_registries(context: &Context) {
-    let (mut elsewhere, mut claims) = (context.config.registries.addresses.clone(), Vec::new());
+    let mut elsewhere = context.config.registries.addresses.clone();
+    let mut claims = Vec::new();
     if elsewhere.is_empty() {
         return;
     }
@@ -96,7 +97,8 @@ async fn is_on_this_machine(host: &str) -> io::Result<bool> {
 
 /// Returns the claims for skiff's listeners and the machine's programs that the configuration names.
 fn configured(config: &Config) -> Vec<Claim> {
-    let (tunnel, own) = (peers::port(&config.data_dir), &config.own_ports);
+    let tunnel = peers::port(&config.data_dir);
+    let own = &config.own_ports;
     let mut claims = vec![
         Claim::new(Role::Own(Purpose::Tunnel), Protocol::Udp, None, tunnel),
         tcp(None, tunnel, Purpose::Relay),

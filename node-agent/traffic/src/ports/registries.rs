@@ -131,7 +131,8 @@ pub(crate) async fn check_registry(
     since: Instant,
 ) -> Result<(), UntrustedRegistry> {
     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-    let (ip, ports) = (address.ip(), &context.ports);
+    let ip = address.ip();
+    let ports = &context.ports;
     let is_local = is_local(address)?;
     if is_local {
         let mut is_served = None;
@@ -207,7 +208,8 @@ pub fn check_saved_registry(
     }
     let saved =
         Saved::read(&data_dir.join(FILE)).map_err(|error| UntrustedRegistry::Unknown(chain(&error)))?;
-    let (saved, mut table) = (saved.unwrap_or_default(), Table::new(Policy::default()));
+    let saved = saved.unwrap_or_default();
+    let mut table = Table::new(Policy::default());
     saved.restore(&mut table);
     saved.trust.check_local(&table, host, address, None)
 }

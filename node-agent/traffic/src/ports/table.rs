@@ -182,7 +182,8 @@ impl Table {
                     && claim.covers(address.ip())
                     && entry.is_granted()
                 {
-                    (entry.verdict, entry.request.is_held) = (None, false);
+                    entry.verdict = None;
+                    entry.request.is_held = false;
                     has_ceded = true;
                 }
             }

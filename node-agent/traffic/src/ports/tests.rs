@@ -68,7 +68,8 @@ enum Wish {
 }
 
 fn generate(namespace: &str, random: &mut StdRng) -> (String, Wish) {
-    let (name, is_blue) = (["a", "b", "c"].choose(random).unwrap(), namespace == "blue");
+    let name = ["a", "b", "c"].choose(random).unwrap();
+    let is_blue = namespace == "blue";
     let port = *PORTS.choose(random).unwrap();
     let listener = |owner: String, role, address: Option<&str>| {
         (
@@ -150,7 +151,8 @@ impl Node {
     }
 
     fn new(is_behind_nat: bool) -> Self {
-        let (dir, mut cache) = (tempfile::tempdir().unwrap(), ServiceCache::default());
+        let dir = tempfile::tempdir().unwrap();
+        let mut cache = ServiceCache::default();
         cache.services_listed = true;
         cache.location = NodeLocation {
             balances_localhost: true,
@@ -327,8 +329,10 @@ impl Node {
                 registry_ports: self.ports.registry_ports(),
             },
         }];
-        let (reached, state) = (self.reached(), self.ports.state.lock());
-        let (trust, table) = (state.trust(), &state.table);
+        let reached = self.reached();
+        let state = self.ports.state.lock();
+        let trust = state.trust();
+        let table = &state.table;
         let services = || self.cache.services.values().map(Arc::as_ref);
         for address in LOCAL
             .iter()
@@ -426,7 +430,8 @@ impl Node {
 #[tokio::test]
 async fn no_history_of_another_namespace_changes_what_clients_reach_or_what_pods_pull() {
     let count = std::env::var("SKIFF_ISOLATION_SEEDS").map_or(100, |count| count.parse().unwrap());
-    let (mut kept, mut of_red) = (0, 0);
+    let mut kept = 0;
+    let mut of_red = 0;
     for seed in 0..count {
         let random = &mut StdRng::seed_from_u64(seed);
         let mut node = Node::new(random.random());
@@ -599,7 +604,8 @@ fn a_server_of_this_machine_keeps_its_port_while_it_is_not_listed() {
         let slice = json!({"addressType": "IPv4", "endpoints": [{"addresses": [address]}], "ports": [{"port": port}]});
         serde_json::from_value(slice).unwrap()
     };
-    let (ports, elsewhere) = (Node::new(false).ports, slice(NEIGHBOUR, 443));
+    let ports = Node::new(false).ports;
+    let elsewhere = slice(NEIGHBOUR, 443);
     let free = || {
         [443, 7443, 9443].map(|port| {
             ports

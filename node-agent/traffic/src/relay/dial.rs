@@ -193,7 +193,8 @@ impl NodeDialer {
     }
 
     fn start_reconnecting(&self) {
-        let (agent, recycle) = (Arc::clone(&self.agent), self.recycle.clone());
+        let agent = Arc::clone(&self.agent);
+        let recycle = self.recycle.clone();
         let task = tokio::spawn(async move {
             loop {
                 sleep(RECONNECT_INTERVAL).await;
@@ -389,7 +390,8 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let sockets = Arc::new(Mutex::new(vec![SockRef::from(&listener).try_clone().unwrap()]));
-            let (accepted, server) = (Arc::clone(&sockets), Arc::clone(&identity.server));
+            let accepted = Arc::clone(&sockets);
+            let server = Arc::clone(&identity.server);
             let backend_delay = Arc::new(Mutex::new(Duration::ZERO));
             let pause = Arc::clone(&backend_delay);
             let agent = tokio::spawn(async move {

@@ -47,7 +47,8 @@ impl Identity {
             .auth_infos
             .first()
             .and_then(|named| named.auth_info.as_ref());
-        let (cluster, user) = (cluster.context("a cluster")?, user.context("a user")?);
+        let cluster = cluster.context("a cluster")?;
+        let user = user.context("a user")?;
         let decode = |text: &str| BASE64_STANDARD.decode(text).context("base64");
         let ca = decode(cluster.certificate_authority_data.as_deref().context("the CA")?)?;
         let certificate = decode(
@@ -91,7 +92,8 @@ impl Identity {
 
     /// Returns a client configuration that accepts only `node`. `key` is the key that its Node names, if that is known.
     pub fn client(&self, node: &str, key: Option<&str>) -> Result<Arc<ClientConfig>, Error> {
-        let (common_name, key) = (format!("{NODE_PREFIX}{node}"), key.map(str::to_owned));
+        let common_name = format!("{NODE_PREFIX}{node}");
+        let key = key.map(str::to_owned);
         let inner = Arc::clone(&self.verifier);
         // Nodes have only client certificates, so the server's is verified as one.
         let verifier = RuleVerifier::new(Arc::clone(&self.provider), move |shown: PresentedChain<'_>| {

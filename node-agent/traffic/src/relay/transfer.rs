@@ -31,7 +31,8 @@ impl ClusterDialer {
         self.keys.check(node, key)?;
         connection.write_u8(ACCEPTED).await?;
         connection.flush().await?;
-        let (transfers, caller) = (Arc::clone(&self.transfers), Caller::Node(node.into()));
+        let transfers = Arc::clone(&self.transfers);
+        let caller = Caller::Node(node.into());
         let serving = self
             .control
             .spawn(async move { transfers.serve(caller, Box::new(connection)).await });

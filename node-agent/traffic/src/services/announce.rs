@@ -494,7 +494,8 @@ mod tests {
     #[test]
     fn a_shared_address_is_wanted_until_its_last_service_leaves() {
         let (sender, wanted) = watch::channel(Wanted::new());
-        let (mut announcer, other) = (Announcer::new(sender), Ipv4Addr::new(192, 0, 2, 2));
+        let mut announcer = Announcer::new(sender);
+        let other = Ipv4Addr::new(192, 0, 2, 2);
         for (name, address, expected) in [
             ("n/a", Some(ADDRESS), &[ADDRESS][..]),
             ("n/b", Some(ADDRESS), &[ADDRESS]),

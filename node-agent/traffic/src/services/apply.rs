@@ -73,7 +73,8 @@ impl Applied {
         names: BTreeSet<String>,
         outputs: &Outputs,
     ) -> Vec<(String, bool)> {
-        let (ports, proxy) = (&context.ports, &*outputs.proxy);
+        let ports = &context.ports;
+        let proxy = &*outputs.proxy;
         ports.note_servers(
             &cache.slices_of(API_SERVICE),
             &Vec::from_iter(cache.location.machine.addresses()),
@@ -107,7 +108,8 @@ impl Applied {
         outcome: &Outcome,
         outputs: &Outputs,
     ) -> Vec<String> {
-        let (name, proxied) = (outcome.name.as_str(), &outcome.proxied);
+        let name = outcome.name.as_str();
+        let proxied = &outcome.proxied;
         let service = cache.services.get(name);
         outputs.dns.set(name, cache.record(name));
         let announced = service.and_then(|service| {

@@ -61,9 +61,11 @@ pub(crate) async fn update(
         let service = cache.services.get(name);
         service.map(|service| convert::balancer_addresses(service).next().is_none())
     });
-    let (mut outcomes, declared) = (Vec::new(), OnceLock::new());
+    let mut outcomes = Vec::new();
+    let declared = OnceLock::new();
     for name in names {
-        let (mut proxied, mut refusal) = (Proxied::default(), None);
+        let mut proxied = Proxied::default();
+        let mut refusal = None;
         if let Some(service) = cache.services.get(&name) {
             proxied = convert::service(&name, service, &cache.slices_of(&name), &cache.location);
             let claimant = Claimant {
@@ -225,7 +227,8 @@ impl Claimant<'_> {
     /// Returns the claims for `externalIPs`. An address that is only declared claims nothing: the machine must have it, and the Service
     /// must have something to serve there. A port that the Service holds stays its own when either ends.
     fn external_ips(&self, ports: &Ports) -> Vec<Claim> {
-        let (machine, claimed) = (&self.location.machine, ports.claimed_addresses(self.name));
+        let machine = &self.location.machine;
+        let claimed = ports.claimed_addresses(self.name);
         // The addresses are sifted first, because a Service may list thousands of them and thousands of ports.
         let is_relevant = |ip: &IpAddr| machine.has(*ip) || claimed.contains(&ip.to_canonical());
         let mut claims = at(
@@ -294,7 +297,8 @@ impl Claimant<'_> {
             backend.address.port() == port && self.location.host_ips.contains(&backend.address.ip())
         });
         for claim in claims {
-            let (address, port) = (claim.address, claim.address.port());
+            let address = claim.address;
+            let port = claim.address.port();
             if on_host.contains(&(claim.protocol, port)) {
                 continue;
             }

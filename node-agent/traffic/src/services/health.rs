@@ -73,7 +73,8 @@ impl HealthPorts {
         let permit = permit.map_err(|error| (everywhere(port), io::Error::from(error)))?;
         let listener = listen(port).await?;
         let endpoints = Arc::new(AtomicUsize::new(endpoints));
-        let (service, count) = (name.to_owned(), Arc::clone(&endpoints));
+        let service = name.to_owned();
+        let count = Arc::clone(&endpoints);
         let addresses = self.addresses.clone();
         let task = Task::serve(async move {
             loop {

@@ -337,7 +337,8 @@ impl Names {
         self.lacks_records = false;
         let mut next = self.files.next.lock();
         if next.is_none() {
-            let (files, domain) = (Arc::clone(&self.files), context.config.cluster_domain.clone());
+            let files = Arc::clone(&self.files);
+            let domain = context.config.cluster_domain.clone();
             let lane = files.lane.clone();
             tokio::spawn(async move { lane.run(move || files.write(server, &domain)).await });
         }

@@ -189,7 +189,8 @@ async fn run(
     loading: Loading,
     first_list: Obstacle,
 ) {
-    let (mut loading, mut first_list) = (Some(loading), Some(first_list));
+    let mut loading = Some(loading);
+    let mut first_list = Some(first_list);
     let services: Api<Service> = Api::all(context.node.client.clone());
     let mut services = skiff_node_client::retry::watch_needed(
         services,
@@ -336,7 +337,8 @@ impl ServiceLoop {
     /// Returns whether the table of ports knows who held them under the previous agent. If that agent left no record, they are inferred
     /// from the Node and the Services, once both are known.
     fn learn_holders(&self) -> bool {
-        let (ports, cache) = (&self.context.ports, &self.cache);
+        let ports = &self.context.ports;
+        let cache = &self.cache;
         if ports.knows_holders() {
             return true;
         }
@@ -361,7 +363,8 @@ impl ServiceLoop {
 
     /// Runs one pass, which applies the dirty Services to the proxy, to DNS and to the subscribers.
     async fn apply_dirty(&mut self, outputs: &Outputs) {
-        let (context, table) = (&self.context, &self.table);
+        let context = &self.context;
+        let table = &self.table;
         for name in &self.dirty {
             self.selection.prepare(&mut self.cache, &outputs.proxy, name);
             let service = self.cache.services.get(name).map(Arc::as_ref);

@@ -110,7 +110,8 @@ impl Sleepers {
                 && !old.has_left()
             {
                 if old.leaves_at.is_none() {
-                    let (end, outdated) = (Instant::now() + SLICE_LAG, Arc::clone(&self.outdated));
+                    let end = Instant::now() + SLICE_LAG;
+                    let outdated = Arc::clone(&self.outdated);
                     tokio::spawn(async move {
                         sleep_until(end).await;
                         outdated.notify_one();
@@ -125,7 +126,8 @@ impl Sleepers {
             }
             let Some((settings, uid)) = wanted else { return };
             let monitors = settings.monitors;
-            let (gate, mut excluded) = (proxy.gate(name), monitors.sources);
+            let gate = proxy.gate(name);
+            let mut excluded = monitors.sources;
             for (namespace, addresses) in self.pods.lock().values() {
                 if monitors.namespaces.contains(namespace) {
                     excluded.extend(addresses.iter().copied().map(ipnet::IpNet::from));

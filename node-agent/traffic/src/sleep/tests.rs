@@ -29,7 +29,8 @@ struct Node {
 impl Node {
     fn new() -> Self {
         let host = Namespace::current("test").unwrap();
-        let (node, dialer) = (Arc::clone(&host), Arc::new(Here(Arc::clone(&host))));
+        let node = Arc::clone(&host);
+        let dialer = Arc::new(Here(Arc::clone(&host)));
         let proxy = Proxy::start(Config {
             node,
             host,
@@ -160,7 +161,8 @@ async fn a_service_that_opts_out_while_it_wakes_holds_clients_until_it_has_an_en
 
 #[tokio::test(start_paused = true)]
 async fn a_withdrawal_is_reported_once_every_slice_and_path_has_it() {
-    let (node, withdrawn) = (Node::new(), slice("b", &[]));
+    let node = Node::new();
+    let withdrawn = slice("b", &[]);
     for other in [slice("a", &[]), slice("b", &["web-0"]), EndpointSlice::default()] {
         node.apply("n/web", &[&withdrawn, &other]);
         assert_eq!(node.ask(Some("b"), ready(())).await.withdrawal, None);

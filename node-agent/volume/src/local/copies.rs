@@ -277,7 +277,8 @@ fn write_record(path: &Path, id: Id, seal: Seal) -> Result<(), StoreError> {
 fn read_record(path: &Path) -> Result<Option<(Id, Seal)>, StoreError> {
     let parse = |record: PathBuf| {
         let mut fields = record.to_str()?.strip_prefix(VERSION)?.split(' ');
-        let (id, epoch) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let id = fields.next()?.parse().ok()?;
+        let epoch = fields.next()?.parse().ok()?;
         let time = Timestamp::from_nanosecond(fields.next()?.parse().ok()?).ok()?;
         Some((id, Seal { epoch, time }))
     };

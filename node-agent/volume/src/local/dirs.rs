@@ -80,7 +80,8 @@ impl Store {
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let mut managed = [&self.data_dir, &self.run_dir].into_iter();
         if let Some(parent) = managed.find(|parent| real(dir).starts_with(real(parent))) {
-            let (dir, parent) = (dir.to_owned(), parent.clone());
+            let dir = dir.to_owned();
+            let parent = parent.clone();
             return Err(StoreError::Nested { dir, parent });
         }
         Ok(())
@@ -130,7 +131,8 @@ impl Store {
 
     /// Returns all directories, the current one first. Never empty.
     pub(crate) fn dirs(&self) -> Result<Vec<PathBuf>, StoreError> {
-        let (mut dirs, default) = (recorded(&self.data_dir)?, self.default_dir()?);
+        let mut dirs = recorded(&self.data_dir)?;
+        let default = self.default_dir()?;
         if !dirs.contains(&default) {
             dirs.push(default);
         }

@@ -54,7 +54,8 @@ fn export(dir: &Path, mut comment: Option<String>, mut out: impl Write) -> io::R
     let root = Entry::root(dir)?;
     // Dropping a builder would write the end marker.
     let mut builder = ManuallyDrop::new(Builder::new(&mut out));
-    let (mut linked, mut warnings) = (HashMap::new(), Vec::new());
+    let mut linked = HashMap::new();
+    let mut warnings = Vec::new();
     for entry in [Entry::root(dir)].into_iter().chain(walk(&root)?) {
         let entry = entry?;
         // The check fails on a read-only filesystem, which must still be exported.
@@ -81,7 +82,8 @@ fn append(
     comment: Option<String>,
     linked: &mut HashMap<u64, PathBuf>,
 ) -> io::Result<Option<&'static str>> {
-    let (path, stat) = (&entry.path, &entry.stat);
+    let path = &entry.path;
+    let stat = &entry.stat;
     let kind = match entry.kind() {
         FileType::Directory => EntryType::Directory,
         FileType::RegularFile => EntryType::Regular,
@@ -131,7 +133,8 @@ fn append(
         builder.append_data(&mut header, path, io::empty())?;
         return Ok(None);
     }
-    let (file, size) = (File::open(entry.pinned())?, stat.st_size.unsigned_abs());
+    let file = File::open(entry.pinned())?;
+    let size = stat.st_size.unsigned_abs();
     append_file(builder, header, path, &file, size)?;
     let after = fstat(&file)?;
     let has_changed = (after.st_size, after.st_mtime, after.st_mtime_nsec)
@@ -196,7 +199,8 @@ fn append_file(
 
 /// Returns the stretches of data in whole blocks, and an empty one that marks the end of the file.
 fn extents(file: &File, size: u64) -> io::Result<Vec<Range<u64>>> {
-    let (mut extents, mut end) = (Vec::new(), 0);
+    let mut extents = Vec::new();
+    let mut end = 0;
     while let Some(data) = next_extent(file, end..size)? {
         let has_room = extents.len() + 2 < MAX_EXTENTS;
         end = if has_room {

@@ -98,7 +98,8 @@ impl Store {
         replace: bool,
     ) -> Result<Volume, StoreError> {
         let _lock = self.lock()?;
-        let (id, time) = (Id(rand::random()), Timestamp::now());
+        let id = Id(rand::random());
+        let time = Timestamp::now();
         let lineage = exported.map_or(Lineage::new(id), |lineage| lineage.next(None, id).with_tenure(id));
         let content = Content { lineage, time };
         let Some(volume) = self.import_target(name, replace)? else {
@@ -108,7 +109,8 @@ impl Store {
             });
         };
         let path = volume.path();
-        let (has_files, is_continued) = (path.exists(), path.exists() && replace);
+        let has_files = path.exists();
+        let is_continued = path.exists() && replace;
         // The lineage is written first, and claims nothing that the previous files lack, in case the process is killed before the rename.
         if is_continued {
             volume.advance()?;
@@ -137,7 +139,8 @@ impl Store {
 /// that was checked stays safe.
 fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<Option<(String, Lineage)>> {
     make_dir(root, 0o777)?;
-    let (mut dirs, mut origin) = (Vec::new(), None);
+    let mut dirs = Vec::new();
+    let mut origin = None;
     while let Some(mut member) = archive.next()? {
         origin = origin.or(member.origin.take());
         let name = member.path.clone();
@@ -181,7 +184,8 @@ fn resolve(root: &Path, name: &Path) -> io::Result<PathBuf> {
 
 /// Creates one entry. A later entry replaces an earlier one of the same name, but never a directory.
 fn create(root: &Path, path: &Path, member: &Member, archive: &mut Reader<impl Read>) -> io::Result<()> {
-    let (kind, target) = (member.kind, &member.target);
+    let kind = member.kind;
+    let target = &member.target;
     match fs::symlink_metadata(path) {
         Ok(earlier) if earlier.is_dir() && kind == EntryType::Directory => return Ok(()),
         Ok(_) => fs::remove_file(path)?,

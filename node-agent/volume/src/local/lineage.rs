@@ -207,7 +207,8 @@ fn read_record(path: &Path) -> io::Result<Record> {
 }
 
 fn read(dir: &Path) -> io::Result<Option<Content>> {
-    let (mut latest, mut oldest) = (Vec::new(), None);
+    let mut latest = Vec::new();
+    let mut oldest = None;
     for (number, path) in records(dir)?.into_iter().rev().take(MAX_TIMELINES) {
         if oldest.is_some_and(|next| next != number + 1) {
             break;
@@ -233,7 +234,8 @@ fn read(dir: &Path) -> io::Result<Option<Content>> {
 /// Records or removes the lineage of a directory. Writes the oldest timeline first, so that an interrupted write claims no more than the
 /// whole.
 pub(super) fn write(dir: &Path, content: Option<&Content>) -> io::Result<()> {
-    let (mut stale, unfinished) = (records(dir)?, dir.join(UNFINISHED));
+    let mut stale = records(dir)?;
+    let unfinished = dir.join(UNFINISHED);
     if let Some(Content { lineage, time }) = content {
         for (number, generation) in lineage.timelines() {
             let known = stale.remove(&number).and_then(|path| read_record(&path).ok());
@@ -241,7 +243,8 @@ pub(super) fn write(dir: &Path, content: Option<&Content>) -> io::Result<()> {
                 continue;
             }
             // In hexadecimal, the record fits the 59 bytes that ext4 keeps in an inode.
-            let (Generation(id, count), seconds) = (generation, time.as_second().max(0));
+            let Generation(id, count) = generation;
+            let seconds = time.as_second().max(0);
             skiff_sys::tree::remove(&unfinished)?;
             symlink(
                 format!("{VERSION}{id} {count:x} {} {seconds:x}", lineage.tenure),
@@ -325,7 +328,8 @@ mod tests {
     #[test]
     fn an_import_continues_its_export_and_no_later_write() {
         let (_dir, store, volume) = filled();
-        let (earlier, archive) = (store.fork(&volume).unwrap(), export(&store, &volume));
+        let earlier = store.fork(&volume).unwrap();
+        let archive = export(&store, &volume);
         let exported = lineage(&volume);
         let hold = Hold::new(&store.run_dir.join("pods/p"), NAME);
         hold.take().unwrap();

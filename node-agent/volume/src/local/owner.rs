@@ -51,7 +51,8 @@ impl Store {
     /// Returns the owner that this node writes into its volumes: the ID and the time at which its file was created. A copy of the data
     /// directory has the same ID, but must not take volumes for its own while the original uses them.
     pub(crate) fn signature(&self) -> Result<String, StoreError> {
-        let (id, path) = (self.id()?, self.data_dir.join(FILE));
+        let id = self.id()?;
+        let path = self.data_dir.join(FILE);
         let found = fs::metadata(&path).map_err(StoreError::io("inspect", &path))?;
         let born = found
             .created()
@@ -93,7 +94,8 @@ impl Store {
 
     /// Fails unless the volume is provably this node's.
     pub(crate) fn check_own(&self, volume: &Volume) -> Result<(), StoreError> {
-        let (name, dir) = (volume.name.clone(), volume.dir.with_file_name(""));
+        let name = volume.name.clone();
+        let dir = volume.dir.with_file_name("");
         match self.owner(volume)? {
             Owner::ThisNode => Ok(()),
             Owner::OtherNode => Err(StoreError::Foreign { name, dir }),

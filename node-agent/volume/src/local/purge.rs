@@ -40,7 +40,8 @@ impl Store {
             retire(volume)?;
         }
         let redirected = self.redirected_files().filter(|_| keeps_host_paths);
-        let (default, mut is_in_use) = (self.default_dir()?, redirected.is_some());
+        let default = self.default_dir()?;
+        let mut is_in_use = redirected.is_some();
         for dir in self.dirs()? {
             self.remove_temporary(&dir)?;
             let left = Volume::all_in(&dir);

@@ -35,7 +35,8 @@ pub struct Sample {
 impl Sample {
     /// Measures a volume. Blocks.
     pub(crate) fn take(volume: &Volume, claim: &ObjectReference, capacity: u64) -> Result<Self, StoreError> {
-        let (usage, path) = (volume.usage()?, volume.path());
+        let usage = volume.usage()?;
+        let path = volume.path();
         let disk =
             rustix::fs::statvfs(&path).map_err(|errno| StoreError::io("measure", &path)(errno.into()))?;
         let [namespace, name] =

@@ -234,7 +234,8 @@ impl Store {
         }
         let parent = self.current_dir()?;
         self.check_available(&parent)?;
-        let (new, dir) = (parent.join(format!("{NEW}{name}")), parent.join(name));
+        let new = parent.join(format!("{NEW}{name}"));
+        let dir = parent.join(name);
         tree::remove(&new).map_err(StoreError::Remove)?;
         let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(&new);
         let created = created

@@ -128,7 +128,8 @@ fn an_object_from_before_a_retain_deletes_nothing() {
 #[test]
 fn of_nodes_that_start_at_once_one_gets_the_directory() {
     let dir = tempfile::tempdir().unwrap();
-    let (disk, start) = (dir.path().join("disk"), std::sync::Barrier::new(8));
+    let disk = dir.path().join("disk");
+    let start = std::sync::Barrier::new(8);
     let claim = |number: u32| {
         let store = store_in(&dir.path().join(number.to_string()));
         start.wait();
@@ -253,7 +254,8 @@ fn a_purge_leaves_what_a_later_node_needs_for_the_volumes_that_stay() {
 #[test]
 fn an_unmounted_disk_is_neither_written_to_nor_taken_for_empty() {
     let (dir, store, first) = filled();
-    let (disk, away) = (dir.path().join("disk"), dir.path().join("away"));
+    let disk = dir.path().join("disk");
+    let away = dir.path().join("away");
     store.use_dir(&disk).unwrap();
     assert!(
         store
@@ -398,7 +400,8 @@ fn no_entry_reaches_outside_the_volume() {
     fs::write(outside.join("file"), "kept").unwrap();
     let mode = || [&outside, &outside.join("file")].map(|path| fs::metadata(path).unwrap().mode());
     let before = mode();
-    let (out, file) = (outside.to_str().unwrap(), outside.join("file"));
+    let out = outside.to_str().unwrap();
+    let file = outside.join("file");
     let file = file.to_str().unwrap();
     let refused: [(&[_], _); 8] = [
         (&[(Regular, "../../../../outside/file", "")], "contains `..`"),

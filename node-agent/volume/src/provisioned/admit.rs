@@ -78,7 +78,8 @@ pub(crate) async fn confirm(
     volume: &PersistentVolume,
     was_held: bool,
 ) -> Result<PathBuf, Error> {
-    let (store, name) = (context.store(), volume.name_any());
+    let store = context.store();
+    let name = volume.name_any();
     let traces = unblock(move || match store.find_assigned(&name)? {
         Some(found) => Ok((
             found.closed()?.is_some(),
@@ -87,7 +88,8 @@ pub(crate) async fn confirm(
         None => Ok::<_, StoreError>((false, false)),
     });
     let (is_closed, was_installed) = traces.await?;
-    let (store, name) = (context.store(), volume.name_any());
+    let store = context.store();
+    let name = volume.name_any();
     if is_closed || was_installed {
         check(context, &Api::all(context.node.client.clone()).get(&name).await?).await?;
     }

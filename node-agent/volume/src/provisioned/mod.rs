@@ -91,7 +91,9 @@ pub(super) async fn open(context: &Context, volume: &PersistentVolume) -> Result
     let store = context.store();
     let is_created = volume.annotations().contains_key(CREATED);
     let awaits_fill = admit::placement(volume)?.fill.is_some();
-    let (name, info, home) = (volume.name_any(), info(volume), home(volume).unwrap_or_default());
+    let name = volume.name_any();
+    let info = info(volume);
+    let home = home(volume).unwrap_or_default();
     let path = unblock(move || match store.find_assigned(&name)? {
         Some(found) if found.path().is_dir() => Ok(found.path()),
         None if !is_created && !awaits_fill => store.create(&name, &info).map(|created| created.path()),

@@ -70,7 +70,8 @@ pub(crate) async fn run(context: Arc<Context>) {
                     // Reports change every second during a copy, and must not cause a measurement each.
                     task.send_if_modified(|known| differs(&std::mem::replace(known, volume), known));
                 } else {
-                    let (uid, (sender, receiver)) = (volume.uid(), watch::channel(volume));
+                    let uid = volume.uid();
+                    let (sender, receiver) = watch::channel(volume);
                     tasks.insert(uid, sender);
                     context.inventory_wanted.notify_one();
                     tokio::spawn(follow(Arc::clone(&context), receiver));
@@ -119,7 +120,8 @@ async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVo
             if is_recorded {
                 backoff.reset();
             }
-            let (store, key) = (store.clone(), name.clone());
+            let store = store.clone();
+            let key = name.clone();
             let is_in_use = unblock(move || store.is_in_use(&key)).await;
             if is_stale || is_in_use {
                 pause = pause.max(measure(&context, &volume).await * MEASURE_BACKOFF);
@@ -143,7 +145,8 @@ async fn try_record(context: &Context, volume: &PersistentVolume) -> bool {
         Ok(is_recorded) => return is_recorded,
         Err(error) => error,
     };
-    let (name, message) = (volume.name_any(), chain(&error));
+    let name = volume.name_any();
+    let message = chain(&error);
     match error {
         // A conflict is followed by a newer object.
         Error::Api(_) => debug!(volume = name, error = message, "record a volume's binding"),
@@ -174,9 +177,11 @@ async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Er
     if home(volume).is_none() {
         return Ok(true);
     }
-    let (store, name) = (context.store(), volume.name_any());
+    let store = context.store();
+    let name = volume.name_any();
     let found = unblock({
-        let (store, name) = (store.clone(), name.clone());
+        let store = store.clone();
+        let name = name.clone();
         move || {
             let inspect = |found: Volume| Ok::<_, StoreError>((found.info()?, store.is_borrowed(&found)?));
             store.find_assigned(&name)?.map(inspect).transpose()
@@ -231,7 +236,9 @@ async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Err
         return Ok(());
     }
     if let Some(home) = home(&live) {
-        let (store, name, binding) = (context.store(), live.name_any(), Binding::of(&live));
+        let store = context.store();
+        let name = live.name_any();
+        let binding = Binding::of(&live);
         unblock(move || store.reclaim(&name, &home, binding)).await?;
         info!(volume = live.name_any(), "deleted the data of a released volume");
     }
@@ -245,7 +252,8 @@ async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Err
 }
 
 fn report_failed_delete(context: &Context, volume: &PersistentVolume, error: &Error) {
-    let (name, message) = (volume.name_any(), chain(error));
+    let name = volume.name_any();
+    let message = chain(error);
     // Conflicts with the controllers and a pod that is still stopping are routine.
     if matches!(
         error,
@@ -265,7 +273,9 @@ fn report_failed_delete(context: &Context, volume: &PersistentVolume, error: &Er
 
 /// Updates the volume's metrics, and warns its claim if it is over its size. Returns how long that took.
 async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
-    let (store, name, info) = (context.store(), volume.name_any(), info(volume));
+    let store = context.store();
+    let name = volume.name_any();
+    let info = info(volume);
     let claim = volume.spec.as_ref().and_then(|spec| spec.claim_ref.clone());
     let is_bound = volume.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound");
     let Some(claim) = claim.filter(|_| is_bound && home(volume).is_some()) else {
@@ -277,7 +287,8 @@ async fn measure(context: &Context, volume: &PersistentVolume) -> Duration {
     let namespace = claim.namespace.as_deref().unwrap_or_default();
     let _turn = context.stats.turn(namespace).await;
     let began = Instant::now();
-    let (key, reference) = (name.clone(), claim.clone());
+    let key = name.clone();
+    let reference = claim.clone();
     let sample = unblock(move || {
         let Some(found) = store.find(&key)? else {
             return Ok(None);

@@ -334,7 +334,9 @@ mod tests {
     #[test]
     fn memory_and_swap_are_apart_on_v2() {
         let files = |text: &str| memory_files(&serde_json::from_str(text).unwrap());
-        let (swap, max, low) = ("memory.swap.max", "memory.max", "memory.low");
+        let swap = "memory.swap.max";
+        let max = "memory.max";
+        let low = "memory.low";
         for (asked, expected) in [
             (r#"{"limit": 50, "swap": 90}"#, vec![(swap, 40), (max, 50)]),
             (r#"{"limit": 50, "swap": 50}"#, vec![(swap, 0), (max, 50)]),

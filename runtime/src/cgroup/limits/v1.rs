@@ -191,7 +191,8 @@ mod tests {
         let memory = |text: &str| {
             settings(serde_json::json!({"memory": serde_json::from_str::<serde_json::Value>(text).unwrap()}))
         };
-        let (limit, both) = ("memory.limit_in_bytes", "memory.memsw.limit_in_bytes");
+        let limit = "memory.limit_in_bytes";
+        let both = "memory.memsw.limit_in_bytes";
         assert_eq!(memory(r#"{"limit": -1}"#), [set(limit, "-1"), set(both, "-1")]);
         assert_eq!(memory(r#"{"limit": 5, "swap": 0}"#), [set(limit, "5")]);
         assert_eq!(memory(r#"{"swap": 9}"#), [set(both, "9")]);

@@ -210,7 +210,8 @@ fn exit_during_removal(world: &World) -> Outcome {
         return Ok(Some(available.reason.unwrap_or_default()));
     }
     let (_spawner, pod) = start(world)?;
-    let (mut removed, mut other) = (world.shell("a", "true"), world.shell("b", "exec sleep 1000"));
+    let mut removed = world.shell("a", "true");
+    let mut other = world.shell("b", "exec sleep 1000");
     // The cgroups are nested, so that `b` exits exactly while the cgroup of `a` is emptied.
     let group = format!("test-{}/a", std::process::id());
     other.cgroup = Some(format!("{group}/b"));

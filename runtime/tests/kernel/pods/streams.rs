@@ -102,7 +102,8 @@ fn exec_terminal(world: &World) -> Outcome {
 fn attach(world: &World) -> Outcome {
     let (_spawner, pod) = start(world)?;
     let mut container = world.shell("a", "while read l; do echo got $l; done; echo end >&2");
-    (container.stdin, container.stdin_once) = (true, true);
+    container.stdin = true;
+    container.stdin_once = true;
     pod.create(&container)?;
     let streams = pod.attach("a")?;
     pod.start("a")?;
@@ -163,7 +164,8 @@ fn terminal(world: &World) -> Outcome {
 fn rotation(world: &World) -> Outcome {
     let (_spawner, pod) = start(world)?;
     let mut container = world.shell("a", "head -c 20000 /dev/zero | tr '\\0' x; echo; for i in $(seq 500); do echo line $i; done; echo -n rest");
-    (container.log_max_bytes, container.log_files) = (8192, 3);
+    container.log_max_bytes = 8192;
+    container.log_files = 3;
     world.run(&pod, &container)?;
     let mut files: Vec<_> = fs::read_dir(world.dir.path().join("logs"))?
         .map(|e| e.map(|e| e.file_name()))

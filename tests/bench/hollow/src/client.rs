@@ -93,7 +93,8 @@ impl Client {
         let body = body.map_or_else(Bytes::new, |body| {
             serde_json::to_vec(&body).unwrap_or_default().into()
         });
-        let (started, mut backoff) = (Instant::now(), RETRY_BACKOFF);
+        let started = Instant::now();
+        let mut backoff = RETRY_BACKOFF;
         loop {
             let attempt = async {
                 match self

@@ -64,11 +64,10 @@ impl Node {
 
     /// Creates the Node and its Lease, reports it Ready, and starts its heartbeats.
     pub async fn register(self: &Arc<Self>) {
-        let (client, since) = (&self.client, objects::now());
-        let (path, lease) = (
-            format!("{NODES}/{}", self.name),
-            format!("{LEASES}/{}", self.name),
-        );
+        let client = &self.client;
+        let since = objects::now();
+        let path = format!("{NODES}/{}", self.name);
+        let lease = format!("{LEASES}/{}", self.name);
         let stored = loop {
             if let Some(stored) = client.get(&path).await {
                 break stored;
@@ -101,7 +100,8 @@ impl Node {
 
         let node = Arc::clone(self);
         tokio::spawn(async move {
-            let (mut renewals, mut reports) = (ticks(LEASE_PERIOD), ticks(STATUS_PERIOD));
+            let mut renewals = ticks(LEASE_PERIOD);
+            let mut reports = ticks(STATUS_PERIOD);
             loop {
                 tokio::select! {
                     _ = renewals.tick() => node.client.merge(&lease, json!({"spec": objects::lease_spec(&node)})).await,

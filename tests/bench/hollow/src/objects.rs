@@ -149,7 +149,8 @@ pub fn lease_spec(node: &Node) -> Value {
 
 /// Returns a Normal event.
 pub fn event(node: &Node, about: &Value, reason: &str, message: &str) -> Value {
-    let (subject, at) = (about["name"].as_str().unwrap_or_default(), now());
+    let subject = about["name"].as_str().unwrap_or_default();
+    let at = now();
     json!({
         "apiVersion": "v1",
         "kind": "Event",

@@ -146,7 +146,8 @@ impl Consumer for Pods {
 }
 
 async fn run(node: Arc<Node>, pod: Pod, address: Ipv4Addr, mut terminating: watch::Receiver<bool>) {
-    let (client, fleet) = (&node.client, &node.fleet);
+    let client = &node.client;
+    let fleet = &node.fleet;
     let Metadata {
         name, namespace, uid, ..
     } = &pod.metadata;

@@ -32,7 +32,8 @@ pub async fn start(node: Arc<Node>) {
 }
 
 async fn open(node: &Node) -> TokioIo<Upgraded> {
-    let (path, mut backoff) = (format!("/skiff/v1/nodes/{}/tunnel", node.name), RETRY_BACKOFF);
+    let path = format!("/skiff/v1/nodes/{}/tunnel", node.name);
+    let mut backoff = RETRY_BACKOFF;
     loop {
         match upgrade(node.fleet.options.server, Arc::clone(&node.client.tls), &path).await {
             Ok(socket) => return socket,

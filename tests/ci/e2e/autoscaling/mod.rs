@@ -23,11 +23,13 @@ const MANIFEST: &str = include_str!("../../../../examples/autoscaling/hello.yaml
 fn https_load_scales_a_deployment_out_and_in_and_a_rollout_fails_no_request(user: User) -> Result<()> {
     need("curl")?;
     let lan = Lan::new()?;
-    let (server, far) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let far = lan.host(user)?;
     server.up(server.node_options()).ok()?;
     far.join(&server, "")?;
     server.wait_nodes_ready(&[&server, &far])?;
-    let (ns, image) = (server.namespace()?, server.image("v1")?);
+    let ns = server.namespace()?;
+    let image = server.image("v1")?;
 
     let tls = rcgen::generate_simple_self_signed(["hello.test".to_owned()])?;
     let certificate = server.home().join("hello.crt");

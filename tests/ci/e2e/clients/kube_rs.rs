@@ -46,7 +46,8 @@ fn watchers_see_everything_in_both_modes(cluster: &Cluster) -> Result<()> {
         ("stream", watcher::Config::default().streaming_lists()),
     ] {
         cluster.block_on(in_time(async {
-            let (before, after) = (format!("{mode}-before"), format!("{mode}-after"));
+            let before = format!("{mode}-before");
+            let after = format!("{mode}-after");
             api.create(&PostParams::default(), &map(&before, "1")?).await?;
             let mut events = std::pin::pin!(watcher(api.clone(), config));
             let mut initial = Vec::new();
@@ -117,7 +118,8 @@ fn lists_come_in_pages(cluster: &Cluster) -> Result<()> {
                 .await?;
         }
         let mut params = ListParams::default().limit(3);
-        let (mut names, mut pages) = (Vec::new(), 0);
+        let mut names = Vec::new();
+        let mut pages = 0;
         loop {
             let page = api.list(&params).await?;
             pages += 1;

@@ -55,7 +55,8 @@ fn deploy(host: &Host, ns: &Namespace) -> Result<()> {
     let server = |name, script| {
         let mut deployment = web_deployment(name, &image, 1);
         let container = &mut deployment["spec"]["template"]["spec"]["containers"][0];
-        (container["command"], container["readinessProbe"]) = (json!(["sh", "-c", script]), Value::Null);
+        container["command"] = json!(["sh", "-c", script]);
+        container["readinessProbe"] = Value::Null;
         [deployment, web_service(name)]
     };
     let mut lacking = shell_pod("lacking", &image, "true");

@@ -30,7 +30,8 @@ fn the_classes_of_kind_and_k3s_work_once_asked_for_and_until_they_exist(user: Us
     up(&["--class-aliases=false"])?;
     host.down().ok()?;
     up(&[])?;
-    let (ns, image) = (host.namespace()?, host.image("v1")?);
+    let ns = host.namespace()?;
+    let image = host.image("v1")?;
     ns.apply(&[web_deployment("web", &image, 1), web_service("web")])?;
     for class in ["nginx", "traefik", "skiff"] {
         let created = ns.kubectl(format!(

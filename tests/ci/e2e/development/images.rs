@@ -31,7 +31,8 @@ fn a_replaced_image_is_listed_and_pruned_once_no_pod_needs_it(user: User) -> Res
     let host = lan.host(user)?;
     host.up("").ok()?;
     let ns = host.namespace()?;
-    let (first, second) = (save(&host, "v1")?, save(&host, "v2")?);
+    let first = save(&host, "v1")?;
+    let second = save(&host, "v2")?;
     run_with_input(&mut host.skiff_command("image import -")?, &fs::read(first)?)?.ok()?;
     let mut pods = [
         shell_pod("done", "localhost/example/web:v1", "true"),
@@ -68,7 +69,8 @@ fn a_replaced_image_is_listed_and_pruned_once_no_pod_needs_it(user: User) -> Res
 fn an_image_from_an_engine_keeps_its_typed_name(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    let (archive, engine) = (save(&host, "v1")?, host.home().join("podman"));
+    let archive = save(&host, "v1")?;
+    let engine = host.home().join("podman");
     let script = format!("#!/bin/sh\n[ \"$*\" = 'save -- example/web:v1' ] && cat {archive}");
     // A child writes the script, so that no fork of this process holds it open for writing (ETXTBSY).
     run_with_input(std::process::Command::new("tee").arg(&engine), script.as_bytes())?.ok()?;

@@ -74,7 +74,8 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
         .ok()?;
 
     let ns = host.namespace()?;
-    let (mut web, mut service) = (web_deployment("web", &host.image("v1")?, 1), web_service("web"));
+    let mut web = web_deployment("web", &host.image("v1")?, 1);
+    let mut service = web_service("web");
     web["spec"]["template"]["spec"]["containers"][0]["ports"][0]["hostPort"] = 8090.into();
     service["spec"]["type"] = "LoadBalancer".into();
     service["spec"]["externalIPs"] = json!([host.address()]);

@@ -391,7 +391,8 @@ fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
     has(&host.up("--max-pods 9").fails(1)?, &["already running"])?;
     has(&host.skiff("server reset --yes").fails(1)?, &["several nodes"])?;
     has(&host.skiff("token --print-join-command").fails(1)?, &["node add"])?;
-    let (data, run) = (host.data_dir().join("nodes/node-2"), host.run_dir().join("n2"));
+    let data = host.data_dir().join("nodes/node-2");
+    let run = host.run_dir().join("n2");
     let purge = format!(
         "down --purge --data-dir {} --run-dir {}",
         data.display(),

@@ -130,7 +130,8 @@ fn a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted(user: User) -> Result<
         .arg(disk))?
     .ok()?;
     cluster.up("--eviction-pressure-transition-period=0s").ok()?;
-    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let ns = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     let pod = |name: &str, work: &str| {
         let script = format!("trap exit TERM; cd /scratch; while :; do {work}; sleep 0.1; done 2>/dev/null");
         let mut pod = shell_pod(name, &image, &script);

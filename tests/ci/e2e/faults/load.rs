@@ -64,10 +64,13 @@ pub struct Load {
 
 /// Starts `threads` threads that send requests until [`Load::stop`], or until `limit` requests were sent.
 pub fn start(target: SocketAddr, threads: usize, limit: u64) -> Load {
-    let (stop, begun) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let begun = Arc::new(AtomicU64::new(0));
     let outcome = Arc::new(Mutex::new(Outcome::default()));
     let work = |_| {
-        let (stop, begun, outcome) = (Arc::clone(&stop), Arc::clone(&begun), Arc::clone(&outcome));
+        let stop = Arc::clone(&stop);
+        let begun = Arc::clone(&begun);
+        let outcome = Arc::clone(&outcome);
         std::thread::spawn(move || {
             while !stop.load(Ordering::Relaxed) && begun.fetch_add(1, Ordering::Relaxed) < limit {
                 let began = Instant::now();

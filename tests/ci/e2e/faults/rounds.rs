@@ -219,7 +219,8 @@ impl Writer {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged: Arc<Mutex<Vec<String>>> = Arc::default();
         let maps = space.api::<ConfigMap>();
-        let (stopped, names) = (Arc::clone(&stop), Arc::clone(&acknowledged));
+        let stopped = Arc::clone(&stop);
+        let names = Arc::clone(&acknowledged);
         let runtime = cluster.runtime().handle().clone();
         let task = runtime.spawn(async move {
             let mut ticks = tokio::time::interval(std::time::Duration::from_millis(20));

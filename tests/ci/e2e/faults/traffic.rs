@@ -159,7 +159,8 @@ fn holds_listener(process: &Process, port: u16) -> Result<bool> {
 
 /// Returns the state and inode of each TCP socket with this local port in the process's network namespace.
 fn sockets_at(process: &Process, port: u16) -> Result<Vec<(String, String)>> {
-    let (suffix, mut sockets) = (format!(":{port:04X}"), Vec::new());
+    let suffix = format!(":{port:04X}");
+    let mut sockets = Vec::new();
     for table in ["tcp", "tcp6"] {
         let text = std::fs::read_to_string(format!("/proc/{}/net/{table}", process.pid))?;
         sockets.extend(text.lines().filter_map(|line| {

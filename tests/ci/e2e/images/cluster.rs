@@ -22,7 +22,8 @@ const APP: &str = "example.test/app:v1";
 fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, nodes) = start::<3>(&lan, user, &[])?;
-    let (ns, laptop) = (server.namespace()?, lan.host(user)?);
+    let ns = server.namespace()?;
+    let laptop = lan.host(user)?;
     let import =
         |version| Ok::<_, anyhow::Error>(format!("image import --name {APP} {}", build(&server, version)?));
     let everywhere = |version| nodes.iter().try_for_each(|node| runs(&ns, node, APP, version));
@@ -38,7 +39,8 @@ fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
         server.skiff(["kubeconfig", "--server", &server.url()]).ok()?,
     )?;
     let from_laptop = |words: &str| run(laptop.skiff_command(words)?.env("KUBECONFIG", &kubeconfig));
-    let (second, third) = (import("two")?, import("three")?);
+    let second = import("two")?;
+    let third = import("three")?;
     let sent = from_laptop(&second)?;
     same(
         (sent.stderr.contains(" MB"), sent.ok()?),
@@ -118,7 +120,8 @@ fn an_image_outlives_its_holders(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, [first]) = start(&lan, user, &[])?;
     // The tag `latest` has the policy Always.
-    let (ns, image) = (server.namespace()?, "example.test/app");
+    let ns = server.namespace()?;
+    let image = "example.test/app";
     let import = ["image", "import", "--name", image, &build(&server, "one")?];
     server.skiff(import).ok()?;
     let listed = |nodes| eventually("the copies", || has(&server.skiff("image list").ok()?, &[nodes]));
@@ -150,7 +153,8 @@ fn an_image_outlives_its_holders(user: User) -> Result<()> {
 fn containers_restart_without_the_tag_and_without_a_server(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, [node]) = start(&lan, user, &[])?;
-    let (ns, layout) = (server.namespace()?, build(&server, "one")?);
+    let ns = server.namespace()?;
+    let layout = build(&server, "one")?;
     for name in ["removed", "offline"] {
         let image = format!("example.test/{name}");
         server

@@ -59,11 +59,10 @@ impl CountingRegistry {
             .iter()
             .chain([top, &manifest["config"]]);
         state.size = blobs.filter_map(|blob| blob["size"].as_u64()).sum::<u64>() as usize;
-        let (state, listener) = (
-            Arc::new(state),
-            host.inside(|| TcpListener::bind((host.address(), 0)))?,
-        );
-        let (shared, accepting) = (state.clone(), listener.try_clone()?);
+        let state = Arc::new(state);
+        let listener = host.inside(|| TcpListener::bind((host.address(), 0)))?;
+        let shared = state.clone();
+        let accepting = listener.try_clone()?;
         thread::spawn(move || {
             while let Ok((stream, _)) = accepting.accept() {
                 let state = shared.clone();

@@ -27,7 +27,8 @@ fn skopeo(host: &Host, words: &str) -> Result<Output> {
 fn an_engine_pushes_after_a_login(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, [node]) = start(&lan, user, &[])?;
-    let (ns, home) = (server.namespace()?, server.home());
+    let ns = server.namespace()?;
+    let home = server.home();
     // skopeo is the only engine on the path.
     for program in ["skopeo", "nsenter"] {
         std::os::unix::fs::symlink(skiff_tests::need(program)?, home.join(program))?;
@@ -73,7 +74,8 @@ fn an_engine_pushes_after_a_login(user: User) -> Result<()> {
 fn a_push_needs_a_token_a_role_and_loopback(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, [node]) = start(&lan, user, &[])?;
-    let (ns, layout) = (server.namespace()?, build(&server, "one")?);
+    let ns = server.namespace()?;
+    let layout = build(&server, "one")?;
     let token = ns.kubectl("create token default").ok()?;
     let login = format!("--dest-creds any:{}", token.trim());
     let push = |host, login: &str, name: &str| {
@@ -110,13 +112,12 @@ fn a_push_needs_a_token_a_role_and_loopback(user: User) -> Result<()> {
     same(push(&node, &login, &remote)?.ok().is_ok(), false)?;
 
     // Neither a manifest without its blobs nor a blob with another's digest changes anything.
-    let (root, digest) = ("/v2/team/app", format!("sha256:{}", "0".repeat(64)));
+    let root = "/v2/team/app";
+    let digest = format!("sha256:{}", "0".repeat(64));
     let manifest = json!({"config": {"digest": digest, "size": 1}}).to_string();
     let send = |method, path: String| {
-        let (user, url) = (
-            format!("any:{}", token.trim()),
-            format!("https://127.0.0.1:6443{root}/{path}"),
-        );
+        let user = format!("any:{}", token.trim());
+        let url = format!("https://127.0.0.1:6443{root}/{path}");
         server
             .run("curl", ["-sk", "-u", &user, "-X", method, "-d", &manifest, &url])?
             .ok()

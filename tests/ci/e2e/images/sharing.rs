@@ -37,7 +37,8 @@ fn received(node: &Host) -> Result<u64> {
 fn five_nodes_download_once_although_the_first_is_killed_halfway(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, nodes) = start::<5>(&lan, user, INSECURE)?;
-    let (ns, layout) = (server.namespace()?, build(&server, "one")?);
+    let ns = server.namespace()?;
+    let layout = build(&server, "one")?;
     let registry = CountingRegistry::start(&server, &layout, true)?;
     let image = format!("{}/app:v1", registry.address);
     let pods = nodes
@@ -71,9 +72,11 @@ fn five_nodes_download_once_although_the_first_is_killed_halfway(user: User) -> 
 fn a_peer_delivers_neither_a_private_nor_a_corrupt_layer(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let (server, [first, second]) = start(&lan, user, INSECURE)?;
-    let (owner, stranger) = (server.namespace()?, server.namespace()?);
+    let owner = server.namespace()?;
+    let stranger = server.namespace()?;
     let registry = CountingRegistry::start(&server, &build(&server, "one")?, false)?;
-    let (address, login) = (registry.address, "--docker-username a --docker-password b");
+    let address = registry.address;
+    let login = "--docker-username a --docker-password b";
     owner
         .kubectl(format!(
             "create secret docker-registry login --docker-server {address} {login}"
@@ -104,7 +107,8 @@ fn a_peer_stands_in_for_a_registry_that_is_down(user: User) -> Result<()> {
     server.up(options).ok()?;
     let worker = join(&lan, &server, INSECURE)?;
     server.wait_nodes_ready(&[&server])?;
-    let (owner, stranger) = (server.namespace()?, server.namespace()?);
+    let owner = server.namespace()?;
+    let stranger = server.namespace()?;
     let registry = CountingRegistry::start(&server, &build(&server, "one")?, false)?;
     let config = json!({"auths": {registry.address.to_string(): {"username": "a", "password": "b"}}});
     owner.apply(&[json!({

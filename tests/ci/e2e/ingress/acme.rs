@@ -42,7 +42,8 @@ fn orders(pebble: Pebble) -> Result<usize> {
 fn only_the_owner_of_a_host_gets_a_certificate_within_its_limits(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    let (key, key_file) = ("k".repeat(64), host.home().join("eab"));
+    let key = "k".repeat(64);
+    let key_file = host.home().join("eab");
     fs::write(&key_file, format!("{key}\n"))?;
     let binding =
         format!(r#""externalAccountBindingRequired": true, "externalAccountMACKeys": {{"id": "{key}"}}"#);

@@ -22,7 +22,8 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
         host.node_options().join(" ")
     ))
     .ok()?;
-    let (ns, sso) = (host.namespace()?, host.namespace()?);
+    let ns = host.namespace()?;
+    let sso = host.namespace()?;
     sso.apply(&[
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"},
         "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}}),

@@ -21,10 +21,8 @@ const MIN_REQUESTS_PER_NODE: usize = 200;
 
 fn deploy(server: &Host) -> Result<()> {
     // The script builds the archive, and the cluster's own user imports it.
-    let (script, archive) = (
-        format!("{EXAMPLE}/../hello-image.sh"),
-        format!("{}/hello.tar", server.home().display()),
-    );
+    let script = format!("{EXAMPLE}/../hello-image.sh");
+    let archive = format!("{}/hello.tar", server.home().display());
     server
         .run(
             "sh",
@@ -46,8 +44,10 @@ fn deploy(server: &Host) -> Result<()> {
 
 fn the_example_fails_no_request_while_both_nodes_are_upgraded(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (near, far) = (lan.host(user)?, lan.host(user)?);
-    let (nodes, pebble) = ([&near, &far], Pebble::start(&lan, &far, "")?);
+    let near = lan.host(user)?;
+    let far = lan.host(user)?;
+    let nodes = [&near, &far];
+    let pebble = Pebble::start(&lan, &far, "")?;
     nodes.iter().try_for_each(|node| node.install_current())?;
     near.up([near.node_options(), pebble.options.clone()].concat())
         .ok()?;
@@ -108,7 +108,8 @@ fn the_example_fails_no_request_while_both_nodes_are_upgraded(user: User) -> Res
                 .collect()
         })
     })?;
-    let (canary, all) = (answers.matches("v2").count(), answers.lines().count());
+    let canary = answers.matches("v2").count();
+    let all = answers.lines().count();
     ensure!(
         (3..=18).contains(&(100 * canary / all)),
         "the canary got {canary} of {all} requests"

@@ -86,7 +86,8 @@ fn kill_agent(node: &Host) -> Result<()> {
 
 fn gateways_share_the_nodes_ports_while_their_crds_exist(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (near, far) = (lan.host(user)?, lan.host(user)?);
+    let near = lan.host(user)?;
+    let far = lan.host(user)?;
     near.up(near.node_options()).ok()?;
     far.join(&near, "")?;
     near.wait_nodes_ready(&[&near, &far])?;
@@ -156,7 +157,8 @@ fn gateways_share_the_nodes_ports_while_their_crds_exist(user: User) -> Result<(
 
 fn datagrams_arrive(ns: &Namespace<'_>, near: &Host, far: &Host) -> Result<()> {
     let bind = || far.link().netns().inside(|| UdpSocket::bind((far.address(), 0)));
-    let (client, backend) = (bind()?, bind()?);
+    let client = bind()?;
+    let backend = bind()?;
     backend.set_read_timeout(Some(Duration::from_millis(100)))?;
     ns.apply(&[
         route("v1alpha2", "UDPRoute", "sink"),
@@ -186,10 +188,8 @@ fn a_gateway_keeps_its_pool_address_beside_the_ingress(user: User) -> Result<()>
         .ip(&format!("address add {ADDRESS}/32 dev lo"))?;
     let ns = node.namespace()?;
     prepare(&ns, &node, &node)?;
-    let (mut edge, own) = (
-        gateway(&[("HTTP", HTTP), ("HTTP", 80)]),
-        format!("{ADDRESS}:{HTTP}"),
-    );
+    let mut edge = gateway(&[("HTTP", HTTP), ("HTTP", 80)]);
+    let own = format!("{ADDRESS}:{HTTP}");
     ns.apply(&[edge.clone()])?;
     eventually("both", || {
         reaches_web(&node, &own).and_then(|()| reaches_ingress(&node))

@@ -88,7 +88,8 @@ fn events(ns: &Namespace<'_>, name: &str) -> Result<Vec<String>> {
 
 fn two_nodes_serve_ingresses_while_any_exists(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (near, far) = (lan.host(user)?, lan.host(user)?);
+    let near = lan.host(user)?;
+    let far = lan.host(user)?;
     near.up(near.node_options()).ok()?;
     far.join(&near, "")?;
     let nodes = [&near, &far];
@@ -291,7 +292,8 @@ fn a_rolling_update_fails_no_request(ns: &Namespace<'_>, near: &Host, far: &Host
 
 fn the_built_in_class_yields_to_other_controllers_and_can_be_disabled(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     server.serve("")?;
     node.join(&server, "--ingress-https-port 9443")?;
     let ns = server.namespace()?;

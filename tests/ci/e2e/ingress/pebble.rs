@@ -24,7 +24,8 @@ impl Pebble {
         let files = tempfile::Builder::new()
             .permissions(Permissions::from_mode(0o755))
             .tempdir()?;
-        let (dir, address) = (files.path().display().to_string(), Lan::GATEWAY.to_string());
+        let dir = files.path().display().to_string();
+        let address = Lan::GATEWAY.to_string();
         let mut command = lan.switch().command(&format!("{EXAMPLE}/pebble.sh"));
         let mut process =
             Background::start(command.args([&dir, &address, &node.address().to_string(), settings]))?;

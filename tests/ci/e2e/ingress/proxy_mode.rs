@@ -44,7 +44,8 @@ fn services_work_in_both_modes_and_a_switch_leaves_nothing_in_the_kernel(user: U
     let node = lan.host(user)?;
     node.serve("")?;
     node.join(&node, "")?;
-    let (ns, image) = (node.namespace()?, node.image("v1")?);
+    let ns = node.namespace()?;
+    let image = node.image("v1")?;
     let mut service = super::service("web");
     service["spec"]["ports"] = json!([{"name": "http", "port": 80, "targetPort": "http"}, {"name": "udp", "port": UDP_PORT, "protocol": "UDP"}]);
     ns.apply(&[
@@ -55,10 +56,8 @@ fn services_work_in_both_modes_and_a_switch_leaves_nothing_in_the_kernel(user: U
     ns.wait_rolled_out("web")?;
     let client_ip = ns.wait_ready("client")?.status.and_then(|status| status.pod_ip);
     let cluster_ip = ns.cluster_address("web")?.ip();
-    let (client, backend) = (
-        socket_in(&node, "sleep", 0)?,
-        socket_in(&node, "httpd", UDP_PORT)?,
-    );
+    let client = socket_in(&node, "sleep", 0)?;
+    let backend = socket_in(&node, "httpd", UDP_PORT)?;
 
     for (round, mode) in ["auto", "userspace", "auto"].into_iter().enumerate() {
         if round > 0 {

@@ -275,7 +275,8 @@ fn port_forward_reaches_the_pod(cluster: &Cluster) -> Result<()> {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let pods = ns.api::<k8s_openapi::api::core::v1::Pod>();
         let mut forward = pods.portforward("web", &[8081]).await?;
-        let (mut stream, mut answer) = (forward.take_stream(8081).context("a stream")?, [0; 15]);
+        let mut stream = forward.take_stream(8081).context("a stream")?;
+        let mut answer = [0; 15];
         stream.write_all(b"GET /hosts HTTP/1.0\r\n\r\n").await?;
         tokio::time::timeout(skiff_tests::deadline(), stream.read_exact(&mut answer)).await??;
         anyhow::Ok(answer)

@@ -15,7 +15,8 @@ skiff_tests::cases! {
 }
 
 fn an_approved_request_yields_a_certificate_that_rbac_knows(cluster: &Cluster) -> Result<()> {
-    let (key, dir) = (KeyPair::generate()?, tempfile::tempdir()?);
+    let key = KeyPair::generate()?;
+    let dir = tempfile::tempdir()?;
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "jane");
     params

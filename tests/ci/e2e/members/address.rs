@@ -14,7 +14,8 @@ skiff_tests::cases! {
 
 fn endpoints_and_certificates_follow_a_servers_address(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (first, second) = (lan.host(user)?, lan.host(user)?);
+    let first = lan.host(user)?;
+    let second = lan.host(user)?;
     first.serve("")?;
     move_to(&first, 97, &[&first])?;
     let token = first.skiff("token --server").ok()?;

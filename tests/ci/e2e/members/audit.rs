@@ -36,9 +36,11 @@ rules:
 
 fn requests_are_written_down_as_the_policy_says() -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let (policy, log) = (dir.path().join("policy.yaml"), dir.path().join("audit.log"));
+    let policy = dir.path().join("policy.yaml");
+    let log = dir.path().join("audit.log");
     std::fs::write(&policy, POLICY)?;
-    let (policy, log_path) = (policy.to_string_lossy(), log.to_string_lossy());
+    let policy = policy.to_string_lossy();
+    let log_path = log.to_string_lossy();
     let options = ["--audit-policy-file", &policy, "--audit-log-path", &log_path];
     let members = Members::start_with(1, options.as_slice())?;
     members.block_on(async {

@@ -22,7 +22,8 @@ const CLOCK_SKEW_MESSAGE: &str = "synchronize the two clocks";
 fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
     let members = Members::start_with_clocks(3)?;
     let leader = members.leader(0)?;
-    let (ahead, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let ahead = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let writers = Writers::start(&members, &[leader, other], "clock")?;
     writers.more(20)?;
 
@@ -63,7 +64,8 @@ fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
 
 fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     let clock = Clock::new(&server.home().join("clock"))?;
     server.live_by(&clock);
     node.live_by(&clock);

@@ -27,7 +27,8 @@ const MEBIBYTES: u32 = 64;
 fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Result<()> {
     let members = Members::start_on_disks(3, DiskKind::Memory, MEBIBYTES)?;
     let leader = members.leader(0)?;
-    let (other, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let other = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     let writers = Writers::start(&members, &[0, 1, 2], "disks")?;
     writers.more(20)?;
 

@@ -35,7 +35,8 @@ fn current(host: &Host) -> Result<(String, String)> {
 
 /// Sends requests, each on a new connection, until `stop` is signalled or dropped. Returns the longest time without a response.
 fn ask(host: &Host, stop: &mpsc::Receiver<()>) -> Duration {
-    let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+    let mut last = Instant::now();
+    let mut longest = Duration::ZERO;
     while stop.try_recv() == Err(mpsc::TryRecvError::Empty) {
         if host
             .kubectl("get --raw /api/v1/namespaces/default --request-timeout=2s")
@@ -91,7 +92,8 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     );
 
     let maps = |host: &Host| Api::<ConfigMap>::namespaced(host.client(), "default");
-    let (write_to, watched) = (maps(&first), maps(&second));
+    let write_to = maps(&first);
+    let watched = maps(&second);
     let (seen, see) = mpsc::channel();
     let watching = second.runtime().spawn(async move {
         let mut events = watcher(watched, watcher::Config::default()).boxed();

@@ -49,10 +49,8 @@ fn read_secret(members: &Members, number: usize, name: &str) -> Result<String> {
 fn keys_are_made_anew_under_load_while_members_die() -> Result<()> {
     let members = Members::start(3)?;
     let kubeconfig = |number: usize| std::fs::read_to_string(members.data(number).join("kubeconfig"));
-    let (old, tokens) = (
-        kubeconfig(0)?,
-        ["token", "token --server"].map(|words| members.skiff(0, words)),
-    );
+    let old = kubeconfig(0)?;
+    let tokens = ["token", "token --server"].map(|words| members.skiff(0, words));
     let file = |number: usize| std::fs::read(members.data(number).join("pki/secrets.key"));
     let sealed_by = file(0)?;
     write_secret(&members, 0, "before")?;
@@ -125,7 +123,9 @@ fn keys_are_made_anew_under_load_while_members_die() -> Result<()> {
 
 fn nodes_and_pods_follow_the_keys_of_the_cluster(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node, away) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
+    let away = lan.host(user)?;
     server.serve("")?;
     for agent in [&node, &away] {
         agent.join(&server, "")?;

@@ -26,7 +26,8 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
         }
         Ok::<_, anyhow::Error>(())
     })?;
-    let (dead, id) = (2, members.id(2, 0)?);
+    let dead = 2;
+    let id = members.id(2, 0)?;
     members.kill(dead);
     eventually("the dead one to be missed", || {
         let list = members.list(0)?;

@@ -36,7 +36,9 @@ fn moves(former: &Host, holder: &Host, client: &Host) -> Result<()> {
 
 fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (leader, one, two) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    let leader = lan.host(user)?;
+    let one = lan.host(user)?;
+    let two = lan.host(user)?;
     // The leader lacks the flag.
     leader.serve("")?;
     let token = leader.skiff("token --server").ok()?;
@@ -80,7 +82,8 @@ fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user
 
 fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, worker) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let worker = lan.host(user)?;
     let refusal = |address: &str| server.skiff(["server", "--virtual-ip", address]).fails(1);
     has(&refusal(&server.address().to_string())?, &["already has"])?;
     has(&refusal("192.168.77.1")?, &["no interface"])?;

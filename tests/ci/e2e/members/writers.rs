@@ -117,11 +117,13 @@ impl<'a> Writers<'a> {
     pub fn start(members: &'a dyn Servers, through: &[usize], prefix: &str) -> Result<Self> {
         let clients: Result<Vec<Client>> = through.iter().map(|number| members.client(*number)).collect();
         let clients = clients?;
-        let (stop, acknowledged) = (Arc::<AtomicBool>::default(), Acknowledged::default());
+        let stop = Arc::<AtomicBool>::default();
+        let acknowledged = Acknowledged::default();
         let mut tasks = JoinSet::new();
         for writer in 0..WRITERS {
             let clients = clients.clone();
-            let (stop, acknowledged) = (stop.clone(), acknowledged.clone());
+            let stop = stop.clone();
+            let acknowledged = acknowledged.clone();
             let prefix = format!("{prefix}-{writer}");
             tasks.spawn_on(
                 write(clients, writer, prefix, stop, acknowledged),

@@ -144,7 +144,8 @@ fn access(ns: &Namespace<'_>) -> Result<()> {
         pem.extend(BASE64_STANDARD.decode(data.ok()?)?);
     }
     let admin = certificate("admin.pem", &pem)?;
-    let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::default());
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = rcgen::CertificateParams::default();
     params
         .distinguished_name
         .push(rcgen::DnType::OrganizationName, "system:masters");
@@ -157,7 +158,8 @@ fn access(ns: &Namespace<'_>) -> Result<()> {
     let port = ns
         .kubectl("get node n1 -o jsonpath={.status.daemonEndpoints.kubeletEndpoint.Port}")
         .ok()?;
-    let (metrics, stats) = (&*bearers[0], &*bearers[1]);
+    let metrics = &*bearers[0];
+    let stats = &*bearers[1];
     for (options, path, expected) in [
         ("", "healthz", "401"),
         ("--oauth2-bearer nonsense", "metrics", "401"),

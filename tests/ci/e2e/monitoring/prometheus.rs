@@ -27,7 +27,8 @@ fn prometheus_scrapes_both_nodes_directly_and_through_the_api(user: User) -> Res
         .find_map(|line| line.trim().strip_prefix("image: "));
     let archive = ImageArchive::build(Path::new(SCRIPT), &[&binary])?;
     let lan = Lan::new()?;
-    let (first, second) = (lan.host(user)?, lan.host(user)?);
+    let first = lan.host(user)?;
+    let second = lan.host(user)?;
     first.up(first.node_options()).ok()?;
     second.join(&first, "--kubelet-port=10999")?;
     first.wait_nodes_ready(&[&first, &second])?;

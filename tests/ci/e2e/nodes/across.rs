@@ -22,7 +22,8 @@ const POLICY_DEADLINE: f64 = 5.0;
 /// `both` and `spread`. On the near node: a client with its own settings.
 fn names_ports_and_settings_hold_across_nodes(user: User) -> Result<()> {
     let pair = Pair::start(user, user)?;
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     let ns = server.namespace()?;
     let domain = format!("{}.svc.cluster.local", ns.name());
     let member = |name: &str, host| -> Result<Value> {
@@ -66,7 +67,8 @@ fn names_ports_and_settings_hold_across_nodes(user: User) -> Result<()> {
         service("both", json!({})),
         service("spread", json!({"clusterIP": "None"})),
     ])?;
-    let (near, away) = (address_of(&ns, "near")?, address_of(&ns, "away")?);
+    let near = address_of(&ns, "near")?;
+    let away = address_of(&ns, "away")?;
     for name in ["client", "ported"] {
         ns.wait_ready(name)?;
     }
@@ -105,7 +107,8 @@ fn members_are_found(ns: &Namespace<'_>, near: &str, away: &str) -> Result<()> {
 }
 
 fn ports_of_the_host_answer(pair: &Pair, ns: &Namespace<'_>) -> Result<()> {
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     eventually("the host's port", || {
         let answer = get(server.link().netns(), &format!("{}:8088", far.address()))?;
         has(&answer, &["Hello from ported"])
@@ -133,7 +136,8 @@ fn ports_of_the_host_answer(pair: &Pair, ns: &Namespace<'_>) -> Result<()> {
 
 fn lost_packets_and_new_policies_on_the_way_between_nodes(user: User) -> Result<()> {
     let pair = Pair::start(user, user)?;
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     let ns = server.namespace()?;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "far"},
         "spec": {"type": "NodePort", "selector": {"app": "there"}, "ports": [{"port": 80, "targetPort": "http"}]}});

@@ -21,7 +21,8 @@ fn pods_and_services_have_addresses_of_both_families(user: User) -> Result<()> {
         User::Root,
         &format!("{ranges} --allowed-unsafe-sysctls net.ipv4.conf.*"),
     )?;
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     for host in [server, far] {
         let node = server.wait_node(host.name(), "to be there", |_| true)?;
         let ranges = node.spec.and_then(|spec| spec.pod_cidrs).unwrap_or_default();
@@ -53,7 +54,8 @@ fn pods_and_services_have_addresses_of_both_families(user: User) -> Result<()> {
         ),
     ])?;
     ns.wait_ready("friend")?;
-    let (here, there) = (addresses_of(&ns, "here")?, addresses_of(&ns, "there")?);
+    let here = addresses_of(&ns, "here")?;
+    let there = addresses_of(&ns, "there")?;
     same(
         inside(&ns, "here", "echo $IPS")?.trim().to_owned(),
         here.join(","),
@@ -111,7 +113,8 @@ fn services_answer(ns: &Namespace<'_>, there: &[String]) -> Result<()> {
             .and_then(|spec| spec.cluster_ips)
             .context("addresses")
     };
-    let (both, second) = (addresses("both")?, addresses("second")?);
+    let both = addresses("both")?;
+    let second = addresses("second")?;
     ensure!(both.len() == 2 && both[1].starts_with("fd00:201::"), "{both:?}");
     ensure!(
         second.len() == 1 && second[0].starts_with("fd00:201::"),

@@ -48,7 +48,8 @@ fn host_network_pods_reach_the_cluster_as_their_node(user: User) -> Result<()> {
     need("python3")?;
     let ranges = "--cluster-cidr 10.200.0.0/16,fd00:200::/56 --service-cidr 10.201.0.0/16,fd00:201::/112";
     let pair = Pair::start_with(user, user, ranges)?;
-    let (node, ns) = (&pair.far, pair.server.namespace()?);
+    let node = &pair.far;
+    let ns = pair.server.namespace()?;
     let mut objects = vec![
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "script"},
         "data": {"run.py": include_str!("host_network.py")}}),
@@ -62,7 +63,8 @@ fn host_network_pods_reach_the_cluster_as_their_node(user: User) -> Result<()> {
         );
     }
     ns.apply(&objects)?;
-    let (local, remote) = (address_of(&ns, "local")?, address_of(&ns, "remote")?);
+    let local = address_of(&ns, "local")?;
+    let remote = address_of(&ns, "remote")?;
 
     // An address of the host within the pod range stays the host's.
     node.link().netns().ip("address add 10.200.9.1/24 dev eth0")?;

@@ -34,7 +34,9 @@ skiff_tests::cases! {
 /// Two agents join a server with only its address and a token; conflicts are refused with the reason.
 fn agents_join_by_token_and_clashes_are_refused(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, one, two) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let one = lan.host(user)?;
+    let two = lan.host(user)?;
     server.serve("--cluster-cidr 10.200.0.0/16 --service-cidr 10.201.0.0/16 --cluster-domain lan.test")?;
     one.join(&server, "")?;
     two.join(&server, "")?;
@@ -115,7 +117,8 @@ impl Pair {
     /// Starts a pair as `start` does, with further options of `skiff up`.
     fn start_with(near: User, far: User, options: &str) -> Result<Self> {
         let lan = Lan::new()?;
-        let (server, far) = (lan.host(near)?, lan.host(far)?);
+        let server = lan.host(near)?;
+        let far = lan.host(far)?;
         Self::start_on(lan, server, far, options)
     }
 
@@ -168,7 +171,8 @@ fn pods_of_two_nodes_reach_each_other_as_far_as_policies_allow(user: User) -> Re
         User::Root
     };
     let pair = Pair::start(user, other)?;
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     let ns = server.namespace()?;
     let mut service = web_service("far");
     service["spec"]["selector"] = json!({"app": "there"});
@@ -179,7 +183,8 @@ fn pods_of_two_nodes_reach_each_other_as_far_as_policies_allow(user: User) -> Re
         pair.web("there", far)?,
         service,
     ])?;
-    let (here, there) = (address_of(&ns, "here")?, address_of(&ns, "there")?);
+    let here = address_of(&ns, "here")?;
+    let there = address_of(&ns, "there")?;
     for name in ["friend", "beside"] {
         ns.wait_ready(name)?;
     }
@@ -188,7 +193,8 @@ fn pods_of_two_nodes_reach_each_other_as_far_as_policies_allow(user: User) -> Re
 }
 
 fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -> Result<()> {
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     // Packets to a pod's address keep their source address.
     eventually("an answer to ping", || {
         has(
@@ -339,12 +345,15 @@ fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> 
 fn a_node_behind_a_router_and_a_narrow_wire_stays_within_reach(user: User) -> Result<()> {
     const SMALL_MTU: u32 = 1300;
     let lan = Lan::new()?;
-    let (server, far) = (lan.host(user)?, lan.host_behind_router(user, SMALL_MTU)?);
+    let server = lan.host(user)?;
+    let far = lan.host_behind_router(user, SMALL_MTU)?;
     let pair = Pair::start_on(lan, server, far, "")?;
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     let ns = server.namespace()?;
     ns.apply(&[pair.web("here", server)?, pair.web("there", far)?])?;
-    let (here, there) = (address_of(&ns, "here")?, address_of(&ns, "there")?);
+    let here = address_of(&ns, "here")?;
+    let there = address_of(&ns, "there")?;
     let ping = |pod: &str, to: &str| {
         let script = format!("ping -c 1 -W 1 -s 1400 {to} || true");
         has(&inside(&ns, pod, &script)?, &["1 packets received"])
@@ -369,13 +378,16 @@ fn a_node_behind_a_router_and_a_narrow_wire_stays_within_reach(user: User) -> Re
 
 fn packets_go_through_the_server_while_udp_is_blocked(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, far) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let far = lan.host(user)?;
     far.link().block_udp()?;
     let pair = Pair::start_on(lan, server, far, "")?;
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     let ns = server.namespace()?;
     ns.apply(&[pair.web("here", server)?, pair.web("there", far)?])?;
-    let (here, there) = (address_of(&ns, "here")?, address_of(&ns, "there")?);
+    let here = address_of(&ns, "here")?;
+    let there = address_of(&ns, "there")?;
     let ping = |pod: &str, to: &str| {
         has(
             &inside(&ns, pod, &format!("ping -c 1 -W 1 -s 1400 {to} || true"))?,
@@ -415,7 +427,8 @@ fn packets_go_through_the_server_while_udp_is_blocked(user: User) -> Result<()> 
 
 fn partitions_new_addresses_and_dead_nodes_heal(user: User) -> Result<()> {
     let pair = Pair::start(user, user)?;
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     let ns = server.namespace()?;
     let mut service = web_service("far");
     service["spec"]["selector"] = json!({"app": "there"});

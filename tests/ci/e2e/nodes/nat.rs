@@ -15,10 +15,13 @@ skiff_tests::cases! {
 
 fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (rented, home) = (lan.rented_host(user)?, lan.host_behind_router(user, 1500)?);
-    let (public, private) = (rented.link().public_address(), rented.address());
+    let rented = lan.rented_host(user)?;
+    let home = lan.host_behind_router(user, 1500)?;
+    let public = rented.link().public_address();
+    let private = rented.address();
     let pair = Pair::start_on(lan, rented, home, &format!("--advertise {public}"))?;
-    let (rented, home) = (&pair.server, &pair.far);
+    let rented = &pair.server;
+    let home = &pair.far;
     let ns = rented.namespace()?;
     let addresses = "jsonpath={range .status.addresses[*]}{.type}={.address} {end}";
     has(
@@ -114,7 +117,8 @@ fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()>
 
 fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, public) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let public = lan.host(user)?;
     let one = lan.host_behind_router(user, 1500)?;
     let two = lan.host_behind_router(user, 1500)?;
     two.link().change_address(one.address())?;
@@ -157,7 +161,8 @@ fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) ->
     all_paths_work()?;
 
     // Only one router loses its mappings, so that the other worker's end of the relayed stream stays open.
-    let (connected, disconnected) = (logged("node connected")?, logged("node disconnected")?);
+    let connected = logged("node connected")?;
+    let disconnected = logged("node disconnected")?;
     two.link().lose_nat_mappings()?;
     // This request leaves unacknowledged data in the dead tunnel, which stops keepalive. The request itself may fail.
     let _ = ns.kubectl("logs two --request-timeout=5s").ok();

@@ -29,7 +29,8 @@ fn proxied(ns: &Namespace<'_>, node: &Host, has_backends: bool) -> Result<String
     let report = ns
         .cluster()
         .get_raw(&format!("/api/v1/nodes/{}/proxy/services", node.name()))?;
-    let (report, prefix) = (serde_json::from_str::<Value>(&report)?, format!("{}/", ns.name()));
+    let report = serde_json::from_str::<Value>(&report)?;
+    let prefix = format!("{}/", ns.name());
     let ports = report["ports"]
         .as_array()
         .context("ports")?
@@ -43,10 +44,13 @@ fn proxied(ns: &Namespace<'_>, node: &Host, has_backends: bool) -> Result<String
 
 fn first_clients_wait_for_endpoints_which_then_outlast_a_restart_and_the_server(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, near, far) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let near = lan.host(user)?;
+    let far = lan.host(user)?;
     server.serve("")?;
     near.join_monitored(&server, "--on-demand-endpoints 2")?;
-    let (ns, outside) = (server.namespace()?, Place::of(lan.switch())?);
+    let ns = server.namespace()?;
+    let outside = Place::of(lan.switch())?;
     let here = Site::start(&ns, "here", &near, near.name(), 30_001)?;
     eventually("a small cluster's node to follow all", || {
         same(&*proxied(&ns, &near, true)?, "here")

@@ -72,7 +72,10 @@ fn holder<'h>(hosts: &[&'h Host], address: &str) -> Result<&'h Host> {
 
 fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, one, two, three) = (lan.host(user)?, lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let one = lan.host(user)?;
+    let two = lan.host(user)?;
+    let three = lan.host(user)?;
     let hosts = [&one, &two, &three];
     server.serve(POOL)?;
     for host in hosts {
@@ -137,14 +140,16 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
 /// Ordinary users cannot add addresses to interfaces, so the operator routes them to a node.
 fn an_address_that_is_led_to_a_node_is_answered_there(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, far) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let far = lan.host(user)?;
     let mut options = server.node_options();
     options.push("--load-balancer-pool=203.0.113.7".to_owned());
     server.up(options).ok()?;
     far.join(&server, "")?;
     server.wait_nodes_ready(&[&server, &far])?;
     let pair = Pair { server, far, lan };
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     // LoadBalancer Services differ by address, so they may all use the same port.
     far.link()
         .netns()

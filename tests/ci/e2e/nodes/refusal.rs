@@ -38,7 +38,8 @@ fn deny_all(app: &str, direction: &str) -> Value {
 /// The client's node belongs to `user`, so its egress is by sockets or by masquerading; the backend's node is rootless.
 fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) -> Result<()> {
     let pair = Pair::start_with(user, User::Ordinary, TWO_FAMILIES)?;
-    let (server, far) = (&pair.server, &pair.far);
+    let server = &pair.server;
+    let far = &pair.far;
     far.link()
         .netns()
         .ip(&format!("address add {EXTERNAL}/32 dev lo"))?;
@@ -57,7 +58,8 @@ fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) 
     }
     // The last two are listeners of the far host.
     let targets = |offset: u16| {
-        let (port, node_port) = (8000 + offset, 30_000 + offset);
+        let port = 8000 + offset;
+        let node_port = 30_000 + offset;
         vec![
             format!("10.43.0.77 {port}"),
             format!("fd00:43::77 {port}"),
@@ -66,7 +68,8 @@ fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) 
             format!("{EXTERNAL} {port}"),
         ]
     };
-    let (open, mut closed) = (targets(0), targets(1));
+    let open = targets(0);
+    let mut closed = targets(1);
     eventually("every way to the backend", || expect(&ns, &open, true))?;
     closed.push(format!("{} 9", Lan::GATEWAY));
     expect(&ns, &closed, false)?;

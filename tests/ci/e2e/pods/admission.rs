@@ -45,7 +45,8 @@ fn assert_refused(ns: &Namespace<'_>, mut pod: Value, reason: &str, message: &st
 
 fn a_node_refuses_new_pods_that_do_not_fit_and_keeps_those_that_run(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     server.serve("")?;
     node.join(&server, "")?;
     server.wait_nodes_ready(&[&node])?;

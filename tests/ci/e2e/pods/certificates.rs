@@ -44,10 +44,8 @@ fn a_pod_gets_the_certificate_for_its_key(cluster: &Cluster) -> Result<()> {
     let (name, stub) = found.trim().split_once(',').context("two fields")?;
     let mut request = CertificateSigningRequestParams::from_der(&STANDARD.decode(stub)?.into())?;
     let status = issue(&mut request)?;
-    let (api, patch) = (
-        ns.api::<PodCertificateRequest>(),
-        Patch::Merge(json!({"status": status})),
-    );
+    let api = ns.api::<PodCertificateRequest>();
+    let patch = Patch::Merge(json!({"status": status}));
     cluster.block_on(api.patch_status(name, &PatchParams::default(), &patch))?;
 
     ns.wait_ready("p")?;

@@ -53,7 +53,8 @@ fn a_mount_below_the_files_of_a_pod_is_reported_and_keeps_its_data(user: User) -
     fs::write(source.join("file"), "data")?;
     user.own(&source)?;
     let is_intact = || same(fs::read_to_string(source.join("file"))?.as_str(), "data");
-    let (deleted, staying) = (start(&ns, "deleted")?, start(&ns, "staying")?);
+    let deleted = start(&ns, "deleted")?;
+    let staying = start(&ns, "staying")?;
     let orphan = deleted.with_file_name("orphan");
     let mount_point = |dir: &Path| dir.join("volumes/scratch/below");
     let reported_until_unmounted = |kind: &str, dir: &Path| -> Result<()> {

@@ -52,7 +52,8 @@ fn assert_evicted(ns: &Namespace<'_>, resource: &str, order: &[&str]) -> Result<
 
 fn pods_are_evicted_in_the_kubelets_order_and_critical_ones_never(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     server.serve("")?;
     node.join(&server, "")?;
     let ns = server.namespace()?;

@@ -162,8 +162,10 @@ fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster
 }
 
 fn the_nodes_login_serves_pods_and_the_command(cluster: &Cluster) -> Result<()> {
-    let (registry, ns) = (Registry::private()?, cluster.namespace()?);
-    let (host, image) = (registry.address(), registry.reference("v1"));
+    let registry = Registry::private()?;
+    let ns = cluster.namespace()?;
+    let host = registry.address();
+    let image = registry.reference("v1");
     let dir = tempfile::tempdir_in(cluster.home())?;
     cluster.user().own(dir.path())?;
     let helper = dir.path().join("docker-credential-test");
@@ -217,7 +219,8 @@ const ODD_IMAGE: &str = r#"
 
 fn an_image_with_odd_layers_and_volumes_runs(cluster: &Cluster) -> Result<()> {
     need("umoci")?;
-    let (ns, dir) = (cluster.namespace()?, tempfile::tempdir_in(cluster.home())?);
+    let ns = cluster.namespace()?;
+    let dir = tempfile::tempdir_in(cluster.home())?;
     let base = concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/hello-image.sh");
     run(Command::new("bash")
         .args(["-ec", ODD_IMAGE, base])

@@ -24,7 +24,8 @@ const INSPECT: &str = r#"
 
 fn no_process_in_a_pod_has_the_arguments_environment_or_memory_of_the_agent(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     server.serve("")?;
     node.join(&server, "")?;
     let token = server.skiff("token").ok()?;

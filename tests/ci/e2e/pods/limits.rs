@@ -67,7 +67,8 @@ fn an_ordinary_user_has_limits_where_systemd_delegates() -> Result<()> {
         return Ok(());
     };
     let work = tempfile::tempdir()?;
-    let (given, taken) = (work.path().join("in"), work.path().join("out"));
+    let given = work.path().join("in");
+    let taken = work.path().join("out");
     fs::create_dir(&given)?;
     let program = skiff_tests::skiff_binary();
     run(Command::new(need("strip")?)

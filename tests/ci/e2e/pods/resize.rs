@@ -31,7 +31,8 @@ fn guaranteed(name: &str, cpu: &str, memory: &str) -> Value {
 fn patch(ns: &Namespace<'_>, spec: Value) -> Result<()> {
     let patch = json!({"spec": spec});
     let pods: Api<Pod> = ns.api();
-    let (how, patch) = (PatchParams::default(), Patch::Strategic(patch));
+    let how = PatchParams::default();
+    let patch = Patch::Strategic(patch);
     ns.cluster()
         .block_on(pods.patch_subresource("resize", "p", &how, &patch))?;
     Ok(())
@@ -123,7 +124,8 @@ fn a_running_container_gets_what_it_asks_for_now(cluster: &Cluster) -> Result<()
 
 fn a_resize_waits_for_room_and_for_memory_across_an_agent_restart(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
-    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let ns = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     let nodes = cluster.block_on(Api::<Node>::all(cluster.client()).list(&ListParams::default()))?;
     let cores = json!(nodes.items[0].status)["capacity"]["cpu"].clone();
     let millicores = 1000 * cores.as_str().context("the node's CPUs")?.parse::<u32>()?;
@@ -189,7 +191,8 @@ fn a_resize_waits_for_room_and_for_memory_across_an_agent_restart(user: User) ->
 }
 
 fn containers_follow_a_resize_of_their_pod(cluster: &Cluster) -> Result<()> {
-    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let ns = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     let whole = |cpu: &str, memory: &str| guaranteed("", cpu, memory)["resources"].clone();
     let ask = |cpu: &str, memory: &str| patch(&ns, json!({"resources": whole(cpu, memory)}));
     let wait_for = |cpu: &str, memory: &str, pending: Option<&str>| {

@@ -15,7 +15,8 @@ skiff_tests::cases! {
 
 fn unreadable_state_stops_the_agent_but_a_power_loss_does_not(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     server.serve("")?;
     node.join(&server, "")?;
     let ns = server.namespace()?;

@@ -20,10 +20,8 @@ fn authority() -> Result<String> {
 
 fn a_pod_gets_each_selected_certificate_once(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    let (signer, prefix) = (
-        format!("example.com/{}", ns.name()),
-        format!("example.com:{}", ns.name()),
-    );
+    let signer = format!("example.com/{}", ns.name());
+    let prefix = format!("example.com:{}", ns.name());
     let bundle = |name: &str, certificates: String| {
         json!({"apiVersion": "certificates.k8s.io/v1", "kind": "ClusterTrustBundle",
             "metadata": {"name": format!("{prefix}:{name}"), "labels": {"name": name}},

@@ -126,13 +126,11 @@ fn check_node_works(ns: &Namespace<'_>, pod: &str) -> Result<()> {
     };
     let before = renewed()?;
     ns.kubectl("create service clusterip new --tcp 80").ok()?;
-    let (lookup, address) = (
-        format!(
-            "exec {pod} -- nslookup -type=a new.{}.svc.cluster.local",
-            ns.name()
-        ),
-        ns.cluster_address("new")?.ip(),
+    let lookup = format!(
+        "exec {pod} -- nslookup -type=a new.{}.svc.cluster.local",
+        ns.name()
     );
+    let address = ns.cluster_address("new")?.ip();
     eventually("the name of the Service", || {
         has(&ns.kubectl(&*lookup).ok()?, &[&address.to_string()])
     })?;
@@ -150,7 +148,8 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
     }
     let cluster = Cluster::start(user)?;
     let ns = cluster.namespace()?;
-    let (first, dir) = (agent(&cluster)?, cluster.home().join("hung"));
+    let first = agent(&cluster)?;
+    let dir = cluster.home().join("hung");
     fs::create_dir(&dir)?;
     // The script is a FUSE daemon that never answers. Its exit aborts all requests.
     let script = r#"exec 3<>/dev/fuse
@@ -234,11 +233,9 @@ fn a_frozen_data_disk_stops_neither_the_lease_nor_probes(user: User) -> Result<(
     need("fsfreeze")?;
     let cluster = Cluster::start(user)?;
     let ns = cluster.namespace()?;
-    let (agent, dir, image) = (
-        agent(&cluster)?,
-        cluster.data_dir().join("agent/pods"),
-        cluster.home().join("disk"),
-    );
+    let agent = agent(&cluster)?;
+    let dir = cluster.data_dir().join("agent/pods");
+    let image = cluster.home().join("disk");
     fs::create_dir_all(&dir)?;
     fs::File::create(&image)?.set_len(64 << 20)?;
     run(Command::new(need("mkfs.ext4")?).arg("-q").arg(&image))?.ok()?;

@@ -107,7 +107,8 @@ fn volumes<const N: usize>(ns: &Namespace<'_>, node: &Cluster, names: [&str; N])
 }
 
 fn a_volume_directory_has_one_node_until_it_is_adopted(user: User) -> Result<()> {
-    let (first, second) = (Cluster::new(user)?, Cluster::new(user)?);
+    let first = Cluster::new(user)?;
+    let second = Cluster::new(user)?;
     let disk = first.home().join("disk");
     let option = format!("--volume-dir {}", disk.display());
     first.up(option.as_str()).ok()?;
@@ -160,7 +161,8 @@ fn a_volume_directory_has_one_node_until_it_is_adopted(user: User) -> Result<()>
 
 fn a_server_is_replaced_while_its_pod_runs_and_a_scripted_purge_keeps_its_volume(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (first, second) = (lan.host(user)?, lan.host(user)?);
+    let first = lan.host(user)?;
+    let second = lan.host(user)?;
     first.serve("")?;
     let join = format!(
         "--join {} --token {}",
@@ -261,7 +263,8 @@ fn a_store_that_is_copied_back_revives_no_deletion(user: User) -> Result<()> {
     let [volume] = volumes(&ns, &cluster, ["data"])?;
     ns.kubectl("delete pvc data --wait=false").ok()?;
     cluster.down().ok()?;
-    let (store, copy) = (cluster.data_dir().join("store"), cluster.home().join("store"));
+    let store = cluster.data_dir().join("store");
+    let copy = cluster.home().join("store");
     run(user.command("cp")?.arg("-a").args([&store, &copy]))?.ok()?;
     skiff_sys::tree::remove(&store)?;
     fs::rename(copy, store)?;
@@ -361,11 +364,13 @@ fn files_of_the_user_in_a_data_directory_stay(user: User) -> Result<()> {
 
 fn an_agent_of_another_cluster_leaves_a_servers_settings_alone(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (ours, other) = (lan.host(user)?, lan.host(user)?);
+    let ours = lan.host(user)?;
+    let other = lan.host(user)?;
     ours.serve("--cluster-domain ours.test")?;
     other.serve("")?;
     let settings = || fs::read_to_string(ours.data_dir().join("cluster.json"));
-    let (before, token) = (settings()?, other.skiff("token").ok()?);
+    let before = settings()?;
+    let token = other.skiff("token").ok()?;
     let join = format!("agent --join {} --token {}", other.url(), token.trim());
     has(&ours.skiff(join).fails(1)?, &["holds a server", "--data-dir"])?;
     same(settings()?, before)
@@ -391,7 +396,8 @@ fn a_run_directory_of_a_stranger_is_refused(user: User) -> Result<()> {
     const OTHER_UID: u32 = 47_999;
     skiff_tests::need_root()?;
     let cluster = Cluster::new(user)?;
-    let (own, planted) = (cluster.home().join("own"), cluster.home().join("planted"));
+    let own = cluster.home().join("own");
+    let planted = cluster.home().join("planted");
     let script = "mkdir $0 $1 && touch $0/file $1/server.foreground.json && ln -s $0 $1/agent";
     run(user.command("sh")?.args(["-c", script]).args([&own, &planted]))?.ok()?;
     std::os::unix::fs::chown(&planted, Some(OTHER_UID), None)?;

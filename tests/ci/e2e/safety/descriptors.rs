@@ -35,7 +35,9 @@ fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> R
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.up(host.node_options()).ok()?;
-    let (ns, tenant, image) = (host.namespace()?, host.namespace()?, host.image("v1")?);
+    let ns = host.namespace()?;
+    let tenant = host.namespace()?;
+    let image = host.image("v1")?;
     let service = |name: &str, kind: &str, ports: Vec<Value>| {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
             "spec": {"type": kind, "selector": {"app": "web"}, "ports": ports}})
@@ -94,7 +96,9 @@ fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> R
 
 fn port_forwarding_is_limited_by_namespace(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
-    let (ns, tenant, image) = (cluster.namespace()?, cluster.namespace()?, cluster.image("v1")?);
+    let ns = cluster.namespace()?;
+    let tenant = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     for namespace in [&ns, &tenant] {
         namespace.apply(&[pod(
             "p",
@@ -118,7 +122,8 @@ fn port_forwarding_is_limited_by_namespace(user: User) -> Result<()> {
 
 fn a_probe_without_a_descriptor_is_discarded(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
-    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let ns = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     let probe = |kind: &str, action: Value| json!({kind: action, "periodSeconds": 1, "timeoutSeconds": 30, "failureThreshold": 1});
     let containers = json!([
         {
@@ -150,7 +155,8 @@ fn a_probe_without_a_descriptor_is_discarded(user: User) -> Result<()> {
     limit_agent(&cluster, 1024)?;
     discarded?;
     same(ns.kubectl("exec p -c shell -- echo fine").ok()?.trim(), "fine")?;
-    let (pod, events) = (ns.get::<Pod>("p")?, events(&ns, "p")?);
+    let pod = ns.get::<Pod>("p")?;
+    let events = events(&ns, "p")?;
     let restarts =
         ["web", "shell"].map(|name| container_status(&pod, name).map(|status| status.restart_count));
     same(restarts, [Some(0); 2])?;

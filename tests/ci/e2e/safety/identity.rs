@@ -74,7 +74,9 @@ fn a_displaced_machine_stops_its_pods_keeps_its_volume_and_returns_under_another
     user: User,
 ) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, old, new) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let old = lan.host(user)?;
+    let new = lan.host(user)?;
     server.serve("")?;
     join(&old, &server, NAME)?;
     let ns = server.namespace()?;
@@ -143,8 +145,10 @@ fn a_displaced_machine_stops_its_pods_keeps_its_volume_and_returns_under_another
 
 fn a_join_closes_the_old_keys_watches_on_every_server_before_it_registers(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (first, second) = (lan.host(user)?, lan.host(user)?);
-    let (old, new) = (lan.host(user)?, lan.host(user)?);
+    let first = lan.host(user)?;
+    let second = lan.host(user)?;
+    let old = lan.host(user)?;
+    let new = lan.host(user)?;
     first.serve("")?;
     let token = first.skiff("token --server").ok()?;
     second.serve(["--join", &first.url(), "--token", token.trim()])?;
@@ -174,7 +178,8 @@ fn a_join_closes_the_old_keys_watches_on_every_server_before_it_registers(user: 
 
 fn a_deleted_node_comes_back_until_it_is_revoked(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     server.serve("")?;
     join(&node, &server, NAME)?;
     let first = key(&server)?;
@@ -225,7 +230,8 @@ fn a_deleted_node_comes_back_until_it_is_revoked(user: User) -> Result<()> {
 
 fn a_node_beside_a_server_does_not_take_the_name_of_another_machine(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, worker) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let worker = lan.host(user)?;
     server.serve("")?;
     let local = format!("agent --local-server --node-name {NAME}");
     server.start(local.as_str())?;
@@ -263,7 +269,9 @@ fn a_node_beside_a_server_does_not_take_the_name_of_another_machine(user: User) 
 
 fn a_successor_keeps_its_name_when_an_older_backup_is_restored(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, old, new) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let old = lan.host(user)?;
+    let new = lan.host(user)?;
     server.serve("")?;
     join(&old, &server, NAME)?;
     let backup = server.home().join("backup").display().to_string();
@@ -301,7 +309,8 @@ fn switch_off_for_months(host: &Host, server: &Host) -> Result<()> {
     let key = String::from_utf8(BASE64_STANDARD.decode(field("client-key-data:")?)?)?;
     let pki = |file: &str| fs::read_to_string(server.data_dir().join("pki").join(file));
     let issuer = Issuer::from_ca_cert_pem(&pki("ca.crt")?, KeyPair::from_pem(&pki("ca.key")?)?)?;
-    let (mut params, now) = (CertificateParams::default(), SystemTime::now());
+    let mut params = CertificateParams::default();
+    let now = SystemTime::now();
     let subject = &mut params.distinguished_name;
     subject.push(DnType::CommonName, format!("system:node:{NAME}"));
     subject.push(DnType::OrganizationName, "system:nodes");
@@ -318,7 +327,9 @@ fn switch_off_for_months(host: &Host, server: &Host) -> Result<()> {
 
 fn an_expired_certificate_only_renews_itself_until_it_is_revoked_or_replaced(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, old, new) = (lan.host(user)?, lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let old = lan.host(user)?;
+    let new = lan.host(user)?;
     server.serve("")?;
     join(&old, &server, NAME)?;
     switch_off_for_months(&old, &server)?;

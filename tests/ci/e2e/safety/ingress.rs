@@ -91,7 +91,8 @@ fn wait_for_event(ns: &Namespace<'_>, name: &str, parts: &[&str]) -> Result<()> 
 fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = start(&lan, user)?;
-    let (red, blue) = (tenant(&host, "red")?, tenant(&host, "blue")?);
+    let red = tenant(&host, "red")?;
+    let blue = tenant(&host, "blue")?;
     rotate(&host, &red)?;
     let trusted = rotate(&host, &blue)?;
     let mut parked = ingress("parked", &["blue.test/"]);
@@ -197,7 +198,8 @@ fn routes_with_an_access_rule_answer_403(user: User) -> Result<()> {
     const OTHER: &str = "nginx.ingress.kubernetes.io/proxy-buffer-size";
     let lan = Lan::new()?;
     let host = start(&lan, user)?;
-    let (blue, red) = (tenant(&host, "blue")?, host.namespace()?);
+    let blue = tenant(&host, "blue")?;
+    let red = host.namespace()?;
     let open = annotated(
         ingress("open", &["blue.test/", "blue.test/index.html"]),
         OTHER,
@@ -244,7 +246,8 @@ fn routes_with_an_access_rule_answer_403(user: User) -> Result<()> {
 fn many_secret_names_cost_no_descriptors(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = start(&lan, user)?;
-    let (blue, red) = (host.namespace()?, host.namespace()?);
+    let blue = host.namespace()?;
+    let red = host.namespace()?;
     blue.apply(&[with_tls(ingress("site", &["blue.test/"]), &["blue.test"])])?;
     let rotation_takes_effect = || {
         let trusted = rotate(&host, &blue)?;
@@ -262,7 +265,8 @@ fn many_secret_names_cost_no_descriptors(user: User) -> Result<()> {
         let entry =
             |index| json!({"hosts": [format!("h{index}.test")], "secretName": format!("s{number}-{index}")});
         many["spec"]["tls"] = (0..100).map(entry).collect();
-        let (api, many) = (red.api::<Ingress>(), serde_json::from_value(many)?);
+        let api = red.api::<Ingress>();
+        let many = serde_json::from_value(many)?;
         host.block_on(api.create(&PostParams::default(), &many))?;
     }
     rotation_takes_effect()?;

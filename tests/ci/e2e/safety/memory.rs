@@ -69,7 +69,8 @@ fn flood(
 ) -> Result<()> {
     let get = || async { anyhow::Ok(client.send(Request::get(path).body(Body::empty())?).await?) };
     let mut requests: FuturesUnordered<_> = (0..count).map(|_| get()).collect();
-    let (mut unread, mut refused) = (Vec::new(), 0);
+    let mut unread = Vec::new();
+    let mut refused = 0;
     while refused < refusals {
         let response = cluster
             .block_on(requests.next())
@@ -93,7 +94,8 @@ fn under_a_memory_cap(user: User, test: impl FnOnce(&Cluster, &Client, &Client) 
     let server = server(&cluster)?;
     let cap = [format!("--pid={}", server.pid), format!("--data={}", 1 << 30)];
     run(user.command("prlimit")?.args(cap))?.ok()?;
-    let (admin, tenant) = (cluster.client_that_asks_once()?, tenant(&cluster)?);
+    let admin = cluster.client_that_asks_once()?;
+    let tenant = tenant(&cluster)?;
     test(&cluster, &admin, &tenant).with_context(|| cluster.last_words())?;
     ensure!(server.is_alive(), "{}", cluster.last_words());
     Ok(())
@@ -220,7 +222,8 @@ fn a_tenant_and_a_stranger_leave_descriptors_for_others(user: User) -> Result<()
         .args(up.get_args());
     command.envs(up.get_envs().filter_map(|(name, value)| Some((name, value?))));
     run(command.current_dir("/"))?.ok()?;
-    let (server, tenant) = (server(&cluster)?, tenant(&cluster)?);
+    let server = server(&cluster)?;
+    let tenant = tenant(&cluster)?;
     let is_served = || {
         cluster
             .kubectl("get --raw /readyz --request-timeout 5s")
@@ -233,7 +236,8 @@ fn a_tenant_and_a_stranger_leave_descriptors_for_others(user: User) -> Result<()
     is_served()?;
     drop(silent);
 
-    let (path, mut watches) = (format!("{CONFIG_MAPS}?watch=true"), Vec::new());
+    let path = format!("{CONFIG_MAPS}?watch=true");
+    let mut watches = Vec::new();
     loop {
         let response = cluster.block_on(tenant.send(Request::get(&path).body(Body::empty())?))?;
         if response.status() == 429 {

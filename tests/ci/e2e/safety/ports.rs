@@ -75,7 +75,9 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
         "agent --local-server --config {} {options}",
         config.display()
     ))?;
-    let (ns, other, image) = (host.namespace()?, host.namespace()?, host.image("v1")?);
+    let ns = host.namespace()?;
+    let other = host.namespace()?;
+    let image = host.image("v1")?;
 
     let external = || json!({"externalIPs": [host.address()]});
     let mut objects = vec![web_deployment("web", &image, 1)];
@@ -114,10 +116,8 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
         ))
         .ok()
     };
-    let (dns, idle) = (
-        cluster_ip("kube-system", "kube-dns")?,
-        cluster_ip(other.name(), "idle")?,
-    );
+    let dns = cluster_ip("kube-system", "kube-dns")?;
+    let idle = cluster_ip(other.name(), "idle")?;
     let inside = json!({"externalIPs": [dns, idle, host.address()]});
     objects.push(service(
         "inside",
@@ -155,7 +155,8 @@ fn the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports(user: User) ->
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.up(host.node_options()).ok()?;
-    let (ns, tenant) = (host.namespace()?, host.namespace()?);
+    let ns = host.namespace()?;
+    let tenant = host.namespace()?;
     ns.apply(&[
         web_deployment("web", &host.image("v1")?, 1),
         service("web", &[("TCP", 80)], json!({})),

@@ -15,7 +15,8 @@ const CONFIG_MAPS: usize = 20;
 
 fn an_agent_keeps_one_connection_for_the_api_and_one_for_its_tunnel(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     server.serve("")?;
     node.join(&server, "")?;
     server.wait_nodes_ready(&[&node])?;
@@ -33,7 +34,8 @@ fn an_agent_keeps_one_connection_for_the_api_and_one_for_its_tunnel(user: User) 
     };
     let idle = eventually("two connections", connections)?;
 
-    let (mut objects, mut sources) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut sources = Vec::new();
     for name in (0..CONFIG_MAPS).map(|number| format!("c{number}")) {
         objects.push(
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {&name: ""}}),

@@ -17,7 +17,8 @@ skiff_tests::cases! {
 /// The new node is behind NAT, and the cluster has too many nodes for a full mesh of keepalives.
 fn a_node_without_a_pod_cidr_gets_one_from_an_added_range(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, far) = (lan.host(user)?, lan.host_behind_router(user, 1500)?);
+    let server = lan.host(user)?;
+    let far = lan.host_behind_router(user, 1500)?;
     let mut options = server.node_options();
     options.extend(["--cluster-cidr=10.200.0.0/24", "--node-cidr-mask-size=25"].map(str::to_owned));
     server.up(options).ok()?;
@@ -75,7 +76,8 @@ fn a_node_without_a_pod_cidr_gets_one_from_an_added_range(user: User) -> Result<
 
     // The running agent routes the new range, and reaches a node behind NAT that has not spoken to it yet.
     ns.apply(&[web(&server, "there", &far)?])?;
-    let (here, there) = (address_of(&ns, "here")?, address_of(&ns, "there")?);
+    let here = address_of(&ns, "here")?;
+    let there = address_of(&ns, "there")?;
     ns.wait_ready("friend")?;
     let expect = |pod: &str, host: &str, answer: &str| {
         let script = format!("timeout 2 wget -q -O - http://{host}/ || echo refused");

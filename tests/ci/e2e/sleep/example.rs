@@ -15,16 +15,16 @@ const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/scale
 
 fn one_https_request_wakes_the_application_and_its_database(user: User) -> Result<()> {
     need("helm")?;
-    let (lan, archive) = (Lan::new()?, postgres::image()?);
-    let (server, agent) = (lan.host(user)?, lan.host(user)?);
+    let lan = Lan::new()?;
+    let archive = postgres::image()?;
+    let server = lan.host(user)?;
+    let agent = lan.host(user)?;
     postgres::start(&server, &agent)?;
     archive.import(&server, postgres::IMAGE)?;
     let ns = server.namespace()?;
     postgres::helm(&server, &ns, "install", &[])?;
-    let (pair, certificate) = (
-        rcgen::generate_simple_self_signed(["notes.test".to_owned()])?,
-        server.home().join("notes.crt"),
-    );
+    let pair = rcgen::generate_simple_self_signed(["notes.test".to_owned()])?;
+    let certificate = server.home().join("notes.crt");
     std::fs::write(&certificate, pair.cert.pem())?;
     std::fs::write(server.home().join("notes.key"), pair.signing_key.serialize_pem())?;
     ns.kubectl("create secret tls notes --key notes.key --cert notes.crt")

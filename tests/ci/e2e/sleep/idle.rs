@@ -76,7 +76,8 @@ pub fn probes_and_monitors_do_not_count(site: &Site) -> Result<()> {
 /// This scenario stops an agent, so it runs alone.
 pub fn a_silent_node_prevents_sleep(site: &Site) -> Result<()> {
     let app = App::new(site)?.start()?;
-    let (route, agents) = (app.by_cluster_ip(1)?, site.nodes[0].processes_with(Role::Agent));
+    let route = app.by_cluster_ip(1)?;
+    let agents = site.nodes[0].processes_with(Role::Agent);
     let visit = route.connect()?;
     agents.iter().for_each(|agent| agent.signal(Signal::STOP));
     let outcome = route.get_on(visit).and_then(|pod| {

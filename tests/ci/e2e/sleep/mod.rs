@@ -47,7 +47,8 @@ fn services_sleep_and_wake(user: User) -> Result<()> {
     need("helm")?;
     let site = &Site::start(user, 1)?;
     let run = |(name, scenario): &(&'static str, Scenario)| {
-        let (begun, outcome) = (Instant::now(), scenario(site).context(*name));
+        let begun = Instant::now();
+        let outcome = scenario(site).context(*name);
         println!("{name}: {:.1?}", begun.elapsed());
         outcome
     };

@@ -71,7 +71,8 @@ pub fn a_custom_resource_is_scaled_instead_of_its_deployment(site: &Site) -> Res
 }
 
 pub fn helm_upgrades_a_sleeping_release(site: &Site) -> Result<()> {
-    let (server, mut app) = (&site.servers[0], App::new(site)?);
+    let server = &site.servers[0];
+    let mut app = App::new(site)?;
     let chart = server.home().join("chart");
     fs::create_dir_all(chart.join("templates"))?;
     fs::write(

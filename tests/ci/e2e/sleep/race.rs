@@ -63,7 +63,8 @@ struct Observed {
 impl Observed {
     fn follow(app: &App<'_>) -> Result<watch::Receiver<Self>> {
         let (sender, receiver) = watch::channel(Self::default());
-        let (client, name) = (app.ns.cluster().client_that_asks_once()?, app.ns.name());
+        let client = app.ns.cluster().client_that_asks_once()?;
+        let name = app.ns.name();
         let mut services = watcher(
             kube::Api::<Service>::namespaced(client.clone(), name),
             watcher::Config::default(),
@@ -138,7 +139,8 @@ impl Run {
 
     /// Makes one connection after another, each near a step of going to sleep.
     fn race(&self, app: &App<'_>, routes: &[Route<'_>], rolls_out: bool, mut random: StdRng) -> Result<()> {
-        let (mut observed, mut last_pod) = (Observed::follow(app)?, String::new());
+        let mut observed = Observed::follow(app)?;
+        let mut last_pod = String::new();
         while !self.is_over.load(Relaxed) {
             let drains = observed.borrow().drains;
             // Each case has a state to wait for, and the range of the delay after it.
@@ -168,11 +170,10 @@ impl Run {
                 self.count("rollouts");
             }
             let route = &routes[random.random_range(0..routes.len())];
-            let (phase, at) = (observed.borrow().phase().to_owned(), jiff::Timestamp::now());
-            let (outcome, took) = (
-                route.get(),
-                jiff::Timestamp::now().duration_since(at).unsigned_abs(),
-            );
+            let phase = observed.borrow().phase().to_owned();
+            let at = jiff::Timestamp::now();
+            let outcome = route.get();
+            let took = jiff::Timestamp::now().duration_since(at).unsigned_abs();
             let seen = observed.borrow().clone();
             let report = format!(
                 "at {at:.3} for {took:.1?}, {} by {}, {phase}, after {:?}",
@@ -288,10 +289,8 @@ fn no_connection_is_lost(user: User) -> Result<()> {
             .map_or(Ok(default), |text| text.parse())
             .context(name)
     };
-    let (races, seed) = (
-        setting("SKIFF_SLEEP_RACES", 40)?,
-        setting("SKIFF_SLEEP_SEED", rand::random::<u32>().into())?,
-    );
+    let races = setting("SKIFF_SLEEP_RACES", 40)?;
+    let seed = setting("SKIFF_SLEEP_SEED", rand::random::<u32>().into())?;
     println!("SKIFF_SLEEP_SEED={seed}");
     let site = &Site::start(user, 3)?;
     let apps = Mutex::new(Vec::new());
@@ -303,11 +302,9 @@ fn no_connection_is_lost(user: User) -> Result<()> {
         apps.lock().expect("no panic").push((number, app, routes));
         Ok(())
     })?;
-    let (apps, run, begun) = (
-        apps.into_inner().expect("no panic"),
-        Run::default(),
-        Instant::now(),
-    );
+    let apps = apps.into_inner().expect("no panic");
+    let run = Run::default();
+    let begun = Instant::now();
     let random = |number: u64| StdRng::seed_from_u64(seed << 8 | number);
     let outcome = together(apps.iter().map(Some).chain([None]), |app| {
         let outcome = match app {
@@ -317,7 +314,8 @@ fn no_connection_is_lost(user: User) -> Result<()> {
         run.is_over.store(true, Relaxed);
         outcome
     });
-    let (tally, lost) = (run.tally.into_inner()?, run.lost.into_inner());
+    let tally = run.tally.into_inner()?;
+    let lost = run.lost.into_inner();
     println!(
         "{:?} races in {:.0?}, {} lost; by the phase at arrival:",
         run.races,

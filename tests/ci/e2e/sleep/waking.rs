@@ -20,7 +20,8 @@ use crate::{has, ingress::gateway, same};
 const MAX_HELD: usize = 1024;
 
 pub fn every_path_wakes(site: &Site) -> Result<()> {
-    let (probed, gated) = (App::new(site)?.start()?, App::new(site)?.start()?);
+    let probed = App::new(site)?.start()?;
+    let gated = App::new(site)?.start()?;
     gated.ns.apply(&gateway::crds())?;
     eventually("the class", || gated.ns.kubectl("get gatewayclass skiff").ok())?;
     gated.ns.apply(&[

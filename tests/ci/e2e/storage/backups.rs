@@ -36,7 +36,8 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
     let dir = tempfile::Builder::new().prefix("disk-").tempdir_in("/tmp")?;
     let disk = Disk::mount(dir.path(), DiskKind::Memory, 4)?;
     let base = disk.path().display();
-    let (old, new) = (Cluster::new(user)?, Cluster::new(user)?);
+    let old = Cluster::new(user)?;
+    let new = Cluster::new(user)?;
     let [password, state, plain] =
         ["password", "state", "plain"].map(|name| old.home().join(name).display().to_string());
     user.own(disk.path())?;

@@ -52,7 +52,8 @@ fn wait_for(ns: &Namespace<'_>, object: &str, template: &str, expected: &str) ->
 fn a_static_volume_is_bound_protected_and_retained(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
     let name = ns.name();
-    let (pv, large) = (format!("pv/{name}"), format!("{name}-large"));
+    let pv = format!("pv/{name}");
+    let large = format!("{name}-large");
     ns.apply(&[
         class(name, "Immediate"),
         volume(&ns, &large, "9Gi")?,

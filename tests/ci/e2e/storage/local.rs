@@ -82,7 +82,8 @@ fn a_claim_keeps_its_data_until_it_is_deleted(cluster: &Cluster) -> Result<()> {
     ns.apply(&[claim("data", claim_spec("ReadWriteOncePod")), writer])?;
     ns.wait_ready("writer")?;
     eventually("the files", || ns.kubectl("exec writer -- ls /v/done").ok())?;
-    let (data, scratch) = (listed(&ns, "data")?, listed(&ns, "writer-scratch")?);
+    let data = listed(&ns, "data")?;
+    let scratch = listed(&ns, "writer-scratch")?;
     ensure!(
         data["inUse"] == true && data["usedBytes"].as_u64() > Some(100_000),
         "{data}"
@@ -129,7 +130,8 @@ fn a_claim_keeps_its_data_until_it_is_deleted(cluster: &Cluster) -> Result<()> {
 }
 
 fn volumes_of_an_administrator_are_mounted_and_never_deleted(cluster: &Cluster) -> Result<()> {
-    let (ns, node) = (cluster.namespace()?, node_name(cluster)?);
+    let ns = cluster.namespace()?;
+    let node = node_name(cluster)?;
     let dir = cluster.home().join(ns.name());
     fs::create_dir(&dir)?;
     cluster.user().own(&dir)?;
@@ -155,13 +157,16 @@ fn volumes_of_an_administrator_are_mounted_and_never_deleted(cluster: &Cluster) 
             json!({"csi": {"driver": "disk.example.com", "volumeHandle": "1"}}),
         ),
     ];
-    let (mut objects, mut pods) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut pods = Vec::new();
     for (name, mut spec) in cases {
         let mut wanted = claim_spec("ReadWriteOnce");
         let volume = format!("{}-{name}", ns.name());
-        (wanted["storageClassName"], wanted["volumeName"]) = (json!(""), json!(volume));
+        wanted["storageClassName"] = json!("");
+        wanted["volumeName"] = json!(volume);
         wanted["volumeMode"] = spec["volumeMode"].clone();
-        (spec["accessModes"], spec["capacity"]) = (wanted["accessModes"].clone(), json!({"storage": "1Mi"}));
+        spec["accessModes"] = wanted["accessModes"].clone();
+        spec["capacity"] = json!({"storage": "1Mi"});
         let mut metadata = json!({"name": volume, "labels": {"test": ns.name()}});
         if name == "local" {
             // It looks provisioned, but its path is not the provisioner's.
@@ -212,7 +217,8 @@ fn data_on_another_disk_survives_everything_but_a_purge(user: User) -> Result<()
     ])?;
     ns.wait_succeeded("writer")?;
     let volume = listed(&ns, "data")?;
-    let (name, claim_name) = (text(&volume, "name"), format!("{}/data", ns.name()));
+    let name = text(&volume, "name");
+    let claim_name = format!("{}/data", ns.name());
     ensure!(
         PathBuf::from(text(&volume, "path")).starts_with(&disk),
         "{volume}"

@@ -48,7 +48,8 @@ impl<'c> Subject<'c> {
     fn start(cluster: &'c Cluster, edit: impl FnOnce(&mut Value)) -> Result<Self> {
         let ns = cluster.namespace()?;
         let mut pod = shell_pod("db", &cluster.image("v1")?, "trap exit TERM; sleep 1000 & wait");
-        let (spec, names) = (&mut pod["spec"], ["a", "b"]);
+        let spec = &mut pod["spec"];
+        let names = ["a", "b"];
         spec["volumes"] =
             json!(names.map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})));
         spec["containers"][0]["volumeMounts"] =
@@ -112,7 +113,8 @@ impl<'c> Subject<'c> {
             "the snapshot",
             || Ok(data_of(&self.ns, snapshot)?.canonicalize()?),
         )?;
-        let (first, last) = (size(&data.join("first")), size(&data.join("last")));
+        let first = size(&data.join("first"));
+        let last = size(&data.join("last"));
         ensure!(
             last > 0 && (last..=last + 1).contains(&first),
             "{snapshot} has {first} and {last}"

@@ -64,7 +64,8 @@ fn without_new_records(after: &Value, before: &Value) -> Value {
     if after["kind"] != "PersistentVolume" {
         return after;
     }
-    let (old, new) = (&before["metadata"]["annotations"], &mut after["metadata"]);
+    let old = &before["metadata"]["annotations"];
+    let new = &mut after["metadata"];
     let remove = |map: &mut Value, key: &str| map.as_object_mut().and_then(|map| map.remove(key));
     if old["skiff.dev/succession"].is_null() {
         remove(&mut new["annotations"], "skiff.dev/succession");

@@ -97,11 +97,13 @@ fn recorded_volumes(host: &Host) -> Result<Vec<Value>> {
 
 fn the_data_directory_and_volumes_of_release_0_2_0_open_whole(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (host, worker) = (lan.host(user)?, lan.host(user)?);
+    let host = lan.host(user)?;
+    let worker = lan.host(user)?;
     unpack(&host)?;
     fs::rename(host.home().join("data"), host.data_dir())?;
     up(&host)?;
-    let (listed, recorded) = (volumes(&host)?, recorded_volumes(&host)?);
+    let listed = volumes(&host)?;
+    let recorded = recorded_volumes(&host)?;
     same(listed.len(), recorded.len())?;
     for (listed, recorded) in listed.iter().zip(&recorded) {
         for field in ["name", "claim", "capacity", "path", "inUse"] {

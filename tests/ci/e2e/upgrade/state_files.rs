@@ -40,7 +40,8 @@ fn has_the_recorded_objects(host: &Host) -> Result<()> {
 
 fn the_data_directory_of_release_0_1_0_opens_whole(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     unpack(&server)?;
     server.serve("")?;
     has_the_recorded_objects(&server)?;
@@ -107,7 +108,8 @@ fn refuses(host: &Host, file: &Path, commands: &[&str]) -> Result<()> {
 
 fn unreadable_state_files_are_refused_and_kept(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, node) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let node = lan.host(user)?;
     unpack(&server)?;
     let data = server.data_dir();
     refuses(&server, &data.join("cluster.json"), &["server", "up"])?;
@@ -131,7 +133,8 @@ fn unreadable_state_files_are_refused_and_kept(user: User) -> Result<()> {
 
 fn servers_and_agents_join_with_a_token_file(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (first, second) = (lan.host(user)?, lan.host(user)?);
+    let first = lan.host(user)?;
+    let second = lan.host(user)?;
     first.serve("")?;
     let file = second.home().join("token");
     let join = format!("--join {} --token-file {}", first.url(), file.display());

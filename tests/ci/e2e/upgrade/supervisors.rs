@@ -43,7 +43,8 @@ fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
         let mut all = host.processes_with(Role::Container).into_iter();
         all.find(|process| pid == process.pid).context("a container")
     };
-    let (first, second) = (process(0)?, process(1)?);
+    let first = process(0)?;
+    let second = process(1)?;
     let Value::Array(cgroups) = saved(0)?["cgroup"]["directories"].take() else {
         skiff_test_skip::unavailable("containers have no cgroups");
         return Ok(());

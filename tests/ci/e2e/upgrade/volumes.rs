@@ -52,18 +52,17 @@ impl<'c> Volumes<'c> {
         if !releases.old_has_local_nodes()? {
             return Ok(None);
         }
-        let (dir, cluster) = (
-            tempfile::Builder::new()
-                .prefix("repository-")
-                .tempdir_in("/tmp")?,
-            self.ns.cluster(),
-        );
+        let dir = tempfile::Builder::new()
+            .prefix("repository-")
+            .tempdir_in("/tmp")?;
+        let cluster = self.ns.cluster();
         let password = cluster.home().join("password");
         fs::write(&password, "correct horse")?;
         [dir.path(), &password]
             .into_iter()
             .try_for_each(|path| cluster.user().own(path))?;
-        let (base, password) = (dir.path().display(), password.display());
+        let base = dir.path().display();
+        let password = password.display();
         cluster
             .skiff(format!(
                 "volume repository add nas {base} --password-file {password}"

@@ -31,7 +31,8 @@ fn a_template_rolls_out_with_surge_and_can_be_undone(cluster: &Cluster) -> Resul
 
 fn a_drain_evicts_stateful_pods_and_leaves_daemon_pods(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
-    let (daemons, stateful) = (cluster.namespace()?, cluster.namespace()?);
+    let daemons = cluster.namespace()?;
+    let stateful = cluster.namespace()?;
     let image = cluster.image("v1")?;
     daemons.apply(&[workload("DaemonSet", &image)])?;
     stateful.apply(&[workload("StatefulSet", &image)])?;

@@ -101,7 +101,8 @@ fn committed_rows_survive_every_restart_and_reach_the_backup(user: User) -> Resu
     need("helm")?;
     let lan = Lan::new()?;
     let archive = image()?;
-    let (server, agent) = (lan.host(user)?, lan.host(user)?);
+    let server = lan.host(user)?;
+    let agent = lan.host(user)?;
     start(&server, &agent)?;
     archive.import(&server, IMAGE)?;
     archive.import(&agent, IMAGE)?;

@@ -129,7 +129,8 @@ fn creates_and_deletes_through_three_servers_never_exceed_a_quota() -> Result<()
     let burst = |count: usize| -> Result<(usize, usize)> {
         let before = term()?;
         let creates = maps.iter().cycle().take(count).map(|api| api.create(&post, &map));
-        let (mut created, mut refused) = (0, 0);
+        let mut created = 0;
+        let mut refused = 0;
         for result in members.block_on(join_all(creates)) {
             match result {
                 Ok(_) => created += 1,

@@ -24,7 +24,8 @@ fn wait_for_event(ns: &Namespace<'_>, pod: &str, parts: &[&str]) -> Result<()> {
 
 fn a_higher_priority_preempts_and_takes_the_room(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
-    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let ns = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     let node = field(&ns, "nodes", "{.items[0].metadata.name}")?;
     let capacity = json!({"status": {"capacity": {"example.com/slot": "2"}}}).to_string();
     ns.kubectl(["patch", "node", &node, "--subresource=status", "-p", &capacity])
@@ -88,7 +89,8 @@ fn a_higher_priority_preempts_and_takes_the_room(user: User) -> Result<()> {
 }
 
 fn a_runtime_class_is_applied_and_an_unknown_handler_never_runs(cluster: &Cluster) -> Result<()> {
-    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let ns = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     let name = |class: &str| format!("{}-{class}", ns.name());
     let with_class = |class: &str, handler: &str, cpu: &str| -> [Value; 2] {
         let mut pod = shell_pod(class, &image, "echo ran");
@@ -138,7 +140,8 @@ fn a_runtime_class_is_applied_and_an_unknown_handler_never_runs(cluster: &Cluste
 }
 
 fn a_static_volume_is_bound_for_its_first_pod(cluster: &Cluster) -> Result<()> {
-    let (ns, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let ns = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     let class = ns.name();
     let volume = |os: &str, size: &str| {
         let term =

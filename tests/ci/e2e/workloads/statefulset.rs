@@ -101,7 +101,8 @@ fn pods_have_stable_names_in_dns(cluster: &Cluster) -> Result<()> {
 
 fn a_template_rolls_out_by_partition_and_can_be_undone(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    let (v1, v2) = (cluster.image("v1")?, cluster.image("v2")?);
+    let v1 = cluster.image("v1")?;
+    let v2 = cluster.image("v2")?;
     let mut set = stateful_set(cluster)?;
     ns.apply(&[set.clone()])?;
     let images = || rolled_out(&ns, "sts/web", ".spec.containers[0].image");

@@ -45,7 +45,8 @@ pub fn report(test: &str, reason: impl Display) {
 /// # Panics
 /// If the line cannot be written.
 pub fn record_time(name: &str, took: Duration, goal: Duration) {
-    let (took, goal) = (took.as_secs_f64(), goal.as_secs_f64());
+    let took = took.as_secs_f64();
+    let goal = goal.as_secs_f64();
     append("SKIFF_TIME_LOG", &format!("{name} {took} {goal}\n"));
 }
 

@@ -19,7 +19,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
 
     let _ = json_patch(&object, &patch);
     // Only an object can replace the root.
-    let (from, to) = (json!({"spec": object}), json!({"spec": patch}));
+    let from = json!({"spec": object});
+    let to = json!({"spec": patch});
     let diff = serde_json::to_value(json_patch::diff(&from, &to)).unwrap();
     match json_patch(&from, &diff) {
         Err(PatchError::Invalid(reason)) if reason.contains("levels deep") => {}

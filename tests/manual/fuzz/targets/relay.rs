@@ -62,7 +62,8 @@ fn stream<C: Wire>(connection: C) -> Stream<C> {
 async fn check_round_trip(data: &[u8]) {
     let [buffer, data @ ..] = data else { return };
     let (ours, theirs) = duplex(usize::from(*buffer) + 1);
-    let (mut writer, mut reader) = (stream(ours), stream(theirs));
+    let mut writer = stream(ours);
+    let mut reader = stream(theirs);
     let writes = || data.split(|byte| *byte == b'\n');
     let write = async {
         for bytes in writes() {
@@ -74,7 +75,8 @@ async fn check_round_trip(data: &[u8]) {
         writer.shutdown().await.unwrap();
     };
     let read = async {
-        let (mut received, mut part) = (Vec::new(), [0; 64]);
+        let mut received = Vec::new();
+        let mut part = [0; 64];
         while let count @ 1.. = reader.read(&mut part).await.unwrap() {
             received.extend(part[..count].iter().map(|byte| (*byte, reader.is_urgent())));
         }

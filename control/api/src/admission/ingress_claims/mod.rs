@@ -65,12 +65,14 @@ impl IngressClaims {
         };
         let annotated = object["metadata"]["annotations"][CLASS_ANNOTATION].as_str();
         let class = spec["ingressClassName"].as_str().or(annotated);
-        let (mut held, mut before) = (HashSet::new(), Record::default());
+        let mut held = HashSet::new();
+        let mut before = Record::default();
         if let Some(old) = old
             && (class_name(old) == class
                 || is_served(storage, class_name(old))? && is_served(storage, class)?)
         {
-            (held, before) = (claims(&old["spec"]), record_of(old));
+            held = claims(&old["spec"]);
+            before = record_of(old);
         }
 
         let (kept, new): (Vec<_>, Vec<_>) = claims(spec).into_iter().partition(|claim| held.contains(claim));
@@ -158,7 +160,8 @@ fn inherit(attributes: &Attributes<'_>, ranks: &mut HashMap<Claim<'_>, i64>) -> 
             .filter(|(claim, _)| held.contains(*claim))
             .peekable();
         if shared.peek().is_some() && is_served(attributes.storage, class_name(sibling))? {
-            let (record, created) = (record_of(sibling), created(sibling));
+            let record = record_of(sibling);
+            let created = created(sibling);
             for (claim, rank) in shared {
                 *rank = record.get(*claim).unwrap_or(created).min(*rank);
             }
@@ -174,7 +177,8 @@ fn ranks_behind<'a>(rivals: &[Arc<Holder>], new: &[Claim<'a>], created: i64) -> 
     let mut on_host: HashMap<&str, Option<i64>> = HashMap::new();
     let mut on_wildcard: HashMap<&str, Option<i64>> = HashMap::new();
     let mut under: HashMap<&str, Option<i64>> = HashMap::new();
-    let (mut on_anything, mut on_everything) = (None, None);
+    let mut on_anything = None;
+    let mut on_everything = None;
     for host in new.iter().filter_map(|claim| host_of(*claim)) {
         on_host.insert(host, None);
         match host.split_once('.') {
@@ -228,7 +232,8 @@ fn host_of(claim: Claim<'_>) -> Option<&str> {
 
 /// Returns the claims of a spec. The agent derives the same ones (`ingress/source.rs`).
 fn claims(spec: &Value) -> HashSet<Claim<'_>> {
-    let (rules, tls) = (list(spec, "rules"), list(spec, "tls"));
+    let rules = list(spec, "rules");
+    let tls = list(spec, "tls");
     let size = Size {
         rules: rules.len(),
         paths: rules.iter().map(|rule| list(rule, "http.paths").len()).sum(),
@@ -247,7 +252,8 @@ fn claims(spec: &Value) -> HashSet<Claim<'_>> {
     for rule in rules {
         for route in list(rule, "http.paths") {
             let path = Some(text(route, "path")).filter(|path| !path.is_empty());
-            let (host, path) = (text(rule, "host"), path.unwrap_or("/"));
+            let host = text(rule, "host");
+            let path = path.unwrap_or("/");
             claims.insert(match text(route, "pathType") {
                 "Exact" => Claim::Exact(host, path),
                 _ => Claim::Prefix(host, path),

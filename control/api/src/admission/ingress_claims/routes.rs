@@ -60,7 +60,8 @@ impl IngressClaims {
         attributes: &Attributes<'_>,
         object: &mut Value,
     ) -> Result<(), Status> {
-        let (storage, namespace) = (attributes.storage, attributes.namespace);
+        let storage = attributes.storage;
+        let namespace = attributes.namespace;
         let old = attributes.old.unwrap_or(&Value::Null);
         let [hosts, known] = [&*object, old].map(|route| hostnames(storage, namespace, route));
         let has_new_host = hosts.iter().any(|host| !known.contains(host));
@@ -72,7 +73,8 @@ impl IngressClaims {
         }
         // This member may not have applied the Ingress of another namespace yet.
         storage.fresh(None).await?;
-        let (rivals, mut record) = (self.holders_outside(storage, namespace)?, RouteRecord::default());
+        let rivals = self.holders_outside(storage, namespace)?;
+        let mut record = RouteRecord::default();
         for host in hosts.iter().map(String::as_str) {
             let overlapping = rivals
                 .iter()
@@ -84,10 +86,8 @@ impl IngressClaims {
         if !record.0.is_empty() {
             // The siblings include the stored route itself. Any of them passes on its place, so that one route can replace another.
             for sibling in storage.all(attributes.resource, namespace)?.1 {
-                let (held, late) = (
-                    hostnames(storage, namespace, &sibling),
-                    RouteRecord::parse(recorded(&sibling)),
-                );
+                let held = hostnames(storage, namespace, &sibling);
+                let late = RouteRecord::parse(recorded(&sibling));
                 record
                     .0
                     .retain(|entry| late.0.contains(entry) || held.iter().all(|host| host != entry.0));

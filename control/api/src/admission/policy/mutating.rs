@@ -161,7 +161,8 @@ async fn mutate(
     attributes: &Attributes<'_>,
     object: &mut Value,
 ) -> Result<Option<bool>, PolicyError> {
-    let (resource, namespace) = (&invocation.resource, &invocation.namespace);
+    let resource = &invocation.resource;
+    let namespace = &invocation.namespace;
     let mut request = review::mutating_request(attributes, resource, object).await?;
     let mut changed = None;
     for params in &invocation.params {
@@ -191,7 +192,8 @@ async fn mutate(
             };
             match mutated {
                 Ok(mutated) if mutated != *object => {
-                    (*object, changed) = (mutated, Some(true));
+                    *object = mutated;
+                    changed = Some(true);
                     request = review::mutating_request(attributes, resource, object).await?;
                 }
                 Err(error) if !policy.fails_open => return Err(error),

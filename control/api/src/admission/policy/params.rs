@@ -18,7 +18,8 @@ use crate::{
 
 /// The resource that a `paramKind` names.
 pub(super) fn resource(storage: &Storage, param_kind: &Value) -> Result<Arc<Resource>, ConfigError> {
-    let (api_version, kind) = (text(param_kind, "apiVersion"), text(param_kind, "kind"));
+    let api_version = text(param_kind, "apiVersion");
+    let kind = text(param_kind, "kind");
     let catalog = storage.catalog();
     let found = catalog
         .resources()

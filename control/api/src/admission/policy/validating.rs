@@ -180,7 +180,8 @@ fn evaluate(
     input: Input<'_>,
     verdict: &mut Verdict,
 ) {
-    let (ctx, name) = (input.attributes.ctx, &policy.name);
+    let ctx = input.attributes.ctx;
+    let name = &policy.name;
     let actions = list(&binding.spec, "validationActions");
     let mut fail = |index: usize, message: String, reason: &str| {
         for action in actions.iter().filter_map(Value::as_str) {

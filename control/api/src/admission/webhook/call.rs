@@ -127,7 +127,8 @@ fn check(review: &Value, answer: &Value, phase: Phase) -> Result<(), InvalidResp
         return Ok(());
     }
     if answer["apiVersion"] != review["apiVersion"] || answer["kind"] != review["kind"] {
-        let (version, kind) = (text(answer, "apiVersion"), text(answer, "kind"));
+        let version = text(answer, "apiVersion");
+        let kind = text(answer, "kind");
         return Err(InvalidResponse::Kind(version.into(), kind.into()));
     }
     if response["uid"] != review["request"]["uid"] {
@@ -163,10 +164,8 @@ fn denial(webhook: &str, status: &Value) -> Status {
             ["reason", "message", "field"].map(|field| text(cause, field).to_owned());
         let details = denial.details.get_or_insert_default();
         // kubectl prints these two, and not the message, for an invalid object.
-        (details.kind, details.name) = (
-            text(status, "details.kind").to_owned(),
-            text(status, "details.name").to_owned(),
-        );
+        details.kind = text(status, "details.kind").to_owned();
+        details.name = text(status, "details.name").to_owned();
         details.causes.push(Cause {
             reason,
             message,

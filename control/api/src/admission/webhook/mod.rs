@@ -154,7 +154,8 @@ impl Webhooks {
             if let Some(mutated) =
                 Box::pin(webhook.admit(&self.dialer, attributes, object, Phase::Mutating)).await?
             {
-                (*object, changed) = (mutated, true);
+                *object = mutated;
+                changed = true;
             }
             if is_reinvoked {
                 passes.left.push((index, object.clone()));

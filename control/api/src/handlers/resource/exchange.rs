@@ -237,7 +237,8 @@ pub(super) fn parse_as(
         _ => status,
     };
     let object = decode(ctx, layout, (api_version, kind), parts, bytes).map_err(refusal)?;
-    let (given_version, given) = (text(&object, "apiVersion"), text(&object, "kind"));
+    let given_version = text(&object, "apiVersion");
+    let given = text(&object, "kind");
     // Every group has DeleteOptions, and old clients send an Eviction or a Scale in a beta version.
     let is_known_version = ["", api_version].contains(&given_version)
         || kind == DELETE_OPTIONS

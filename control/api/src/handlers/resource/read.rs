@@ -110,8 +110,10 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
         && response::takes_gzip(headers)
         && SharedLists::suits(resource, &list);
     let shared = is_shared.then(|| app.shared_lists.clone());
-    let (storage, resource) = ((*app.registry).clone(), resource.clone());
-    let (headers, query) = (call.request.into_parts().0.headers, call.query);
+    let storage = (*app.registry).clone();
+    let resource = resource.clone();
+    let headers = call.request.into_parts().0.headers;
+    let query = call.query;
     let render = move || {
         if let Some(shared) = shared {
             let body = Bytes::from(shared.compress(&storage, &resource, &list).concat());
@@ -190,7 +192,8 @@ pub(super) async fn watch(
         });
         let events = events.flatten();
         // An upgraded connection no longer ends with its certificate by itself.
-        let (owner, certificate) = (app.clone(), call.certificate);
+        let owner = app.clone();
+        let certificate = call.certificate;
         let revoked = async move { owner.revoked(&certificate).await };
         return handshake.send(events.take_until(revoked), app.stop.clone());
     }

@@ -78,7 +78,8 @@ async fn scale(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
 
 pub(super) async fn bind(app: &App, call: Call, resource: &Resource) -> Result<Response<Body>, Status> {
     let ctx = context(&call)?;
-    let (namespace, name) = (call.info.namespace.clone(), call.info.name.clone());
+    let namespace = call.info.namespace.clone();
+    let name = call.info.name.clone();
     let (parts, bytes) = split(call, resource).await?;
     let object = parse_as(&ctx, "v1", "Binding", &parts, &bytes)?;
     // The legacy form has the pod's name only in the body, not in the URL.

@@ -138,7 +138,9 @@ pub(crate) fn request(
 
 /// Refuses a request that was meant for an earlier service account of the same name.
 fn check_uid(request: &Value, account: &Value) -> Result<(), Status> {
-    let (wanted, actual, name) = (meta::uid(request), meta::uid(account), meta::name(account));
+    let wanted = meta::uid(request);
+    let actual = meta::uid(account);
+    let name = meta::name(account);
     if wanted.is_empty() || wanted == actual {
         return Ok(());
     }

@@ -178,7 +178,8 @@ async fn log(app: &Arc<App>, node: &str, mut call: Call, path: &str) -> Result<R
 
 /// Lets webhooks and policies refuse a connection.
 async fn admit(app: &App, call: &Call, resource: &Resource) -> Result<(), Status> {
-    let (info, query) = (&call.info, &call.query);
+    let info = &call.info;
+    let query = &call.query;
     let mut options = json!({});
     match info.subresource.as_str() {
         "proxy" => options["path"] = json!(format!("/{}", info.rest)),
@@ -206,7 +207,8 @@ async fn admit(app: &App, call: &Call, resource: &Resource) -> Result<(), Status
         namespace: &info.namespace,
         name: &info.name,
     };
-    let (ctx, operation) = (call.context(), (Operation::Connect, info.subresource.as_str()));
+    let ctx = call.context();
+    let operation = (Operation::Connect, info.subresource.as_str());
     app.registry
         .admit_payload(&ctx, &target, operation, &mut options, None)
         .await
@@ -231,7 +233,8 @@ fn with_query(path: String, query: Option<&str>) -> String {
 
 /// The node's path for a sub-resource of a pod.
 fn path(target: &Target<'_>, subresource: &str, pod: &Value, query: &Query) -> Result<String, Status> {
-    let (namespace, name) = (target.namespace, target.name);
+    let namespace = target.namespace;
+    let name = target.name;
     let mut out = Parameters::default();
     if subresource == "portforward" {
         for key in ["port", "ports"] {
@@ -324,7 +327,8 @@ fn container(target: &Target<'_>, pod: &Value, asked: Option<&str>) -> Result<St
             .filter_map(|c| c["name"].as_str().map(str::to_owned))
             .collect()
     };
-    let (containers, init) = (names("containers"), names("initContainers"));
+    let containers = names("containers");
+    let init = names("initContainers");
     match asked {
         Some(name) => {
             let known = containers

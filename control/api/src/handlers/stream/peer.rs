@@ -21,6 +21,7 @@ pub(crate) fn peer_stream(info: &RequestInfo) -> Option<(&str, &str)> {
 pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
     let (to, kind) = peer_stream(&call.info).ok_or_else(Status::no_such_path)?;
     let from = call.user.node().ok_or_else(Status::no_such_path)?;
-    let (to, path) = (to.to_owned(), format!("/{kind}/{from}"));
+    let to = to.to_owned();
+    let path = format!("/{kind}/{from}");
     forward::send(app, &to, call, &path).await
 }

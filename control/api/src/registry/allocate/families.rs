@@ -107,7 +107,8 @@ fn take_away(policy: &str, old: &Value, new: &mut Value) -> Vec<FieldError> {
             "must be 'SingleStack' to release the secondary IP family",
         ),
     ] {
-        let (before, now) = (words(old, field), words(new, field));
+        let before = words(old, field);
+        let now = words(new, field);
         if policy == SINGLE && before == now && now.len() > 1 {
             new["spec"][field] = json!([now[0]]);
         } else if policy != SINGLE && !now.is_empty() && now.len() < before.len() {
@@ -283,7 +284,8 @@ mod tests {
             spec[field] = value;
             spec
         };
-        let (old_one, old_two) = (service(one.clone()), service(two.clone()));
+        let old_one = service(one.clone());
+        let old_two = service(two.clone());
         let more = with(&one, "ipFamilyPolicy", json!(PREFER));
         assert_eq!(settled(true, Some(&old_one), more), is(PREFER, &["IPv4", "IPv6"]));
         let less = with(&two, "ipFamilyPolicy", json!(SINGLE));

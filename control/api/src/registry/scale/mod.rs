@@ -226,7 +226,8 @@ impl Registry {
                 object
             };
             // The validating phase sees both Scales as a client would read them.
-            let (before, after) = (of(&live, &paths), of(&scaled(&live), &paths));
+            let before = of(&live, &paths);
+            let after = of(&scaled(&live), &paths);
             let ctx = mutated.validate(&after, Some(&before)).await?;
             let none = Preconditions::default();
             let write = self.modify(&ctx, target, Part::Main, Tracking::Done, &none, |object| {

@@ -22,7 +22,8 @@ pub(crate) fn encode_with_items(
     items: impl Iterator<Item = Result<Value, Error>>,
 ) -> Result<Vec<u8>, Error> {
     let text = |field: &str| object[field].as_str().unwrap_or_default();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let api_version = text("apiVersion");
+    let kind = text("kind");
     let empty = Map::new();
     let mut raw = Vec::new();
     // Messages that follow each other merge, and their repeated fields add up.
@@ -348,8 +349,9 @@ mod tests {
                 json!({"handler": "h", "overhead": {"podFixed": {"cpu": "0"}}}),
             ),
         ] {
-            (object["apiVersion"], object["kind"], object["metadata"]) =
-                (json!(version), json!(kind), json!({}));
+            object["apiVersion"] = json!(version);
+            object["kind"] = json!(kind);
+            object["metadata"] = json!({});
             assert_eq!(decode(&encode(&object).unwrap(), version, kind).unwrap(), object);
         }
     }

@@ -89,7 +89,9 @@ pub(crate) enum Error {
 /// Decodes an object. `api_version` and `kind` come from the request, and apply when the body has none.
 pub(crate) fn decode(bytes: &[u8], api_version: &str, kind: &str) -> Result<Value, Error> {
     let mut unknown = Reader(bytes.strip_prefix(MAGIC).ok_or(Error::Magic)?);
-    let (mut given_version, mut given_kind, mut raw) = (String::new(), String::new(), &[][..]);
+    let mut given_version = String::new();
+    let mut given_kind = String::new();
+    let mut raw = &[][..];
     while let Some((number, wire)) = unknown.field()? {
         match (number, wire) {
             (1, Wire::Bytes(bytes)) => {
@@ -107,7 +109,8 @@ pub(crate) fn decode(bytes: &[u8], api_version: &str, kind: &str) -> Result<Valu
         }
     }
     let or = |given: String, asked: &str| if given.is_empty() { asked.to_owned() } else { given };
-    let (api_version, kind) = (or(given_version, api_version), or(given_kind, kind));
+    let api_version = or(given_version, api_version);
+    let kind = or(given_kind, kind);
     // Kubernetes still accepts this version, which has the same fields.
     let api_version = match (&*api_version, &*kind) {
         ("policy/v1beta1", "Eviction") => "policy/v1".to_owned(),
@@ -241,7 +244,8 @@ fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>, depth:
             }
             (Shape::List, wire) => push(object, name, value(*kind, wire, depth)?),
             (Shape::Map, Wire::Bytes(entry)) => {
-                let (mut key, mut item) = (String::new(), None);
+                let mut key = String::new();
+                let mut item = None;
                 let mut entry = Reader(entry);
                 while let Some((number, wire)) = entry.field()? {
                     match (number, wire) {
@@ -305,7 +309,9 @@ fn value(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<Value, Error> {
             Value::String(if text.is_empty() { "0".into() } else { text })
         }
         (Kind::IntOrString, Wire::Bytes(bytes)) => {
-            let (mut is_text, mut number, mut text) = (false, 0, String::new());
+            let mut is_text = false;
+            let mut number = 0;
+            let mut text = String::new();
             let mut reader = Reader(bytes);
             while let Some(field) = reader.field()? {
                 match field {
@@ -349,7 +355,8 @@ fn value(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<Value, Error> {
             Value::Object(object)
         }
         (Kind::Union(index), Wire::Bytes(bytes)) => {
-            let (union, mut members) = (&MESSAGES[usize::from(index)], Map::new());
+            let union = &MESSAGES[usize::from(index)];
+            let mut members = Map::new();
             read(union, bytes, &mut members, depth)?;
             let last = union
                 .fields
@@ -364,7 +371,8 @@ fn value(kind: Kind, wire: Wire<'_>, depth: usize) -> Result<Value, Error> {
 
 /// `Time { seconds = 1, nanos = 2 }`; the zero time is an empty message and becomes null.
 fn time(bytes: &[u8], format: &str) -> Result<Value, Error> {
-    let (mut seconds, mut nanos) = (None, 0);
+    let mut seconds = None;
+    let mut nanos = 0;
     let mut reader = Reader(bytes);
     while let Some((number, wire)) = reader.field()? {
         match (number, wire) {

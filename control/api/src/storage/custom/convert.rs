@@ -46,7 +46,9 @@ impl Storage {
         let api_version = api_version_of(resource);
         let mut entries = entries.into_iter().peekable();
         while entries.peek().is_some() {
-            let (mut foreign, mut objects, mut size) = (Vec::new(), Vec::new(), 0);
+            let mut foreign = Vec::new();
+            let mut objects = Vec::new();
+            let mut size = 0;
             while size < BATCH_BYTES
                 && let Some(entry) = entries.next()
             {

@@ -166,7 +166,8 @@ impl Storage {
     fn load_definition(&self, entry: &Entry, known: Option<&Arc<Loaded>>) -> Loaded {
         let crd = self.parse(entry).unwrap_or_default();
         let names = &crd["status"]["acceptedNames"];
-        let (group, plural) = (meta::text(&crd, "spec.group"), meta::text(names, "plural"));
+        let group = meta::text(&crd, "spec.group");
+        let plural = meta::text(names, "plural");
         // The status can be written by hand, and must not lead to the objects of another resource.
         let is_served = custom::is_established(&crd)
             && entry.key == definition_key(group, plural)

@@ -86,10 +86,8 @@ async fn an_unavailable_api_delays_only_its_own_objects() -> anyhow::Result<()> 
     let (backend, server) = extend(&admin).await?;
     let thing = owned(&admin, THINGS, "thing", None).await?;
     let move_to = async |port: u16, reason| {
-        let (path, patch) = (
-            format!("{API_SERVICES}/v1.example.com"),
-            json!({"spec": {"service": {"port": port}}}),
-        );
+        let path = format!("{API_SERVICES}/v1.example.com");
+        let patch = json!({"spec": {"service": {"port": port}}});
         admin.patch(&path, MERGE, &patch).await?;
         has_reason(&admin, "v1.example.com", reason).await
     };

@@ -242,7 +242,8 @@ async fn the_condition_says_why_an_api_is_unavailable() -> anyhow::Result<()> {
 async fn new_keys_rotate_the_front_proxy_ca() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
-    let (_server, before) = (extend(&admin).await?, front_proxy_ca(&admin).await?);
+    let _server = extend(&admin).await?;
+    let before = front_proxy_ca(&admin).await?;
     let key = rcgen::KeyPair::generate()?.serialize_pem();
     cluster.server.registry().set_service_account_keys(&[key])?;
     // The extension still trusts only the old CA.

@@ -150,10 +150,8 @@ async fn an_apply_without_a_name_updates_but_does_not_create() -> anyhow::Result
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
     let maps = "/api/v1/namespaces/default/configmaps";
-    let (path, nameless) = (
-        format!("{maps}/a?fieldManager=m"),
-        json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "b"}}),
-    );
+    let path = format!("{maps}/a?fieldManager=m");
+    let nameless = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"a": "b"}});
     assert_eq!(admin.patch(&path, "apply-patch+yaml", &nameless).await?.code, 400);
     create(&admin, maps, json!({"metadata": {"name": "a"}})).await?;
     let applied = admin.patch(&path, "apply-patch+yaml", &nameless).await?.json();

@@ -99,10 +99,8 @@ async fn invalid_requests_are_refused() -> anyhow::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_subresource_writes_its_own_part_for_the_signers_that_a_role_names() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, jane) = (
-        cluster.admin()?,
-        cluster.client(Some(&cluster.identity("jane", &["dev"])?))?,
-    );
+    let admin = cluster.admin()?;
+    let jane = cluster.client(Some(&cluster.identity("jane", &["dev"])?))?;
     let group = ["certificates.k8s.io"];
     let resources = ["", "/approval", "/status"].map(|part| format!("certificatesigningrequests{part}"));
     let role = json!({"metadata": {"name": "ca"}, "rules": [

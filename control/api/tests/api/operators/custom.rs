@@ -83,7 +83,8 @@ async fn a_dry_run_answers_with_the_defaults_and_pruning_of_the_storage_version(
     wider["properties"] = json!({"size": {"type": "integer"}, "old": {"type": "string"}});
     let versions = json!([version("v1", false, wider), version("v2", true, sized())]);
     establish(&admin, definition("Widget", versions)).await?;
-    let (sent, expected) = (widget("a", json!({"old": "a"})), json!({"size": 1}));
+    let sent = widget("a", json!({"old": "a"}));
+    let expected = json!({"size": 1});
     let dry = create(&admin, &format!("{WIDGETS}?dryRun=All"), sent.clone()).await?;
     assert_eq!(
         (&dry["apiVersion"], &dry["spec"]),

@@ -67,7 +67,8 @@ impl ExtensionServer {
         let task = tokio::spawn(async move {
             let mut open = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let (handshake, answer) = (acceptor.accept(stream), answer.clone());
+                let handshake = acceptor.accept(stream);
+                let answer = answer.clone();
                 open.spawn(async move {
                     let Ok(tls) = handshake.await else { return };
                     let http = hyper::server::conn::http1::Builder::new();
@@ -92,7 +93,8 @@ async fn forward(
     authorizer: Client,
 ) -> anyhow::Result<Response<UnsyncBoxBody<Bytes, Infallible>>> {
     let (head, body) = request.into_parts();
-    let (uri, method) = (head.uri.to_string(), head.method.as_str());
+    let uri = head.uri.to_string();
+    let method = head.method.as_str();
     let values = |name| {
         Vec::from_iter(
             head.headers
@@ -122,7 +124,8 @@ async fn forward(
     let response = backend
         .open(method, &uri, &headers, body.collect().await?.to_bytes())
         .await?;
-    let (status, data) = (response.status(), response.into_body().into_data_stream());
+    let status = response.status();
+    let data = response.into_body().into_data_stream();
     let frames = data.filter_map(|data| std::future::ready(data.ok().map(|data| Ok(Frame::data(data)))));
     Ok(Response::builder()
         .status(status)
@@ -130,7 +133,8 @@ async fn forward(
 }
 
 async fn answer(mut request: Request<Incoming>) -> Answer {
-    let (uri, response) = (request.uri().to_string(), Response::builder());
+    let uri = request.uri().to_string();
+    let response = Response::builder();
     let full = |value: Value| Full::new(Bytes::from(value.to_string())).boxed_unsync();
     let empty = || Full::new(Bytes::new()).boxed_unsync();
     if uri.contains("hangs.example.com") {
@@ -156,10 +160,8 @@ async fn answer(mut request: Request<Incoming>) -> Answer {
             .header("location", "/elsewhere")
             .body(empty()),
         "echo" => {
-            let (user, upgrade) = (
-                request.headers()["x-remote-user"].clone(),
-                hyper::upgrade::on(&mut request),
-            );
+            let user = request.headers()["x-remote-user"].clone();
+            let upgrade = hyper::upgrade::on(&mut request);
             tokio::spawn(async move {
                 let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
                 let _ = tokio::io::copy(&mut from, &mut to).await;

@@ -48,10 +48,8 @@ async fn run(admin: &Client, row: &Resource, mut sample: Value) -> anyhow::Resul
     ensure!(is_discovered(&row.plural), "not in discovery");
 
     let scope = if row.namespaced { "/namespaces/default" } else { "" };
-    let (everywhere, collection) = (
-        format!("{base}/{}?{SELECTOR}", row.plural),
-        format!("{base}{scope}/{}", row.plural),
-    );
+    let everywhere = format!("{base}/{}?{SELECTOR}", row.plural);
+    let collection = format!("{base}{scope}/{}", row.plural);
     let name = sample["metadata"]["name"].as_str().unwrap().to_owned();
     let path = format!("{collection}/{name}");
     sample["metadata"] = json!({"name": name, "labels": {"suite": "lifecycle"}});

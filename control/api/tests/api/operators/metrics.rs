@@ -92,7 +92,8 @@ async fn usage_comes_from_each_pods_own_node_and_silent_nodes_are_left_out() -> 
     );
     assert_eq!(fetches.load(Ordering::Relaxed), 0);
 
-    let (nodes, pods) = (format!("{METRICS}/nodes"), format!("{METRICS}/pods"));
+    let nodes = format!("{METRICS}/nodes");
+    let pods = format!("{METRICS}/pods");
     let (nodes, pods) = tokio::try_join!(names(&admin, &nodes), names(&admin, &pods))?;
     assert_eq!((nodes, pods), (vec!["new".into()], vec!["a".into()]));
     assert_eq!(fetches.load(Ordering::Relaxed), 1);
@@ -141,7 +142,8 @@ async fn usage_comes_from_each_pods_own_node_and_silent_nodes_are_left_out() -> 
 #[tokio::test(flavor = "multi_thread")]
 async fn traffic_is_summed_over_nodes() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, start) = (cluster.admin()?, Instant::now());
+    let admin = cluster.admin()?;
+    let start = Instant::now();
     run_pod(&admin, "a", "n1", "10.0.0.1").await?;
     for name in ["web", "idle"] {
         let service = json!({"metadata": {"name": name}, "spec": {"ports": [{"port": 80}]}});
@@ -211,7 +213,8 @@ async fn traffic_is_unknown_while_a_ready_node_does_not_report() -> anyhow::Resu
     mock_node::start(&cluster, "serving", move |_| Some(routes.clone())).await?;
     mock_node::start(&cluster, "without-ingress", |_| None).await?;
     create(&admin, "/api/v1/nodes", json!({"metadata": {"name": "silent"}})).await?;
-    let (old, now) = ("2020-01-01T00:00:00Z", &*format!("{:.0}", jiff::Timestamp::now()));
+    let old = "2020-01-01T00:00:00Z";
+    let now = &*format!("{:.0}", jiff::Timestamp::now());
     for (node, ready, since, code) in [
         ("silent", "True", now, 200),
         ("without-ingress", "True", old, 200),
@@ -236,7 +239,8 @@ async fn traffic_is_unknown_while_a_ready_node_does_not_report() -> anyhow::Resu
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_external_metric_does_not_fail_the_others() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, group) = (cluster.admin()?, "external.metrics.k8s.io");
+    let admin = cluster.admin()?;
+    let group = "external.metrics.k8s.io";
     let server = ExtensionServer::start(&front_proxy_ca(&admin).await?).await?;
     register(&admin, &server, group).await?;
     let user = skiff_auth::User {

@@ -32,7 +32,8 @@ const MERGE: &str = "merge-patch+json";
 /// A server with its controllers, which run until the guard is dropped, and its administrator.
 pub(crate) async fn cluster() -> anyhow::Result<(Cluster, Client, DropGuard)> {
     let cluster = Cluster::start().await?;
-    let (admin, controllers) = (cluster.admin()?, in_process::start_controllers(&cluster));
+    let admin = cluster.admin()?;
+    let controllers = in_process::start_controllers(&cluster);
     Ok((cluster, admin, controllers))
 }
 

@@ -110,10 +110,12 @@ async fn review(admin: &Client, spec: Value) -> anyhow::Result<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_follow_the_issuers_keys_through_outages_and_rotation() -> anyhow::Result<()> {
-    let (issuer, dir) = (Issuer::start().await?, tempfile::tempdir()?);
+    let issuer = Issuer::start().await?;
+    let dir = tempfile::tempdir()?;
     let store = skiff_store::Store::open(skiff_store::Config::new(dir.path())).await?;
     let cluster = start(&store, flags(&issuer.url, issuer.ca_file.path())).await?;
-    let (admin, anonymous) = (cluster.admin()?, cluster.client(None)?);
+    let admin = cluster.admin()?;
+    let anonymous = cluster.client(None)?;
     let code = async |path: &str, token: &str| {
         let headers = [("authorization", &*format!("Bearer {token}"))];
         anonymous
@@ -121,7 +123,8 @@ async fn tokens_follow_the_issuers_keys_through_outages_and_rotation() -> anyhow
             .await
             .map(|answer| answer.code)
     };
-    let ((first, old), (second, new)) = (issuer.key("1")?, issuer.key("2")?);
+    let (first, old) = issuer.key("1")?;
+    let (second, new) = issuer.key("2")?;
 
     // The issuer has been down since the start.
     let refused = review(&admin, json!({"token": old})).await?;
@@ -157,9 +160,11 @@ async fn tokens_follow_the_issuers_keys_through_outages_and_rotation() -> anyhow
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_configuration_is_named() -> anyhow::Result<()> {
-    let (issuer, dir) = (Issuer::start().await?, tempfile::tempdir()?);
+    let issuer = Issuer::start().await?;
+    let dir = tempfile::tempdir()?;
     let store = skiff_store::Store::open(skiff_store::Config::new(dir.path())).await?;
-    let (empty, missing) = (tempfile::NamedTempFile::new()?, dir.path().join("missing"));
+    let empty = tempfile::NamedTempFile::new()?;
+    let missing = dir.path().join("missing");
     let url = &issuer.url;
     for (url, ca_file, part) in [
         (
@@ -187,12 +192,11 @@ async fn a_wrong_configuration_is_named() -> anyhow::Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_issuers_of_a_file_work_together_and_follow_its_changes() -> anyhow::Result<()> {
-    let (sso, ci, file) = (
-        Issuer::start().await?,
-        Issuer::start().await?,
-        tempfile::NamedTempFile::new()?,
-    );
-    let ((sso_key, sso_token), (ci_key, ci_token)) = (sso.key("1")?, ci.key("1")?);
+    let sso = Issuer::start().await?;
+    let ci = Issuer::start().await?;
+    let file = tempfile::NamedTempFile::new()?;
+    let (sso_key, sso_token) = sso.key("1")?;
+    let (ci_key, ci_token) = ci.key("1")?;
     // This token names the first issuer, and only the second publishes its key.
     let (crossed_key, crossed_token) = sso.key("2")?;
     *sso.published.lock() = vec![sso_key];
@@ -205,7 +209,8 @@ async fn the_issuers_of_a_file_work_together_and_follow_its_changes() -> anyhow:
     write(&[sso.entry("sso")?, ci.entry("ci")?])?;
     let cluster =
         Cluster::start_configured(|server| server.oidc = Some(Config::File(file.path().into()))).await?;
-    let (admin, anonymous) = (cluster.admin()?, cluster.client(None)?);
+    let admin = cluster.admin()?;
+    let anonymous = cluster.client(None)?;
     let name = async |token: &str| {
         anyhow::Ok(review(&admin, json!({"token": token})).await?["user"]["username"].clone())
     };
@@ -229,8 +234,10 @@ async fn the_issuers_of_a_file_work_together_and_follow_its_changes() -> anyhow:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flood_that_waits_is_refused_and_locks_out_no_known_key() -> anyhow::Result<()> {
-    let (issuer, dir) = (Issuer::start().await?, tempfile::tempdir()?);
-    let ((key, known), (_, unknown)) = (issuer.key("1")?, issuer.key("2")?);
+    let issuer = Issuer::start().await?;
+    let dir = tempfile::tempdir()?;
+    let (key, known) = issuer.key("1")?;
+    let (_, unknown) = issuer.key("2")?;
     *issuer.published.lock() = vec![key];
     let store = skiff_store::Store::open(skiff_store::Config::new(dir.path())).await?;
     let cluster = start(&store, flags(&issuer.url, issuer.ca_file.path())).await?;

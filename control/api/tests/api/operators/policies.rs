@@ -227,7 +227,8 @@ async fn an_expensive_expression_fails_by_the_failure_policy() -> anyhow::Result
 async fn failures_and_annotations_reach_the_audit_log() -> anyhow::Result<()> {
     let files = tempfile::tempdir()?;
     let store = skiff_store::Store::open(skiff_store::Config::new(files.path().join("store"))).await?;
-    let (policy, path) = (files.path().join("policy"), files.path().join("log"));
+    let policy = files.path().join("policy");
+    let path = files.path().join("log");
     std::fs::write(
         &policy,
         r#"{"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [{"level": "Metadata"}]}"#,

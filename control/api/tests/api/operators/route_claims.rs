@@ -55,7 +55,8 @@ async fn a_route_yields_only_the_names_that_an_ingress_of_another_namespace_had_
     assert_eq!(record(&late.json()), expected);
     assert!(late.warnings().contains("shop.test"), "{}", late.warnings());
 
-    let (late, first) = (format!("{ROUTES}/late"), format!("{ROUTES}/first"));
+    let late = format!("{ROUTES}/late");
+    let first = format!("{ROUTES}/first");
     let erase = json!({"metadata": {"annotations": {ANNOTATION: null}}});
     assert_eq!(record(&admin.patch(&late, MERGE, &erase).await?.json()), expected);
     let edit = json!({"spec": {"hostnames": ["first.test", "shop.test"]}});

@@ -15,7 +15,8 @@ const REQUESTS: &str = "/apis/certificates.k8s.io/v1/namespaces/default/podcerti
 
 /// A user who may write both kinds, but attest and sign only for the signers of `allowed.example.com`.
 async fn signer(cluster: &Cluster) -> anyhow::Result<Client> {
-    let (admin, rbac) = (cluster.admin()?, "/apis/rbac.authorization.k8s.io/v1");
+    let admin = cluster.admin()?;
+    let rbac = "/apis/rbac.authorization.k8s.io/v1";
     let groups = ["certificates.k8s.io"];
     let role = json!({"metadata": {"name": "signer"}, "rules": [
         {"apiGroups": groups, "verbs": ["*"], "resources": ["clustertrustbundles", "podcertificaterequests/status"]},
@@ -41,7 +42,8 @@ fn certificate(key: &KeyPair, is_ca: IsCa) -> anyhow::Result<String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bundle_needs_distinct_authorities_and_the_right_to_attest() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let (client, key) = (signer(&cluster).await?, KeyPair::generate()?);
+    let client = signer(&cluster).await?;
+    let key = KeyPair::generate()?;
     let ca = certificate(&key, IsCa::Ca(BasicConstraints::Unconstrained))?;
     for (domain, bundle, code) in [
         ("other.example.com", ca.clone(), 403),
@@ -60,7 +62,8 @@ async fn a_bundle_needs_distinct_authorities_and_the_right_to_attest() -> anyhow
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_certificate_is_issued_once_and_for_the_requested_key() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
-    let (client, key) = (signer(&cluster).await?, KeyPair::generate()?);
+    let client = signer(&cluster).await?;
+    let key = KeyPair::generate()?;
     let stub = STANDARD.encode(CertificateParams::default().serialize_request(&key)?.der());
     for name in ["allowed", "other"] {
         let request = json!({"metadata": {"name": name}, "spec": {"signerName": format!("{name}.example.com/s"),

@@ -56,7 +56,8 @@ impl TlsServer {
             let mut open = tokio::task::JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 count.fetch_add(1, Ordering::Relaxed);
-                let (tls, service) = (acceptor.accept(stream), service_fn(serve.clone()));
+                let tls = acceptor.accept(stream);
+                let service = service_fn(serve.clone());
                 open.spawn(async move {
                     let Ok(tls) = tls.await else { return };
                     let _ = hyper::server::conn::http1::Builder::new()

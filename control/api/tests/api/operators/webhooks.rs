@@ -193,10 +193,8 @@ async fn pod_security_sees_mutations_and_webhooks_see_subresources() -> anyhow::
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_webhook_is_named_or_ignored_and_can_always_be_deleted() -> anyhow::Result<()> {
     let (cluster, admin, _controllers) = cluster().await?;
-    let (server, stranger) = (
-        WebhookServer::start(admission).await?,
-        WebhookServer::start(admission).await?,
-    );
+    let server = WebhookServer::start(admission).await?;
+    let stranger = WebhookServer::start(admission).await?;
     let mut untrusted = server.client_config("judge");
     untrusted["caBundle"] = stranger.client_config("")["caBundle"].clone();
     let absent = json!({"service": {"namespace": "default", "name": "absent"}});
@@ -209,11 +207,9 @@ async fn a_dead_webhook_is_named_or_ignored_and_can_always_be_deleted() -> anyho
     .enumerate()
     {
         let mut dead = webhook(&server, "dead", &["*/*"]);
-        (
-            dead["clientConfig"],
-            dead["objectSelector"],
-            dead["timeoutSeconds"],
-        ) = (config, json!({}), json!(if index == 0 { 1 } else { 10 }));
+        dead["clientConfig"] = config;
+        dead["objectSelector"] = json!({});
+        dead["timeoutSeconds"] = json!(if index == 0 { 1 } else { 10 });
         let path = configure(&admin, "validating", std::slice::from_ref(&dead)).await?;
         let name = format!("map{index}");
         let failed = admin.post(MAPS, &hooked(&name)).await?;
@@ -273,10 +269,8 @@ async fn a_conversion_webhook_serves_reads_writes_watches_and_equivalent_matches
         "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": server.client_config("convert")}});
     establish(&admin, crd).await?;
     let mut resize = webhook(&server, "resize", &["widgets"]);
-    (
-        resize["rules"][0]["apiVersions"],
-        resize["rules"][0]["operations"],
-    ) = (json!(["v1"]), json!(["CREATE"]));
+    resize["rules"][0]["apiVersions"] = json!(["v1"]);
+    resize["rules"][0]["operations"] = json!(["CREATE"]);
     configure(&admin, "mutating", &[resize]).await?;
     let [v1, v2] =
         ["v1", "v2"].map(|version| format!("/apis/example.com/{version}/namespaces/default/widgets"));

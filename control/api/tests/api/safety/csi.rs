@@ -16,7 +16,8 @@ fn node(cluster: &Cluster, name: &str) -> anyhow::Result<Client> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_writes_its_own_csi_node_and_reads_its_own_attachments() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
-    let (own, other) = (node(&cluster, "n1")?, node(&cluster, "n2")?);
+    let own = node(&cluster, "n1")?;
+    let other = node(&cluster, "n2")?;
     let all = format!("{STORAGE}/csinodes");
     let drivers = json!({"metadata": {"name": "n1"}, "spec": {"drivers": [{"name": "disk", "nodeID": "1"}]}});
     assert_eq!(other.post(&all, &drivers).await?.code, 403);
@@ -65,7 +66,8 @@ async fn a_bound_volume_gives_its_node_secrets_tokens_and_the_resize_status() ->
         create(&admin, &format!("{STORAGE}/csidrivers"), driver).await?;
     }
     // Each node has a pod whose claim names the volume, which is bound to that of n1.
-    let (claims, mut pods) = (format!("{DEFAULT}/persistentvolumeclaims"), Vec::new());
+    let claims = format!("{DEFAULT}/persistentvolumeclaims");
+    let mut pods = Vec::new();
     for name in ["n1", "n2"] {
         let claim = json!({"metadata": {"name": name},
             "spec": {"volumeName": "v", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
@@ -82,7 +84,8 @@ async fn a_bound_volume_gives_its_node_secrets_tokens_and_the_resize_status() ->
         "csi": {"driver": "disk", "volumeHandle": "1", "nodeStageSecretRef": secret("stage"), "nodePublishSecretRef": secret("publish"),
             "nodeExpandSecretRef": secret("expand"), "controllerPublishSecretRef": secret("admin"), "controllerExpandSecretRef": secret("admin")}}});
     create(&admin, "/api/v1/persistentvolumes", volume).await?;
-    let (own, other) = (node(&cluster, "n1")?, node(&cluster, "n2")?);
+    let own = node(&cluster, "n1")?;
+    let other = node(&cluster, "n2")?;
 
     // No Secret exists, so 404 means allowed.
     for (namespace, name, code) in [
@@ -103,7 +106,8 @@ async fn a_bound_volume_gives_its_node_secrets_tokens_and_the_resize_status() ->
     }
 
     let ask = async |node: &Client, pod: &Value, audience: &str| {
-        let (name, uid) = (&pod["metadata"]["name"], &pod["metadata"]["uid"]);
+        let name = &pod["metadata"]["name"];
+        let uid = &pod["metadata"]["uid"];
         let request = json!({"spec": {"audiences": [audience], "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid}}});
         anyhow::Ok(
             node.post(&format!("{DEFAULT}/serviceaccounts/default/token"), &request)

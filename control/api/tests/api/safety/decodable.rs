@@ -212,9 +212,12 @@ fn every_stored_kind_has_a_sample_and_a_decoder() {
 async fn whatever_any_release_may_have_stored_decodes() -> Result<()> {
     let (cluster, admin) = cluster().await?;
     let generator = Generator::new(&admin).await?;
-    let (mut served, mut checked, mut failures) = (0, BTreeSet::new(), Vec::new());
+    let mut served = 0;
+    let mut checked = BTreeSet::new();
+    let mut failures = Vec::new();
     for (row, sample) in samples() {
-        let (ty, decode) = (row.schema.ty(), decoder(&sample).expect("a decoder"));
+        let ty = row.schema.ty();
+        let decode = decoder(&sample).expect("a decoder");
         for (field, value) in generator.changes(&sample) {
             // All kinds have the same metadata.
             if field == "metadata" && !checked.insert(value.to_string()) {
@@ -250,7 +253,8 @@ async fn whatever_any_release_may_have_stored_decodes() -> Result<()> {
 async fn whatever_a_write_stores_decodes() -> Result<()> {
     let (cluster, admin) = cluster().await?;
     let generator = Generator::new(&admin).await?;
-    let (mut rng, mut accepted) = (StdRng::seed_from_u64(SEED), 0);
+    let mut rng = StdRng::seed_from_u64(SEED);
+    let mut accepted = 0;
     for (row, sample) in samples() {
         let root = if row.group.is_empty() { "api" } else { "apis" };
         let scope = if row.namespaced { "/namespaces/default" } else { "" };

@@ -53,7 +53,8 @@ async fn a_flood_gets_429_while_its_neighbours_nodes_and_the_administrator_are_s
         .await?;
         tenants.push(tenant);
     }
-    let (flood, neighbour) = (&tenants[0], &tenants[1]);
+    let flood = &tenants[0];
+    let neighbour = &tenants[1];
 
     // A watch gives its seat back; a request that withholds its body does not.
     let _watch = flood

@@ -120,7 +120,8 @@ async fn every_kind_is_stored_as_it_was() -> anyhow::Result<()> {
     let mut seen = 0;
     while seen < golden.len() - 1 {
         for event in watch.next().await? {
-            let (key, value) = (str::from_utf8(&event.entry.key)?, &event.entry.value);
+            let key = str::from_utf8(&event.entry.key)?;
+            let value = &event.entry.value;
             assert!(event.deleted, "{key}");
             if key.starts_with("/registry/") && key != SECRET {
                 let mut expected = without_revision(&golden[key]);

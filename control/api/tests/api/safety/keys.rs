@@ -147,13 +147,15 @@ async fn a_tenants_write_of_a_controllers_key_is_accepted_and_has_no_effect() ->
         let (Writer::Controller(plural, _) | Writer::Server(plural)) = writer else {
             continue;
         };
-        let (collection, name) = (format!("{DEFAULT}/{plural}"), format!("object-{number}"));
+        let collection = format!("{DEFAULT}/{plural}");
+        let name = format!("object-{number}");
         let mut exported = sample(plural, &name);
         exported["metadata"]["annotations"] = json!({key: "forged"});
         let created = create(&tenant, &collection, exported).await?;
         assert!(created["metadata"]["annotations"][key].is_null(), "{key}");
 
-        let (path, mut expected) = (format!("{collection}/{name}"), Value::Null);
+        let path = format!("{collection}/{name}");
+        let mut expected = Value::Null;
         let mut owners = Vec::new();
         if let Writer::Controller(_, account) = writer {
             let user = format!("system:serviceaccount:kube-system:{account}");
@@ -239,7 +241,8 @@ async fn a_hook_for_an_existing_pod_needs_the_permission_to_exec() -> Result<()>
     let labeller = cluster.client(Some(&cluster.identity("labeller", &[])?))?;
     let tenant = tenant(&cluster, &admin).await?;
     create(&tenant, &format!("{DEFAULT}/pods"), sample("pods", "db")).await?;
-    let (path, rng) = (format!("{DEFAULT}/pods/db"), &mut StdRng::seed_from_u64(1));
+    let path = format!("{DEFAULT}/pods/db");
+    let rng = &mut StdRng::seed_from_u64(1);
     let hooks = KEYS.iter().filter(|(writer, _)| *writer == Writer::PodExec);
     for key in hooks.flat_map(|(_, keys)| *keys) {
         for (client, key, code) in [

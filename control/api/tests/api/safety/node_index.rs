@@ -64,7 +64,8 @@ async fn a_node_s_pods_are_listed_paged_and_watched_as_without_an_index() -> any
         let mut seen = Vec::new();
         while seen.last().is_none_or(|last| last != "DELETED zwei") {
             let frame = frames.next().await?.unwrap();
-            let (kind, name) = (&frame["type"], &frame["object"]["metadata"]["name"]);
+            let kind = &frame["type"];
+            let name = &frame["object"]["metadata"]["name"];
             seen.push(format!("{} {}", kind.as_str().unwrap(), name.as_str().unwrap()));
         }
         seen.retain(|event| event != "MODIFIED zwei");

@@ -96,7 +96,8 @@ async fn a_node_gets_tokens_only_for_audiences_that_the_pod_names() -> anyhow::R
     vault["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [{"serviceAccountToken": {"path": "t", "audience": "vault"}}]}}]);
     let vault = create(&admin, &pods, vault).await?;
     let ask = async |pod: &Value, audiences: &[&str]| {
-        let (name, uid) = (&pod["metadata"]["name"], &pod["metadata"]["uid"]);
+        let name = &pod["metadata"]["name"];
+        let uid = &pod["metadata"]["uid"];
         let request = json!({"spec": {"audiences": audiences, "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": name, "uid": uid}}});
         anyhow::Ok(
             node.post(&format!("{DEFAULT}/serviceaccounts/default/token"), &request)
@@ -220,7 +221,8 @@ async fn a_node_asks_for_certificates_only_as_its_pods_do() -> anyhow::Result<()
     let stub = rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate()?)?;
     let mut requests = Vec::new();
     for name in ["n1", "n2"] {
-        let (mut pod, signer) = (pod(name, name), format!("example.com/{name}"));
+        let mut pod = pod(name, name);
+        let signer = format!("example.com/{name}");
         let source =
             json!({"podCertificate": {"signerName": signer, "keyType": "ECDSAP256", "keyPath": "k"}});
         pod["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
@@ -231,7 +233,8 @@ async fn a_node_asks_for_certificates_only_as_its_pods_do() -> anyhow::Result<()
             "serviceAccountName": name, "serviceAccountUID": uid(&format!("{DEFAULT}/serviceaccounts"), named(name)).await?,
             "podName": name, "podUID": uid(&format!("{DEFAULT}/pods"), pod).await?}}));
     }
-    let (own, foreign) = (&requests[0], &requests[1]);
+    let own = &requests[0];
+    let foreign = &requests[1];
     for fields in [
         "signerName",
         "nodeUID",

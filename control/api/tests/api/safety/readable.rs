@@ -100,7 +100,8 @@ fn sample(kind: &str, name: &str) -> (Value, &'static str, TypedParser) {
 
 /// Adds something at the edge of what can be read. The first case of a path adds a harmless label.
 fn spoil(object: &mut Value, case: u64, rng: &mut StdRng) {
-    let (depth, lists) = (rng.random_range(116..=126), rng.random_bool(0.5));
+    let depth = rng.random_range(116..=126);
+    let lists = rng.random_bool(0.5);
     let nested = |lists: bool| {
         (0..depth).fold(json!({}), |below, _| {
             if lists {
@@ -362,7 +363,8 @@ async fn the_largest_object_that_fits_can_be_deleted() -> anyhow::Result<()> {
     )
     .await?;
     let service = format!("{services}/s");
-    let (mut fits, mut too_large) = (0, LIMIT);
+    let mut fits = 0;
+    let mut too_large = LIMIT;
     while too_large - fits > 1 {
         let size = fits.midpoint(too_large);
         let patch = json!({"metadata": {"annotations": {"a": "x".repeat(size)}}});

@@ -411,7 +411,8 @@ async fn no_writes_of_the_saved_replicas_get_a_workload_past_a_policy() -> Resul
         2
     );
 
-    let (registry, ctx) = (cluster.server.registry(), RequestContext::default());
+    let registry = cluster.server.registry();
+    let ctx = RequestContext::default();
     let rng = &mut StdRng::seed_from_u64(1);
     for step in 0..150 {
         let saved = *["1", "2", "5", "+5", "0", "-1", "many"].choose(rng).unwrap();

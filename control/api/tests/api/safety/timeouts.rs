@@ -131,7 +131,8 @@ async fn authenticated_requests_outlast_anonymous_ones_and_then_their_connection
 {
     // Long enough for a loaded machine to send the first request of each connection.
     let cluster = impatient(Duration::from_secs(3)).await?;
-    let (admin, anonymous) = (cluster.admin()?, cluster.client(None)?);
+    let admin = cluster.admin()?;
+    let anonymous = cluster.client(None)?;
     let maps = format!("{DEFAULT}/configmaps");
     let mut watch1 = Frames::open(&admin, &format!("{maps}?watch=true")).await?;
     let (mut sender, connection) = connect_http2(&admin, 1 << 16).await?;

@@ -140,10 +140,8 @@ async fn lists_and_watches_go_on_and_get_names_the_remedy() -> anyhow::Result<()
 async fn an_object_that_is_too_deep_only_for_lists_is_served_by_name() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
     let revisions = "/apis/apps/v1/namespaces/default/controllerrevisions";
-    let (path, key) = (
-        format!("{revisions}/deep"),
-        "/registry/apps/controllerrevisions/default/deep",
-    );
+    let path = format!("{revisions}/deep");
+    let key = "/registry/apps/controllerrevisions/default/deep";
     for (depth, code) in [(124, 200), (127, 200), (128, 500)] {
         let object = json!({"metadata": {"name": "deep"}, "revision": 1, "data": {"k": "HERE"}});
         create(&admin, revisions, object).await?;

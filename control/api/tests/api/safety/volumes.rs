@@ -184,7 +184,8 @@ async fn a_drain_waits_while_the_volume_is_copied() -> anyhow::Result<()> {
     let node = json!({"metadata": {"name": "n1"}, "spec": {"unschedulable": true}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     create(&admin, "/api/v1/nodes", node).await?;
     let claim = create(&admin, &format!("{DEFAULT}/persistentvolumeclaims"), claim()).await?;
-    let (mut volume, mut placement) = (volume(), json!({"settings": {"followsPod": true}}));
+    let mut volume = volume();
+    let mut placement = json!({"settings": {"followsPod": true}});
     volume["spec"]["claimRef"] =
         json!({"namespace": "default", "name": "c", "uid": claim["metadata"]["uid"]});
     volume["metadata"]["annotations"][PLACEMENT] = placement.to_string().into();

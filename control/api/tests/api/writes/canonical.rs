@@ -46,11 +46,14 @@ async fn store_changed(
 ) -> anyhow::Result<()> {
     let mut object: Value = serde_json::from_slice(&cluster.store.get(key.as_bytes()).unwrap().value)?;
     change(object.pointer_mut(spec).unwrap());
-    let (api_version, kind) = (&object["apiVersion"], &object["kind"]);
+    let api_version = &object["apiVersion"];
+    let kind = &object["kind"];
     let mut metadata = object["metadata"].clone();
     metadata.as_object_mut().unwrap().remove("resourceVersion");
     let head = format!(r#"{{"apiVersion":{api_version},"kind":{kind},"metadata":{{"resourceVersion":""#);
-    let (members, spec, status) = (&metadata.to_string()[1..], &object["spec"], &object["status"]);
+    let members = &metadata.to_string()[1..];
+    let spec = &object["spec"];
+    let status = &object["status"];
     put_raw(
         &cluster.store,
         key,

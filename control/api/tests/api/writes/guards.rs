@@ -12,7 +12,8 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 #[tokio::test]
 async fn a_delete_with_a_bad_option_or_precondition_deletes_nothing() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, path) = (cluster.admin()?, format!("{CONFIG_MAPS}/a"));
+    let admin = cluster.admin()?;
+    let path = format!("{CONFIG_MAPS}/a");
     admin
         .post(CONFIG_MAPS, &json!({"metadata": {"name": "a"}}))
         .await?;
@@ -40,7 +41,8 @@ async fn a_delete_with_a_bad_option_or_precondition_deletes_nothing() -> Result<
 async fn an_empty_namespace_in_the_path_lists_all_and_deletes_nothing() -> Result<()> {
     const PATH: &str = "/api/v1/namespaces//configmaps";
     let cluster = Cluster::start().await?;
-    let (admin, object) = (cluster.admin()?, json!({"metadata": {"name": "configmaps"}}));
+    let admin = cluster.admin()?;
+    let object = json!({"metadata": {"name": "configmaps"}});
     admin.post("/api/v1/namespaces", &object).await?;
     admin.post(CONFIG_MAPS, &object).await?;
     assert_eq!(admin.delete(PATH, &json!({})).await?.code, 405);
@@ -105,10 +107,8 @@ async fn a_binding_is_checked_against_the_role_as_just_written() -> Result<()> {
     const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/roles";
     const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings";
     let cluster = Cluster::start().await?;
-    let (admin, tenant) = (
-        cluster.admin()?,
-        cluster.client(Some(&cluster.identity("tenant", &[])?))?,
-    );
+    let admin = cluster.admin()?;
+    let tenant = cluster.client(Some(&cluster.identity("tenant", &[])?))?;
     let role = |name: &str, resource: &str| json!({"metadata": {"name": name}, "rules": [{"apiGroups": ["*"], "resources": [resource], "verbs": ["*"]}]});
     let binding = |name: &str| json!({"metadata": {"name": name}, "roleRef": {"kind": "Role", "name": name}, "subjects": [{"kind": "User", "name": "tenant"}]});
     admin.post(ROLES, &role("own", "rolebindings")).await?;
@@ -127,17 +127,16 @@ async fn a_binding_is_checked_against_the_role_as_just_written() -> Result<()> {
 #[tokio::test]
 async fn a_later_limit_range_does_not_hold_a_deleted_claim() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (admin, claims) = (
-        cluster.admin()?,
-        "/api/v1/namespaces/default/persistentvolumeclaims",
-    );
+    let admin = cluster.admin()?;
+    let claims = "/api/v1/namespaces/default/persistentvolumeclaims";
     let claim = json!({"metadata": {"name": "a"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}}});
     admin.post(claims, &claim).await?;
     let range = json!({"metadata": {"name": "a"}, "spec": {"limits": [{"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}}]}});
     admin
         .post("/api/v1/namespaces/default/limitranges", &range)
         .await?;
-    let (path, release) = (format!("{claims}/a"), json!({"metadata": {"finalizers": null}}));
+    let path = format!("{claims}/a");
+    let release = json!({"metadata": {"finalizers": null}});
     assert_eq!(admin.patch(&path, "merge-patch+json", &release).await?.code, 403);
     admin.delete(&path, &json!({})).await?;
     assert_eq!(admin.patch(&path, "merge-patch+json", &release).await?.code, 200);

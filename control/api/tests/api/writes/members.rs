@@ -116,13 +116,13 @@ async fn a_member_that_is_behind_decides_nothing_by_what_it_shows() -> anyhow::R
     let dir = tempfile::tempdir()?;
     let network = Network::default();
     let stores = network.three(dir.path()).await?;
-    let (leader, slow) = (
-        Cluster::start_over(&stores[0]).await?,
-        Cluster::start_over(&stores[1]).await?,
-    );
-    let (other, client) = (leader.admin()?, slow.admin()?);
+    let leader = Cluster::start_over(&stores[0]).await?;
+    let slow = Cluster::start_over(&stores[1]).await?;
+    let other = leader.admin()?;
+    let client = slow.admin()?;
     let maps = format!("{DEFAULT}/configmaps");
-    let (one, short) = (format!("{maps}/m"), format!("{maps}/short"));
+    let one = format!("{maps}/m");
+    let short = format!("{maps}/short");
     let named = |name: &str, value: &str| json!({"metadata": {"name": name}, "data": {"k": value}});
     let of = async |client: &Client| anyhow::Ok(client.get(&one).await?.json()["data"]["k"].clone());
     assert_eq!(other.post(&maps, &named("m", "one")).await?.code, 201);

@@ -33,7 +33,8 @@ async fn only_a_stored_object_is_charged_and_to_all_quotas_or_none() -> anyhow::
     let cluster = Cluster::start().await?;
     let admin = cluster.admin()?;
     service_account(&admin).await?;
-    let (pods, dry) = (format!("{DEFAULT}/pods"), format!("{DEFAULT}/pods?dryRun=All"));
+    let pods = format!("{DEFAULT}/pods");
+    let dry = format!("{DEFAULT}/pods?dryRun=All");
     assert_eq!(admin.post(&pods, &pod("older")).await?.code, 201);
     limit(&admin, "a", json!({"hard": {"pods": "9"}})).await?;
     limit(&admin, "b", json!({"hard": {"pods": "2"}})).await?;
@@ -86,7 +87,8 @@ async fn updates_are_charged_their_increase() -> anyhow::Result<()> {
         ("services/a", json!({"type": "NodePort"}), 200),
         ("services/b", json!({"type": "NodePort"}), 403),
     ] {
-        let (url, patch) = (format!("{DEFAULT}/{path}"), json!({"spec": spec}));
+        let url = format!("{DEFAULT}/{path}");
+        let patch = json!({"spec": spec});
         let answer = admin.patch(&url, "strategic-merge-patch+json", &patch).await?;
         assert_eq!(answer.code, code, "{path}: {:?}", answer.body);
     }
@@ -129,7 +131,8 @@ async fn a_server_that_is_behind_obeys_the_current_quota() -> anyhow::Result<()>
         Cluster::start_over(&stores[0]).await?,
         Cluster::start_over(&stores[1]).await?,
     ];
-    let (leader, slow) = (servers[0].admin()?, servers[1].admin()?);
+    let leader = servers[0].admin()?;
+    let slow = servers[1].admin()?;
     let quota = format!("{DEFAULT}/resourcequotas/q");
     let set = |count: Value| json!({"spec": {"hard": {"configmaps": count}}});
     assert_eq!(create_map(&slow, "first").await?.code, 201);

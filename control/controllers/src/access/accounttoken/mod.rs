@@ -53,7 +53,8 @@ impl Controller {
     pub fn new(client: Client, ca: watch::Receiver<String>) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let secrets: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
-        let (q, k) = (queue.clone(), secrets.clone());
+        let q = queue.clone();
+        let k = secrets.clone();
         client.caches.service_accounts.listen(move |old, new| {
             // A token Secret may be older than its account.
             if let (None, Some(account)) = (old, new) {
@@ -86,7 +87,8 @@ impl Controller {
                     };
                     let head = serde_json::from_slice::<Head>(&json).ok();
                     if let Some(head) = head.filter(|head| head.r#type.as_deref() == Some(TYPE)) {
-                        let (namespace, name) = (head.metadata.namespace, head.metadata.name);
+                        let namespace = head.metadata.namespace;
+                        let name = head.metadata.name;
                         let key = Key::new(namespace.unwrap_or_default(), name.unwrap_or_default());
                         self.secrets.lock().insert(key.clone());
                         self.queue.add(key);
@@ -99,7 +101,8 @@ impl Controller {
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {
-        let (namespace, name) = (key.namespace.as_str(), key.name.as_str());
+        let namespace = key.namespace.as_str();
+        let name = key.name.as_str();
         let secret = match self.client.api.get(SECRETS, namespace, name).await {
             Err(error) if error.code == 404 => {
                 self.secrets.lock().remove(&key);

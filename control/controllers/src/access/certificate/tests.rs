@@ -83,8 +83,10 @@ async fn approved_requests_are_issued_or_failed_and_all_are_deleted_in_time() {
 #[test]
 fn each_signer_accepts_only_its_own_subjects_names_and_usages() {
     use Signer::{Client, NodeClient, NodeServing};
-    let (client, server) = ("digital signature,client auth", "digital signature,server auth");
-    let (node, nodes) = ("system:node:a", "system:nodes");
+    let client = "digital signature,client auth";
+    let server = "digital signature,server auth";
+    let node = "system:node:a";
+    let nodes = "system:nodes";
     for (signer, names, groups, hosts, usages, refusal) in [
         (Client, "jane", "dev,ops", "", "client auth", ""),
         (

@@ -98,7 +98,8 @@ impl Controller {
 
     /// Returns a function that queues a namespace if it has a quota.
     fn trigger(&self) -> impl Fn(&str) + Send + Sync + 'static {
-        let (queue, caches) = (self.queue.clone(), Arc::downgrade(&self.client.caches));
+        let queue = self.queue.clone();
+        let caches = Arc::downgrade(&self.client.caches);
         move |namespace| {
             let Some(caches) = caches.upgrade() else { return };
             if !caches.resource_quotas.in_namespace(namespace).is_empty() {

@@ -89,7 +89,8 @@ fn group_of(key: &Key) -> &str {
 
 /// The status of a definition, given the accepted names of the others in its group.
 fn plan<'a>(crd: &Definition, others: impl Iterator<Item = &'a Names>, now: &Time) -> Status {
-    let (mut resources, mut kinds) = (HashSet::new(), HashSet::new());
+    let mut resources = HashSet::new();
+    let mut kinds = HashSet::new();
     for names in others {
         resources.extend(
             [&names.plural, &names.singular]
@@ -99,7 +100,8 @@ fn plan<'a>(crd: &Definition, others: impl Iterator<Item = &'a Names>, now: &Tim
         kinds.extend([&names.kind, &names.list_kind]);
     }
     let mut status = crd.status.clone();
-    let (wanted, accepted) = (&crd.spec.names, &mut status.accepted_names);
+    let wanted = &crd.spec.names;
+    let accepted = &mut status.accepted_names;
     let in_use = |name: &String| format!("{name:?} is already in use");
     let mut conflict = None;
     let mut accept = |name: &String, slot: &mut String, used: &HashSet<&String>, reason| {

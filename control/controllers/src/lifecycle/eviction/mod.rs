@@ -108,10 +108,8 @@ impl Controller {
         self.client
             .event(pod, Severity::Normal, "TaintManagerEviction", text);
         let mut new = pod.clone();
-        let (reason, message) = (
-            "DeletionByTaintManager",
-            "Taint manager: deleting due to NoExecute taint",
-        );
+        let reason = "DeletionByTaintManager";
+        let message = "Taint manager: deleting due to NoExecute taint";
         pods::set_disruption_target(&mut new, reason, message, self.client.time());
         self.client.patch_if_exists(pod, &new, "status").await?;
         self.client.delete(pod, DeleteOptions::default()).await

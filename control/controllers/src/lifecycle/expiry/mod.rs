@@ -103,7 +103,8 @@ impl Controller {
             resource_version: event.resource_version.clone(),
             ..DeleteOptions::default()
         };
-        let (api, Key { namespace, name }) = (&self.client.api, &event.key);
+        let api = &self.client.api;
+        let Key { namespace, name } = &event.key;
         if let Err(error) = api
             .delete(resource_of::<Event>(), namespace, name, &options)
             .await

@@ -424,7 +424,8 @@ fn may_matter(json: &str) -> bool {
 impl State {
     /// The owners in foreground deletion that wait for `entry`, directly or through other such owners.
     fn waiting_for(&self, entry: &Entry) -> HashSet<&Uid> {
-        let (mut waiting, mut next) = (HashSet::new(), vec![entry]);
+        let mut waiting = HashSet::new();
+        let mut next = vec![entry];
         while let Some(entry) = next.pop() {
             let blocked = entry.owners.iter().filter(|owner| owner.blocks);
             for owner in blocked.filter_map(|owner| self.entries.get(&owner.uid)) {

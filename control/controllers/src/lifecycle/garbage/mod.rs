@@ -124,7 +124,9 @@ impl Controller {
             propagation: Some(propagation),
             grace_seconds: None,
         };
-        let (r, namespace, name) = (entry.kind.name(), &entry.namespace, &entry.name);
+        let r = entry.kind.name();
+        let namespace = &entry.namespace;
+        let name = &entry.name;
         match self.client.api.delete(r, namespace, name, &options).await {
             Err(error) if error.code != 404 => Err(api_error("delete", r, namespace, name)(error)),
             _ => Ok(None),
@@ -152,7 +154,8 @@ impl Controller {
     /// Patches the metadata of the live object.
     async fn edit(&self, entry: &Entry, change: impl FnOnce(&Value) -> Value) -> Outcome {
         let r = entry.kind.name();
-        let (namespace, name) = (entry.namespace.as_str(), entry.name.as_str());
+        let namespace = entry.namespace.as_str();
+        let name = entry.name.as_str();
         let live = match self.client.api.get(r, namespace, name).await {
             Ok(live) if live["metadata"]["uid"] == entry.uid.as_str() => live,
             Ok(_) => return Ok(None),

@@ -130,7 +130,9 @@ async fn an_owner_that_is_no_longer_blocked_goes_at_once() {
             .put(json!({"metadata": {"namespace": "default", "name": name}}));
         json!({"apiVersion": "v1", "kind": "ConfigMap", "name": name, "uid": made.uid(), "blockOwnerDeletion": true})
     };
-    let (first, second, other) = (owner("first"), owner("second"), owner("other"));
+    let first = owner("first");
+    let second = owner("second");
+    let other = owner("other");
     cluster
         .api
         .put::<ConfigMap>(owned("shared", json!([first, other])));

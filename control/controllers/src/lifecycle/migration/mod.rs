@@ -77,7 +77,8 @@ impl Controller {
 
     /// Returns false if `kind` is not in the current storage version.
     async fn migrate(&self, kind: &ResourceKind) -> Result<bool, Error> {
-        let (api, definitions) = (&self.client.api, resource_of::<Definition>());
+        let api = &self.client.api;
+        let definitions = resource_of::<Definition>();
         let name = format!("{}.{}", kind.plural, kind.group);
         let definition = api.get(definitions, "", &name).await;
         let definition = definition.map_err(api_error("get", definitions, "", &name))?;
@@ -104,8 +105,10 @@ impl Controller {
 
     /// An empty patch stores a custom object in the storage version.
     async fn rewrite(&self, kind: &ResourceKind, object: &Value) -> Result<(), Error> {
-        let (namespace, name) = (text(object, "metadata.namespace"), text(object, "metadata.name"));
-        let (api, empty) = (&self.client.api, json!({}));
+        let namespace = text(object, "metadata.namespace");
+        let name = text(object, "metadata.name");
+        let api = &self.client.api;
+        let empty = json!({});
         match api
             .patch(kind.name(), namespace, name, "", PatchKind::Merge, &empty)
             .await

@@ -41,7 +41,8 @@ impl Controller {
                 q.add(namespace.key());
             }
         });
-        let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
+        let q = queue.clone();
+        let caches = Arc::downgrade(&client.caches);
         graph.on_removed(move |namespace| {
             let namespace = caches.upgrade().and_then(|c| c.namespaces.get("", namespace));
             if let Some(namespace) = namespace.filter(|n| n.is_terminating()) {

@@ -92,7 +92,9 @@ impl Limiter {
         }
         for (zone, count) in &counts {
             let before = self.counts.get(zone).copied().unwrap_or_default();
-            let (zone, nodes, unhealthy) = (&zone[1], count.all, count.unhealthy);
+            let zone = &zone[1];
+            let nodes = count.all;
+            let unhealthy = count.unhealthy;
             match count.interval() {
                 same if same == before.interval() => {}
                 None => warn!(
@@ -113,7 +115,9 @@ impl Limiter {
             self.recovered_at = self.counted_at.map(|at| now.min(at + NORMAL));
         }
         self.tainted_at.retain(|zone, _| counts.contains_key(zone));
-        (self.counts, self.counted_at, self.is_all_unhealthy) = (counts, Some(now), is_all_unhealthy);
+        self.counts = counts;
+        self.counted_at = Some(now);
+        self.is_all_unhealthy = is_all_unhealthy;
     }
 
     /// Decides for an unhealthy node. One that `is_tainted` has had its turn.

@@ -79,14 +79,16 @@ impl Controller {
     pub fn new(client: Client, settings: Settings) -> Self {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let allocator = Arc::new(Mutex::new(Allocator::default()));
-        let (q, cidrs) = (queue.clone(), allocator.clone());
+        let q = queue.clone();
+        let cidrs = allocator.clone();
         client.caches.nodes.listen(move |old, new| {
             cidrs.lock().observe(old.map(Arc::as_ref), new.map(Arc::as_ref));
             if let Some(object) = new.or(old) {
                 q.add(object.key());
             }
         });
-        let (q, caches) = (queue.clone(), Arc::downgrade(&client.caches));
+        let q = queue.clone();
+        let caches = Arc::downgrade(&client.caches);
         client.caches.namespaces.listen(move |_, new| {
             if new.is_some_and(|namespace| namespace.name() == ranges::NAMESPACE) {
                 let nodes = caches.upgrade().map(|c| c.nodes.all()).unwrap_or_default();
@@ -244,13 +246,16 @@ impl Controller {
             liveness.uid = node.uid().to_owned();
             liveness.at = now;
         }
-        (liveness.lease, liveness.heartbeat) = (lease, heartbeat);
+        liveness.lease = lease;
+        liveness.heartbeat = heartbeat;
         (now.duration_since(liveness.at), liveness.marked)
     }
 
     /// Decides whether an unhealthy node may have its NoExecute taint.
     fn limit_eviction(&self, node: &Node) -> Verdict {
-        let (mut limiter, mut by_node, now) = (self.limiter.lock(), self.liveness.lock(), Instant::now());
+        let mut limiter = self.limiter.lock();
+        let mut by_node = self.liveness.lock();
+        let now = Instant::now();
         if limiter.needs_count(now) {
             // Nodes that are about to time out count as unhealthy: when all fail for one reason, the first to time out must not count the
             // others as healthy.

@@ -49,7 +49,8 @@ fn every_node_gets_a_range_of_its_own_and_keeps_it() {
         std::sync::Arc::new(serde_json::from_value::<Node>(node).unwrap())
     };
     let range = |cidr, mask| PodRange::new(cidr, mask).unwrap();
-    let (mut allocator, known) = (Allocator::default(), [node(&["10.42.0.64/26"])]);
+    let mut allocator = Allocator::default();
+    let known = [node(&["10.42.0.64/26"])];
     let ranges = [range("10.42.0.0/22", 24), range("10.50.0.0/24", 26)];
     for (name, cidr) in [("a", "1"), ("a", "1"), ("b", "2"), ("c", "3")] {
         assert_eq!(
@@ -82,7 +83,8 @@ fn the_nodes_are_read_again_only_after_a_change_that_was_not_an_allocation() {
         std::sync::Arc::new(serde_json::from_value::<Node>(node).unwrap())
     };
     let ranges = [PodRange::new("10.42.0.0/16", 24).unwrap()];
-    let (a, manual) = (node("a", "10.42.0.0/24"), node("manual", "10.42.1.0/25"));
+    let a = node("a", "10.42.0.0/24");
+    let manual = node("manual", "10.42.1.0/25");
     let mut allocator = Allocator::default();
     assert_eq!(allocator.take("a", &ranges, Vec::new).unwrap(), ["10.42.0.0/24"]);
     allocator.observe(None, Some(&a));

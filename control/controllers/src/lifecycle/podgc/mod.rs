@@ -63,7 +63,8 @@ impl Controller {
             }
         });
         let candidates: Arc<Mutex<Candidates>> = Arc::default();
-        let (q, w) = (queue.clone(), candidates.clone());
+        let q = queue.clone();
+        let w = candidates.clone();
         client.caches.listen::<Pod>(move |caches, old, new| {
             w.lock().note(old.map(|old| &**old), new.map(|new| &**new));
             // A terminating pod's replacement, and the detach of its volumes, should not wait for the next sweep.
@@ -162,7 +163,8 @@ impl Controller {
             status.observed_generation = pod.metadata.generation;
             status.phase = Some("Failed".into());
             if reason == Reason::NodeGone {
-                let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
+                let reason = "DeletionByPodGC";
+                let message = "PodGC: node no longer exists";
                 pods::set_disruption_target(&mut new, reason, message, self.client.time());
             }
             self.client.patch_if_exists(&**pod, &new, "status").await?;

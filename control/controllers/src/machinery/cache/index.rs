@@ -71,17 +71,20 @@ impl<T> Default for Indexes<T> {
 impl<T: Object> Indexes<T> {
     /// Updates the indexes for a change of one object. Most changes touch no index.
     pub fn update(&mut self, key: &Arc<Key>, old: Option<&T>, new: Option<&T>) {
-        let (before, after) = (old.map(owner_term), new.map(owner_term));
+        let before = old.map(owner_term);
+        let after = new.map(owner_term);
         if before != after {
             self.by_owner
                 .replace(key, before.map(String::from), after.map(String::from));
         }
-        let (before, after) = (old.and_then(self.node), new.and_then(self.node));
+        let before = old.and_then(self.node);
+        let after = new.and_then(self.node);
         if before != after {
             self.by_node
                 .replace(key, before.map(str::to_owned), after.map(str::to_owned));
         }
-        let (before, after) = (old.and_then(self.labels), new.and_then(self.labels));
+        let before = old.and_then(self.labels);
+        let after = new.and_then(self.labels);
         if before != after {
             let terms = |labels| label_terms(&key.namespace, labels);
             self.by_label.replace(

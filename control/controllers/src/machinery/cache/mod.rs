@@ -320,7 +320,8 @@ impl<T: Object> Cache<T> {
     /// Like [`Self::written`], for compact JSON.
     pub fn written_json(&self, json: Bytes) -> Result<Arc<T>, serde_json::Error> {
         let meta = Meta::of(&json)?;
-        let (key, revision) = (Key::new(&*meta.namespace, &*meta.name), meta.revision());
+        let key = Key::new(&*meta.namespace, &*meta.name);
+        let revision = meta.revision();
         let watched = {
             let state = self.state.read();
             let same = state.objects.get(&key).filter(|entry| entry.revision == revision);

@@ -235,7 +235,8 @@ mod tests {
         cluster.api.put::<Service>(object.clone());
         let endpoints = cluster.api.put::<Endpoints>(object);
         // No watch feeds these caches.
-        let (api, caches): (Arc<dyn Api>, _) = (cluster.api.clone(), Arc::new(Caches::default()));
+        let api: Arc<dyn Api> = cluster.api.clone();
+        let caches = Arc::new(Caches::default());
         caches.endpoints.written(&json!(endpoints)).unwrap();
         assert!(caches.endpoints.get_key(&endpoints.key()).is_some());
         let recorder = Recorder::new(cluster.clock.clone());

@@ -98,7 +98,8 @@ impl Controller {
     /// Returns the Service's slices that have no owner, such as those of an earlier Service of this name. Their addresses would get
     /// traffic forever.
     async fn strays(&self, service: &Service) -> Result<Vec<Arc<EndpointSlice>>, Error> {
-        let (namespace, name) = (service.namespace(), service.name());
+        let namespace = service.namespace();
+        let name = service.name();
         let strays = self.client.caches.endpoint_slices.orphans(namespace, |labels| {
             labels.get(SERVICE_NAME).is_some_and(|s| s == name)
                 && labels.get(MANAGED_BY).is_some_and(|m| m == MANAGER)

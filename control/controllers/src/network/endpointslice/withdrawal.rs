@@ -30,7 +30,9 @@ pub fn plan(
             .iter_mut()
             .filter(|backend| caches.pods.is_deleting(&backend.pod))
         {
-            (backend.ready, backend.serving, backend.terminating) = (false, false, true);
+            backend.ready = false;
+            backend.serving = false;
+            backend.terminating = true;
         }
     }
     let is_outdated = |slice: &EndpointSlice| slice.annotations().get(WITHDRAWAL) != id.as_ref();

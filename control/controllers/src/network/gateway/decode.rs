@@ -124,7 +124,8 @@ mod tests {
             ),
             (Kind::Service, json!({"ports": [{"port": 80}]})),
         ];
-        let (mut resolver, mut has_skipped) = (Resolver::new(false, None), false);
+        let mut resolver = Resolver::new(false, None);
+        let mut has_skipped = false;
         for (kind, spec) in frame.iter().chain(objects) {
             let namespace = if *kind == Kind::GatewayClass { "" } else { "n" };
             let name = if *kind == Kind::Service { "web" } else { "g" };

@@ -61,7 +61,9 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
             .boxed()
     };
     let mut batches = stream::select_all(kinds.iter().copied().map(watch)).ready_chunks(MAX_BATCHES);
-    let (mut unlisted, mut objects, mut is_first) = (kinds.clone(), Vec::new(), true);
+    let mut unlisted = kinds.clone();
+    let mut objects = Vec::new();
+    let mut is_first = true;
     loop {
         // While the resolver has regular expressions left to check, the loop does not wait for events.
         let next = if resolver.is_preparing() {
@@ -86,7 +88,8 @@ async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolv
         if objects.is_empty() && !is_first && !resolver.is_preparing() {
             continue;
         }
-        let (objects, is_listed) = (std::mem::take(&mut objects), unlisted.is_empty());
+        let objects = std::mem::take(&mut objects);
+        let is_listed = unlisted.is_empty();
         let api = api.clone();
         let work = tokio::task::spawn_blocking(move || {
             for (kind, json, exists) in objects {

@@ -191,7 +191,8 @@ impl Controller {
 
     /// Creates the built-in class, or deletes it if the component is disabled. Returns false if its CRD is not ready.
     async fn reconcile_class(&self) -> Result<bool, Error> {
-        let (api, classes) = (&self.client.api, resource(Kind::GatewayClass));
+        let api = &self.client.api;
+        let classes = resource(Kind::GatewayClass);
         let Some(kind) = api
             .kinds()
             .into_iter()
@@ -267,7 +268,9 @@ impl Controller {
         for service in &inputs.unused_services {
             released = released.and(self.client.delete(&**service, DeleteOptions::default()).await);
         }
-        let (now, mut updates, mut is_done) = (self.client.time().0.to_string(), Vec::new(), true);
+        let now = self.client.time().0.to_string();
+        let mut updates = Vec::new();
+        let mut is_done = true;
         for position in inputs.gateways {
             let gateway = &inputs.resolution.gateways[position];
             let fault = match &self.pool {

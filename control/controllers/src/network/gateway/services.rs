@@ -67,7 +67,8 @@ pub async fn reconcile_marker(client: &Client, resolution: &Resolution) -> Resul
         };
     }
     let mut new = old.as_deref().cloned().unwrap_or_default();
-    (new.metadata.namespace, new.metadata.name) = (Some(namespace.to_owned()), Some(name.to_owned()));
+    new.metadata.namespace = Some(namespace.to_owned());
+    new.metadata.name = Some(name.to_owned());
     new.annotations_mut()
         .insert(SERVICE_ANNOTATION.to_owned(), String::new());
     let served = resolution.gateways.iter().filter(|gateway| gateway.is_served);
@@ -118,7 +119,8 @@ pub async fn allocate(client: &Client, pool: &Pool, gateway: &Gateway) -> Result
     spec.allocate_load_balancer_node_ports = Some(false);
     spec.ports = ports(gateway.sockets()).or(spec.ports.take());
     let may_allocate = gateway.may_allocate() && spec.ports.is_some();
-    let (requested, mut outcome) = (gateway.requested_address.map(|ip| ip.to_string()), Ok(()));
+    let requested = gateway.requested_address.map(|ip| ip.to_string());
+    let mut outcome = Ok(());
     if may_allocate && spec.load_balancer_ip != requested {
         outcome = request(&mut new, requested, pool, &client.caches.services.all());
     }
@@ -196,7 +198,8 @@ fn empty_service(gateway: &Meta) -> Service {
 
 /// Copies `spec.infrastructure` to the Service once per generation, so as not to fight with other clients that label Services.
 fn set_metadata(service: &mut Service, gateway: &Gateway) {
-    let (meta, generation) = (gateway.meta(), gateway.meta().generation.to_string());
+    let meta = gateway.meta();
+    let generation = gateway.meta().generation.to_string();
     if service.annotations().get(SERVICE_ANNOTATION) == Some(&generation) {
         return;
     }
@@ -205,5 +208,6 @@ fn set_metadata(service: &mut Service, gateway: &Gateway) {
         labels.insert(NAME_LABEL.to_owned(), meta.name.clone());
     }
     annotations.insert(SERVICE_ANNOTATION.to_owned(), generation);
-    (service.metadata.labels, service.metadata.annotations) = (Some(labels), Some(annotations));
+    service.metadata.labels = Some(labels);
+    service.metadata.annotations = Some(annotations);
 }

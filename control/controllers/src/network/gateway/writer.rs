@@ -46,7 +46,8 @@ pub struct Writer {
 impl Writer {
     pub fn set(&self, group: &str, updates: impl IntoIterator<Item = Arc<Update>>) {
         let mut groups = self.groups.lock();
-        let (before, mut after) = (groups.remove(group).unwrap_or_default(), HashMap::new());
+        let before = groups.remove(group).unwrap_or_default();
+        let mut after = HashMap::new();
         for update in updates {
             let meta = &update.meta;
             if before.get(&meta.uid) != Some(&update) {
@@ -84,7 +85,9 @@ impl Writer {
         let Some(Update { kind, meta, status }) = update.as_deref() else {
             return Ok(None);
         };
-        let (resource, namespace, name) = (resource(*kind), &meta.namespace, &meta.name);
+        let resource = resource(*kind);
+        let namespace = &meta.namespace;
+        let name = &meta.name;
         let patch = json!({"metadata": {"resourceVersion": meta.resource_version}, "status": status});
         match api
             .patch(resource, namespace, name, "status", PatchKind::Merge, &patch)

@@ -149,7 +149,8 @@ impl Controller {
     /// Returns the addresses that an Ingress is to have, or `None` if its status is another controller's.
     fn wanted_status(&self, ingress: &Ingress) -> Option<Addresses> {
         let caches = &self.client.caches;
-        let (named, classes) = (class_name(ingress), caches.ingress_classes.all());
+        let named = class_name(ingress);
+        let classes = caches.ingress_classes.all();
         if is_built_in(named, classes.iter().map(|object| (object.name(), class(object)))) {
             let mut cached = self.addresses.lock();
             return Some(

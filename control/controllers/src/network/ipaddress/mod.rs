@@ -49,7 +49,8 @@ impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         let caches = &self.client.caches;
         let all = || {
-            let (services, objects) = (caches.services.all(), caches.ip_addresses.all());
+            let services = caches.services.all();
+            let objects = caches.ip_addresses.all();
             let recorded = objects.iter().filter_map(|object| recorded(object));
             services
                 .iter()

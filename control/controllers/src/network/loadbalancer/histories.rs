@@ -43,7 +43,8 @@ fn some_ports(random: &mut StdRng) -> Vec<i32> {
 /// Creates, edits or deletes a Service of `red`. Unless red `may_withdraw`, it goes on admitting others to the address.
 fn act(cluster: &Cluster, random: &mut StdRng, may_withdraw: bool) {
     let name = *["first", "second", "third"].choose(random).unwrap();
-    let (api, new) = (&cluster.api, sharing("red", name, &some_ports(random)));
+    let api = &cluster.api;
+    let new = sharing("red", name, &some_ports(random));
     if api.one::<Service>("red", name).is_none() {
         api.put::<Service>(new);
         return;
@@ -87,7 +88,8 @@ fn forget_records(cluster: &Cluster) {
 #[tokio::test(start_paused = true)]
 async fn a_namespace_keeps_its_address_and_its_ports_whatever_another_does() {
     for seed in 0..40 {
-        let (mut random, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new());
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut cluster = Cluster::new();
         cluster.pool = Some("192.0.2.1-192.0.2.2".parse().unwrap());
         let api = cluster.api.clone();
         cluster.start();
@@ -145,7 +147,8 @@ async fn a_namespace_keeps_its_address_and_its_ports_whatever_another_does() {
         let in_use = BTreeSet::from_iter(services.iter().filter_map(granted).flatten());
         for service in &services {
             let Some(own) = granted(service) else { continue };
-            let (asked, status) = (asked(service), json!(service.status).to_string());
+            let asked = asked(service);
+            let status = json!(service.status).to_string();
             assert!(
                 own.is_subset(&asked) && asked.is_subset(&in_use),
                 "seed {seed}: {status}"

@@ -74,7 +74,8 @@ impl Controller {
             let ours = |service: &&Arc<Service>| is_ours(service);
             if let Some(service) = new.filter(ours).or(old.filter(ours)) {
                 // The cached Service decides, not `new`, because the listeners of two changes may run out of order.
-                let (key, mut keys) = (service.key(), keys.lock());
+                let key = service.key();
+                let mut keys = keys.lock();
                 let depends =
                     |now: Arc<Service>| is_ours(&now) && !(has_pool && pool::address(&now).is_some());
                 if caches.services.get_key(&key).is_some_and(depends) {
@@ -201,7 +202,8 @@ impl Controller {
     fn choose(&self, pool: &Pool, service: &Arc<Service>) -> Result<Tenure, Refusal> {
         // A write enters the cache before its choice ends, so under this lock each address is in the cache or in `choices`.
         let mut choices = self.choices.lock();
-        let (all, now) = (self.client.caches.services.all(), self.client.time().0);
+        let all = self.client.caches.services.all();
+        let now = self.client.time().0;
         let choice = pool.choose_beside(service, &all, &choices.addresses, now);
         let may_be_in_the_way = |other: &Tenure| match &choice {
             Ok(own) => own.address == other.address && own.refused_ports().any(|port| other.holds(&port)),

@@ -94,7 +94,8 @@ fn range(part: &str) -> Result<RangeInclusive<Ipv4Addr>, PoolError> {
         let only = address(part)?;
         return Ok(only..=only);
     };
-    let (first, last) = (address(first)?, address(last)?);
+    let first = address(first)?;
+    let last = address(last)?;
     if first > last {
         return Err(PoolError::Reversed(part.into()));
     }
@@ -305,11 +306,9 @@ mod tests {
     #[test]
     fn a_service_keeps_its_address_and_two_without_a_key_never_share_one() {
         let pool = pool("192.0.2.1-192.0.2.2");
-        let (a, b, c) = (
-            service("a", "", "192.0.2.2"),
-            service("b", "", ""),
-            service("c", "", ""),
-        );
+        let a = service("a", "", "192.0.2.2");
+        let b = service("b", "", "");
+        let c = service("c", "", "");
         let all = [a.clone(), b.clone(), c.clone()];
         assert_eq!(pool.choose(&a, &all), Ok(ip("192.0.2.2")));
         assert_eq!(pool.choose(&b, &all), Ok(ip("192.0.2.1")));

@@ -267,7 +267,8 @@ mod tests {
         let selects = |selector: Value| ("/spec/selector", selector);
         let port = || ("/spec/ports/0/port", json!(1));
         let udp = ("/spec/ports/0/protocol", json!("UDP"));
-        let (key, namespace) = (|| Err(Conflict::Key), || Err(Conflict::Namespace));
+        let key = || Err(Conflict::Key);
+        let namespace = || Err(Conflict::Namespace);
         let endpoints = || Err(Conflict::Endpoints);
         for (owner, joiner, expected) in [
             (vec![], vec![], Ok(())),
@@ -307,7 +308,8 @@ mod tests {
             ),
             (vec![local(), consent("b")], vec![local(), foreign()], endpoints()),
         ] {
-            let (first, second) = (tenure(1, &owner), tenure(2, &joiner));
+            let first = tenure(1, &owner);
+            let second = tenure(2, &joiner);
             let result = join(&second.service, first.address, &[&first], first.since);
             assert_eq!(result.map(drop), expected, "{owner:?} {joiner:?}");
         }
@@ -328,7 +330,8 @@ mod tests {
             (Some(&[1]), Some(&[2]), [true, false]),
             (Some(&[1]), None, [true, false]),
         ] {
-            let (senior, junior) = (listing(senior, 0), listing(junior, 1));
+            let senior = listing(senior, 0);
+            let junior = listing(junior, 1);
             let gets_port = |one: &Tenure, other| renew(one.clone(), &[other]).unwrap().holds(&tcp(1));
             let seen = [gets_port(&senior, &junior), gets_port(&junior, &senior)];
             assert_eq!(seen, winners, "{:?} {:?}", senior.ports, junior.ports);

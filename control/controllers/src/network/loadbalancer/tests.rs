@@ -132,7 +132,8 @@ async fn an_address_that_is_given_back_goes_to_the_service_that_waits() {
     let waits = (None, "False PoolExhausted".to_owned());
     let limit = std::time::Duration::from_secs(30);
     cluster.settle(limit).await;
-    let (mut first, mut second) = ("a", "b");
+    let mut first = "a";
+    let mut second = "b";
     if seen(&cluster, "b") == given {
         (first, second) = (second, first);
     }
@@ -172,7 +173,8 @@ async fn an_address_that_is_given_back_goes_to_the_service_that_waits() {
 
 #[tokio::test(start_paused = true)]
 async fn a_service_that_becomes_a_load_balancer_follows_the_address_of_its_node() {
-    let (mut cluster, limit) = (Cluster::new(), std::time::Duration::from_secs(30));
+    let mut cluster = Cluster::new();
+    let limit = std::time::Duration::from_secs(30);
     cluster.node("n", "1");
     cluster.api.put::<Service>(
         json!({"metadata": {"namespace": "default", "name": "a"}, "spec": {"type": "ClusterIP"}}),
@@ -210,7 +212,8 @@ async fn slow_and_failing_writes_neither_share_an_address_nor_leave_one_unused()
         cluster.start();
         let mut names = Vec::new();
         for number in 0..16 {
-            let (namespace, name) = (namespaces[random.random_range(0..3)], format!("s{number}"));
+            let namespace = namespaces[random.random_range(0..3)];
+            let name = format!("s{number}");
             api.put::<Service>(
                 json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"type": "LoadBalancer"}}),
             );
@@ -236,7 +239,8 @@ async fn slow_and_failing_writes_neither_share_an_address_nor_leave_one_unused()
 
 #[tokio::test(start_paused = true)]
 async fn a_service_that_the_owner_does_not_admit_leaves_a_shared_address() {
-    let (mut cluster, limit) = (Cluster::new(), std::time::Duration::from_secs(30));
+    let mut cluster = Cluster::new();
+    let limit = std::time::Duration::from_secs(30);
     cluster.pool = Some("192.0.2.1-192.0.2.9".parse().unwrap());
     let api = cluster.api.clone();
     let create = |namespace: &str, name: &str, port: u16, asks: &str| {
@@ -258,7 +262,8 @@ async fn a_service_that_the_owner_does_not_admit_leaves_a_shared_address() {
             pool::address(&service).map_or(0, |address| address.octets()[3])
         })
     };
-    let (port, consent) = ("/spec/ports/0/port", "/metadata/annotations");
+    let port = "/spec/ports/0/port";
+    let consent = "/metadata/annotations";
     let to = |names: &str| json!({"metallb.io/allow-shared-ip": "k", "skiff.dev/shared-with": names});
     for ((namespace, name), pointer, value, expected) in [
         (

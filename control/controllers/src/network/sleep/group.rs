@@ -76,7 +76,8 @@ pub struct Group {
 impl Group {
     /// Collects the group of a Service.
     pub fn of(client: &Client, first: Arc<Service>) -> Result<Self, Blocker> {
-        let (mut group, mut pending) = (Self::default(), vec![first]);
+        let mut group = Self::default();
+        let mut pending = vec![first];
         while let Some(service) = pending.pop() {
             if !group.members.contains_key(service.name()) {
                 pending.extend(group.add(client, service)?);
@@ -120,7 +121,8 @@ impl Group {
             selector: service::selector(&service).cloned().unwrap_or_default(),
             ..Record::default()
         };
-        let (mut all, mut owners) = (selected.clone(), BTreeSet::new());
+        let mut all = selected.clone();
+        let mut owners = BTreeSet::new();
         for pod in &selected {
             if !owners.insert(pod.controller().map(|owner| owner.uid.clone())) {
                 continue;

@@ -77,7 +77,9 @@ impl Memory {
     }
 
     fn restart_idle_time(&mut self) {
-        (self.changed, self.retry, self.blocker) = (Instant::now(), None, None);
+        self.changed = Instant::now();
+        self.retry = None;
+        self.blocker = None;
     }
 }
 
@@ -206,7 +208,8 @@ impl Tracker {
             .collect();
         if memory.reason != service::reason(&current) {
             memory.reason = service::reason(&current);
-            (memory.entered, memory.must_wake) = (Instant::now(), false);
+            memory.entered = Instant::now();
+            memory.must_wake = false;
         }
         if before == Some(Reason::Waking)
             || selector != old_selector

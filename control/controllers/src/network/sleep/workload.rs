@@ -84,7 +84,8 @@ impl Tree {
                 .filter_map(read)
                 .collect()
         }
-        let (mut tree, mut next) = (vec![top], 0);
+        let mut tree = vec![top];
+        let mut next = 0;
         while next < tree.len() && tree.len() < MAX_DEPENDENTS {
             for below in [
                 below::<Deployment>,

@@ -12,7 +12,8 @@ use crate::{
 
 #[tokio::test(start_paused = true)]
 async fn a_pass_leaves_out_the_pods_of_a_namespace_that_has_used_its_time_and_takes_them_first_later() {
-    let (cluster, caches) = (Cluster::new(), Arc::new(Caches::default()));
+    let cluster = Cluster::new();
+    let caches = Arc::new(Caches::default());
     let recorder = Recorder::new(cluster.clock.clone());
     let client = Client::new(
         "test",

@@ -19,7 +19,8 @@ use crate::{
 
 /// Runs a scheduler until the result is dropped.
 async fn start(cluster: &Cluster) -> JoinSet<()> {
-    let (api, caches): (Arc<dyn Api>, _) = (cluster.api.clone(), Arc::new(Caches::default()));
+    let api: Arc<dyn Api> = cluster.api.clone();
+    let caches = Arc::new(Caches::default());
     let recorder = Recorder::new(cluster.clock.clone());
     let client = Client::new(
         "kube-scheduler",
@@ -28,7 +29,8 @@ async fn start(cluster: &Cluster) -> JoinSet<()> {
         recorder.clone(),
         cluster.clock.clone(),
     );
-    let (scheduler, mut tasks) = (Scheduler::new(client), JoinSet::new());
+    let scheduler = Scheduler::new(client);
+    let mut tasks = JoinSet::new();
     caches.feed(&api, &mut tasks, &CancellationToken::new());
     caches.synced().await;
     tasks.spawn(async move { recorder.run(CancellationToken::new()).await });
@@ -158,7 +160,8 @@ async fn pods_of_one_pass_never_take_the_same_static_volume() {
     cluster.api.put::<PersistentVolume>(volume("v1", "n1", "1Gi"));
     cluster.api.put::<PersistentVolume>(volume("v2", "n2", "1Gi"));
     let _scheduler = start(&cluster).await;
-    let (first, second) = (claimant(&cluster, "v1"), claimant(&cluster, "v2"));
+    let first = claimant(&cluster, "v1");
+    let second = claimant(&cluster, "v2");
     assert_ne!(first, second);
     assert_eq!(node_of(&cluster, &first), "", "bound before its claim");
     bind(&cluster, &first, "v1");

@@ -39,10 +39,8 @@ pub fn report_failure(client: &Client, need: &Need, why: &str) {
 
 /// Reports the attacher's error, or its silence.
 pub fn explain_delay(client: &Client, need: &Need, attachment: &VolumeAttachment) {
-    let (metadata, status) = (
-        &attachment.metadata,
-        attachment.status.clone().unwrap_or_default(),
-    );
+    let metadata = &attachment.metadata;
+    let status = attachment.status.clone().unwrap_or_default();
     let (verb, error, since) = match &metadata.deletion_timestamp {
         None => ("attach", status.attach_error, &metadata.creation_timestamp),
         deleted => ("detach", status.detach_error, deleted),

@@ -184,7 +184,8 @@ impl Controller {
     }
 
     async fn reconcile(&self, name: &str) -> Outcome {
-        let (client, caches) = (&self.client, &*self.client.caches);
+        let client = &self.client;
+        let caches = &*self.client.caches;
         let demand = Demand::of_node(caches, name);
         self.waiting.lock().remove(name);
         if demand.has_unbound {
@@ -204,10 +205,8 @@ impl Controller {
         attachments.retain(|attachment| {
             is_attachment_name(attachment.name()) && !caches.attachments.is_deleting(attachment)
         });
-        let (now, deadlines) = (
-            Instant::now(),
-            self.deadlines.lock().remove(name).unwrap_or_default(),
-        );
+        let now = Instant::now();
+        let deadlines = self.deadlines.lock().remove(name).unwrap_or_default();
         let plan = plan::plan(node.as_deref(), &demand, &attachments, &deadlines, now);
         let mut delays: Vec<_> = plan.deadlines.values().map(|deadline| *deadline - now).collect();
         self.deadlines.lock().insert(name.into(), plan.deadlines);

@@ -52,7 +52,8 @@ pub fn plan<'a>(
     let used: HashMap<_, _> = used.collect();
     let mut plan = Plan::default();
     for attachment in attachments {
-        let (needed, mounted) = (demand.needs.get(attachment.name()), used.get(attachment.name()));
+        let needed = demand.needs.get(attachment.name());
+        let mounted = used.get(attachment.name());
         let may_be_mounted = mounted.is_some() || node.is_none();
         let stays = match node {
             _ if needed.is_some() => true,

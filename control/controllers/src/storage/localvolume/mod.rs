@@ -68,7 +68,8 @@ impl Controller {
             let Some(claim) = new.or(old).and_then(matching::claim_ref) else {
                 return Vec::new();
             };
-            let (namespace, name) = (claim.namespace.clone(), claim.name.clone());
+            let namespace = claim.namespace.clone();
+            let name = claim.name.clone();
             vec![Key::new(namespace.unwrap_or_default(), name.unwrap_or_default())]
         });
         listen::related::<PersistentVolume>(caches, &queue, |_, old, _| {
@@ -123,7 +124,8 @@ impl Controller {
     }
 
     async fn provision(&self, claim: &PersistentVolumeClaim) -> Outcome {
-        let (client, caches) = (&self.client, &self.client.caches);
+        let client = &self.client;
+        let caches = &self.client.caches;
         let Some(class) = matching::class_named(caches, matching::claim_class(claim)) else {
             return Ok(None);
         };

@@ -314,7 +314,8 @@ pub fn expand(
     if !is_ours(volume) || !is_bound || requested <= shown {
         return None;
     }
-    let (mut new_volume, mut new_claim) = (volume.clone(), claim.clone());
+    let mut new_volume = volume.clone();
+    let mut new_claim = claim.clone();
     let capacity = &mut new_volume.spec.as_mut()?.capacity;
     if matching::capacity(volume) < requested {
         capacity.clone_from(&claim.spec.as_ref()?.resources.as_ref()?.requests);
@@ -325,16 +326,15 @@ pub fn expand(
 
 /// Returns the warning for a volume that a restore has retained, until its policy or its claim is changed.
 pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
-    let (claim, uid) = (
-        matching::claim_ref(volume)?,
-        volume.annotations().get(super::RETAINED_BY_RESTORE)?,
-    );
+    let claim = matching::claim_ref(volume)?;
+    let uid = volume.annotations().get(super::RETAINED_BY_RESTORE)?;
     let policy = volume
         .spec
         .as_ref()?
         .persistent_volume_reclaim_policy
         .as_deref()?;
-    let (namespace, name) = (claim.namespace.as_deref()?, claim.name.as_deref()?);
+    let namespace = claim.namespace.as_deref()?;
+    let name = claim.name.as_deref()?;
     (claim.uid.as_ref() == Some(uid) && policy == "Retain").then(|| {
         format!(
             "The volume of claim {namespace}/{name} was about to be deleted in the restored state, so its reclaim policy is now \
@@ -377,7 +377,8 @@ pub fn with_real_owner(volume: &PersistentVolume, caches: &Caches) -> Option<Per
 
 /// Decides how to reclaim a provisioned volume. Without its Node the data cannot be deleted, so the object does not wait for that.
 pub fn reclaim(volume: &PersistentVolume, has_node: bool) -> Reclaim {
-    let (phase, is_due) = (matching::volume_phase(volume), record::is_due(volume));
+    let phase = matching::volume_phase(volume);
+    let is_due = record::is_due(volume);
     if !volume.is_terminating() {
         let is_held = volume.annotations().contains_key(SNAPSHOT_CONTENT);
         return if is_due && !is_held {

@@ -96,7 +96,8 @@ async fn a_volume_goes_without_its_node_if_it_is_retained_or_the_node_is_gone() 
         cluster.settle(SETTLE).await;
         delete_claim(&cluster);
         cluster.settle(SETTLE).await;
-        let (volume, options) = (only_volume(&cluster), DeleteOptions::default());
+        let volume = only_volume(&cluster);
+        let options = DeleteOptions::default();
         assert_eq!(volume.is_terminating(), policy == "Delete");
         match policy {
             "Retain" => cluster

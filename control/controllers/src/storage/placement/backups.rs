@@ -53,7 +53,8 @@ impl Pass<'_> {
     pub fn order_backup(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         let is_unused = volume.status.is_unused;
-        let (placement, notes) = (&mut volume.status.placement, &mut volume.notes);
+        let placement = &mut volume.status.placement;
+        let notes = &mut volume.notes;
         let has_repository = placement.settings.backup_repository.is_some();
         if volume.claim.is_none() || !has_repository {
             placement.backup = None;
@@ -122,7 +123,8 @@ impl Pass<'_> {
         let has_failed = order
             .as_ref()
             .is_some_and(|order| volume.failure(Task::Verify, order.id).is_some());
-        let (placement, notes) = (&mut volume.status.placement, &mut volume.notes);
+        let placement = &mut volume.status.placement;
+        let notes = &mut volume.notes;
         let since = notes.verify_scheduled.take().unwrap_or(self.now);
         if volume.claim.is_none() || placement.settings.backup_repository.is_none() {
             placement.verify = None;
@@ -167,7 +169,8 @@ impl Pass<'_> {
     /// Records the success of the current verification, because the report may be lost with its node.
     fn note_verification(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
-        let (status, placement) = (&volume.status, &volume.status.placement);
+        let status = &volume.status;
+        let placement = &volume.status.placement;
         let reported = status
             .reports
             .get(&status.owner)

@@ -76,7 +76,8 @@ impl Pass<'_> {
 
     /// Forgets the copies on nodes that were deleted. A machine that registers again reports them again.
     pub fn forget_deleted_nodes(&mut self, index: usize) {
-        let (nodes, status) = (&self.caches.nodes, &mut self.volumes[index].status);
+        let nodes = &self.caches.nodes;
+        let status = &mut self.volumes[index].status;
         let target = status.placement.handover.as_ref().map(|handover| &handover.to);
         let is_kept =
             |node: &String| nodes.get("", node).is_some() || *node == status.owner || Some(node) == target;

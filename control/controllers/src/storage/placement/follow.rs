@@ -104,7 +104,8 @@ impl Pass<'_> {
 
     /// Whether the scheduler has found no node for any pod of these volumes, for long enough.
     fn is_stranded(&mut self, group: &[usize]) -> bool {
-        let (volume, pods) = (&self.volumes[group[0]], self.live_pods(group));
+        let volume = &self.volumes[group[0]];
+        let pods = self.live_pods(group);
         if pods.is_empty()
             || !pods.iter().all(|pod| is_unschedulable(pod))
             || self.working(&volume.status.owner).is_err()
@@ -179,7 +180,8 @@ impl Pass<'_> {
             for member in group {
                 let volume = &mut self.volumes[member];
                 volume.cancel(self.now, "its pod stays there");
-                (volume.drain, volume.notes.setback) = (None, None);
+                volume.drain = None;
+                volume.notes.setback = None;
             }
         }
     }

@@ -85,7 +85,8 @@ impl fmt::Debug for Gauges {
 
 impl Collector for Gauges {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (caches, now) = (&self.0.caches, self.0.now());
+        let caches = &self.0.caches;
+        let now = self.0.now();
         let has_node = |volume: &PersistentVolume| caches.nodes.get("", record::owner(volume)).is_some();
         let placed = caches
             .volumes

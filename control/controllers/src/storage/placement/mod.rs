@@ -172,7 +172,8 @@ fn keys_with_inventories<'a>(caches: &Caches, nodes: impl Iterator<Item = &'a No
 impl Controller {
     /// Registers the listeners, which queue nothing for volumes that use no placement feature.
     pub fn new(client: Client, metrics: Metrics) -> Self {
-        let (queue, caches) = (Arc::new(Queue::default()), &client.caches);
+        let queue = Arc::new(Queue::default());
+        let caches = &client.caches;
         listen::related::<PersistentVolume>(caches, &queue, |caches, old, new| {
             // A new volume may have earlier ones of its claim's name.
             let created =
@@ -227,7 +228,8 @@ impl Controller {
         let mut results = join_all(pass.volumes.iter().map(|volume| self.write(volume))).await;
         let (written, failed): (Vec<_>, Vec<_>) =
             (0..results.len()).partition(|&index| results[index].is_ok());
-        let (drained, undecided) = (pass.drained_pods(), pass.pods_of(&failed));
+        let drained = pass.drained_pods();
+        let undecided = pass.pods_of(&failed);
         for pod in pods
             .iter()
             .filter(|pod| undecided.iter().all(|other| other.uid() != pod.uid()))
@@ -312,7 +314,9 @@ impl Controller {
     }
 
     async fn remove(&self, pod: &Pod, removal: Removal) -> Result<(), Error> {
-        let (client, namespace, name) = (&self.client, pod.namespace(), pod.name());
+        let client = &self.client;
+        let namespace = pod.namespace();
+        let name = pod.name();
         if removal == Removal::Evict {
             client
                 .api

@@ -113,7 +113,8 @@ impl Pass<'_> {
 
     /// Lists the nodes that may get all of these volumes, except the first volume's owner. The best come first; a hash breaks ties.
     pub fn candidates(&self, group: &[usize]) -> Vec<Arc<Node>> {
-        let (first, pods) = (&self.volumes[group[0]], self.live_pods(group));
+        let first = &self.volumes[group[0]];
+        let pods = self.live_pods(group);
         let mut nodes = self.caches.nodes.all();
         nodes.retain(|node| {
             node.name() != first.status.owner

@@ -45,7 +45,8 @@ impl<'a> Pass<'a> {
         timers: Timers,
         now: Timestamp,
     ) -> Self {
-        let (mut volumes, mut by_claim) = (Vec::new(), HashMap::new());
+        let mut volumes = Vec::new();
+        let mut by_claim = HashMap::new();
         for stored in caches
             .volumes
             .all()
@@ -145,10 +146,8 @@ impl<'a> Pass<'a> {
         let volume = &mut self.volumes[index];
         volume.notes.limit_times(self.now);
         volume.transit(self.now, |status| controller::advance(status, Step::Copy));
-        let (owner, target) = (
-            volume.status.owner.clone(),
-            volume.handover().map(|handover| handover.to.clone()),
-        );
+        let owner = volume.status.owner.clone();
+        let target = volume.handover().map(|handover| handover.to.clone());
         for (node, report) in volume.status.reports.clone() {
             for (task, failure) in report.failures {
                 let reason = match task {
@@ -179,7 +178,8 @@ impl<'a> Pass<'a> {
 
     /// Returns a volume, followed by its peers: the volumes that share a pod with it, directly or through other peers.
     pub fn with_peers(&self, index: usize) -> Vec<usize> {
-        let (mut found, mut next) = (vec![index], 0);
+        let mut found = vec![index];
+        let mut next = 0;
         while let Some(&index) = found.get(next) {
             let users = self.volumes[index]
                 .pods

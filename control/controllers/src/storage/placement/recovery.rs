@@ -38,7 +38,8 @@ impl Pass<'_> {
     /// Fills a volume from its latest backup, unless that may lose more than the writes on an unreachable owner.
     pub fn recover_latest(&mut self, index: usize, node: Option<&str>) -> Result<String, Obstacle> {
         let volume = &self.volumes[index];
-        let (status, owner) = (&volume.status, &volume.status.owner);
+        let status = &volume.status;
+        let owner = &volume.status.owner;
         let is_ready = self.is_ready(owner);
         let (origin, replaces) = match status.placement.fill.clone() {
             Some(Fill {
@@ -132,7 +133,8 @@ impl Pass<'_> {
         if status.placement.settings.backup_repository.is_none() && !names_repository {
             return Err(Obstacle::NoRepository);
         }
-        let (to, id) = (self.recovery_node(index, node)?, new_id());
+        let to = self.recovery_node(index, node)?;
+        let id = new_id();
         // An agent of release 0.3.0 deletes a retired copy without comparing it, so the copies in the way are only forgotten.
         let placement = &mut status.placement;
         placement.standbys.retain(|standby| {
@@ -171,7 +173,8 @@ impl Pass<'_> {
             Some(name) => self.target(index, name)?,
             None => {
                 let group = self.with_peers(index);
-                let (mut nodes, mut trial) = (self.candidates(&group), self.trial(&group));
+                let mut nodes = self.candidates(&group);
+                let mut trial = self.trial(&group);
                 // Pods may not exist yet to show which volumes fit together. The volumes of one lost node did, so its successors are
                 // preferred.
                 let successors = self.successors(owner);

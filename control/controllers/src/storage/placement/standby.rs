@@ -44,7 +44,8 @@ impl Pass<'_> {
         }
         match self.standby_node(index) {
             Ok(node) => {
-                let (volume, id) = (&mut self.volumes[index], new_id());
+                let volume = &mut self.volumes[index];
+                let id = new_id();
                 controller::set_standby(&mut volume.status, Some(&node), id);
                 match volume.status.placement.standbys.last() {
                     Some(last) if last.id == id => volume.announce(
@@ -111,7 +112,8 @@ impl Pass<'_> {
         group.sort_unstable();
         let placement = |peer: &usize| &self.volumes[*peer].status.placement;
         let current = |peer: &usize| Some(placement(peer).standbys.last()?.node.clone());
-        let (own, all): (_, Vec<_>) = (current(&index), group.iter().filter_map(current).collect());
+        let own = current(&index);
+        let all: Vec<_> = group.iter().filter_map(current).collect();
         let named = [index].iter().chain(&group).find_map(|peer| {
             placement(peer)
                 .settings

@@ -35,7 +35,9 @@ impl Pass<'_> {
         let Some(owner) = pod.controller() else {
             return refuse("it has no controller");
         };
-        let (caches, namespace, name) = (self.caches, self.namespace, &owner.name);
+        let caches = self.caches;
+        let namespace = self.namespace;
+        let name = &owner.name;
         let pins = |template: &PodTemplateSpec| Some(!template.spec.as_ref()?.node_name.as_ref()?.is_empty());
         let is_pinned = match owner.kind.as_str() {
             "DaemonSet" => return refuse("it belongs to a DaemonSet"),
@@ -94,7 +96,8 @@ impl Pass<'_> {
         let stopping: Vec<_> = (0..self.volumes.len())
             .filter(|index| self.is_stopping(*index) && !group.contains(index))
             .collect();
-        let (running, others) = (self.running_pods(group), self.pods_of(&stopping));
+        let running = self.running_pods(group);
+        let others = self.pods_of(&stopping);
         let budgets = self.caches.disruption_budgets.in_namespace(self.namespace);
         let exhausted = budgets.iter().find(|budget| {
             let allowed = budget
@@ -117,7 +120,8 @@ impl Pass<'_> {
     pub fn removals(&self, index: usize) -> Vec<(Arc<Pod>, Removal)> {
         let volume = &self.volumes[index];
         let removal = |pod: &Pod| {
-            let (node, is_deleting) = (pods::node_name(pod), self.caches.pods.is_deleting(pod));
+            let node = pods::node_name(pod);
+            let is_deleting = self.caches.pods.is_deleting(pod);
             if node.is_empty() || (pods::is_terminal(pod) && !is_deleting) {
                 return None;
             }

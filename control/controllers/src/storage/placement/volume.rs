@@ -144,7 +144,9 @@ impl Volume {
         let before = self.status.placement.clone();
         let result = transition(&mut self.status);
         if before.epoch != self.status.placement.epoch {
-            (self.notes.switched, self.notes.setback, self.drain) = (Some(now), None, None);
+            self.notes.switched = Some(now);
+            self.notes.setback = None;
+            self.drain = None;
         }
         if let Some(fill) = before
             .fill

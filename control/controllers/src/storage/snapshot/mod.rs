@@ -124,7 +124,8 @@ impl Controller {
 
     /// Feeds the cache of a kind while its CRD exists.
     async fn follow<T: Cached>(&self) {
-        let (api, cache) = (&self.client.api, T::cache(&self.client.caches));
+        let api = &self.client.api;
+        let cache = T::cache(&self.client.caches);
         let mut changes = api.kind_changes();
         loop {
             if is_served::<T>(&self.client) {
@@ -142,7 +143,8 @@ impl Controller {
     }
 
     async fn reconcile(&self, key: Key) -> Outcome {
-        let (client, caches) = (&self.client, &self.client.caches);
+        let client = &self.client;
+        let caches = &self.client.caches;
         if !are_listed(client) {
             return Ok(Some(machinery::COALESCE_DELAY));
         }

@@ -50,7 +50,8 @@ impl Controller {
     }
 
     fn is_in_use(&self, name: &str) -> bool {
-        let (claims, volumes) = (self.client.caches.claims.all(), self.client.caches.volumes.all());
+        let claims = self.client.caches.claims.all();
+        let volumes = self.client.caches.volumes.all();
         let of_claims = claims
             .iter()
             .filter_map(|claim| claim.spec.as_ref()?.volume_attributes_class_name.as_ref());

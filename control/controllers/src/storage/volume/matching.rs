@@ -192,7 +192,8 @@ pub enum Mismatch {
 
 /// Checks that a volume can serve a claim. It ignores the claim's selector and the volume's `claimRef` and node affinity.
 pub fn check_fit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Mismatch> {
-    let (has, wants) = (volume.spec.as_ref(), claim.spec.as_ref());
+    let has = volume.spec.as_ref();
+    let wants = claim.spec.as_ref();
     let attributes = [
         has.and_then(|s| s.volume_attributes_class_name.as_deref()),
         wants.and_then(|s| s.volume_attributes_class_name.as_deref()),

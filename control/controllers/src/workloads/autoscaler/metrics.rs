@@ -165,10 +165,12 @@ impl Reader<'_> {
                 Ok(Reading::PerPod(samples.collect()))
             }
             Source::Pods(PodsMetricSource { metric, .. }) => {
-                let (path, labels) = (["pods", "*", &metric.name], metric_selector(metric)?);
+                let path = ["pods", "*", &metric.name];
+                let labels = metric_selector(metric)?;
                 let values = self.get(CUSTOM_GROUP, &path, self.selector, &labels).await?;
                 let sample = |item: &Value| {
-                    let (value, since) = (milli(&item["value"])?, Timestamp::MAX);
+                    let value = milli(&item["value"])?;
+                    let since = Timestamp::MAX;
                     Some((
                         text(item, "describedObject.name").to_owned(),
                         PodSample { value, since },
@@ -183,7 +185,8 @@ impl Reader<'_> {
                 metric,
                 ..
             }) => {
-                let (kind, labels) = (target::resolve(self.client, object)?, metric_selector(metric)?);
+                let kind = target::resolve(self.client, object)?;
+                let labels = metric_selector(metric)?;
                 let resource = format!("{}.{}", kind.plural, kind.group);
                 let path = match resource.trim_end_matches('.') {
                     // Only the autoscaler's own namespace can be described, whatever the name.

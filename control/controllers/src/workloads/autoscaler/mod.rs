@@ -125,7 +125,8 @@ impl Controller {
             return Ok(());
         };
         let patch = json!({"metadata": {"uid": autoscaler.uid()}, "status": changes});
-        let (namespace, name) = (autoscaler.namespace(), autoscaler.name());
+        let namespace = autoscaler.namespace();
+        let name = autoscaler.name();
         let resource = resource_of::<HorizontalPodAutoscaler>();
         let patched = self
             .client

@@ -68,7 +68,8 @@ pub fn plan(observed: Observed<'_>, history: &mut History, now: Timestamp) -> Pl
         scale,
         measured,
     } = observed;
-    let (spec, current) = (&autoscaler.spec, scale.desired);
+    let spec = &autoscaler.spec;
+    let current = scale.desired;
     let mut report = Report::new(autoscaler, now);
     report.set_condition(
         ABLE_TO_SCALE,
@@ -143,7 +144,8 @@ fn recommend(
     readings: Vec<Result<Reading, AutoscaleError>>,
     report: &mut Report,
 ) -> Result<(i32, String), Failure> {
-    let (mut highest, mut failures) = (None::<(i32, String)>, Vec::new());
+    let mut highest = None::<(i32, String)>;
+    let mut failures = Vec::new();
     for (spec, reading) in calculator.spec.metrics.iter().flatten().zip(readings) {
         let proposed = Source::of(spec).and_then(|source| {
             let proposal = reading.and_then(|reading| calculator.propose(source, &reading));
@@ -170,7 +172,8 @@ fn recommend(
         };
         report.status.current_metrics.get_or_insert_default().push(status);
     }
-    let (invalid, all) = (failures.len(), calculator.spec.metrics.iter().flatten().count());
+    let invalid = failures.len();
+    let all = calculator.spec.metrics.iter().flatten().count();
     let first_failure = failures.first().map(|(reason, label, error)| {
         let first = format!("failed to get {label} metric value: {error}");
         Failure {
@@ -218,11 +221,10 @@ fn normalize(
     };
     report.set_condition(ABLE_TO_SCALE, true, reason, message);
 
-    let (min, max) = (min_replicas(spec), spec.max_replicas);
-    let (floor, ceiling) = (
-        history.floor(spec, current, now),
-        history.ceiling(spec, current, now),
-    );
+    let min = min_replicas(spec);
+    let max = spec.max_replicas;
+    let floor = history.floor(spec, current, now);
+    let ceiling = history.ceiling(spec, current, now);
     let (replicas, reason, message) = if stable > ceiling && ceiling < max {
         (
             ceiling,

@@ -111,7 +111,9 @@ impl Calculator<'_> {
             _ => (positive(target.average_value.as_ref())?, 1.0),
         };
         let is_cpu = resource.is_some_and(|(name, _)| name == "cpu");
-        let (mut ready, mut unready, mut missing) = (Sum::default(), Sum::default(), Sum::default());
+        let mut ready = Sum::default();
+        let mut unready = Sum::default();
+        let mut missing = Sum::default();
         let live = self
             .pods
             .iter()
@@ -138,7 +140,8 @@ impl Calculator<'_> {
         };
 
         // The pods without a usable value are assumed to argue against the change.
-        let (ratio, mut all) = (ready.level(scale) / goal, ready);
+        let ratio = ready.level(scale) / goal;
+        let mut all = ready;
         if ratio > 1.0 {
             all.assume(missing, 0.0);
             all.assume(unready, 0.0);
@@ -150,7 +153,8 @@ impl Calculator<'_> {
             };
             all.assume(missing, busy / scale);
         }
-        let (damped, now) = (all.level(scale) / goal, self.scale.desired);
+        let damped = all.level(scale) / goal;
+        let now = self.scale.desired;
         let wanted = ceil(all.level(scale) * f64::from(all.pods) / goal);
         let replicas = if self.is_tolerated(damped) || (ratio > 1.0) != (damped > 1.0) {
             now
@@ -178,17 +182,16 @@ impl Calculator<'_> {
 
     /// For a metric with one value for the whole workload.
     fn total(&self, total: i64, target: &MetricTarget) -> Result<Proposal, AutoscaleError> {
-        let (total, mut current) = (total as f64, MetricValueStatus::default());
+        let total = total as f64;
+        let mut current = MetricValueStatus::default();
         let is_average = match target.type_.as_str() {
             "AverageValue" => target.average_value.is_some(),
             _ => target.value.is_none(),
         };
         let is_off = self.scale.desired == 0;
         let (ratio, wanted) = if is_average {
-            let (goal, pods) = (
-                positive(target.average_value.as_ref())?,
-                f64::from(self.scale.actual.max(1)),
-            );
+            let goal = positive(target.average_value.as_ref())?;
+            let pods = f64::from(self.scale.actual.max(1));
             current.average_value = Some(quantity((total / pods).ceil()));
             // The extra pods of a rollout must not move the ratio out of the tolerance.
             (total / (goal * f64::from(self.scale.desired)), total / goal)

@@ -171,7 +171,8 @@ pub fn metric_status(type_: &str, source: Source<'_>, current: MetricValueStatus
             container: Some(container),
             ..
         } => {
-            let (name, container) = (name.to_owned(), container.to_owned());
+            let name = name.to_owned();
+            let container = container.to_owned();
             status.container_resource = Some(ContainerResourceMetricStatus {
                 name,
                 container,
@@ -183,7 +184,8 @@ pub fn metric_status(type_: &str, source: Source<'_>, current: MetricValueStatus
             status.pods = Some(PodsMetricStatus { metric, current });
         }
         Source::Object(source) => {
-            let (metric, described_object) = (source.metric.clone(), source.described_object.clone());
+            let metric = source.metric.clone();
+            let described_object = source.described_object.clone();
             status.object = Some(ObjectMetricStatus {
                 metric,
                 described_object,

@@ -109,7 +109,8 @@ pub fn resolve(
     client: &Client,
     reference: &CrossVersionObjectReference,
 ) -> Result<Arc<ResourceKind>, AutoscaleError> {
-    let (group, mut kinds) = (group(reference), client.api.kinds().into_iter());
+    let group = group(reference);
+    let mut kinds = client.api.kinds().into_iter();
     let found = kinds.find(|kind| kind.group == group && kind.kind == reference.kind);
     found.ok_or_else(|| AutoscaleError::UnknownKind {
         kind: reference.kind.clone(),

@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_set_back_ends_the_delay() {
-        let (mut backoff, now) = (Backoff::default(), Timestamp::UNIX_EPOCH);
+        let mut backoff = Backoff::default();
+        let now = Timestamp::UNIX_EPOCH;
         backoff.record("n", now);
         assert_eq!(backoff.remaining("n", now), Some(INITIAL));
         assert_eq!(backoff.remaining("n", now - RESET_AFTER), None);

@@ -124,7 +124,8 @@ impl Controller {
 
     /// Groups the pods by node. Pods that are bound to a deleted node are left to the pod garbage collector.
     fn slots(&self, set: &DaemonSet, prototype: &Pod, mut pods: Vec<Arc<Pod>>) -> Vec<Slot> {
-        let (caches, now) = (&self.client.caches, self.client.now());
+        let caches = &self.client.caches;
+        let now = self.client.now();
         pods.sort_by_cached_key(|pod| {
             let created = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
             (pods::node_name(pod).is_empty(), created, pod.key())
@@ -159,7 +160,9 @@ impl Controller {
 
     /// Plans one step and carries it out.
     async fn step(&self, observed: &Observed<'_>, prototype: &Pod) -> Outcome {
-        let (client, set, now) = (&self.client, observed.set, self.client.now());
+        let client = &self.client;
+        let set = observed.set;
+        let now = self.client.now();
         let plan = self.with_backoff(set, |backoff| plan::plan(observed, backoff, now));
         for pod in plan.delete.iter().filter(|pod| pods::is_terminal(pod)) {
             let node = pods::node_name(pod);

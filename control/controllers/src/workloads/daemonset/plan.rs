@@ -135,7 +135,8 @@ fn delete_terminal(slot: &Slot, delay: Option<Duration>, plan: &mut Plan) {
 
 /// Keeps the first active pod of a node and deletes the rest. With surge, a ready outdated pod stays until the updated one is available.
 fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> Kept<'a> {
-    let (mut outdated, mut updated) = (None, None);
+    let mut outdated = None;
+    let mut updated = None;
     for replica in slot
         .replicas
         .iter()

@@ -252,7 +252,8 @@ impl Planner<'_> {
         if self.work[newest].old.is_none() {
             return;
         }
-        let (current, wanted) = (self.size(newest), self.wanted());
+        let current = self.size(newest);
+        let wanted = self.wanted();
         let size = if current > wanted {
             wanted
         } else {

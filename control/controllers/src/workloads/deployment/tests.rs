@@ -50,7 +50,8 @@ fn a_new_size_is_shared_in_proportion_and_the_rest_goes_to_the_largest() {
     let mut value = deployment("web", 15, "a");
     value["spec"]["strategy"]["rollingUpdate"] = json!({"maxSurge": 3, "maxUnavailable": 2});
     let d = typed(value);
-    let (old, new) = (set("old", 1, 8, 13), set("new", 2, 5, 13));
+    let old = set("old", 1, 8, 13);
+    let new = set("new", 2, 5, 13);
     let mut sizes = rollout::proportional(&d, &[(0, &old), (1, &new)], 13);
     sizes.sort();
     assert_eq!(sizes, [(0, 11), (1, 7)]);
@@ -425,7 +426,8 @@ fn zero_values_stored_by_release_0_1_0_start_no_rollout() {
     let canonical = typed(deployment("web", 1, "a"));
     let mut as_sent = canonical.clone();
     let spec = as_sent.spec.template.spec.as_mut().unwrap();
-    (spec.host_network, spec.volumes) = (Some(false), Some(Vec::new()));
+    spec.host_network = Some(false);
+    spec.volumes = Some(Vec::new());
     let at_revision = |number: i64, of: &Deployment| {
         let mut set = set(&number.to_string(), number, 0, 1);
         let annotations = set.metadata.annotations.get_or_insert_default();

@@ -76,7 +76,8 @@ async fn read_scale(
     namespace: &str,
     owner: &OwnerReference,
 ) -> Result<Option<(String, i32)>, OwnerError> {
-    let (group, kinds) = (group(owner), client.api.kinds());
+    let group = group(owner);
+    let kinds = client.api.kinds();
     let unscalable = |plural: &str| {
         let dot = if group.is_empty() { "" } else { "." };
         OwnerError::Unscalable(format!("{plural}{dot}{group}"))
@@ -87,7 +88,8 @@ async fn read_scale(
         if let Some(row) = skiff_resources::find_kind(&owner.api_version, &owner.kind) {
             return Err(unscalable(&row.plural));
         }
-        let (kind, group) = (owner.kind.clone(), group.into());
+        let kind = owner.kind.clone();
+        let group = group.into();
         return Err(OwnerError::UnknownKind { kind, group });
     };
     let namespace = if kind.namespaced { namespace } else { "" };

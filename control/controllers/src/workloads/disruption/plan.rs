@@ -121,7 +121,8 @@ fn pending_evictions(
     pods: &[Arc<Pod>],
     now: Timestamp,
 ) -> (BTreeMap<String, Time>, Option<Duration>) {
-    let (mut evicted, mut again) = (BTreeMap::new(), None::<Duration>);
+    let mut evicted = BTreeMap::new();
+    let mut again = None::<Duration>;
     for (name, time) in status.disrupted_pods.iter().flatten() {
         let Some(pod) = pods.iter().find(|p| p.name() == name) else {
             continue;

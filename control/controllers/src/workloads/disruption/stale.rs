@@ -54,7 +54,8 @@ impl Controller {
             .flat_map(|s| s.conditions.iter_mut().flatten());
         for condition in conditions.filter(|c| c.type_ == CONDITION) {
             condition.status = "False".to_owned();
-            (condition.reason, condition.message) = (None, None);
+            condition.reason = None;
+            condition.message = None;
             condition.last_transition_time = Some(self.client.time());
         }
         self.client.patch(&*pod, &new, "status").await?;

@@ -81,11 +81,13 @@ impl machinery::Controller for Controller {
 
 impl Controller {
     pub fn new(client: Client) -> Self {
-        let (queue, orphans) = (Arc::new(Queue::default()), Arc::new(Queue::default()));
+        let queue = Arc::new(Queue::default());
+        let orphans = Arc::new(Queue::default());
         let tracker = Arc::new(Tracker::default());
         // Registered first: the tracker must know a pod before its Job is queued.
         client.caches.pods.listen({
-            let (tracker, orphans) = (tracker.clone(), orphans.clone());
+            let tracker = tracker.clone();
+            let orphans = orphans.clone();
             move |_, new| match new {
                 Some(pod) if pod::is_tracked_orphan(pod) => orphans.add(Orphan(pod.key())),
                 Some(pod) => tracker.add(pod),
@@ -227,7 +229,8 @@ impl Controller {
             .map(|pod| &**pod)
             .filter(|pod| pod::is_tracked(pod))
             .collect();
-        let (mut changed, mut failure) = (HashSet::new(), None);
+        let mut changed = HashSet::new();
+        let mut failure = None;
         for batch in tracked.chunks(BATCH) {
             let new: Vec<Pod> = batch.iter().map(|pod| pod::without_finalizer(pod)).collect();
             let patches: Vec<_> = batch

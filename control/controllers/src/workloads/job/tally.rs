@@ -160,7 +160,8 @@ impl Tally {
             if untrack.len() >= MAX_WRITES {
                 break;
             }
-            let (has_succeeded, has_failed) = (pods::phase(pod) == "Succeeded", pod::has_failed(spec, pod));
+            let has_succeeded = pods::phase(pod) == "Succeeded";
+            let has_failed = pod::has_failed(spec, pod);
             if stage == Stage::Running && !has_succeeded && (!has_failed || held.contains(pod.uid())) {
                 continue;
             }
@@ -177,7 +178,8 @@ impl Tally {
                 failed.push(pod.uid().into());
             }
         }
-        (status.succeeded, status.failed) = (succeeded_count, failed_count);
+        status.succeeded = succeeded_count;
+        status.failed = failed_count;
         status.uncounted_terminated_pods = Some(UncountedTerminatedPods {
             succeeded: Some(succeeded).filter(|uids| !uids.is_empty()),
             failed: Some(failed).filter(|uids| !uids.is_empty()),

@@ -92,7 +92,8 @@ fn status(cluster: &Cluster) -> JobStatus {
 
 /// The terminal condition with its reason, and the counters.
 fn summary(cluster: &Cluster) -> String {
-    let (job, status) = (job(cluster), status(cluster));
+    let job = job(cluster);
+    let status = status(cluster);
     let state = conditions::terminal(&job).map_or("Running", |c| c.reason.as_deref().unwrap());
     format!(
         "{state} {}/{}",
@@ -414,7 +415,8 @@ async fn killed_after_any_write_it_does_not_count_pods_that_the_success_policy_e
 
 #[test]
 fn counted_pods_are_read_only_once() {
-    let (cache, tracker) = (Cache::<Pod>::default(), Tracker::default());
+    let cache = Cache::<Pod>::default();
+    let tracker = Tracker::default();
     let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j", "controller": true});
     for i in 1..=100 {
         let pod = json!({

@@ -78,7 +78,8 @@ impl Tracker {
         let mut entries = self.0.lock();
         let entry = entries.entry(job.key()).or_default();
         if entry.uid != job.uid() {
-            (entry.uid, entry.streak) = (job.uid().into(), Streak::default());
+            entry.uid = job.uid().into();
+            entry.streak = Streak::default();
             entry.counted_at = None;
         }
         pods.iter().for_each(|pod| entry.streak.record(spec, pod));

@@ -109,7 +109,8 @@ impl<T: Replicated> Replicator<T> {
             self.client.now(),
         );
         if plan.create > 0 && writers::must_wait(caches, &set) {
-            (plan.create, plan.again) = (0, Some(writers::RECHECK));
+            plan.create = 0;
+            plan.again = Some(writers::RECHECK);
         }
         if plan.create == 0 && plan.delete == 0 {
             self.queue.pace(&key, active.len() + terminating.len());

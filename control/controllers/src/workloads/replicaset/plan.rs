@@ -43,7 +43,9 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     let spec = set.spec.clone();
     let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or_default();
     let have = observed.active.len();
-    let (mut create, mut delete, burst) = (0, 0, BURST.max(have / 4));
+    let mut create = 0;
+    let mut delete = 0;
+    let burst = BURST.max(have / 4);
     let pause = observed
         .refused
         .map(|made| REJECTED_DELAY - now.duration_since(made));
@@ -63,7 +65,10 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
         .and_then(|t| t.metadata)
         .and_then(|m| m.labels)
         .unwrap_or_default();
-    let (mut labeled, mut ready, mut available, mut again) = (0, 0, 0, pause);
+    let mut labeled = 0;
+    let mut ready = 0;
+    let mut available = 0;
+    let mut again = pause;
     for pod in observed.active {
         labeled += i32::from(selector::matches_map(&template_labels, &pod.labels));
         ready += i32::from(pod.summary.is_ready);

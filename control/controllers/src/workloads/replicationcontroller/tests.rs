@@ -11,7 +11,8 @@ const LIMIT: Duration = Duration::from_secs(30);
 fn cluster() -> Cluster {
     let cluster = Cluster::new();
     cluster.node("n1", "8");
-    let (labels, spec) = (json!({"app": "x"}), json!({"containers": [{"name": "c"}]}));
+    let labels = json!({"app": "x"});
+    let spec = json!({"containers": [{"name": "c"}]});
     cluster.api.put::<Pod>(
         json!({"metadata": {"namespace": "default", "name": "orphan", "labels": labels}, "spec": spec}),
     );

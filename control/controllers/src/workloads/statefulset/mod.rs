@@ -125,7 +125,8 @@ impl Controller {
     }
 
     fn by_ordinal(&self, set: &StatefulSet, pods: Vec<Arc<Pod>>) -> BTreeMap<i64, Replica> {
-        let (caches, now) = (&self.client.caches, self.client.now());
+        let caches = &self.client.caches;
+        let now = self.client.now();
         let entry = |pod: Arc<Pod>| {
             let ordinal = identity::ordinal(set, &pod)?;
             Some((

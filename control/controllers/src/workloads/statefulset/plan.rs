@@ -193,7 +193,8 @@ fn roll(observed: &Observed<'_>, plan: &mut Plan) {
 pub fn status(observed: &Observed<'_>, collision_count: Option<i32>) -> StatefulSetStatus {
     let set = observed.set;
     let all = || observed.replicas.values();
-    let (replicas, ready) = (count(all()), count(all().filter(|r| r.counts_as_ready)));
+    let replicas = count(all());
+    let ready = count(all().filter(|r| r.counts_as_ready));
     let updated = observed.count_at(observed.update);
     let is_complete = [replicas, ready, updated] == [set.spec.replicas.unwrap_or(1); 3];
     let current = if is_complete {

@@ -29,7 +29,8 @@ impl Validator {
             }
             schema.unique(&mut duplicates, path, value);
         });
-        let (duplicates, mut before) = (duplicates.into_vec(), Errors::new());
+        let duplicates = duplicates.into_vec();
+        let mut before = Errors::new();
         if let Some(old) = old.filter(|_| !duplicates.is_empty()) {
             self.visit(root, old, &mut |schema, path, value| {
                 schema.unique(&mut before, path, value)
@@ -70,7 +71,8 @@ impl Validator {
             let why = "must be an object for an array of list-type map";
             return errors.invalid(&path.index(index), items[index].clone(), why);
         }
-        let (mut seen, mut reported) = (HashSet::new(), HashSet::new());
+        let mut seen = HashSet::new();
+        let mut reported = HashSet::new();
         for (index, identity) in items.iter().map_while(|item| self.identity(item)).enumerate() {
             if let Some(duplicate) = seen.replace(identity)
                 && reported.insert(duplicate.clone())
@@ -98,7 +100,8 @@ impl Validator {
 /// The type and metadata of an object with `x-kubernetes-embedded-resource`.
 fn embedded_resource(errors: &mut Errors, path: &Path<'_>, object: &Value) {
     for field in ["apiVersion", "kind"] {
-        let (at, given) = (path.field(field), text(object, field));
+        let at = path.field(field);
+        let given = text(object, field);
         let why = match object.get(field) {
             None => {
                 errors.required(&at, "");

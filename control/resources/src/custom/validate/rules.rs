@@ -256,7 +256,8 @@ pub(crate) fn check(
     correlation: Correlation,
 ) {
     let checked = |source: &str| Ok::<_, CompileError>((compile(source)?, scope.check(source)?));
-    let (at, source) = (path.field("rule"), text(rule, "rule"));
+    let at = path.field("rule");
+    let source = text(rule, "rule");
     match checked(source) {
         _ if source.trim().is_empty() => errors.required(&at, "rule is not specified"),
         Err(error) => errors.invalid(&at, source, &format!("compilation failed: {error}")),
@@ -297,7 +298,8 @@ pub(crate) fn check(
             ),
         }
     }
-    let (at, message) = (path.field("message"), text(rule, "message"));
+    let at = path.field("message");
+    let message = text(rule, "message");
     match message.trim() {
         "" if !message.is_empty() => errors.invalid(&at, message, "must be non-empty if specified"),
         "" if source.trim().contains('\n') && text(rule, "messageExpression").is_empty() => {
@@ -335,7 +337,8 @@ fn first_step(path: &str) -> Option<(String, &str)> {
         let (name, rest) = path.split_at(path.find(['.', '[', ']', '\n', '\r']).unwrap_or(path.len()));
         return (!name.is_empty()).then(|| (name.to_owned(), rest));
     }
-    let (mut name, mut rest) = (String::new(), path.strip_prefix("['")?.chars());
+    let mut name = String::new();
+    let mut rest = path.strip_prefix("['")?.chars();
     loop {
         match rest.next()? {
             '\'' => return Some((name, rest.as_str().strip_prefix(']')?)),

@@ -4,7 +4,8 @@ use super::*;
 
 fn errors(schema: Value, new: Value, old: Option<Value>) -> Vec<String> {
     let mut errors = Errors::new();
-    let (validator, path) = (Validator::new(&Node::new(&schema)), Path::root("spec"));
+    let validator = Validator::new(&Node::new(&schema));
+    let path = Path::root("spec");
     validator.validate(&mut errors, &path, &new, old.as_ref());
     validator.validate_extensions(&mut errors, crate::Part::Main, &path, &new, old.as_ref());
     errors
@@ -149,7 +150,9 @@ fn an_update_may_keep_an_invalid_value_only_where_it_can_be_correlated() {
 fn rule_errors(spec: Value, new: Value, old: Option<Value>) -> Vec<String> {
     let root = json!({"properties": {"spec": spec}, RULES: [{"rule": "self.metadata.name == 'a'"}]});
     let object = |spec| json!({"metadata": {"name": "a"}, "spec": spec});
-    let (validator, new, old) = (Validator::new(&Node::new(&root)), object(new), old.map(object));
+    let validator = Validator::new(&Node::new(&root));
+    let new = object(new);
+    let old = old.map(object);
     let mut errors = Errors::new();
     validator.validate(&mut errors, &Path::root(""), &new, old.as_ref());
     validator.validate_rules(&mut errors, &new, old.as_ref());
@@ -188,7 +191,8 @@ fn transition_rules_need_an_old_value_and_are_not_ratcheted() {
     let failures = |rule: Value, new: i64, old: Option<i64>| {
         rule_errors(json!({RULES: [rule]}), json!(new), old.map(Value::from)).len()
     };
-    let (growing, small) = (json!({"rule": "self > oldSelf"}), json!({"rule": "self < 5"}));
+    let growing = json!({"rule": "self > oldSelf"});
+    let small = json!({"rule": "self < 5"});
     assert_eq!(
         [None, Some(6), Some(7)].map(|old| failures(growing.clone(), 7, old)),
         [0, 0, 1]

@@ -37,7 +37,8 @@ impl Strategy for Binding {
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         metadata::extension_object(errors, object, Scope::Cluster, names::dns1123_subdomain);
-        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let path = Path::root("spec");
+        let spec = &object["spec"];
         fields::name(errors, &path, spec, "policyName", names::dns1123_subdomain);
         if let Some(reference) = get(spec, "paramRef") {
             validate_param_ref(errors, &path.field("paramRef"), reference);

@@ -60,7 +60,8 @@ impl Strategy for Policy {
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         metadata::extension_object(errors, object, metadata::Scope::Cluster, names::dns1123_subdomain);
-        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let path = Path::root("spec");
+        let spec = &object["spec"];
         let scope = Scope::of_policy(spec);
         errors.enumerated(
             &path.field("failurePolicy"),
@@ -131,7 +132,8 @@ impl Strategy for Policy {
 }
 
 fn validate_param_kind(errors: &mut Errors, path: &Path<'_>, kind: &Value) {
-    let (at, api_version) = (path.field("apiVersion"), text(kind, "apiVersion"));
+    let at = path.field("apiVersion");
+    let api_version = text(kind, "apiVersion");
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     if api_version.is_empty() {
         errors.required(&at, "");

@@ -37,7 +37,8 @@ fn required(
 pub(super) fn variables(errors: &mut Errors, path: &Path<'_>, spec: &Value, scope: &Scope<'_>) {
     let path = path.field("variables");
     for (index, variable) in list(spec, "variables").iter().enumerate() {
-        let (path, name) = (path.index(index), text(variable, "name"));
+        let path = path.index(index);
+        let name = text(variable, "name");
         let is_identifier = name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
@@ -79,7 +80,8 @@ pub(super) fn validations(errors: &mut Errors, path: &Path<'_>, spec: &Value, sc
             BOOL,
         );
         for field in ["messageExpression", "message"] {
-            let (at, value) = (path.field(field), text(validation, field));
+            let at = path.field(field);
+            let value = text(validation, field);
             match value.trim() {
                 "" if value.is_empty() => {}
                 "" => errors.invalid(&at, value, "must be non-empty if specified"),
@@ -104,17 +106,16 @@ pub(super) fn validations(errors: &mut Errors, path: &Path<'_>, spec: &Value, sc
 }
 
 pub(super) fn audit_annotations(errors: &mut Errors, path: &Path<'_>, policy: &Value, scope: &Scope<'_>) {
-    let (path, annotations) = (
-        path.field("auditAnnotations"),
-        list(policy, "spec.auditAnnotations"),
-    );
+    let path = path.field("auditAnnotations");
+    let annotations = list(policy, "spec.auditAnnotations");
     if annotations.len() > MAX_AUDIT_ANNOTATIONS {
         let why = format!("must not have more than {MAX_AUDIT_ANNOTATIONS} auditAnnotations");
         return errors.invalid(&path, annotations, &why);
     }
     let mut seen = HashSet::new();
     for (index, annotation) in annotations.iter().enumerate() {
-        let (path, key) = (path.index(index), text(annotation, "key"));
+        let path = path.index(index);
+        let key = text(annotation, "key");
         let qualified = format!("{}/{key}", text(policy, "metadata.name"));
         errors.invalid_each(&path.field("key"), &qualified, names::qualified_name(&qualified));
         if text(annotation, "valueExpression").trim().len() > MAX_VALUE_EXPRESSION {
@@ -149,7 +150,8 @@ pub(super) fn mutations(errors: &mut Errors, path: &Path<'_>, spec: &Value, scop
         errors.required(&at, "mutations must contain at least one item");
     }
     for (index, mutation) in list(spec, "mutations").iter().enumerate() {
-        let (path, patch_type) = (at.index(index), text(mutation, "patchType"));
+        let path = at.index(index);
+        let patch_type = text(mutation, "patchType");
         let known = TYPES.map(|(name, ..)| name);
         if !known.contains(&patch_type) {
             errors.one_of(&path.field("patchType"), patch_type, &known);

@@ -117,7 +117,8 @@ fn usages(errors: &mut Errors, object: &Value) {
 }
 
 fn conditions(errors: &mut Errors, object: &Value) {
-    let (path, status) = (Path::root("status"), &object["status"]);
+    let path = Path::root("status");
+    let status = &object["status"];
     fields::each(errors, &path, status, "conditions", |errors, path, condition| {
         required_text(errors, path, condition, "type");
         let is_final = FINAL.contains(&text(condition, "type"));

@@ -127,7 +127,8 @@ impl Strategy for CronJob {
 /// Validates a CronJob. `old` is null on create.
 fn validate(errors: &mut Errors, object: &Value, old: &Value) {
     metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
-    let (path, spec) = (Path::root("spec"), &object["spec"]);
+    let path = Path::root("spec");
+    let spec = &object["spec"];
     let at = path.field("schedule");
     match text(spec, "schedule") {
         "" => errors.required(&at, ""),
@@ -158,7 +159,8 @@ fn validate(errors: &mut Errors, object: &Value, old: &Value) {
         policy,
         &["Allow", "Forbid", "Replace"],
     );
-    let (at, job_spec) = (path.field("jobTemplate.spec"), &spec["jobTemplate"]["spec"]);
+    let at = path.field("jobTemplate.spec");
+    let job_spec = &spec["jobTemplate"]["spec"];
     job::validate::spec(errors, &at, job_spec);
     if let Some(selector) = get(job_spec, "selector") {
         errors.invalid(

@@ -87,7 +87,8 @@ impl Schedule {
                 .filter(|run| *run <= now)
         };
         // Invariant: `latest` is a run, and there is none in (end, now].
-        let (mut latest, mut end) = (due_after(self.since)?, now.as_second());
+        let mut latest = due_after(self.since)?;
+        let mut end = now.as_second();
         while latest.as_second() < end {
             let middle = latest.as_second() + (end - latest.as_second()) / 2;
             match due_after(middle) {

@@ -84,7 +84,8 @@ pub(super) fn parse(schedule: &str) -> Result<Rule, ScheduleError> {
 
 /// Rewrites one field as `*` or a list of numbers.
 fn normalize(field: &str, bounds: &RangeInclusive<usize>, names: &str) -> Result<String, ScheduleError> {
-    let (min, max) = (*bounds.start(), *bounds.end());
+    let min = *bounds.start();
+    let max = *bounds.end();
     let number = |text: &str| {
         text.parse::<usize>()
             .map_err(|_| ScheduleError::Number(text.into()))
@@ -95,7 +96,8 @@ fn normalize(field: &str, bounds: &RangeInclusive<usize>, names: &str) -> Result
             .position(|name| name.eq_ignore_ascii_case(text));
         named.map_or_else(|| number(text), |position| Ok(min + position))
     };
-    let (mut values, mut is_wildcard) = (BTreeSet::new(), false);
+    let mut values = BTreeSet::new();
+    let mut is_wildcard = false;
     for range in field.split(',').filter(|range| !range.is_empty()) {
         let refuse = |problem: String| {
             let range = range.into();

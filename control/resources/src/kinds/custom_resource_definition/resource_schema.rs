@@ -47,7 +47,8 @@ pub(super) fn meta_fields(errors: &mut Errors, path: &Path<'_>, schema: &Value, 
         let Some(property) = schema["properties"].get(name) else {
             continue;
         };
-        let (at, kind) = (properties.key(name), text(property, "type"));
+        let at = properties.key(name);
+        let kind = text(property, "type");
         if kind != expected {
             errors.invalid(&at.field("type"), kind, &format!("must be {expected}"));
         }
@@ -105,7 +106,8 @@ fn declares(errors: &mut Errors, path: &Path<'_>, schema: &Value, at: &Path<'_>,
             items,
         );
     }
-    let (path, at) = (path.field("properties"), at.field("properties"));
+    let path = path.field("properties");
+    let at = at.field("properties");
     for (name, property) in entries(nested, "properties") {
         declares(
             errors,

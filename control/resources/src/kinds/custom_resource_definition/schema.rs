@@ -285,7 +285,8 @@ fn extensions(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
 }
 
 fn list_type(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
-    let (kind, items) = (text(schema, LIST_TYPE), &schema["items"]);
+    let kind = text(schema, LIST_TYPE);
+    let items = &schema["items"];
     if matches!(kind, "map" | "set") && flag(items, "nullable") {
         errors.forbidden(
             &path.field("items.nullable"),
@@ -310,7 +311,8 @@ fn list_type(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
 }
 
 fn list_map(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
-    let (keys, items) = (list(schema, LIST_KEYS), &schema["items"]);
+    let keys = list(schema, LIST_KEYS);
+    let items = &schema["items"];
     if keys.is_empty() {
         errors.required(
             &path.field(LIST_KEYS),
@@ -363,7 +365,8 @@ fn list_map(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
 }
 
 fn default(errors: &mut Errors, path: &Path<'_>, schema: &Value, value: &Value) {
-    let (node, mut pruned) = (Node::new(schema), value.clone());
+    let node = Node::new(schema);
+    let mut pruned = value.clone();
     if node.prune(&mut pruned).is_ok_and(|unknown| unknown.is_empty()) {
         let validator = Validator::new(&node);
         validator.validate(errors, path, &pruned, None);

@@ -50,7 +50,8 @@ fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
         let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
         errors.invalid(&Path::root("spec.preserveUnknownFields"), true, why);
     }
-    let (path, versions) = (Path::root("spec.versions"), list(crd, "spec.versions"));
+    let path = Path::root("spec.versions");
+    let versions = list(crd, "spec.versions");
     let names: Vec<&str> = versions.iter().map(|version| text(version, "name")).collect();
     if let Some(first) = names.first().filter(|name| !name.is_empty()) {
         errors.invalid_each(&Path::root("spec.version"), first, names::dns1035_label(first));
@@ -224,10 +225,8 @@ fn version(errors: &mut Errors, path: &Path<'_>, version: &Value, shared: &[&str
             errors.invalid(&at, warning, "must be at most 256 printable characters");
         }
     }
-    let (at, root) = (
-        path.field("schema.openAPIV3Schema"),
-        &version["schema"]["openAPIV3Schema"],
-    );
+    let at = path.field("schema.openAPIV3Schema");
+    let root = &version["schema"]["openAPIV3Schema"];
     if !root.is_object() {
         errors.required(&at, "");
     } else if !is_schema_stored {
@@ -308,7 +307,8 @@ fn printer_column(errors: &mut Errors, path: &Path<'_>, column: &Value) {
 
 fn selectable_fields(errors: &mut Errors, path: &Path<'_>, fields: &[Value], root: &Value) {
     for (index, field) in fields.iter().enumerate() {
-        let (item, value) = (path.index(index), text(field, "jsonPath"));
+        let item = path.index(index);
+        let value = text(field, "jsonPath");
         let at = item.field("jsonPath");
         let found = rules::schema_at(root, value).filter(|_| !value.contains('['));
         match found.map(|schema| text(schema, "type")) {
@@ -336,14 +336,10 @@ fn selectable_fields(errors: &mut Errors, path: &Path<'_>, fields: &[Value], roo
 fn conversion(errors: &mut Errors, conversion: &Value) {
     let path = Path::root("spec.conversion");
     fields::choice(errors, &path, conversion, "strategy", &["None", "Webhook"]);
-    let (config_at, config) = (
-        path.field("webhookClientConfig"),
-        get(conversion, "webhook.clientConfig"),
-    );
-    let (versions_at, versions) = (
-        path.field("conversionReviewVersions"),
-        list(conversion, "webhook.conversionReviewVersions"),
-    );
+    let config_at = path.field("webhookClientConfig");
+    let config = get(conversion, "webhook.clientConfig");
+    let versions_at = path.field("conversionReviewVersions");
+    let versions = list(conversion, "webhook.conversionReviewVersions");
     if conversion["strategy"] == "Webhook" {
         match config {
             Some(config) => webhook::client_config(errors, &config_at, config),
@@ -360,11 +356,9 @@ fn conversion(errors: &mut Errors, conversion: &Value) {
 
 /// A version in which objects may be stored cannot be removed: they could not be read any more.
 fn stored_versions(errors: &mut Errors, crd: &Value) {
-    let (path, stored, versions) = (
-        Path::root("status.storedVersions"),
-        list(crd, "status.storedVersions"),
-        list(crd, "spec.versions"),
-    );
+    let path = Path::root("status.storedVersions");
+    let stored = list(crd, "status.storedVersions");
+    let versions = list(crd, "spec.versions");
     if stored.is_empty() {
         return errors.invalid(&path, Value::Null, "must have at least one stored version");
     }

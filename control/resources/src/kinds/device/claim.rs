@@ -68,7 +68,8 @@ pub(super) fn devices(errors: &mut Errors, path: &Path<'_>, claim: &Value) {
                 "exactly one of `matchAttribute` or `distinctAttribute` is required",
             );
         };
-        let (at, name) = (path.field(field), text(constraint, field));
+        let at = path.field(field);
+        let name = text(constraint, field);
         attribute_name(errors, &at, name);
         if !name.is_empty() && !name.contains('/') {
             errors.invalid(&at, name, "must include a domain");
@@ -153,7 +154,8 @@ fn selectors(errors: &mut Errors, path: &Path<'_>, object: &Value) {
         return fields::at_most(errors, path, object, "selectors", MAX_ITEMS);
     }
     fields::each(errors, path, object, "selectors", |errors, path, selector| {
-        let (at, source) = (path.field("cel.expression"), text(selector, "cel.expression"));
+        let at = path.field("cel.expression");
+        let source = text(selector, "cel.expression");
         if !has(selector, "cel") {
             return errors.required(&path.field("cel"), "");
         }

@@ -107,7 +107,8 @@ fn placement(errors: &mut Errors, path: &Path<'_>, object: &Value, choices: &[&s
 }
 
 fn device(errors: &mut Errors, path: &Path<'_>, device: &Value) {
-    let (attributes, capacities) = (path.field("attributes"), path.field("capacity"));
+    let attributes = path.field("attributes");
+    let capacities = path.field("capacity");
     for (name, attribute) in entries(device, "attributes") {
         let at = attributes.key(name);
         attribute_name(errors, &at, name);
@@ -190,7 +191,8 @@ fn counters(errors: &mut Errors, path: &Path<'_>, owner: &Value) {
 
 /// Validates the binding conditions of a device or of its allocation.
 pub(super) fn binding_conditions(errors: &mut Errors, path: &Path<'_>, owner: &Value) {
-    let (success, failure) = ("bindingConditions", "bindingFailureConditions");
+    let success = "bindingConditions";
+    let failure = "bindingFailureConditions";
     for (field, other) in [(success, failure), (failure, success)] {
         fields::at_most(errors, path, owner, field, MAX_BINDING_CONDITIONS);
         fields::distinct(errors, path, owner, field);

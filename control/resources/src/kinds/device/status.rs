@@ -44,9 +44,11 @@ pub(super) fn validate(errors: &mut Errors, claim: &Value) {
         );
     }
     let allocated: HashSet<_> = list(status, RESULTS).iter().map(identity).collect();
-    let (devices, mut seen) = (Path::root("status.devices"), HashSet::new());
+    let devices = Path::root("status.devices");
+    let mut seen = HashSet::new();
     for (index, device) in list(status, "devices").iter().enumerate() {
-        let (path, identity) = (devices.index(index), identity(device));
+        let path = devices.index(index);
+        let identity = identity(device);
         if !allocated.contains(&identity) {
             errors.invalid(
                 &path,
@@ -69,7 +71,8 @@ pub(super) fn change(errors: &mut Errors, new: &Value, old: &Value) {
     if let [after @ Some(_), before @ Some(_)] = [new, old].map(|claim| get(claim, "status.allocation")) {
         return errors.immutable(&STATUS.field("allocation"), after, before);
     }
-    let (status, known) = (&new["status"], RequestNames::of(&new["spec"]["devices"]));
+    let status = &new["status"];
+    let known = RequestNames::of(&new["spec"]["devices"]);
     fields::member(errors, &STATUS, status, "allocation.nodeSelector", node_selector);
     fields::at_most(errors, &STATUS, status, RESULTS, MAX_ITEMS);
     fields::each(errors, &STATUS, status, RESULTS, |errors, path, result| {

@@ -45,9 +45,11 @@ fn levels() -> Vec<Value> {
 fn schemas() -> Vec<Value> {
     let group = |name: &str| json!({"kind": "Group", "group": {"name": name}});
     let user = |name: &str| json!({"kind": "User", "user": {"name": name}});
-    let (controllers, scheduler) = (user("system:kube-controller-manager"), user("system:kube-scheduler"));
+    let controllers = user("system:kube-controller-manager");
+    let scheduler = user("system:kube-scheduler");
     let system_accounts = json!({"kind": "ServiceAccount", "serviceAccount": {"namespace": "kube-system", "name": "*"}});
-    let (everyone, nodes) = (json!([group("system:unauthenticated"), group("system:authenticated")]), json!([group("system:nodes")]));
+    let everyone = json!([group("system:unauthenticated"), group("system:authenticated")]);
+    let nodes = json!([group("system:nodes")]);
 
     let leases = |verbs: &[&str]| json!({"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "namespaces": ["*"], "verbs": verbs});
     let anywhere = |group: &str, resources: &[&str]| {

@@ -175,7 +175,8 @@ fn rule(errors: &mut Errors, path: &Path<'_>, rule: &Value) {
 /// Requires each of these lists to hold either `*` or some values.
 fn matchers(errors: &mut Errors, path: &Path<'_>, rule: &Value, lists: &[&str]) {
     for &field in lists {
-        let (at, values) = (path.field(field), list(rule, field));
+        let at = path.field(field);
+        let values = list(rule, field);
         if values.is_empty() {
             errors.required(&at, &format!("{field} must contain at least one value"));
         } else if values.len() > 1 && values.iter().any(|value| value == "*") {

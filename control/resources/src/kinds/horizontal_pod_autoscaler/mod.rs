@@ -111,7 +111,8 @@ fn progress(metric: &Value, status: &Value) -> String {
     let Some(field) = source_field(metric) else {
         return "<unknown type>".to_owned();
     };
-    let (target, current) = (&metric[field]["target"], &status[field]["current"]);
+    let target = &metric[field]["target"];
+    let current = &status[field]["current"];
     let amounts = ["averageValue", "averageUtilization"];
     let amount = amounts
         .into_iter()

@@ -13,7 +13,8 @@ const MAX_PERIOD_SECONDS: i64 = 1800;
 
 pub(super) fn spec(errors: &mut Errors, spec: &Value) {
     let path = Path::root("spec");
-    let (min, max) = (int(spec, "minReplicas"), int(spec, "maxReplicas"));
+    let min = int(spec, "minReplicas");
+    let max = int(spec, "maxReplicas");
     // Only a metric that does not come from the pods can scale up from zero.
     let mut metrics = list(spec, "metrics").iter();
     let can_be_zero = metrics.any(|metric| matches!(text(metric, "type"), "External" | "Object"));

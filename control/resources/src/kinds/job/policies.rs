@@ -49,7 +49,8 @@ pub(super) fn failure(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
         let at = path.field("onPodConditions");
         let patterns = limited(errors, &at, rule, "onPodConditions", MAX_RULES);
         for (i, pattern) in patterns.iter().enumerate() {
-            let (at, type_) = (at.index(i), text(pattern, "type"));
+            let at = at.index(i);
+            let type_ = text(pattern, "type");
             errors.invalid_each(&at.field("type"), type_, names::qualified_name(type_));
             choice(errors, &at, pattern, "status", &["False", "True", "Unknown"]);
         }
@@ -109,7 +110,8 @@ pub(super) fn success(errors: &mut Errors, path: &Path<'_>, policy: &Value, comp
     }
     for (i, rule) in rules.iter().enumerate() {
         let path = path.index(i);
-        let (count, indexes) = (int(rule, "succeededCount"), rule["succeededIndexes"].as_str());
+        let count = int(rule, "succeededCount");
+        let indexes = rule["succeededIndexes"].as_str();
         if count.is_none() && indexes.is_none() {
             errors.required(
                 &path,

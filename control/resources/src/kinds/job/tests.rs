@@ -104,7 +104,8 @@ fn only_a_suspended_job_may_change_where_its_pods_run() {
             json!({"zone": "a"}),
         )
     };
-    let (running, suspended) = (job(json!({})).0, job(json!({"suspend": true})).0);
+    let running = job(json!({})).0;
+    let suspended = job(json!({"suspend": true})).0;
     assert_eq!(zone(&running), ["spec.template"]);
     assert!(zone(&suspended).is_empty());
     assert_eq!(

@@ -68,7 +68,8 @@ impl Strategy for PersistentVolume {
                     .to_owned(),
             );
         }
-        let (path, spec) = (Path::root("spec"), &object["spec"]);
+        let path = Path::root("spec");
+        let spec = &object["spec"];
         warn::each(
             &path,
             spec,

@@ -136,7 +136,8 @@ pub(super) fn update(errors: &mut Errors, new: &Value, old: &Value) {
 /// Returns whether `storageClassName` may take its new value: it can be set once, and must then agree with the class annotation. Reports a
 /// change of the annotation, unless the field replaces it.
 fn class_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
-    let (annotation, before) = (class_annotation(new), class_annotation(old));
+    let annotation = class_annotation(new);
+    let before = class_annotation(old);
     let name = new["spec"]["storageClassName"].as_str();
     let may_set = !has(old, "spec.storageClassName") && (before.is_none() || before == name);
     if annotation != before && !(may_set && annotation.is_none()) {

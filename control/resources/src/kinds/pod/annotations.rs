@@ -58,7 +58,8 @@ pub(super) fn validate(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
         containers.insert(text(container, "name"));
     });
     for (key, value) in entries(pod, "metadata.annotations") {
-        let (at, value) = (path.key(key), text(value, ""));
+        let at = path.key(key);
+        let value = text(value, "");
         if key == POD_SECCOMP || key.starts_with(SECCOMP) {
             match parse_profile(value) {
                 Some((_, file)) => local_path(errors, &path.field(key), file),
@@ -137,7 +138,8 @@ pub(super) fn warn(found: &mut Vec<String>, path: &Path<'_>, pod: &Value) {
     let Some(annotations) = get(pod, "metadata.annotations") else {
         return;
     };
-    let (at, spec) = (path.field("metadata.annotations"), &pod["spec"]);
+    let at = path.field("metadata.annotations");
+    let spec = &pod["spec"];
     let removed = |key: &str, since: &str, field: &str| {
         annotations.get(key)?;
         Some(format!(
@@ -168,7 +170,8 @@ pub(crate) fn warn_apparmor(found: &mut Vec<String>, path: &Path<'_>, pod: &Valu
     let Some(annotations) = get(pod, "metadata.annotations") else {
         return;
     };
-    let (at, spec) = (path.field("metadata.annotations"), &pod["spec"]);
+    let at = path.field("metadata.annotations");
+    let spec = &pod["spec"];
     each_container(path, spec, |_, container| {
         let key = format!("{APPARMOR}{}", text(container, "name"));
         let profile = get(container, APPARMOR_FIELD).or(get(spec, APPARMOR_FIELD));

@@ -28,7 +28,8 @@ pub(super) fn keep_unset_status(new: &mut Value, old: &Value) {
 
 /// Discards the changes of `spec` that the subresource is not for. Validation refuses a resize that adds or renames containers.
 pub(super) fn keep_other_spec(subresource: &str, new: &mut Value, old: &Value) {
-    let (sent, mut spec) = (&new["spec"], old["spec"].clone());
+    let sent = &new["spec"];
+    let mut spec = old["spec"].clone();
     if subresource == "resize" {
         for field in ["containers", "initContainers"] {
             let names = |spec| list(spec, field).iter().map(|container| text(container, "name"));

@@ -312,7 +312,8 @@ fn ports(object: &Value) -> String {
     let ports: Vec<String> = list(object, "spec.ports")
         .iter()
         .map(|p| {
-            let (port, protocol) = (int(p, "port").unwrap_or_default(), text(p, "protocol"));
+            let port = int(p, "port").unwrap_or_default();
+            let protocol = text(p, "protocol");
             match int(p, "nodePort").unwrap_or_default() {
                 0 => format!("{port}/{protocol}"),
                 node_port => format!("{port}:{node_port}/{protocol}"),

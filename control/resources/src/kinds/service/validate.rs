@@ -49,7 +49,8 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
     service(errors, new);
     meta::update(errors, new, old);
     if needs_cluster_ip(old) && needs_cluster_ip(new) {
-        let (before, after) = (list(old, "spec.clusterIPs"), list(new, "spec.clusterIPs"));
+        let before = list(old, "spec.clusterIPs");
+        let after = list(new, "spec.clusterIPs");
         if let Some(first) = before.first() {
             let at = SPEC.field("clusterIPs");
             match after.first() {
@@ -65,7 +66,8 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
                 errors.invalid(&at.index(1), after.to_vec(), "may not change once set");
             }
         }
-        let (before, after) = (list(old, "spec.ipFamilies"), list(new, "spec.ipFamilies"));
+        let before = list(old, "spec.ipFamilies");
+        let after = list(new, "spec.ipFamilies");
         if let (Some(before), Some(now)) = (before.first(), after.first())
             && before != now
             && text(new, "spec.clusterIP") != "None"
@@ -202,8 +204,9 @@ fn ports(errors: &mut Errors, spec: &Value, kind: &str) {
     if ports.is_empty() && !headless && kind != "ExternalName" {
         errors.required(&at, "");
     }
-    let (mut seen_names, mut seen_ports, mut seen_node_ports) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let mut seen_names = BTreeSet::new();
+    let mut seen_ports = BTreeSet::new();
+    let mut seen_node_ports = BTreeSet::new();
     for (i, found) in ports.iter().enumerate() {
         let at = at.index(i);
         let name = text(found, "name");

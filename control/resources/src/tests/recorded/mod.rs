@@ -93,7 +93,8 @@ fn answer(pointers: &str, template: &str, input: &str) -> Vec<String> {
 
 #[test]
 fn answers_are_those_of_kubernetes() {
-    let (mut count, mut differences) = (0, Vec::new());
+    let mut count = 0;
+    let mut differences = Vec::new();
     let files = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests/recorded")).unwrap();
     for file in files
         .map(|entry| entry.unwrap().path())
@@ -101,7 +102,8 @@ fn answers_are_those_of_kubernetes() {
     {
         let content = fs::read_to_string(file).unwrap();
         let mut lines = content.lines().peekable();
-        let (mut pointers, mut template) = ("", "");
+        let mut pointers = "";
+        let mut template = "";
         while let Some(line) = lines.next() {
             if let Some(header) = line.strip_prefix("@ ") {
                 (pointers, template) = header.split_once(' ').unwrap();

@@ -89,7 +89,8 @@ impl Document {
                 .ok_or_else(|| PatchError::Invalid(format!("an operation has no {name:?}")))
         };
         // Go clients omit an empty `value`, which counts as null.
-        let (path, value) = (text("path")?, &operation["value"]);
+        let path = text("path")?;
+        let value = &operation["value"];
         match text("op")? {
             "add" => self.put(path, Access::Insert, value.clone()),
             "replace" if path.is_empty() && value.is_object() => {

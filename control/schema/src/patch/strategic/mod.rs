@@ -312,9 +312,11 @@ fn arrange(merged: Vec<Value>, order: &[Value], live: &[Value], key: &str) -> Re
             key_of(item, key)?;
         }
     }
-    let (order, live) = (positions(order, key), positions(live, key));
+    let order = positions(order, key);
+    let live = positions(live, key);
     let place = |among: &HashMap<&Value, usize>, item: &Value| among.get(identity(item, key)?).copied();
-    let (mut ordered, mut others) = (Vec::new(), Vec::new());
+    let mut ordered = Vec::new();
+    let mut others = Vec::new();
     for item in merged {
         match place(&order, &item) {
             Some(at) => ordered.push((at, item)),

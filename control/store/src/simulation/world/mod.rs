@@ -178,7 +178,8 @@ impl World {
 
     /// Runs without faults on disks whose writes take up to `slowness` microseconds. Returns the leader's term at each of `seconds`.
     pub fn run_on_slow_disks(mut self, slowness: u64, seconds: &[u64]) -> Vec<Option<u64>> {
-        (self.profile.loss, self.profile.repeat) = (0, 0);
+        self.profile.loss = 0;
+        self.profile.repeat = 0;
         for member in self.members.values_mut() {
             member.slowness = slowness;
         }
@@ -196,7 +197,8 @@ impl World {
         self.profile.loss = 0;
         self.profile.delay = 2 * MILLISECOND;
         self.run_without_faults(|world| world.now >= 10 * SECOND && world.leader().is_some());
-        let (ended, begun) = (self.leader().expect("somebody leads"), self.now);
+        let ended = self.leader().expect("somebody leads");
+        let begun = self.now;
         self.crash(ended);
         for told in [1, 2, 3] {
             self.at(begun + 30 * MILLISECOND, Event::Ended { told, ended });
@@ -315,7 +317,8 @@ impl World {
                 if self.outage {
                     return self.lose_power(member);
                 }
-                let (more, slowness) = (m.written(), m.slowness);
+                let more = m.written();
+                let slowness = m.slowness;
                 let log = m.disk.describe();
                 self.trace(format_args!("{member} has written: {log}"));
                 if more {
@@ -345,8 +348,10 @@ impl World {
             Event::Settle => {
                 self.calm = true;
                 self.cut.clear();
-                (self.lossy, self.outage) = (false, false);
-                (self.profile.loss, self.profile.repeat) = (0, 0);
+                self.lossy = false;
+                self.outage = false;
+                self.profile.loss = 0;
+                self.profile.repeat = 0;
                 for id in self.members.keys().copied().collect::<Vec<_>>() {
                     for fault in [
                         Fault::Slow(id),
@@ -415,7 +420,8 @@ impl World {
             // The transport reports the outcome of each snapshot.
             self.summary.snapshots += 1;
             let arrived = !lost && self.random.random_bool(0.8);
-            let (from, to) = (message.from, message.to);
+            let from = message.from;
+            let to = message.to;
             if let Some(run) = self.members.get_mut(&from).and_then(|m| m.run.as_mut()) {
                 let status = if arrived {
                     SnapshotStatus::Finish
@@ -482,7 +488,9 @@ impl World {
             return;
         }
         let asked = m.start(seed, &mut self.truth);
-        let (life, revision, log) = (m.life, m.revision(), m.disk.describe());
+        let life = m.life;
+        let revision = m.revision();
+        let log = m.disk.describe();
         self.trace(format_args!("{member} starts at revision {revision}: {log}"));
         self.carry_out(member, life, asked);
         self.after(TICK, Event::Tick { member, life });

@@ -91,7 +91,8 @@ fn a_password_without_a_username_is_reported() {
 #[test]
 fn encodings_and_line_ends_change_nothing_and_paths_start_at_the_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, authority) = (dir.path().join("registries.yaml"), dir.path().join("ca.crt"));
+    let path = dir.path().join("registries.yaml");
+    let authority = dir.path().join("ca.crt");
     std::fs::write(&authority, "").unwrap();
     let text = "\u{feff}configs:\r\n  a.test:\r\n    tls:\r\n      ca_file: ca.crt  \r\n";
     let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();

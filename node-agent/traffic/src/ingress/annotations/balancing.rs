@@ -84,7 +84,8 @@ impl Canary {
                 backend,
             })
         };
-        let (mut overrides, mut pattern) = (Vec::new(), None);
+        let mut overrides = Vec::new();
+        let mut pattern = None;
         if let Some(field) = reader.get("canary-by-header", header_name).map(Field::Header) {
             let exact = reader.get("canary-by-header-value", |value| {
                 Ok(ValueMatch::Exact(value.to_owned()))

@@ -62,7 +62,8 @@ fn corrected_redirects(reader: &mut Reader<'_>) -> Option<Filter> {
         });
         read.flatten()
     };
-    let (from, to) = (text("proxy-redirect-from"), text("proxy-redirect-to"));
+    let from = text("proxy-redirect-from");
+    let to = text("proxy-redirect-to");
     Some(Filter::CorrectRedirects(from?, to?))
 }
 

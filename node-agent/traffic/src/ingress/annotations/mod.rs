@@ -70,7 +70,8 @@ impl Settings {
 
     pub fn parse(annotations: &BTreeMap<String, String>, namespace: &str) -> Self {
         let reader = &mut Reader::new(annotations, namespace);
-        let (mut access, backend) = (Access::read(reader), Backend::read(reader));
+        let mut access = Access::read(reader);
+        let backend = Backend::read(reader);
         // The rewrite is read with the access rules, because it confines clients to a part of the backend.
         let rewrite = reader.get("rewrite-target", |text| Ok((text.to_owned(), text.parse()?)));
         let closure = reader.take_faults().into_iter().next();

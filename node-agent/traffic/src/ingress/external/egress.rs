@@ -77,7 +77,8 @@ fn tcp_ports(port: &NetworkPolicyPort) -> Option<RangeInclusive<u16>> {
 
 impl Rule {
     fn of(rule: NetworkPolicyEgressRule, namespace: &str) -> Self {
-        let (peers, ports) = (rule.to.unwrap_or_default(), rule.ports.unwrap_or_default());
+        let peers = rule.to.unwrap_or_default();
+        let ports = rule.ports.unwrap_or_default();
         let mut rule = Self {
             has_any_peer: peers.is_empty(),
             ports: ports.iter().filter_map(tcp_ports).collect(),
@@ -136,7 +137,8 @@ impl Rule {
 impl Policy {
     /// Returns `None` for a policy that does not restrict egress.
     pub fn of(policy: NetworkPolicy) -> Option<Self> {
-        let (namespace, spec) = (policy.metadata.namespace?, policy.spec?);
+        let namespace = policy.metadata.namespace?;
+        let spec = policy.spec?;
         if !spec.policy_types.iter().flatten().any(|kind| kind == "Egress") {
             return None;
         }

@@ -108,7 +108,8 @@ impl ExternalGroups {
 
     /// Stores the names by their groups, and returns the groups that are no longer used.
     pub fn replace(&mut self, names: BTreeMap<&String, &ExternalName>) -> Vec<String> {
-        let (mut previous, mut counts) = (std::mem::take(&mut self.entries), HashMap::<_, usize>::new());
+        let mut previous = std::mem::take(&mut self.entries);
+        let mut counts = HashMap::<_, usize>::new();
         for (group, name) in names {
             let count = counts.entry(&name.namespace).or_default();
             *count += 1;

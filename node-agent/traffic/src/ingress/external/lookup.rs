@@ -86,7 +86,8 @@ impl Lookups {
         let mut kept_until = Instant::now();
         loop {
             let turn = self.turns.acquire(&namespace).await;
-            let (resolver, host) = (Arc::clone(&self.resolver), host.clone());
+            let resolver = Arc::clone(&self.resolver);
+            let host = host.clone();
             let lookup = spawn_blocking(move || {
                 // The thread holds the turn, because it outlives an aborted task.
                 let _turn = turn;

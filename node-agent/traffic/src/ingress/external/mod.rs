@@ -193,7 +193,8 @@ impl Externals {
     /// Returns a problem for each use of a name that has a fault.
     pub fn problems<'a>(&self, plans: impl Iterator<Item = &'a Plan>) -> Vec<Problem> {
         let users: BTreeSet<_> = plans.flat_map(|plan| &plan.external_users).collect();
-        let (mut problems, mut counts) = (Vec::new(), HashMap::<_, usize>::new());
+        let mut problems = Vec::new();
+        let mut counts = HashMap::<_, usize>::new();
         for (group, subject) in users {
             let Some(fault) = self.groups.fault(group) else {
                 continue;

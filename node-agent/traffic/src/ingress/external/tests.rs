@@ -162,7 +162,8 @@ fn the_proxy_goes_only_where_every_pod_of_the_namespace_may() {
         (vec![on(json!({"port": "http"}))], [false, false]),
         (vec![for_all(vec![json!({}); 1000].into())], [false, false]),
     ] {
-        let (restrictions, name) = (restrictions(&specs), name("x"));
+        let restrictions = restrictions(&specs);
+        let name = name("x");
         let outside = restrictions.outside(&name, &addresses(OUTSIDE));
         let [awake, asleep] =
             ["10.42.1.2", ""].map(|pods| restrictions.service(&name, "b/web", &service(pods)));
@@ -215,7 +216,8 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn every_new_answer_and_restriction_gets_a_new_verdict() {
     const HOST: &str = "nas.example.test";
-    let (mut fixture, open) = (Fixture::new(&[HOST]), [format!("{OUTSIDE}:80")]);
+    let mut fixture = Fixture::new(&[HOST]);
+    let open = [format!("{OUTSIDE}:80")];
     assert_eq!(fixture.update(), [""]);
     assert!(!fixture.groups.are_settled());
     assert_eq!(fixture.resolve_to(OUTSIDE).await, open);

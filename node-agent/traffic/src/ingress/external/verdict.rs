@@ -92,7 +92,8 @@ impl Restrictions {
             };
             self.check_egress(name, pods, &number.map_or(1..=u16::MAX, |number| number..=number))?;
         }
-        let (mut by_port, mut outside) = (HashMap::new(), 0);
+        let mut by_port = HashMap::new();
+        let mut outside = 0;
         let backends = keep_permitted(group.backends.iter().cloned(), |address| {
             let port = address.port();
             if self.is_pod(address.ip()) {
@@ -119,7 +120,8 @@ impl Restrictions {
     }
 
     fn check_outside(&self, name: &ExternalName, address: SocketAddr) -> Result<(), Fault> {
-        let (ip, port) = (address.ip().to_canonical(), address.port());
+        let ip = address.ip().to_canonical();
+        let port = address.port();
         if !is_permitted_outside(ip) || self.hosts.contains(&ip) {
             return Err(Fault::Host);
         }
@@ -147,7 +149,8 @@ fn keep_permitted(
     backends: impl Iterator<Item = Backend>,
     mut check: impl FnMut(SocketAddr) -> Result<(), Fault>,
 ) -> Result<Vec<Backend>, Fault> {
-    let (mut kept, mut first_fault) = (Vec::new(), None);
+    let mut kept = Vec::new();
+    let mut first_fault = None;
     for backend in backends {
         match check(backend.address) {
             Ok(()) => kept.push(backend),

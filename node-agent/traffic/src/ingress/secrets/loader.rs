@@ -104,7 +104,8 @@ pub(super) async fn run(
 impl Loader {
     fn want(&mut self, keys: BTreeSet<String>) {
         if keys.is_empty() {
-            (self.signals, self.polled) = (stream::pending().boxed(), None);
+            self.signals = stream::pending().boxed();
+            self.polled = None;
         } else if self.wanted.is_empty() {
             self.signals = signal::follow(self.client.clone());
         }
@@ -164,7 +165,8 @@ impl Loader {
                 continue;
             }
             self.reading.insert(key.clone(), false);
-            let (client, types) = (self.client.clone(), self.types(&key));
+            let client = self.client.clone();
+            let types = self.types(&key);
             let read = async move {
                 let result = read(client, &key, types).await;
                 (key, result)

@@ -69,7 +69,8 @@ pub(super) struct Secrets {
 
 impl Secrets {
     pub fn new(client: Client, tasks: &Tasks) -> Self {
-        let (wanted, (results, loaded)) = (watch::Sender::default(), watch::channel(BTreeMap::new()));
+        let wanted = watch::Sender::default();
+        let (results, loaded) = watch::channel(BTreeMap::new());
         tasks.spawn(loader::run(client, wanted.subscribe(), results));
         Self {
             wanted,
@@ -92,7 +93,8 @@ impl Secrets {
     /// Whether every requested Secret has been read.
     #[cfg(test)]
     pub fn is_complete(&self) -> bool {
-        let (wanted, loaded) = (self.wanted.borrow(), self.loaded());
+        let wanted = self.wanted.borrow();
+        let loaded = self.loaded();
         wanted.iter().all(|key| loaded.contains_key(key))
     }
 

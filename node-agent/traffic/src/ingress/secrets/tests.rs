@@ -58,7 +58,8 @@ async fn answer(server: Shared, uri: String) -> Response<UnsyncBoxBody<Bytes, In
         return Response::new(StreamBody::new(frames).boxed_unsync());
     }
     let data = {
-        let (mut server, asks_opaque) = (server.lock(), uri.contains("Opaque"));
+        let mut server = server.lock();
+        let asks_opaque = uri.contains("Opaque");
         if asks_opaque && server.refuses_opaque {
             return whole(403, json!({"kind": "Status", "status": "Failure", "code": 403}));
         }

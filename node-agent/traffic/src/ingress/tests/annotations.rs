@@ -115,7 +115,8 @@ fn only_a_class_that_asks_gets_the_defaults_of_ingress_nginx() {
         ),
     ] {
         let mut spec = site("a.test", "/");
-        (spec["ingressClassName"], spec["tls"]) = (json!(class), json!([{"hosts": ["a.test"]}]));
+        spec["ingressClassName"] = json!(class);
+        spec["tls"] = json!([{"hosts": ["a.test"]}]);
         let plan = plan(&[with("a/site", 2020, words, spec)], &[]);
         let rule = &plan.table.routes[0].rule;
         assert_eq!(

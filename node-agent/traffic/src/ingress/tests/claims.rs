@@ -56,10 +56,8 @@ fn a_late_claim_gets_only_requests_that_the_first_namespace_does_not_route() {
 
 #[test]
 fn default_backends_and_hosts_that_only_tls_names_are_protected() {
-    let (web, tls) = (
-        backend("web", json!(80)),
-        json!([{"secretName": "s", "hosts": ["b.test"]}]),
-    );
+    let web = backend("web", json!(80));
+    let tls = json!([{"secretName": "s", "hosts": ["b.test"]}]);
     for spec in [
         json!({"rules": [{"host": "b.test"}], "defaultBackend": web}),
         json!({"defaultBackend": web, "tls": tls}),

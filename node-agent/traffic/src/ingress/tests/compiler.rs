@@ -37,8 +37,11 @@ fn a_translation_compiles_nothing_and_a_light_namespace_never_waits() {
     let most = Pattern::SLICE.div_ceil(Pattern::cost("{"));
     for seed in 0..10 {
         let random = &mut StdRng::seed_from_u64(seed);
-        let (mut compiler, mut shards, mut all) = (Compiler::default(), Shards::default(), BTreeMap::new());
-        let (mut ever, mut waits) = (Vec::<Arc<Source>>::new(), 0);
+        let mut compiler = Compiler::default();
+        let mut shards = Shards::default();
+        let mut all = BTreeMap::new();
+        let mut ever = Vec::<Arc<Source>>::new();
+        let mut waits = 0;
         compiler.advance(&[]);
         for step in 0.. {
             let key = format!("a/i{}", random.random_range(0..5));
@@ -104,7 +107,8 @@ fn an_ingress_that_loses_its_room_frees_its_expressions() {
             json!({"rules": [rule("a.test", &paths)]}),
         ))
     };
-    let (newer, older) = (with_paths("a/newer", 2021, 600), with_paths("a/older", 2020, 600));
+    let newer = with_paths("a/newer", 2021, 600);
+    let older = with_paths("a/older", 2020, 600);
     let mut compiler = Compiler::default();
     compiler.advance(&[&newer]);
     assert!(Arc::ptr_eq(&compiler.advance(&[&newer, &older])[0], &newer));
@@ -118,7 +122,9 @@ fn an_ingress_that_loses_its_room_frees_its_expressions() {
 #[test]
 fn edits_divide_the_budget_as_a_first_list_does() {
     let random = &mut StdRng::seed_from_u64(1);
-    let (mut compiler, mut all, mut refusals) = (Compiler::default(), BTreeMap::new(), 0);
+    let mut compiler = Compiler::default();
+    let mut all = BTreeMap::new();
+    let mut refusals = 0;
     for _ in 0..300 {
         let key = format!(
             "{}/i{}",

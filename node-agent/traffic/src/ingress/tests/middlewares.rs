@@ -21,7 +21,8 @@ fn start() -> (Middlewares, Arc<Mutex<Server>>) {
     let server = Arc::new(Mutex::new(Server::default()));
     let shared = Arc::clone(&server);
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (mut server, uri) = (shared.lock(), request.uri().to_string());
+        let mut server = shared.lock();
+        let uri = request.uri().to_string();
         server.requests += 1;
         let items = server.items.as_ref().filter(|_| uri.contains("containo.us"));
         let (status, body) = match items {

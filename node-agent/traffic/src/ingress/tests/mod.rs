@@ -269,11 +269,9 @@ fn a_namespace_cannot_replace_the_certificate_of_an_older_ingress_of_another() {
             json!({"rules": [{"host": host}], "tls": [{"secretName": secret}]}),
         )
     };
-    let (plain, wild, any) = (
-        certificate("plain.test"),
-        certificate("*.wild.test"),
-        certificate("x.wild.test"),
-    );
+    let plain = certificate("plain.test");
+    let wild = certificate("*.wild.test");
+    let any = certificate("x.wild.test");
     let plan = plan(
         &[
             site("a/plain", 2020, "plain.test", ""),
@@ -351,7 +349,8 @@ fn entries_without_hosts_share_the_rules_and_a_renamed_secret_leaves_no_gap() {
             json!({"rules": [{"host": "one.test"}, {"host": "two.test"}], "tls": tls}),
         )]
     };
-    let (one, two) = (certificate("one.test"), certificate("two.test"));
+    let one = certificate("one.test");
+    let two = certificate("two.test");
     let secrets = [
         ("a/one", Loaded::Valid(one.clone().into())),
         ("a/two", Loaded::Valid(two.clone().into())),
@@ -386,7 +385,8 @@ fn a_wildcard_certificate_covers_one_label() {
 fn an_ingress_over_a_limit_gets_one_event_and_no_routes_or_watches() {
     let web = || backend("web", json!(80));
     let specs = |extra: usize| {
-        let (items, tls) = (1000 + extra, json!({"secretName": "s"}));
+        let items = 1000 + extra;
+        let tls = json!({"secretName": "s"});
         [
             json!({"defaultBackend": web(), "rules": vec![json!({"host": "a.test"}); items]}),
             json!({"rules": [rule("a.test", &vec![("Prefix", "/", web()); items])]}),

@@ -71,7 +71,8 @@ fn shards_give_the_table_of_a_whole_translation() {
         table.certificates.sort_by_key(|(host, _)| host.clone());
         table
     };
-    let (random, mut shards) = (&mut StdRng::seed_from_u64(1), Shards::default());
+    let random = &mut StdRng::seed_from_u64(1);
+    let mut shards = Shards::default();
     let mut all: Vec<_> = (0..40).map(|number| random_ingress(number, random)).collect();
     for step in 0..300 {
         let number = random.random_range(0..all.len());
@@ -96,10 +97,8 @@ fn a_change_keeps_other_routes_and_new_endpoints_translate_nothing() {
             site(&format!("h{number}.test"), path),
         ))
     };
-    let (mut shards, mut all) = (
-        Shards::default(),
-        Vec::from_iter((0..100).map(|number| one(number, "/"))),
-    );
+    let mut shards = Shards::default();
+    let mut all = Vec::from_iter((0..100).map(|number| one(number, "/")));
     let before = update(&mut shards, &all, &[]).unwrap();
     all[7] = one(7, "/new");
     let after = update(&mut shards, &all, &[]).unwrap();
@@ -114,7 +113,8 @@ fn a_change_keeps_other_routes_and_new_endpoints_translate_nothing() {
     );
     assert!(update(&mut shards, &all, &[]).is_none());
 
-    let (mut groups, mut changed) = (Groups::default(), services());
+    let mut groups = Groups::default();
+    let mut changed = services();
     groups.observe(services());
     let Some(Resolved::Ports(ports)) = changed.get_mut("a/web").and_then(Arc::get_mut) else {
         panic!("a/web has ports");

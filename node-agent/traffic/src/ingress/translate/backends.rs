@@ -117,7 +117,8 @@ impl<'a> Translator<'a> {
         {
             return self.add_external(ingress, &service, host, port);
         }
-        let (is_opened, port) = (local_name(ingress, &service).is_some(), port.port);
+        let is_opened = local_name(ingress, &service).is_some();
+        let port = port.port;
         let name = match is_opened {
             true => format!("{service}:{port}"),
             false => format!("{service}:{port} for {}", ingress.namespace),

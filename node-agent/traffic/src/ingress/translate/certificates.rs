@@ -42,9 +42,11 @@ impl<'a> Translator<'a> {
         offers.sort_by_key(|offer| matches!(offer.host, Host::Exact(_)));
         let mut providers = Providers::new();
         // A Secret gets one event of each kind, for the first host concerned.
-        let (mut conflicting, mut mismatched) = (HashSet::new(), HashSet::new());
+        let mut conflicting = HashSet::new();
+        let mut mismatched = HashSet::new();
         for offer in offers {
-            let (ingress, secret) = (offer.ingress, offer.secret);
+            let ingress = offer.ingress;
+            let secret = offer.secret;
             if offer.is_guess && providers.contains_key(&offer.host) {
                 continue;
             }
@@ -142,7 +144,8 @@ impl<'a> Translator<'a> {
             if *host == Host::Any || providers.contains_key(host) {
                 continue;
             }
-            let (mut intruder, mut permitted) = (None, None);
+            let mut intruder = None;
+            let mut permitted = None;
             for broader in wildcard_of(host).into_iter().chain([Host::Any]) {
                 let Some(&(ingress, secret, certificate)) = providers.get(&broader) else {
                     continue;

@@ -87,7 +87,8 @@ impl<'a> Translator<'a> {
 
     /// Applies the rules that reach beyond the paths of their Ingress. Only a host's owner closes routes of other namespaces.
     pub(super) fn close_hosts(&mut self, table: &mut Table<'a>, ingresses: &[&'a Source]) {
-        let (mut by_host, mut by_service) = (HashMap::new(), HashMap::new());
+        let mut by_host = HashMap::new();
+        let mut by_service = HashMap::new();
         for &ingress in ingresses {
             let Some(restriction) = &ingress.restriction else {
                 continue;

@@ -142,7 +142,8 @@ pub(super) struct Expression {
 
 /// Lists the expressions that a translation of these Ingresses would have to compile.
 pub(super) fn expressions(ingresses: &[&Source]) -> Vec<Expression> {
-    let (hosts, mut missing) = (Hosts::new(ingresses), Vec::new());
+    let hosts = Hosts::new(ingresses);
+    let mut missing = Vec::new();
     for ingress in ingresses {
         let routes = ingress.routes().into_iter();
         let paths = routes.filter(|route| hosts.get(ingress, &route.host).is_regex);

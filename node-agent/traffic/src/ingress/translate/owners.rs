@@ -16,7 +16,8 @@ pub(super) struct Owners<'a> {
 
 impl<'a> Owners<'a> {
     pub fn new(ingresses: &[&'a Source]) -> Self {
-        let (mut claims, mut routed) = (Vec::new(), HashSet::new());
+        let mut claims = Vec::new();
+        let mut routed = HashSet::new();
         for ingress in ingresses {
             let hosts = ingress.claimed_hosts();
             claims.extend(hosts.map(|host| (ingress.standing(Claim::Host(host)), Host::parse(host))));

@@ -30,9 +30,11 @@ impl<'a> Translator<'a> {
                 route.standing.order(),
             )
         });
-        let (mut table, mut uncovered) = (Table::default(), Vec::new());
+        let mut table = Table::default();
+        let mut uncovered = Vec::new();
         for (rank, route) in (1..).zip(routes) {
-            let (ingress, condition) = (route.standing.ingress, self.condition(&route));
+            let ingress = route.standing.ingress;
+            let condition = self.condition(&route);
             let is_literal = condition.as_ref().is_none_or(|condition| condition.is_literal);
             if is_literal && ingress.restriction.is_some() && ingress.settings.canary.is_none() {
                 let is_prefix = matches!(route.path, PathMatch::Prefix(_));
@@ -136,7 +138,8 @@ impl<'a> Translator<'a> {
         condition: Condition,
         rank: Rank,
     ) -> Option<String> {
-        let (ingress, rule) = (route.standing.ingress, self.rule(route, &condition));
+        let ingress = route.standing.ingress;
+        let rule = self.rule(route, &condition);
         if let Some(index) = table.same(ingress, &route.host, &condition) {
             let winner = &mut table.routes[index];
             if winner.ingress.namespace == ingress.namespace {
@@ -150,7 +153,8 @@ impl<'a> Translator<'a> {
             }
             return Some(format!("is already served by Ingress {}", winner.ingress.key()));
         }
-        let (host, broader) = (&route.host, table.broader(ingress, &route.host, &condition.path));
+        let host = &route.host;
+        let broader = table.broader(ingress, &route.host, &condition.path);
         let broader = broader.map(|index| table.routes[index].ingress);
         if let Some(conflict) = self.intrusion(route, &condition.path, broader) {
             return Some(conflict);
@@ -214,7 +218,8 @@ impl<'a> Translator<'a> {
         if main.rule.backends.len() > 1 {
             return Some("has a canary already".to_owned());
         }
-        let (own, inherited) = (&ingress.settings.access, &main.ingress.settings.access);
+        let own = &ingress.settings.access;
+        let inherited = &main.ingress.settings.access;
         if ingress.closure.is_some() || own.restricts() && own != inherited {
             return Some(format!(
                 "is a canary with other access rules than Ingress {}, and gets no requests",
@@ -245,7 +250,8 @@ impl<'a> Translator<'a> {
             return;
         }
         asking.sort_by_key(|index| table.routes[*index].condition.prefix().len());
-        let (mut restricted, mut seen) = (HashMap::<_, Vec<_>>::new(), HashSet::new());
+        let mut restricted = HashMap::<_, Vec<_>>::new();
+        let mut seen = HashSet::new();
         for Draft { ingress, host, .. } in &table.routes {
             if ingress.restriction.is_some() {
                 let key = (host.clone(), &ingress.namespace);

@@ -35,7 +35,8 @@ pub(super) struct Shared {
 impl<'a> Translator<'a> {
     pub(super) fn rule(&mut self, route: &SourceRoute<'a>, condition: &Condition) -> Rule {
         let ingress = route.standing.ingress;
-        let (settings, shared) = (&ingress.settings, self.shared(ingress));
+        let settings = &ingress.settings;
+        let shared = self.shared(ingress);
         let (backend, failure) = self.backend(route, ingress);
         let mut filters = Vec::from_iter(ingress.https_redirect.map(Filter::RequireHttps));
         if let Some(path) = self.hosts.get(ingress, &route.host).app_root {
@@ -85,7 +86,9 @@ impl<'a> Translator<'a> {
         route: &SourceRoute<'a>,
         main: &'a Source,
     ) -> (BackendRef, Option<Unresolved>) {
-        let (ingress, settings, shared) = (route.standing.ingress, &main.settings, self.shared(main));
+        let ingress = route.standing.ingress;
+        let settings = &main.settings;
+        let shared = self.shared(main);
         let is_tls = settings.backend.is_tls || settings.is_passthrough;
         let group = match shared.failure {
             Some(failure) => Err(failure),
@@ -179,7 +182,8 @@ impl<'a> Translator<'a> {
         let access = &ingress.settings.access;
         let mut guards = access.guards.clone();
         if let Some(basic) = &access.basic {
-            let (name, secret) = (&basic.secret, self.credentials(ingress, &basic.secret)?);
+            let name = &basic.secret;
+            let secret = self.credentials(ingress, &basic.secret)?;
             let passwords = match &secret.file {
                 _ if basic.is_map => secret.map.clone(),
                 Some(file) => file.clone(),

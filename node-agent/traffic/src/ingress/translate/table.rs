@@ -151,7 +151,8 @@ pub(super) struct Table<'a> {
 impl<'a> Table<'a> {
     /// Makes the namespaces of two Ingresses one tenant of a host, so that their routes compete by their paths.
     pub fn join(&mut self, host: &Host, guest: &'a Source, senior: &'a Source) {
-        let (guest, senior) = (self.tenant(host, guest), self.tenant(host, senior));
+        let guest = self.tenant(host, guest);
+        let senior = self.tenant(host, senior);
         if guest != senior {
             self.joined.entry(guest).or_default().insert(host.clone(), senior);
         }
@@ -216,7 +217,8 @@ impl<'a> Table<'a> {
 
     pub fn push(&mut self, draft: Draft<'a>) {
         let Draft { host, condition, .. } = &draft;
-        let (index, scope) = (self.routes.len(), self.scope(host, draft.ingress));
+        let index = self.routes.len();
+        let scope = self.scope(host, draft.ingress);
         if let PathMatch::Prefix(_) = condition.path {
             let hash = self
                 .prefix_hashes(host, scope, &condition.path.canonical().0)

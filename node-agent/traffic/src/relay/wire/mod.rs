@@ -289,7 +289,8 @@ impl<C: Wire> AsyncWrite for Stream<C> {
             }
             // The header of a frame in progress announced this many bytes; the caller never retries with fewer.
             let part = &bytes[..bytes.len().min(this.to_write)];
-            let (head, sent) = (this.to_send, this.sent);
+            let head = this.to_send;
+            let sent = this.sent;
             let slices = [IoSlice::new(&head[sent..]), IoSlice::new(part)];
             let count = ready!(this.connection()?.poll_write_vectored(cx, &slices))?;
             if count == 0 {
@@ -320,7 +321,8 @@ impl<C: Wire> AsyncWrite for Stream<C> {
                 this.begin_frame(END, 0);
             }
             while this.sent < HEADER_BYTES {
-                let (head, sent) = (this.to_send, this.sent);
+                let head = this.to_send;
+                let sent = this.sent;
                 let count = ready!(this.connection()?.poll_write(cx, &head[sent..]))?;
                 if count == 0 {
                     return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
@@ -420,7 +422,8 @@ mod tests {
         for room in [1, 5, 1 << 20] {
             let (mut near, mut far) = duplex(room);
             for data in [&long[..], b"", b"x"] {
-                let (mut here, mut there) = (Recycler::default(), Recycler::default());
+                let mut here = Recycler::default();
+                let mut there = Recycler::default();
                 let (read_request, answered) = tokio::join!(ask(&mut near, REQUEST), async {
                     assert_eq!(read_request(&mut far).await.unwrap(), REQUEST);
                     answer(&mut far, Ok(())).await
@@ -429,7 +432,8 @@ mod tests {
                 read_request.unwrap().unwrap();
                 let mut dialler = Stream::new(near, here.sender.downgrade());
                 let mut server = Stream::new(far, there.sender.downgrade());
-                let (mut to_server, mut to_dialler) = (Vec::new(), Vec::new());
+                let mut to_server = Vec::new();
+                let mut to_dialler = Vec::new();
                 tokio::join!(
                     async {
                         dialler.write_all(data).await.unwrap();
@@ -508,7 +512,8 @@ mod tests {
     #[tokio::test]
     async fn urgent_bytes_stay_urgent_and_in_their_place_on_their_way_between_nodes() {
         for room in [1, 1 << 20] {
-            let ((mut client, accepted), (dialled, mut server)) = (pair().await, pair().await);
+            let (mut client, accepted) = pair().await;
+            let (dialled, mut server) = pair().await;
             let (here, there) = duplex(room);
             let recycle = Recycler::default();
             let carry = async |socket: TcpStream, connection| {

@@ -32,7 +32,8 @@ fn settled(socket: TcpStream) -> BufferedSocket {
 async fn exchange(connection: impl Wire) {
     let stream = Stream::new(connection, mpsc::unbounded_channel().0.downgrade());
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let (sent, mut received) = (Vec::from_iter(0..251).repeat(4000), Vec::new());
+    let sent = Vec::from_iter(0..251).repeat(4000);
+    let mut received = Vec::new();
     let send = async {
         writer.write_all(&sent).await?;
         writer.shutdown().await
@@ -50,12 +51,15 @@ async fn earlier_agents_get_only_frames_that_they_accept() {
     ];
     for (names, version) in releases {
         let identity = Identity::generate("node");
-        let (client, server) = (identity.client("node", None).unwrap(), identity.server);
-        let (mut old_client, mut old_server) = (Arc::clone(&client), Arc::clone(&server));
+        let client = identity.client("node", None).unwrap();
+        let server = identity.server;
+        let mut old_client = Arc::clone(&client);
+        let mut old_server = Arc::clone(&server);
         let protocols = Vec::from_iter(names.iter().map(|name| name.as_bytes().to_vec()));
         Arc::make_mut(&mut old_client).alpn_protocols = protocols.clone();
         Arc::make_mut(&mut old_server).alpn_protocols = protocols;
-        let ((one, two), (three, four)) = (pair().await, pair().await);
+        let (one, two) = pair().await;
+        let (three, four) = pair().await;
         let (client, old_server, server, old_client) = tokio::try_join!(
             tls::connect(client, name(), settled(one)),
             TlsAcceptor::from(old_server).accept(two),
@@ -71,7 +75,8 @@ async fn earlier_agents_get_only_frames_that_they_accept() {
 
 #[tokio::test]
 async fn two_agents_of_this_release_exchange_long_frames() {
-    let (identity, (one, two)) = (Identity::generate("node"), pair().await);
+    let identity = Identity::generate("node");
+    let (one, two) = pair().await;
     let (client, server) = tokio::try_join!(
         tls::connect(identity.client("node", None).unwrap(), name(), settled(one)),
         tls::accept(identity.server, settled(two)),

@@ -52,7 +52,8 @@ impl NodeLocation {
     /// Returns the machine's other addresses, at which a load balancer listens if its port is free there. They are of the families that
     /// the node has, and never more than node ports have.
     pub fn spare_addresses(&self) -> Vec<IpAddr> {
-        let (main, allowed) = (&self.host_ips, &self.node_port_addresses);
+        let main = &self.host_ips;
+        let allowed = &self.node_port_addresses;
         let is_spare = |ip: &IpAddr| {
             let has_family = main.iter().any(|own| own.is_ipv4() == ip.is_ipv4());
             has_family && !main.contains(ip) && (allowed.is_empty() || allowed.contains(ip))

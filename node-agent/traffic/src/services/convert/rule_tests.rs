@@ -76,7 +76,9 @@ fn on(node: &str, ready: Value, serving: Value, terminating: Value) -> Value {
 
 #[test]
 fn endpoints_are_selected_as_by_kube_proxy() {
-    let (yes, no, unset) = (|| json!(true), || json!(false), || Value::Null);
+    let yes = || json!(true);
+    let no = || json!(false);
+    let unset = || Value::Null;
     let of = |endpoints: &[Value]| json!({"endpoints": endpoints});
     let one = |ready, serving, terminating| vec![of(&[at(1, on("there", ready, serving, terminating))])];
     let ready = |last, node| at(last, on(node, yes(), yes(), no()));
@@ -219,7 +221,8 @@ fn services_are_exposed_as_by_kube_proxy() {
 fn dns_and_routes_still_serve_a_service_for_another_proxy() {
     let label = labelled(PROXY_NAME, "other");
     let both = json!({"endpoints": [{"addresses": ["10.1.0.1", "10.1.0.2"]}]});
-    let (service, slice) = (web(&label), slice(&merged(both, &label)));
+    let service = web(&label);
+    let slice = slice(&merged(both, &label));
     assert_eq!(
         record(&service, &[&slice]).addresses,
         [IpAddr::from([10, 96, 0, 5])]

@@ -30,7 +30,8 @@ impl Asks {
 
     /// Returns the fetch for an address; `None` if the address is followed already, or if too many are.
     pub fn address(&self, address: IpAddr) -> Option<Arc<Fetch>> {
-        let (key, mut addresses) = (address_key(address), self.addresses.lock());
+        let key = address_key(address);
+        let mut addresses = self.addresses.lock();
         if let Some(fetch) = addresses.get(&key) {
             return (!fetch.is_released()).then(|| Arc::clone(fetch));
         }

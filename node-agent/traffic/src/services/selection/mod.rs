@@ -164,7 +164,8 @@ impl Selection {
         if !is_first || saved.is_none() && self.has_predecessor {
             return cache.services.keys().cloned().collect();
         }
-        let (mut keys, own) = (saved.unwrap_or_default(), node_key(&self.context.node.name));
+        let mut keys = saved.unwrap_or_default();
+        let own = node_key(&self.context.node.name);
         keys.retain(|key| *key == own || cache.services.contains_key(key));
         keys
     }
@@ -177,7 +178,8 @@ impl Selection {
                 self.arrived.push(fetch);
             }
         } else if !cache.deferred.contains_key(name) {
-            let (fetch, gate) = (self.asks.service(name.to_owned()), proxy.gate(name));
+            let fetch = self.asks.service(name.to_owned());
+            let gate = proxy.gate(name);
             gate.defer(Arc::clone(&fetch));
             cache.deferred.insert(name.to_owned(), (fetch, gate));
         }
@@ -191,7 +193,8 @@ impl Selection {
             }
         }
         if !self.arrived.is_empty() {
-            let (arrived, table) = (std::mem::take(&mut self.arrived), Arc::clone(&self.table));
+            let arrived = std::mem::take(&mut self.arrived);
+            let table = Arc::clone(&self.table);
             // The wait runs in a task, because the controllers of routes may be waiting for the Service loop.
             tokio::spawn(async move {
                 let _ = tokio::time::timeout(ROUTES_TIMEOUT, table.routes_applied()).await;
@@ -204,7 +207,8 @@ impl Selection {
 
     /// Returns the function by which DNS asks for the endpoints at the address of a pod or node.
     pub fn address_fetcher(&self) -> AddressFetcher {
-        let (asks, services) = (Arc::clone(&self.asks), self.context.config.service_cidr);
+        let asks = Arc::clone(&self.asks);
+        let services = self.context.config.service_cidr;
         let network = self
             .context
             .network_now()

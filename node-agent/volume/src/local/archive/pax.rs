@@ -102,7 +102,9 @@ fn parse_acl(text: &[u8]) -> Option<Vec<u8>> {
     let mut entries = Vec::new();
     for line in str::from_utf8(text).ok()?.split_terminator(['\n', ',']) {
         let mut fields = line.split('#').next()?.trim().split(':');
-        let (kind, name, rights) = (fields.next()?, fields.next()?, fields.next()?);
+        let kind = fields.next()?;
+        let name = fields.next()?;
+        let rights = fields.next()?;
         let tag = match (kind, name) {
             ("user", "") => 1,
             ("user", _) => 2,

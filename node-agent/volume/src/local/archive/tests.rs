@@ -135,7 +135,8 @@ fn archives_pass_to_and_from_release_0_2_0() {
         .unwrap();
     assert_same(&volume, &copy.path(), &[BASICS]);
 
-    let (mut bytes, out) = (Vec::new(), dir.path().join("out"));
+    let mut bytes = Vec::new();
+    let out = dir.path().join("out");
     store.export(&volume, &mut bytes).unwrap();
     tar::Archive::new(&bytes[..]).unpack(&out).unwrap();
     assert_same(&volume, &out, &["cksum a* file hole soft sparse"]);
@@ -173,7 +174,8 @@ fn records_that_cannot_be_honoured_are_refused() {
         ),
         (vec![("SCHILY.xattr.system.unknown", "1")], "system.unknown"),
     ] {
-        let (mut builder, mut header) = (Builder::new(Vec::new()), Header::new_ustar());
+        let mut builder = Builder::new(Vec::new());
+        let mut header = Header::new_ustar();
         builder
             .append_pax_extensions(records.iter().map(|(key, value)| (*key, value.as_bytes())))
             .unwrap();

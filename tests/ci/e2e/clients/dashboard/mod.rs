@@ -48,7 +48,8 @@ impl Dashboard {
 
     /// Starts a dashboard whose user may only view this namespace.
     fn of_viewer(namespace: &Namespace) -> Result<Self> {
-        let (cluster, name) = (namespace.cluster(), namespace.name());
+        let cluster = namespace.cluster();
+        let name = namespace.name();
         namespace.kubectl("create serviceaccount viewer").ok()?;
         namespace
             .kubectl([
@@ -87,8 +88,10 @@ impl Dashboard {
 }
 
 fn the_dashboard_is_guarded_live_and_keeps_markup_as_text(user: User) -> Result<()> {
-    let (browser, cluster) = (Browser::start()?, Cluster::shared(user)?);
-    let (namespace, image) = (cluster.namespace()?, cluster.image("v1")?);
+    let browser = Browser::start()?;
+    let cluster = Cluster::shared(user)?;
+    let namespace = cluster.namespace()?;
+    let image = cluster.image("v1")?;
     let mut noisy = shell_pod(
         "noisy",
         &image,
@@ -119,7 +122,8 @@ fn the_dashboard_is_guarded_live_and_keeps_markup_as_text(user: User) -> Result<
 
 /// Each step uses the objects of the earlier ones. The drain needs a cluster of its own.
 fn the_dashboard_runs_shells_edits_and_drains_within_rbac(user: User) -> Result<()> {
-    let (browser, cluster) = (Browser::start()?, Cluster::start(user)?);
+    let browser = Browser::start()?;
+    let cluster = Cluster::start(user)?;
     let namespace = cluster.namespace()?;
     let dashboard = Dashboard::start(&mut cluster.skiff_command("dashboard --no-browser")?)?;
     terminal::guards(&dashboard)?;

@@ -35,7 +35,8 @@ pub fn cron_jobs(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Re
 }
 
 pub fn refusals(browser: &Browser, ns: &Namespace) -> Result<()> {
-    let (dashboard, name) = (Dashboard::of_viewer(ns)?, ns.name());
+    let dashboard = Dashboard::of_viewer(ns)?;
+    let name = ns.name();
     ns.kubectl("create clusterrole lister --verb=get,list,watch --resource=nodes,pods")
         .ok()?;
     ns.kubectl(
@@ -50,7 +51,8 @@ pub fn refusals(browser: &Browser, ns: &Namespace) -> Result<()> {
     browser.click("#terminal-close")?;
     browser.click("[data-verb=edit]")?;
     review(browser, "replicas: 1", "replicas: 3", "cannot patch")?;
-    let (cron_job, node) = (format!("/r/batch/v1/cronjobs/{name}/report"), node_page(ns)?);
+    let cron_job = format!("/r/batch/v1/cronjobs/{name}/report");
+    let node = node_page(ns)?;
     for (page, verb) in [(&cron_job, "run"), (&cron_job, "suspend"), (&node, "cordon")] {
         dashboard.open(browser, page)?;
         confirm(browser, verb)?;

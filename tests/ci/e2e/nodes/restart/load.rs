@@ -93,7 +93,8 @@ async fn answer(stream: tokio::net::TcpStream) -> io::Result<()> {
 /// Sends a request, and returns the head of the response in lower case.
 fn request(mut stream: &TcpStream, path: &str, headers: &str, status: u16) -> Result<String> {
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: web.test\r\n{headers}\r\n").as_bytes())?;
-    let (mut head, mut byte) = (String::new(), [0]);
+    let mut head = String::new();
+    let mut byte = [0];
     while !head.ends_with("\r\n\r\n") {
         stream.read_exact(&mut byte).context("read the response")?;
         head.push(byte[0].to_ascii_lowercase().into());
@@ -200,7 +201,8 @@ pub fn during(paths: &[Path<'_>], work: impl FnOnce() -> Result<()>) -> Result<(
     let upgraded: Vec<_> = upgraded.collect::<Result<_>>()?;
     let is_over = AtomicBool::new(false);
     let client = &|path: &Path<'_>, upgraded: Option<TcpStream>| {
-        let (mut kept, mut is_last) = (Kept::default(), false);
+        let mut kept = Kept::default();
+        let mut is_last = false;
         let mut allowed_losses = match path.kind {
             Kind::TunnelledUdp { restarts } => restarts,
             _ => 0,

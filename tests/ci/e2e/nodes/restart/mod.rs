@@ -149,11 +149,13 @@ fn datagrams_keep_their_address_across_nodes(
 
 fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
     let lan = Lan::new()?;
-    let (server, far) = (lan.host(user)?, lan.host(User::Root)?);
+    let server = lan.host(user)?;
+    let far = lan.host(User::Root)?;
     server.install_current()?;
     up(&server)?;
     far.join_monitored(&server, "")?;
-    let (ns, outside) = (server.namespace()?, Place::of(lan.switch())?);
+    let ns = server.namespace()?;
+    let outside = Place::of(lan.switch())?;
     let here = Site::start(&ns, "here", &server, server.name(), 30_001)?;
     let there = Site::start(&ns, "there", &far, far.name(), 30_002)?;
     let mut paths = paths(&ns, &server, &outside, &here, &there)?;
@@ -212,7 +214,8 @@ fn an_upgrade_of_local_nodes_fails_no_request(user: User) -> Result<()> {
         host.registry()?.address()
     ))
     .ok()?;
-    let (ns, outside) = (host.namespace()?, Place::of(lan.switch())?);
+    let ns = host.namespace()?;
+    let outside = Place::of(lan.switch())?;
     let here = Site::start(&ns, "here", &host, "node-1", 30_001)?;
     let there = Site::start(&ns, "there", &host, "node-2", 30_002)?;
     let mut paths = paths(&ns, &host, &outside, &here, &there)?;
@@ -224,7 +227,8 @@ fn a_drain_ends_with_the_fifth_one_with_down_or_at_its_timeout(user: User) -> Re
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     up(&host)?;
-    let (ns, outside) = (host.namespace()?, Place::of(lan.switch())?);
+    let ns = host.namespace()?;
+    let outside = Place::of(lan.switch())?;
     let site = Site::start(&ns, "here", &host, host.name(), 30_001)?;
     let path = path(
         "a NodePort",

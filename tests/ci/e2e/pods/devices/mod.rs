@@ -82,7 +82,8 @@ impl Machine {
 
     /// Starts the cluster, as a member of [`GROUP`].
     fn up(&self) -> Result<()> {
-        let (port, dir) = (self.cluster.port(), self.dir.path().display());
+        let port = self.cluster.port();
+        let dir = self.dir.path().display();
         let plain = self.cluster.skiff_command(format!(
             "up --port {port} --node-name one --cdi-dir {dir} --device-share a.test/shared=1000"
         ))?;
@@ -128,7 +129,8 @@ impl Machine {
         let script = "trap exit TERM; until rm /dev/shm/stop 2>/dev/null; do sleep 0.1; done";
         let mut pod = shell_pod(name, &self.cluster.image("v1")?, script);
         let spec = &mut pod["spec"];
-        (spec["restartPolicy"], spec["runtimeClassName"]) = (json!("Always"), json!("nvidia"));
+        spec["restartPolicy"] = json!("Always");
+        spec["runtimeClassName"] = json!("nvidia");
         spec["securityContext"] = json!({"runAsUser": 1000, "runAsGroup": 1000});
         spec["containers"][0]["resources"] = json!({"limits": limits});
         spec["containers"][0]["env"] =
@@ -149,7 +151,8 @@ impl Machine {
             ])
             .zip('a'..);
         let spec = &mut pod["spec"];
-        (spec["securityContext"], spec["terminationGracePeriodSeconds"]) = (json!({}), json!(0));
+        spec["securityContext"] = json!({});
+        spec["terminationGracePeriodSeconds"] = json!(0);
         spec["volumes"] = paths
             .clone()
             .map(|(path, name)| json!({"name": name, "hostPath": {"path": path}}))
@@ -257,7 +260,8 @@ fn host_paths_are_opened_through_the_groups_of_the_user(machine: &Machine, ns: &
         spec["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": target}]);
         anyhow::Ok(pod)
     };
-    let (dir, stick) = (machine.dir.path(), machine.dir.path().join("stick-b"));
+    let dir = machine.dir.path();
+    let stick = machine.dir.path().join("stick-b");
     ns.apply(&[
         with("node", &stick, "/dev/stick-b", &[GROUP])?,
         with("directory", dir, "/dev/host", &[GROUP])?,
@@ -276,7 +280,8 @@ fn host_paths_are_opened_through_the_groups_of_the_user(machine: &Machine, ns: &
 fn plugins_allocate_devices_across_restarts(user: User) -> Result<()> {
     need_grpc_python()?;
     let machine = Machine::start(user)?;
-    let (cluster, ns) = (&machine.cluster, machine.cluster.namespace()?);
+    let cluster = &machine.cluster;
+    let ns = machine.cluster.namespace()?;
     let logged = |line: &str| anyhow::Ok(ns.kubectl("logs plugin").ok()?.matches(line).count());
     machine.define("k8s.example.com/extra", json!({"env": ["EXTRA=cdi"]}))?;
     ns.apply(&[machine.pod("early", json!({GPU: 1}))?])?;

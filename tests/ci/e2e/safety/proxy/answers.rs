@@ -53,7 +53,8 @@ fn webhook(cluster: &Cluster) -> Result<Value> {
 /// Answers one review in the way that its object's name says.
 async fn answer(acceptor: TlsAcceptor, stream: TcpStream) -> Result<()> {
     let mut stream = BufReader::new(acceptor.accept(stream).await?);
-    let (mut line, mut length) = (String::new(), 0);
+    let mut line = String::new();
+    let mut length = 0;
     while stream.read_line(&mut line).await? > "\r\n".len() {
         if let Some(value) = std::mem::take(&mut line).strip_prefix("content-length:") {
             length = value.trim().parse()?;

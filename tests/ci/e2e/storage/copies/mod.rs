@@ -126,7 +126,8 @@ fn run_in(ns: &Namespace<'_>, claim: &str, script: &str) -> Result<String> {
 /// Creates the claims, and the StatefulSet `db` that runs [`WRITER`] on them.
 fn start_writer(ns: &Namespace<'_>, claims: &[&str]) -> Result<Pod> {
     let mut spec = user_of(ns, claims, "db", WRITER)?["spec"].take();
-    (spec["restartPolicy"], spec["terminationGracePeriodSeconds"]) = (json!("Always"), json!(30));
+    spec["restartPolicy"] = json!("Always");
+    spec["terminationGracePeriodSeconds"] = json!(30);
     let mut objects: Vec<_> = claims.iter().copied().map(first_claim).collect();
     objects.push(json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db"}, "spec": {
         "selector": {"matchLabels": {"app": "db"}}, "template": {"metadata": {"labels": {"app": "db"}}, "spec": spec}}}));
@@ -151,7 +152,8 @@ fn in_writer(ns: &Namespace<'_>, script: &str) -> Result<String> {
 
 /// Checks that a log of [`WRITER`] lacks no row, and returns its starts and stops.
 fn history(log: &str) -> Result<String> {
-    let (mut events, mut rows) = (Vec::new(), 0);
+    let mut events = Vec::new();
+    let mut rows = 0;
     for line in log.lines() {
         match line.split(' ').collect::<Vec<_>>()[..] {
             ["start", _] => {

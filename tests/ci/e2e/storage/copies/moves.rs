@@ -117,7 +117,8 @@ fn metadata_survives_other_id_ranges_and_root(user: User) -> Result<()> {
             wait_empty(node)?;
             volume(ns, &format!("move data --to {}", node.name())).ok()?;
             same(&run_in(ns, "data", LIST)?, &listing)?;
-            let (root, mut note) = (files(node, "pvc-")?, [0; 4]);
+            let root = files(node, "pvc-")?;
+            let mut note = [0; 4];
             same(fs::metadata(root.join("hard"))?.uid(), host_uid)?;
             same(&times(&root)?, &original)?;
             rustix::fs::getxattr(root.join("dir/file"), "user.note", &mut note)?;

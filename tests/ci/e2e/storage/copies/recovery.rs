@@ -15,7 +15,8 @@ skiff_tests::cases! {
 
 fn a_restore_undoes_no_move_and_an_older_import_replaces_nothing(user: User) -> Result<()> {
     let site = Site::start(&[user, user])?;
-    let (server, first) = (&site.server, &site.nodes[0]);
+    let server = &site.server;
+    let first = &site.nodes[0];
     site.run(|ns| {
         let claim = format!("{}/data", ns.name());
         let [state, archive] = [server.home().join("state"), first.home().join("archive")]

@@ -65,7 +65,8 @@ fn json_files(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let (kind, path) = (entry.file_type()?, entry.path());
+        let kind = entry.file_type()?;
+        let path = entry.path();
         if kind.is_dir() {
             files.extend(json_files(&path)?);
         } else if kind.is_file() && path.extension().is_some_and(|extension| extension == "json") {
@@ -78,7 +79,8 @@ fn json_files(dir: &Path) -> Result<Vec<PathBuf>> {
 /// Writes the change time of the unpacked store into the field of a JSON file that has the recorded one. Otherwise the server
 /// takes the store for a restored copy, withdraws its moves and forgets its scheduled backups.
 fn set_store_origin(data_dir: &Path, file: &str, pointer: &str) -> Result<()> {
-    let (store, file) = (data_dir.join("store/FORMAT").metadata()?, data_dir.join(file));
+    let store = data_dir.join("store/FORMAT").metadata()?;
+    let file = data_dir.join(file);
     let mut record = read_json(&file)?;
     *record.pointer_mut(pointer).context("the origin")? = json!([store.ctime(), store.ctime_nsec()]);
     Ok(fs::write(file, record.to_string())?)

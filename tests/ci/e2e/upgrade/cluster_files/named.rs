@@ -159,10 +159,8 @@ fn wakes_its_deployment(shop: &Shop<'_>) -> Result<()> {
 
 fn has_its_volumes_and_copies(shop: &Shop<'_>) -> Result<()> {
     for claim in ["data", "monday", "failed-over"] {
-        let (status, recorded) = (
-            shop.skiff_json(&format!("volume status {claim}"))?,
-            recorded_status(shop.0, claim)?,
-        );
+        let status = shop.skiff_json(&format!("volume status {claim}"))?;
+        let recorded = recorded_status(shop.0, claim)?;
         for field in [
             "/volume",
             "/node",

@@ -29,10 +29,8 @@ async fn with_lineage(parameters: Value) -> World {
 #[tokio::test(start_paused = true)]
 async fn a_survey_waits_for_the_nodes_that_are_ready_and_a_later_copy_stops_the_pod_until_one_is_chosen() {
     let mut world = with_lineage(json!({})).await;
-    let (name, uid) = (
-        world.volume("a").unwrap().name().to_owned(),
-        world.get::<Pod>("db-0").uid().to_owned(),
-    );
+    let name = world.volume("a").unwrap().name().to_owned();
+    let uid = world.get::<Pod>("db-0").uid().to_owned();
     world.set_ready("n3", false);
     for node in ["n2", "n3"] {
         world.annotate::<Node>(node, INVENTORY, INVENTORY_PENDING);
@@ -109,17 +107,17 @@ async fn no_time_in_the_future_stops_a_schedule() {
     )
     .await;
     world.run(130).await;
-    let (volume, future) = (
-        world.volume("a").unwrap(),
-        world.cluster.clock.now() + SignedDuration::from_hours(72),
-    );
-    let (mut placement, mut notes) = (world.status("a").placement, record::notes(volume.annotations()));
+    let volume = world.volume("a").unwrap();
+    let future = world.cluster.clock.now() + SignedDuration::from_hours(72);
+    let mut placement = world.status("a").placement;
+    let mut notes = record::notes(volume.annotations());
     assert!(placement.verified.is_some() && world.has_event("BackupVerified"));
     let orders = [&mut placement.backup, &mut placement.verify, &mut notes.backed_up];
     orders
         .into_iter()
         .for_each(|order| order.as_mut().unwrap().time = future);
-    (notes.scheduled, notes.verify_scheduled) = (Some(future), Some(future));
+    notes.scheduled = Some(future);
+    notes.verify_scheduled = Some(future);
     world.annotate_volume("a", PLACEMENT, &encode(&placement));
     world.annotate_volume("a", "skiff.dev/placement-notes", &encode(&notes));
     for _ in 0..2 {

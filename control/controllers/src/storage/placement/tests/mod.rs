@@ -64,7 +64,8 @@ async fn killed_at_any_write_the_volumes_of_a_pod_move_together_and_once() {
         let survived = ask_and_kill(&mut world, to("n2"), writes).await;
         assert_eq!(world.places(), ["n2"; 3], "killed after {writes} writes");
         world.assert_answer(true, "moved from node n1 to n2");
-        let (volume, status) = (world.volume("b").unwrap(), world.status("b"));
+        let volume = world.volume("b").unwrap();
+        let status = world.status("b");
         assert_eq!(
             (
                 status.placement.epoch,

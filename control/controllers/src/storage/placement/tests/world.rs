@@ -159,7 +159,8 @@ impl World {
 
     /// Lets this many seconds of cluster time pass.
     pub async fn run(&self, seconds: u64) {
-        let (api, steps) = (&self.cluster.api, 12 + seconds / 10);
+        let api = &self.cluster.api;
+        let steps = 12 + seconds / 10;
         for _ in 0..steps {
             tokio::time::sleep(Duration::from_millis(seconds * 1000 / steps)).await;
             for pod in api
@@ -204,10 +205,8 @@ impl World {
 
     fn report(&self, node: &str, volume: &PersistentVolume) -> Report {
         let status = status_of(volume);
-        let (placement, mut report) = (
-            &status.placement,
-            status.reports.get(node).cloned().unwrap_or_default(),
-        );
+        let placement = &status.placement;
+        let mut report = status.reports.get(node).cloned().unwrap_or_default();
         let seal = Seal {
             epoch: placement.epoch,
             time: self.cluster.clock.now(),

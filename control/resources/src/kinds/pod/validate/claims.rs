@@ -48,7 +48,9 @@ fn claim(errors: &mut Errors, path: &Path<'_>, claim: &Value) {
 fn uses(errors: &mut Errors, path: &Path<'_>, uses: &[Value], declared: &HashSet<&str>) {
     let mut seen: HashMap<&str, HashSet<&str>> = HashMap::new();
     for (i, used) in uses.iter().enumerate() {
-        let (at, name, request) = (path.index(i), text(used, "name"), text(used, "request"));
+        let at = path.index(i);
+        let name = text(used, "name");
+        let request = text(used, "request");
         if name.is_empty() {
             errors.required(&at, "");
             continue;

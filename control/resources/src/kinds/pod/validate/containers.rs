@@ -251,7 +251,8 @@ fn devices(errors: &mut Errors, path: &Path<'_>, container: &Value, volumes: &Vo
     if !has(container, "volumeDevices") {
         return;
     }
-    let (mounts, devices) = (("volumeMounts", "mountPath"), ("volumeDevices", "devicePath"));
+    let mounts = ("volumeMounts", "mountPath");
+    let devices = ("volumeDevices", "devicePath");
     for ((field, target), (other, other_target)) in [(mounts, devices), (devices, mounts)] {
         for (key, other_key, role) in [("name", "name", ""), (target, other_target, " as a path")] {
             let taken: BTreeSet<&str> = list(container, other)
@@ -369,7 +370,8 @@ fn pod_constraints(errors: &mut Errors, path: &Path<'_>, container: &Value, spec
 fn resize_policy(errors: &mut Errors, path: &Path<'_>, policies: &[Value], spec: &Value) {
     let mut seen = BTreeSet::new();
     for (i, policy) in policies.iter().enumerate() {
-        let (resource, restart) = (text(policy, "resourceName"), text(policy, "restartPolicy"));
+        let resource = text(policy, "resourceName");
+        let restart = text(policy, "restartPolicy");
         if !seen.insert(resource) {
             errors.duplicate(&path.index(i), resource);
         }

@@ -120,7 +120,8 @@ fn user_name(name: &str) -> Vec<String> {
 fn host_process(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
     let setting = |owner| get(owner, HOST_PROCESS).and_then(Value::as_bool);
     let of_pod = setting(spec);
-    let (mut any, mut all) = (false, true);
+    let mut any = false;
+    let mut all = true;
     each_container(path, spec, |path, container| {
         let is_on = setting(container).or(of_pod).unwrap_or_default();
         if of_pod == Some(!is_on) {

@@ -13,10 +13,8 @@ const RESTART_ALL: &str = "RestartAllContainers";
 
 /// Validates the policy and the rules of a container or an init container.
 pub(super) fn policy(errors: &mut Errors, path: &Path<'_>, container: &Value) {
-    let (policy, rules) = (
-        text(container, "restartPolicy"),
-        list(container, "restartPolicyRules"),
-    );
+    let policy = text(container, "restartPolicy");
+    let rules = list(container, "restartPolicyRules");
     let at = path.field("restartPolicy");
     if policy.is_empty() && !rules.is_empty() {
         errors.required(&at, "must specify restartPolicy when restart rules are used");

@@ -36,8 +36,10 @@ pub(super) fn all(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
 
 /// Checks one toleration.
 pub(crate) fn toleration(errors: &mut Errors, path: &Path<'_>, toleration: &Value) {
-    let (key, operator) = (text(toleration, "key"), text(toleration, "operator"));
-    let (value, effect) = (text(toleration, "value"), text(toleration, "effect"));
+    let key = text(toleration, "key");
+    let operator = text(toleration, "operator");
+    let value = text(toleration, "value");
+    let effect = text(toleration, "effect");
     if key.is_empty() {
         if operator != "Exists" {
             errors.invalid(

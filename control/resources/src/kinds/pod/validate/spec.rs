@@ -314,7 +314,8 @@ pub(super) fn profile(errors: &mut Errors, path: &Path<'_>, context: &Value) {
         } else {
             "AppArmor"
         };
-        let (at, local) = (at.field("localhostProfile"), text(profile, "localhostProfile"));
+        let at = at.field("localhostProfile");
+        let local = text(profile, "localhostProfile");
         let is_missing = !has(profile, "localhostProfile") || field == "appArmorProfile" && local.is_empty();
         if kind == "Localhost" && is_missing {
             errors.required(&at, &format!("must be set when {module} type is Localhost"));

@@ -13,7 +13,8 @@ use crate::{
 const STATUS: Path<'static> = Path::root("status");
 
 pub(super) fn validate(errors: &mut Errors, new: &Value, old: &Value) {
-    let (spec, status) = (&new["spec"], &new["status"]);
+    let spec = &new["spec"];
+    let status = &new["status"];
     fields::optional_name(
         errors,
         &STATUS,
@@ -99,7 +100,8 @@ fn claims(errors: &mut Errors, spec: &Value, status: &Value) {
         status,
         "resourceClaimStatuses",
         |errors, path, claim| {
-            let (at, name) = (path.field("name"), text(claim, "name"));
+            let at = path.field("name");
+            let name = text(claim, "name");
             if !declared.contains(name) {
                 errors.invalid(
                     &at,
@@ -140,7 +142,8 @@ fn extended_claim(errors: &mut Errors, path: &Path<'_>, claim: &Value, spec: &Va
     let mut containers = requested(spec, "containers");
     containers.extend(requested(spec, "initContainers"));
     fields::each(errors, path, claim, "requestMappings", |errors, at, mapping| {
-        let (container, resource) = (text(mapping, "containerName"), text(mapping, "resourceName"));
+        let container = text(mapping, "containerName");
+        let resource = text(mapping, "resourceName");
         if !seen.insert(mapping.clone()) {
             errors.duplicate(&at.field("containerName"), container);
             errors.duplicate(&at.field("resourceName"), resource);

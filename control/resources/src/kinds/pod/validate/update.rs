@@ -166,7 +166,9 @@ fn narrowed_nodes(errors: &mut Errors, new: &Value, old: &Value) {
         let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.invalid(&SPEC.field("nodeSelector"), selector.clone(), detail);
     }
-    let (path, after, before) = (Path::root(TERMS), list(new, TERMS), list(old, TERMS));
+    let path = Path::root(TERMS);
+    let after = list(new, TERMS);
+    let before = list(old, TERMS);
     if !before.is_empty() && after.len() != before.len() {
         let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
         errors.invalid(&path, after, detail);
@@ -243,7 +245,8 @@ fn ephemeral(errors: &mut Errors, new: &Value, old: &Value) {
 fn keeps_containers(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     let mut is_kept = true;
     for field in ["containers", "initContainers"] {
-        let (after, before) = (list(&new["spec"], field), list(&old["spec"], field));
+        let after = list(&new["spec"], field);
+        let before = list(&old["spec"], field);
         let mut refuse = |path: &Path<'_>, change: &str| {
             errors.forbidden(path, &format!("{field} may not be {change} on resize"));
             is_kept = false;
@@ -269,7 +272,8 @@ fn resize_pod_level(errors: &mut Errors, new: &Value, old: &Value) {
             .filter(|(name, _)| !matches!(*name, "cpu" | "memory"))
             .collect()
     }
-    let (after, before) = (&new["spec"]["resources"], &old["spec"]["resources"]);
+    let after = &new["spec"]["resources"];
+    let before = &old["spec"]["resources"];
     let path = Path::root("spec.resources");
     for kind in KINDS {
         if entries(before, kind).any(|(name, _)| after[kind][name].is_null()) {

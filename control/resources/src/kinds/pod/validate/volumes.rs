@@ -52,9 +52,11 @@ impl Volumes<'_> {
 
 /// Checks all volumes and returns them by name.
 pub(super) fn volumes<'a>(errors: &mut Errors, path: &Path<'_>, volumes: &'a [Value]) -> Volumes<'a> {
-    let (mut all, mut valid) = (BTreeMap::new(), BTreeSet::new());
+    let mut all = BTreeMap::new();
+    let mut valid = BTreeSet::new();
     for (i, volume) in volumes.iter().enumerate() {
-        let (at, before) = (path.index(i), errors.reasons().count());
+        let at = path.index(i);
+        let before = errors.reasons().count();
         let name = text(volume, "name");
         fields::name(errors, &at, volume, "name", names::dns1123_label);
         if all.insert(name, volume).is_some() && !name.is_empty() {
@@ -153,7 +155,8 @@ fn source(errors: &mut Errors, path: &Path<'_>, volume: &Value) {
 /// Validates the names `<pod>-<volume>` that the claims of a pod's generic ephemeral volumes get.
 pub(super) fn ephemeral_claim_names(errors: &mut Errors, pod: &Value) {
     let path = Path::root("spec.volumes");
-    let (pod_name, volumes) = (text(pod, "metadata.name"), list(pod, "spec.volumes"));
+    let pod_name = text(pod, "metadata.name");
+    let volumes = list(pod, "spec.volumes");
     let field = "persistentVolumeClaim.claimName";
     let claimed: BTreeMap<&str, usize> = volumes
         .iter()

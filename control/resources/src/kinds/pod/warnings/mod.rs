@@ -108,10 +108,8 @@ fn scheduling(found: &mut Vec<String>, path: &Path<'_>, spec: &Value) {
         warn::node_label_field(found, path, constraint, "topologyKey");
         null_selector(found, path, constraint);
     });
-    let (at, nodes) = (
-        path.field("affinity.nodeAffinity"),
-        &spec["affinity"]["nodeAffinity"],
-    );
+    let at = path.field("affinity.nodeAffinity");
+    let nodes = &spec["affinity"]["nodeAffinity"];
     each(
         &at.field(REQUIRED),
         &nodes[REQUIRED],
@@ -147,7 +145,8 @@ fn env(found: &mut Vec<String>, path: &Path<'_>, container: &Value) {
             return;
         }
         // A later definition that extends the earlier one does not hide it.
-        let (value, reference) = (text(variable, "value"), format!("$({name})"));
+        let value = text(variable, "value");
+        let reference = format!("$({name})");
         if value == reference || !value.contains(&reference) {
             found.push(format!(
                 "{path}: hides previous definition of {name:?}, which may be dropped when using apply"

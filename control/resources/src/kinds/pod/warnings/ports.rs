@@ -22,7 +22,8 @@ pub(super) fn warn(found: &mut Vec<String>, path: &Path<'_>, spec: &Value) {
             if found.len() >= MAX_WARNINGS {
                 return;
             }
-            let (name, protocol) = (text(port, "name"), text(port, "protocol"));
+            let name = text(port, "name");
+            let protocol = text(port, "protocol");
             let number = int(port, "containerPort").unwrap_or_default();
             if let (ip, 0) = host(port)
                 && !ip.is_empty()

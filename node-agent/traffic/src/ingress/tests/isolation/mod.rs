@@ -107,7 +107,8 @@ fn reaches_blue(outcome: &Outcome) -> bool {
 
 #[test]
 fn a_later_namespace_changes_no_backend_certificate_or_access_decision() {
-    let (mut protected, mut taken) = (0, 0);
+    let mut protected = 0;
+    let mut taken = 0;
     check_seeds(
         false,
         |Trial {

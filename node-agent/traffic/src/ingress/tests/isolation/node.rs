@@ -103,10 +103,13 @@ fn serve(service: &str, stream: TcpStream) -> Option<()> {
 
 impl Node {
     pub fn start() -> Self {
-        let (mut backends, mut services, mut secrets) = (BTreeMap::new(), Services::new(), BTreeMap::new());
+        let mut backends = BTreeMap::new();
+        let mut services = Services::new();
+        let mut secrets = BTreeMap::new();
         for namespace in ["blue", "red"] {
             for name in ["web", "other", "login"] {
-                let (service, (address, listener)) = (format!("{namespace}/{name}"), listen());
+                let service = format!("{namespace}/{name}");
+                let (address, listener) = listen();
                 let port = serde_json::from_value(json!({"port": 80})).unwrap();
                 services.insert(
                     service.clone(),
