@@ -1,16 +1,18 @@
-//! Links the C libraries other than libc statically, so that the binary runs wherever there is a libc. `./build` makes it fully static;
-//! `cargo build` uses the machine's C library.
+//! Links the C libraries other than libc statically, so that the binary runs wherever there is a libc.
+//! `./build` makes it fully static; `cargo build` uses the machine's C library.
 //!
-//! Otherwise two libraries would be loaded at run time: libseccomp by its crate's choice, and libgcc (which unwinds the stack) by the
-//! standard library's. An archive that comes first on the linker's command line makes the shared library superfluous, and rustc tells the
-//! linker to drop unneeded ones. libseccomp and the C library are under the LGPL 2.1: our sources let users relink with other versions.
+//! Otherwise two libraries would be loaded at run time: libseccomp by its crate's choice, and libgcc (which
+//! unwinds the stack) by the standard library's. An archive that comes first on the linker's command line
+//! makes the shared library superfluous, and rustc tells the linker to drop unneeded ones. libseccomp and the
+//! C library are under the LGPL 2.1: our sources let users relink with other versions.
 
 use std::{path::Path, process::Command};
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     println!("cargo:rustc-env=SKIFF_COMMIT={}", commit().unwrap_or_default());
-    // The compiler has no `cfg` for the optimisation level, and `debug_assertions` can be set independently of it.
+    // The compiler has no `cfg` for the optimisation level, and `debug_assertions` can be set independently
+    // of it.
     println!("cargo:rustc-check-cfg=cfg(unoptimized)");
     if std::env::var("OPT_LEVEL").is_ok_and(|level| level == "0") {
         println!("cargo:rustc-cfg=unoptimized");
@@ -21,8 +23,8 @@ fn main() {
         println!("cargo:rustc-link-arg-bins=-Wl,--icf=all");
     }
     if is("CARGO_CFG_TARGET_FEATURE", "crt-static") {
-        // Every process reads the whole relocation table at its start, and packing shrinks the table by 5 MB. A C library before 2.36 links
-        // a packed program but cannot start it.
+        // Every process reads the whole relocation table at its start, and packing shrinks the table by 5 MB.
+        // A C library before 2.36 links a packed program but cannot start it.
         const PACK: &str = "-Wl,-z,pack-relative-relocs";
         let probe = Path::new(&std::env::var("OUT_DIR").unwrap_or_default()).join("probe");
         if linker_accepts(PACK) && Command::new(probe).output().is_ok_and(|ran| ran.status.success()) {
@@ -43,7 +45,8 @@ fn main() {
     }
 }
 
-/// Returns the commit for `/version`: `SKIFF_COMMIT`, or else git's HEAD. Only a release build follows new commits.
+/// Returns the commit for `/version`: `SKIFF_COMMIT`, or else git's HEAD. Only a release build follows new
+/// commits.
 fn commit() -> Option<String> {
     println!("cargo:rerun-if-env-changed=SKIFF_COMMIT");
     if let Ok(given) = std::env::var("SKIFF_COMMIT") {
@@ -62,7 +65,8 @@ fn commit() -> Option<String> {
     rev_parse(&["HEAD"])
 }
 
-/// Returns whether an empty program, `$OUT_DIR/probe`, links the way cargo will link ours, with one more argument.
+/// Returns whether an empty program, `$OUT_DIR/probe`, links the way cargo will link ours, with one more
+/// argument.
 fn linker_accepts(argument: &str) -> bool {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let source = Path::new(&variable("OUT_DIR")).join("probe.rs");

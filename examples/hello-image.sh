@@ -1,6 +1,7 @@
 #!/bin/sh
-# Makes the image of hello.yaml from this machine's busybox and imports it, so that the example needs no registry.
-# Run it on a server, as the user who runs skiff. `hello-image.sh ARCHIVE` writes the image to a file instead.
+# Makes the image of hello.yaml from this machine's busybox and imports it, so that the example needs no
+# registry. Run it on a server, as the user who runs skiff. `hello-image.sh ARCHIVE` writes the image to a
+# file instead.
 set -eu
 archive=${1:+$(realpath -- "$1")}
 if ! busybox=$(command -v busybox) || ! "$busybox" --list | grep -x httpd >/dev/null; then

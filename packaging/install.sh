@@ -46,7 +46,8 @@
         esac
     }
 
-    # Works inside the destination: a rename is then atomic, the files get its SELinux label, and /tmp may be noexec.
+    # Works inside the destination: a rename is then atomic, the files get its SELinux label, and /tmp may be
+    # noexec.
     prepare_directory() {
         work='' existing=$directory
         while [ ! -e "$existing" ]; do existing=$(dirname "$existing"); done

@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 LICENCE_FILE = re.compile(r"(licen[cs]e|copying|copyright|notice|unlicense)([-_.].*)?", re.IGNORECASE)
-# Where Debian and Fedora keep the notices of the statically linked C libraries. They are the same for every architecture.
+# Where Debian and Fedora keep the notices of the statically linked C libraries. They are the same for every
+# architecture.
 C_LIBRARIES = {
     "GNU C Library": ["/usr/share/doc/libc6-dev/copyright", "/usr/share/licenses/glibc/LICENSES"],
     "libseccomp": ["/usr/share/doc/libseccomp-dev/copyright", "/usr/share/licenses/libseccomp/LICENSE"],

@@ -10,7 +10,8 @@ use nix::unistd::getuid;
 use rustls::pki_types::DnsName;
 use skiff_node_agent::local_addresses::{self, DefaultAddress, LocalAddresses};
 
-/// How many addresses [`names_at`] returns. Other software may put thousands on a machine, and TLS clients limit a certificate's size.
+/// How many addresses [`names_at`] returns. Other software may put thousands on a machine, and TLS clients
+/// limit a certificate's size.
 const MAX_ADDRESSES: usize = 64;
 
 /// Returns the address that this machine publishes unless it is given one.
@@ -26,8 +27,8 @@ pub fn accepts_at(listen: IpAddr, address: IpAddr) -> bool {
     }
 }
 
-/// Returns the names under which clients reach a server that listens on `listen`: the machine's stable addresses there, except the
-/// `excluded` ones, and its host name unless the server stays on loopback.
+/// Returns the names under which clients reach a server that listens on `listen`: the machine's stable
+/// addresses there, except the `excluded` ones, and its host name unless the server stays on loopback.
 pub fn names_at(listen: IpAddr, excluded: impl Fn(IpAddr) -> bool) -> io::Result<Vec<String>> {
     let listen = listen.to_canonical();
     let mut addresses = vec![listen];
@@ -46,7 +47,8 @@ pub fn names_at(listen: IpAddr, excluded: impl Fn(IpAddr) -> bool) -> io::Result
     Ok(names)
 }
 
-/// Returns a host name as a certificate has it, or `None` if it is no DNS name. The kernel accepts any bytes as a host name.
+/// Returns a host name as a certificate has it, or `None` if it is no DNS name. The kernel accepts any bytes
+/// as a host name.
 fn as_dns_name(host_name: &str) -> Option<String> {
     let name = host_name.trim_end_matches('.').to_ascii_lowercase();
     DnsName::try_from(name.as_str()).is_ok().then_some(name)
@@ -62,8 +64,8 @@ pub fn login() -> String {
     skiff_node_agent::login(getuid()).unwrap_or_else(|| getuid().to_string())
 }
 
-/// Fails if the kernel would not let a socket listen on `address`. That is not always an address which the machine has, because
-/// `net.ipv4.ip_nonlocal_bind` allows any.
+/// Fails if the kernel would not let a socket listen on `address`. That is not always an address which the
+/// machine has, because `net.ipv4.ip_nonlocal_bind` allows any.
 pub fn require_bindable(address: IpAddr) -> Result<()> {
     let is_missing =
         TcpListener::bind((address, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable);

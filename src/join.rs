@@ -98,12 +98,13 @@ impl NodeCredentials {
     }
 }
 
-/// Requests a certificate for `node` from the server at `url`, and writes the agent's kubeconfig and the cluster's settings. A node that joins
-/// again keeps its key: a different key would be refused the name.
+/// Requests a certificate for `node` from the server at `url`, and writes the agent's kubeconfig and the
+/// cluster's settings. A node that joins again keeps its key: a different key would be refused the name.
 pub fn join(paths: &Paths, url: &str, token: &str, node: &str, node_ip: Option<IpAddr>) -> Result<()> {
     let pin = pin(token, 'K').context("a node token is required (run `skiff token` on a server)")?;
     let authority = authority(url)?;
-    // A displaced node must not rejoin: a server of an earlier release, or one restored from a backup, would give it the name back.
+    // A displaced node must not rejoin: a server of an earlier release, or one restored from a backup, would
+    // give it the name back.
     if let Some(displaced) = displacement(paths)?.filter(|displaced| displaced.node == node) {
         return Err(displaced.into());
     }
@@ -179,7 +180,8 @@ pub fn displacement(paths: &Paths) -> Result<Option<Displaced>> {
     }
 }
 
-/// Handles `skiff agent --join URL` without a token. A node that has joined needs none; for other nodes this is a usage error.
+/// Handles `skiff agent --join URL` without a token. A node that has joined needs none; for other nodes this
+/// is a usage error.
 pub fn without_token(paths: &Paths, url: &str) -> Result<()> {
     let Some(joined) = NodeCredentials::load(paths)? else {
         let message = "--join needs --token-file or --token, because this node has not joined yet\n";
@@ -194,8 +196,8 @@ pub fn without_token(paths: &Paths, url: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns the key with which to join as `node`, and a certificate signing request for it. The existing key is kept, unless it was
-/// displaced and the name is new.
+/// Returns the key with which to join as `node`, and a certificate signing request for it. The existing key
+/// is kept, unless it was displaced and the name is new.
 fn request(paths: &Paths, node: &str) -> Result<(rcgen::KeyPair, String)> {
     let starts_over = displacement(paths)?.is_some_and(|displaced| displaced.node != node);
     let key = match NodeCredentials::load(paths)
@@ -254,8 +256,8 @@ pub fn pin(token: &str, letter: char) -> Result<&str> {
     Ok(pin)
 }
 
-/// Posts JSON to a server whose CA is the pinned one, and returns that CA's certificate and the response. `body` receives this machine's source
-/// address towards that server.
+/// Posts JSON to a server whose CA is the pinned one, and returns that CA's certificate and the response.
+/// `body` receives this machine's source address towards that server.
 pub async fn post(
     authority: &str,
     pin: &str,

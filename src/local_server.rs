@@ -1,4 +1,5 @@
-//! The addresses of the server on this machine, which it leaves in the run directory for the agent and for commands.
+//! The addresses of the server on this machine, which it leaves in the run directory for the agent and for
+//! commands.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
@@ -23,7 +24,8 @@ pub struct LocalServer {
     pub url: String,
     /// The address for other machines.
     pub advertise: SocketAddr,
-    /// The address of a node beside it; `None` if that is the default route's, which the agent follows by itself.
+    /// The address of a node beside it; `None` if that is the default route's, which the agent follows by
+    /// itself.
     pub node_ip: Option<IpAddr>,
     /// The address that the API listens on in the machine's network. Releases up to 0.4.0 did not record it.
     #[serde(default)]

@@ -8,8 +8,9 @@ pub fn start() {
 /// Starts logging as [`start`] does, but to another writer.
 pub fn start_to<W: std::io::Write + 'static>(writer: fn() -> W) {
     use tracing_subscriber::EnvFilter;
-    // The log engine warns of a damaged file when it truncates the record that a killed server was writing. The store detects and
-    // reports any other damage. rustls warns of every client that sends an IP address as the server name.
+    // The log engine warns of a damaged file when it truncates the record that a killed server was writing.
+    // The store detects and reports any other damage. rustls warns of every client that sends an IP address
+    // as the server name.
     let filter = EnvFilter::try_from_env("SKIFF_LOG")
         .unwrap_or_else(|_| EnvFilter::new("info,raft_engine=error,rustls=error"));
     let _ = tracing_subscriber::fmt()

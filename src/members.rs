@@ -22,8 +22,9 @@ use crate::{
 
 pub const PATH: &str = "/skiff/v1/members";
 
-/// Registers this server through an existing member, and saves the response. Can be retried after a kill at any point, because
-/// the cluster identifies this server by its key. The cluster's keys are renamed into place last, atomically.
+/// Registers this server through an existing member, and saves the response. Can be retried after a kill at
+/// any point, because the cluster identifies this server by its key. The cluster's keys are renamed into
+/// place last, atomically.
 pub fn join(
     paths: &Paths,
     args: &ServerArgs,

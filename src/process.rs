@@ -88,8 +88,8 @@ impl Process {
         theirs.is_none_or(|theirs| inode("/proc/self/exe") == Some(theirs))
     }
 
-    /// Whether the caller's binary has replaced the process's binary, usually as a new version. A copy at another path does not count,
-    /// because it might be older.
+    /// Whether the caller's binary has replaced the process's binary, usually as a new version. A copy at
+    /// another path does not count, because it might be older.
     pub fn is_outdated(self) -> bool {
         let is_ours = |path| inode(path) == inode("/proc/self/exe");
         !self.has_our_program() && self.program().is_some_and(is_ours)
@@ -131,7 +131,8 @@ impl Process {
 
     /// Asks the process to exit, and sends SIGKILL after `timeout`.
     pub fn end(self, timeout: Duration) {
-        // Both signals are sent: SIGTERM alone would begin a drain, and a background job without a handler ignores SIGINT.
+        // Both signals are sent: SIGTERM alone would begin a drain, and a background job without a handler
+        // ignores SIGINT.
         self.signal(Signal::SIGINT);
         self.signal(Signal::SIGTERM);
         if !self.wait(timeout) {
@@ -162,7 +163,8 @@ impl Process {
 
     /// Loads the recorded process, if it is still alive.
     pub fn load(path: &Path) -> Option<Self> {
-        // Records are not fsynced, so a power loss can tear one; its process is then gone. See also `check_records`.
+        // Records are not fsynced, so a power loss can tear one; its process is then gone. See also
+        // `check_records`.
         FORMAT.read::<Self>(path).ok()?.filter(|p| p.is_alive())
     }
 }
@@ -202,8 +204,8 @@ pub fn wait_readable(fd: &OwnedFd, timeout: Duration) -> bool {
     }
 }
 
-/// Takes a lock that one process holds while it runs; `None` if another still holds it after `timeout`. A process that was just killed
-/// holds it until it has exited.
+/// Takes a lock that one process holds while it runs; `None` if another still holds it after `timeout`. A
+/// process that was just killed holds it until it has exited.
 pub fn lock(file: File, timeout: Duration) -> std::io::Result<Option<File>> {
     let end = Instant::now() + timeout;
     loop {
@@ -233,7 +235,8 @@ pub fn own_program() -> PathBuf {
         .unwrap_or_else(|| format!("/proc/{}/exe", std::process::id()).into())
 }
 
-/// Returns the existing file at the path that the kernel shows for a binary. Source: proc_pid_exe(5), on unlinked binaries.
+/// Returns the existing file at the path that the kernel shows for a binary. Source: proc_pid_exe(5), on
+/// unlinked binaries.
 fn existing_binary(shown: PathBuf) -> Option<PathBuf> {
     let replaced = shown.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
     let replaced = replaced.map(PathBuf::from);
@@ -248,7 +251,8 @@ pub fn file(run: &Path, role: &str) -> PathBuf {
     run.join(format!("{role}.json"))
 }
 
-/// Returns the path of a foreground process's record, which is separate so that no monitor adopts the process.
+/// Returns the path of a foreground process's record, which is separate so that no monitor adopts the
+/// process.
 fn foreground_file(run: &Path, role: &str) -> PathBuf {
     run.join(format!("{role}.foreground.json"))
 }
@@ -258,15 +262,17 @@ pub fn has_monitor(run: &Path) -> bool {
     std::env::var_os("NOTIFY_SOCKET").is_some_and(|path| Path::new(&path) == notify_socket(run))
 }
 
-/// Replaces the JSON in an existing file with one write and without a new block, so that a restart works on a full disk.
+/// Replaces the JSON in an existing file with one write and without a new block, so that a restart works on a
+/// full disk.
 fn overwrite(path: &Path, json: &str) -> std::io::Result<()> {
     let file = File::options().write(true).open(path)?;
     let width = usize::try_from(file.metadata()?.len()).unwrap_or(0);
     file.write_all_at(format!("{json:width$}").as_bytes(), 0)
 }
 
-/// Records this process: for the monitor if that started it (it may have been killed before recording it), else for commands that list
-/// processes. Only the sole process of its role may call this, because it overwrites the record of any other.
+/// Records this process: for the monitor if that started it (it may have been killed before recording it),
+/// else for commands that list processes. Only the sole process of its role may call this, because it
+/// overwrites the record of any other.
 pub fn register(run: &Path, role: &str) -> Result<()> {
     let file = if has_monitor(run) { file } else { foreground_file };
     match Process::current() {
@@ -308,8 +314,8 @@ pub const SWITCH_MONITOR: &str = "switch-monitor";
 pub const SWITCH_ROLES: [&str; 2] = [SWITCH_MONITOR, SWITCH];
 pub const ALL_ROLES: [&str; 5] = ["monitor", "server", "agent", SWITCH_MONITOR, SWITCH];
 
-/// Returns the process of `skiff up` that has this role. If that process was just killed, waits for its exit, so that a replacement can
-/// start, and returns `None`.
+/// Returns the process of `skiff up` that has this role. If that process was just killed, waits for its exit,
+/// so that a replacement can start, and returns `None`.
 pub fn surviving(run: &Path, role: &str) -> Option<Process> {
     let process = Process::load(&file(run, role))?;
     if !process.is_dying() {

@@ -31,7 +31,8 @@ pub async fn show<T>(verb: &str, progress: &Progress, work: impl Future<Output =
     }
 }
 
-/// Shows the steps of remote work on standard error: as a bar on a terminal, and elsewhere as occasional lines.
+/// Shows the steps of remote work on standard error: as a bar on a terminal, and elsewhere as occasional
+/// lines.
 #[derive(Default)]
 pub struct Steps {
     printed: Option<(String, Instant)>,

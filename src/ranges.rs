@@ -9,7 +9,8 @@ const fn slash_16(first: u8, second: u8) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(first, second, 0, 0), 16)
 }
 
-/// Ranges for pods, the default first. The later ones are for hosts that route all of 10.0.0.0/8, or of 172.16.0.0/12 too.
+/// Ranges for pods, the default first. The later ones are for hosts that route all of 10.0.0.0/8, or of
+/// 172.16.0.0/12 too.
 pub const PODS: [Ipv4Net; 4] = [
     slash_16(10, 244),
     slash_16(10, 42),

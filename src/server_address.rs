@@ -1,4 +1,5 @@
-//! Follows the address of a server that was not given one, as after a new DHCP lease, and the names of any server's machine.
+//! Follows the address of a server that was not given one, as after a new DHCP lease, and the names of any
+//! server's machine.
 
 use std::{
     collections::VecDeque,
@@ -25,7 +26,8 @@ pub fn record(paths: &Paths, args: &ServerArgs, listening: SocketAddr, advertise
     }
 }
 
-/// Returns a function that checks for a new address and records it. The function looks up routes, and sends nothing.
+/// Returns a function that checks for a new address and records it. The function looks up routes, and sends
+/// nothing.
 pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewAddress {
     if args.advertise.is_some() || !args.listen.is_unspecified() {
         return Box::new(|_, _| None);
@@ -58,12 +60,13 @@ pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewA
 /// What a server remembers between two checks of its address.
 struct History {
     former: VecDeque<IpAddr>,
-    /// The address that was chosen for lack of a default route. It may be that of a container engine's bridge, so it gives way to a route.
+    /// The address that was chosen for lack of a default route. It may be that of a container engine's
+    /// bridge, so it gives way to a route.
     unrouted: Option<IpAddr>,
 }
 
-/// Returns a function that lists the machine's names for the server's certificate. The addresses of the load balancer pool stay out,
-/// because they belong to Services and move between machines.
+/// Returns a function that lists the machine's names for the server's certificate. The addresses of the load
+/// balancer pool stay out, because they belong to Services and move between machines.
 pub fn local_names(args: &ServerArgs) -> FindLocalNames {
     let listen = args.listen;
     let pool = args.load_balancer_pool.clone();
@@ -74,9 +77,9 @@ pub fn local_names(args: &ServerArgs) -> FindLocalNames {
     Box::new(move || host::names_at(listen, &is_in_pool))
 }
 
-/// Chooses the address that replaces `old`, and updates `former`. An address that still works stays, because a VPN that takes over the
-/// route must not move the server. A former address that returns wins, because its link was only down. A provisional address is
-/// replaced although it works, and never returned to.
+/// Chooses the address that replaces `old`, and updates `former`. An address that still works stays, because
+/// a VPN that takes over the route must not move the server. A former address that returns wins, because its
+/// link was only down. A provisional address is replaced although it works, and never returned to.
 fn successor(
     former: &mut VecDeque<IpAddr>,
     old: IpAddr,

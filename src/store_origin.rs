@@ -1,6 +1,7 @@
 //! Notices a store that was copied into place, which may be an older state just as a restored one is.
 //!
-//! The store's `FORMAT` file is written once, and no copy keeps a file's change time. A false alarm only retains volumes.
+//! The store's `FORMAT` file is written once, and no copy keeps a file's change time. A false alarm only
+//! retains volumes.
 
 use std::os::unix::fs::MetadataExt as _;
 

@@ -8,7 +8,8 @@ module Skiff
 
     attr_reader :name
 
-    # url is a URL or the path of a .box file. Without a name, each URL is a box of its own. former has the defaults of 0.2.0, by provider.
+    # url is a URL or the path of a .box file. Without a name, each URL is a box of its own. former has the
+    # defaults of 0.2.0, by provider.
     def initialize(name, url, former)
       @former = former
       @url = url.nil? || url.include?("://") ? url : File.expand_path(url)

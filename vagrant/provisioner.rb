@@ -1,4 +1,5 @@
-# Runs the scripts in provision/. Vagrant's shell provisioner cannot carry a token between guests, or a file to the host.
+# Runs the scripts in provision/. Vagrant's shell provisioner cannot carry a token between guests, or a file
+# to the host.
 
 require "fileutils"
 require "open3"
@@ -25,7 +26,8 @@ module Skiff
       running.map { |node, machine| [node, new(machine, cluster)] }.find { |_, guest| guest.installed? }
     end
 
-    # Deletes a destroyed worker's Node, so that its pods move at once. A failure must not stop `vagrant destroy`.
+    # Deletes a destroyed worker's Node, so that its pods move at once. A failure must not stop
+    # `vagrant destroy`.
     def self.forget(env, cluster, node)
       providers = env.active_machines.to_h
       # The trigger also runs when the user declines the prompt.

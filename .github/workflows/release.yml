@@ -1,4 +1,5 @@
-# Publishes a release and its manual when the tag vVERSION is pushed. See docs/reference/installation.md#publish-a-release.
+# Publishes a release and its manual when the tag vVERSION is pushed. See
+# docs/reference/installation.md#publish-a-release.
 name: release
 
 on:
@@ -71,7 +72,8 @@ jobs:
         env:
           GH_TOKEN: ${{ github.token }}
 
-  # In the repository's settings, the source of Pages must be GitHub Actions, and the environment must admit the tags v*.
+  # In the repository's settings, the source of Pages must be GitHub Actions, and the environment must admit
+  # the tags v*.
   publish-site:
     needs: [build-site, publish]
     # There is one site, which neither a pre-release nor a patch of an older version replaces.

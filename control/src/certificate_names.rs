@@ -7,8 +7,8 @@ use std::{
 
 use crate::{member::Config, pki};
 
-/// Returns the addresses and the host name under which clients may reach this machine. It is called every few seconds, and must not
-/// block.
+/// Returns the addresses and the host name under which clients may reach this machine. It is called every few
+/// seconds, and must not block.
 pub type FindLocalNames = Box<dyn Fn() -> io::Result<Vec<String>> + Send + Sync>;
 
 /// The source of the names of a serving certificate.
@@ -40,7 +40,8 @@ impl CertificateNames {
         }
     }
 
-    /// Returns the names for a member that advertises `advertised`. If the machine's names cannot be read, the previous ones stay.
+    /// Returns the names for a member that advertises `advertised`. If the machine's names cannot be read,
+    /// the previous ones stay.
     pub fn current(&mut self, advertised: IpAddr) -> Vec<String> {
         match (self.find_local)() {
             Ok(local) => {

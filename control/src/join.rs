@@ -1,4 +1,5 @@
-//! Issues the certificates of nodes that join or renew: the token admits them, and the CA certifies their name.
+//! Issues the certificates of nodes that join or renew: the token admits them, and the CA certifies their
+//! name.
 
 use std::sync::Arc;
 

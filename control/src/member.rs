@@ -1,4 +1,5 @@
-//! One member of the control plane: keys → replicated store → API server → membership → controllers while this member leads.
+//! One member of the control plane: keys → replicated store → API server → membership → controllers while
+//! this member leads.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener},
@@ -27,11 +28,12 @@ use crate::{
 /// How often a member logs that it is still waiting to become a voter.
 const WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The number of the controllers' threads. Each controller is one task, and all write to one log, so more threads gain little.
+/// The number of the controllers' threads. Each controller is one task, and all write to one log, so more
+/// threads gain little.
 const CONTROLLER_THREADS: usize = 2;
 
-/// Takes the advertised address and that of another member, and returns this machine's new address if it has changed. It is called
-/// every few seconds, and must not block.
+/// Takes the advertised address and that of another member, and returns this machine's new address if it has
+/// changed. It is called every few seconds, and must not block.
 pub type FindNewAddress = Box<dyn Fn(IpAddr, Option<IpAddr>) -> Option<IpAddr> + Send + Sync>;
 
 /// The settings of a member.
@@ -89,11 +91,13 @@ pub struct Member {
     peers: Arc<Peers>,
     membership: Arc<Membership>,
     tasks: Tasks,
-    /// The controllers' threads outlast a term, because the API reuses the webhook connections that a controller has opened.
+    /// The controllers' threads outlast a term, because the API reuses the webhook connections that a
+    /// controller has opened.
     controller_threads: Threads,
 }
 
-/// Opens the store and starts serving. Returns once requests are answered and, on a joining member, once it is a voter.
+/// Opens the store and starts serving. Returns once requests are answered and, on a joining member, once it
+/// is a voter.
 ///
 /// # Errors
 /// Names what could not be opened or created; nothing is left running.
@@ -194,7 +198,8 @@ async fn open_store(data_dir: &Path, identity: &Identity, peers: &Arc<Peers>) ->
     Ok(store)
 }
 
-/// Cleans up after a recovery, if there was one. Then saves in the identity that the store exists and needs no clean-up.
+/// Cleans up after a recovery, if there was one. Then saves in the identity that the store exists and needs
+/// no clean-up.
 async fn finish_recovery(store: &Store, data_dir: &Path, identity: &mut Identity) -> Result<()> {
     if identity.recovered && store.members().borrow().is_only(identity.id) {
         record::forget_others(store, identity.id)
@@ -219,8 +224,8 @@ fn fixed_settings(config: &Config) -> serde_json::Value {
     })
 }
 
-/// Spawns the snapshots and the tasks of the membership. Call it before the API server starts: in a larger group, that needs the other
-/// members to find the leader.
+/// Spawns the snapshots and the tasks of the membership. Call it before the API server starts: in a larger
+/// group, that needs the other members to find the leader.
 fn spawn_store_tasks(
     config: &Config,
     tasks: &Tasks,
@@ -249,7 +254,8 @@ fn join_signer(config: &Config, membership: &Arc<Membership>) -> Signer {
 }
 
 impl Member {
-    /// Gives the API server's registry to the membership, and spawns the tasks that follow keys, sweep nodes and label the local node.
+    /// Gives the API server's registry to the membership, and spawns the tasks that follow keys, sweep nodes
+    /// and label the local node.
     fn spawn_registry_tasks(&self, local_node: crate::FindLocalNode) {
         self.membership.publish_through(self.registry());
         self.tasks.spawn_until_stop(self.membership.clone().follow_keys());
@@ -258,7 +264,8 @@ impl Member {
         self.tasks.spawn_essential_until_stop("control-plane role", role);
     }
 
-    /// Spawns the Gateway resolver, which runs on every member, and the task that runs the controllers while this member leads.
+    /// Spawns the Gateway resolver, which runs on every member, and the task that runs the controllers while
+    /// this member leads.
     fn spawn_controllers(
         &self,
         pki: Arc<Pki>,
@@ -304,7 +311,8 @@ impl Member {
         self.server.registry()
     }
 
-    /// Returns the member's tasks. Spawn there whatever lasts as long as the server, so that [`Self::failed`] reports its death.
+    /// Returns the member's tasks. Spawn there whatever lasts as long as the server, so that [`Self::failed`]
+    /// reports its death.
     pub fn tasks(&self) -> &Tasks {
         &self.tasks
     }
@@ -314,8 +322,9 @@ impl Member {
         self.membership.known()
     }
 
-    /// Competes for the API's virtual IP, if this server has one, until [`Self::stop`], and deletes abandoned leases of others. The
-    /// address must be among [`Config::names`]. The caller removes it from the interface after the stop.
+    /// Competes for the API's virtual IP, if this server has one, until [`Self::stop`], and deletes abandoned
+    /// leases of others. The address must be among [`Config::names`]. The caller removes it from the
+    /// interface after the stop.
     pub fn serve_virtual_ip<E: std::error::Error + Send + 'static>(
         &self,
         address: Option<Ipv4Addr>,
@@ -330,8 +339,9 @@ impl Member {
         tasks.spawn_until_stop(async move { virtual_ip::sweep(&store, address).await });
     }
 
-    /// Resolves when the other members have removed this one, or when one of its tasks has died. A closed store does not resolve
-    /// it: the member keeps serving reads, and reports why writes fail. Only one caller may wait at a time.
+    /// Resolves when the other members have removed this one, or when one of its tasks has died. A closed
+    /// store does not resolve it: the member keeps serving reads, and reports why writes fail. Only one
+    /// caller may wait at a time.
     pub async fn failed(&self) -> anyhow::Error {
         let failure = tokio::select! {
             why = self.peers.removed() => return gone(&why),
@@ -381,7 +391,8 @@ fn gone(why: &str) -> anyhow::Error {
     )
 }
 
-/// Returns a function that adopts this machine's new address, if it has one, and updates the names of the certificate.
+/// Returns a function that adopts this machine's new address, if it has one, and updates the names of the
+/// certificate.
 fn address_check(
     peers: Arc<Peers>,
     serving: Arc<Serving>,
@@ -400,8 +411,8 @@ fn address_check(
     }
 }
 
-/// Renews this member's certificates: before they expire, when the cluster's keys are rotated, and when its address
-/// changes. The address is checked here so that it needs no timer of its own.
+/// Renews this member's certificates: before they expire, when the cluster's keys are rotated, and when its
+/// address changes. The address is checked here so that it needs no timer of its own.
 async fn renew(serving: Arc<Serving>, members: Arc<Tls>, mut check_address: impl FnMut(), pki: Arc<Pki>) {
     let mut ca = pki.follow_ca();
     loop {
@@ -467,7 +478,8 @@ pub(crate) async fn lead(
     }
 }
 
-/// Waits until this member's view of the leadership meets `condition`. A member whose store is closed never leads again.
+/// Waits until this member's view of the leadership meets `condition`. A member whose store is closed never
+/// leads again.
 async fn wait_until(leadership: &mut watch::Receiver<Leadership>, condition: fn(&Leadership) -> bool) {
     leadership.wait_for(condition).await.ok();
 }

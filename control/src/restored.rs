@@ -1,7 +1,9 @@
-//! Protects volumes from the deletions that were pending in a restored state. A user may have rescued the data since.
+//! Protects volumes from the deletions that were pending in a restored state. A user may have rescued the
+//! data since.
 //!
-//! Each affected PersistentVolume gets the policy `Retain`, and is no longer being deleted. The deletions of claims, their owners
-//! and namespaces go on. The retention of every claim's backups is paused. This writes to the store itself, before the API serves, so no node or controller sees the earlier state.
+//! Each affected PersistentVolume gets the policy `Retain`, and is no longer being deleted. The deletions of
+//! claims, their owners and namespaces go on. The retention of every claim's backups is paused. This writes
+//! to the store itself, before the API serves, so no node or controller sees the earlier state.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -11,8 +13,8 @@ use skiff_controllers::{RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, pause_retention, 
 use skiff_protocol::volume::{BACKUP_KEEP, INVENTORY, INVENTORY_PENDING};
 use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, Txn, key};
 
-/// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and requests. No pod mounts a volume
-/// until the nodes have said which copies they have now. Safe to repeat.
+/// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and
+/// requests. No pod mounts a volume until the nodes have said which copies they have now. Safe to repeat.
 pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
     let all = Range {
         prefix: "/registry/".into(),
@@ -50,7 +52,8 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
             put(store, entry, "PersistentVolumeClaim", claim).await?;
         }
     }
-    // Nodes must report their copies even if there are only claims: a claim may have got its volume since the backup.
+    // Nodes must report their copies even if there are only claims: a claim may have got its volume since the
+    // backup.
     let is_surveying = entries
         .iter()
         .any(|entry| entry.key.starts_with(&volumes) || entry.key.starts_with(&claims));
@@ -169,7 +172,8 @@ impl<'a> State<'a> {
             || self.has_ending_owner(namespace, claim)
     }
 
-    /// Whether the volume has the data of a VolumeSnapshot whose deletion is pending. That deletion overrides the reclaim policy.
+    /// Whether the volume has the data of a VolumeSnapshot whose deletion is pending. That deletion overrides
+    /// the reclaim policy.
     fn has_ending_snapshot(&self, volume: &Value) -> bool {
         const GROUP: &str = "snapshot.storage.k8s.io";
         let name = text(&volume["metadata"]["annotations"][SNAPSHOT_CONTENT]);
@@ -208,8 +212,8 @@ impl<'a> State<'a> {
         false
     }
 
-    /// Finds the owner that `reference` names. An owner that cannot be read, or whose CustomResourceDefinition is being deleted, counts as
-    /// gone.
+    /// Finds the owner that `reference` names. An owner that cannot be read, or whose
+    /// CustomResourceDefinition is being deleted, counts as gone.
     fn owner(&self, namespace: &str, reference: &Value) -> Option<Value> {
         self.named(text(&reference["name"])).find_map(|entry| {
             let parts: Vec<_> = str::from_utf8(&entry.key).ok()?.split('/').collect();
@@ -226,8 +230,8 @@ impl<'a> State<'a> {
         })
     }
 
-    /// Whether the claim `<template>-<set>-<ordinal>` is beyond the replicas of a StatefulSet that deletes such claims. The controller may
-    /// not have given the claim an owner yet.
+    /// Whether the claim `<template>-<set>-<ordinal>` is beyond the replicas of a StatefulSet that deletes
+    /// such claims. The controller may not have given the claim an owner yet.
     fn is_scaled_away(&self, namespace: &str, claim: &str) -> bool {
         let Some((stem, Ok(ordinal))) = claim.rsplit_once('-').map(|(stem, end)| (stem, end.parse())) else {
             return false;
@@ -258,7 +262,8 @@ fn retain(volume: &mut Value) {
     skiff_formats::json::remove(volume, "metadata.deletionGracePeriodSeconds");
 }
 
-/// Returns an object of the core group in the API's stored layout, which begins with the type and the `resourceVersion`.
+/// Returns an object of the core group in the API's stored layout, which begins with the type and the
+/// `resourceVersion`.
 fn stored(kind: &str, mut object: Value) -> skiff_store::Value {
     let head = format!(r#"{{"apiVersion":"v1","kind":"{kind}","metadata":{{"resourceVersion":""#);
     // `without` returns the remaining fields, of which there is at least one, and the closing brace.
@@ -300,7 +305,8 @@ mod tests {
     const OPERAND: &str = "example.com/dbs/ns/my-db";
     const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions//dbs.example.com";
 
-    /// Returns a volume whose claim is owned by a StatefulSet, which is owned by a custom resource, which the claim owns in turn.
+    /// Returns a volume whose claim is owned by a StatefulSet, which is owned by a custom resource, which the
+    /// claim owns in turn.
     fn healthy() -> HashMap<&'static str, Value> {
         let owned = |uid, name, by| json!({"uid": uid, "ownerReferences": [{"name": name, "uid": by}]});
         let reference = json!({"namespace": "ns", "name": "my-data-my-db-1", "uid": "c"});

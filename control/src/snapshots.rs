@@ -14,13 +14,14 @@ const INTERVAL: Duration = Duration::from_secs(6 * 3600);
 const RETAINED_SNAPSHOTS: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 const NAME_PREFIX: &str = "auto-";
-/// The disk space that the store may use beyond three times its data: see `docs/internals/store.md`, Checkpoints.
+/// The disk space that the store may use beyond three times its data: see `docs/internals/store.md`,
+/// Checkpoints.
 const LOG_ALLOWANCE_BYTES: u64 = 64 << 20;
 
 /// Saves a snapshot into `dir` at each interval, counted from the newest existing one. Never returns.
 pub(crate) async fn take(store: Store, dir: PathBuf) {
-    // The files' dates are read only once: a file dated in the future would make every snapshot due at once, and those would displace the
-    // older ones.
+    // The files' dates are read only once: a file dated in the future would make every snapshot due at once,
+    // and those would displace the older ones.
     let mut wait = pause(newest(&dir), SystemTime::now());
     loop {
         tokio::time::sleep(wait).await;
@@ -36,7 +37,8 @@ pub(crate) async fn take(store: Store, dir: PathBuf) {
     }
 }
 
-/// Returns the time until the next snapshot. The clock may have jumped, so the result is capped at one interval.
+/// Returns the time until the next snapshot. The clock may have jumped, so the result is capped at one
+/// interval.
 fn pause(newest: Option<SystemTime>, now: SystemTime) -> Duration {
     let Some(newest) = newest else { return INTERVAL };
     let age = now.duration_since(newest).unwrap_or(INTERVAL);
@@ -59,8 +61,8 @@ fn save(store: &Store, dir: &Path) -> std::io::Result<()> {
     save_into(dir, store, skiff_raft::free_space(dir)?)
 }
 
-/// Saves a snapshot if `free` allows it. The store shares the disk, and needs space for its next checkpoint and as much
-/// log.
+/// Saves a snapshot if `free` allows it. The store shares the disk, and needs space for its next checkpoint
+/// and as much log.
 fn save_into(dir: &Path, store: &Store, free: u64) -> std::io::Result<()> {
     if free < 3 * store.stats().live_bytes as u64 + LOG_ALLOWANCE_BYTES {
         let reason = format!("only {free} bytes are free on its disk, and the store needs them");

@@ -23,7 +23,8 @@ const BARE_SPAWNS: [&str; 6] = [
     "thread::Builder::",
 ];
 
-/// The most bare spawns in each file, named from `control/` or the root, by the reason for which they need no `Tasks`.
+/// The most bare spawns in each file, named from `control/` or the root, by the reason for which they need no
+/// `Tasks`.
 const ALLOWED: &[(&str, usize)] = &[
     // These tasks serve one request or connection, whose other end sees them die.
     ("api/src/dialer/pool.rs", 1),

@@ -1,7 +1,8 @@
 //! The threads that keep the controllers, Raft's streams and the API from waiting for each other.
 //!
-//! A tokio worker looks at sockets and timers only after a number of task polls, and a controller's poll may take milliseconds. On a
-//! shared runtime that can add up to the election timeout. The kernel, in contrast, prefers the thread that has slept.
+//! A tokio worker looks at sockets and timers only after a number of task polls, and a controller's poll may
+//! take milliseconds. On a shared runtime that can add up to the election timeout. The kernel, in contrast,
+//! prefers the thread that has slept.
 
 use std::io;
 

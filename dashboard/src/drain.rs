@@ -1,4 +1,5 @@
-//! Drains a node by the rules of `kubectl drain --ignore-daemonsets`. A drain advances only while the browser asks for progress.
+//! Drains a node by the rules of `kubectl drain --ignore-daemonsets`. A drain advances only while the browser
+//! asks for progress.
 
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ pub enum State {
     /// The pod is not evicted, for this reason.
     Stays(&'static str),
     Planned,
-    /// The eviction must be retried, for example because of a PodDisruptionBudget. Holds the message and the time of the attempt.
+    /// The eviction must be retried, for example because of a PodDisruptionBudget. Holds the message and the
+    /// time of the attempt.
     Blocked(String, Instant),
     Terminating,
     Gone,

@@ -1,8 +1,8 @@
 //! Request guards: the per-run token, Host and Origin checks, and the launch ticket.
 //!
-//! The token travels in a URL fragment and then in the `Authorization` header. It is never a cookie, because browsers send
-//! cookies to every port of a host. A browser's command line is readable by all local users, so it gets a ticket instead,
-//! which only a socket of our own user can exchange for the token, once.
+//! The token travels in a URL fragment and then in the `Authorization` header. It is never a cookie, because
+//! browsers send cookies to every port of a host. A browser's command line is readable by all local users, so
+//! it gets a ticket instead, which only a socket of our own user can exchange for the token, once.
 
 use std::{
     net::SocketAddr,
@@ -52,7 +52,8 @@ impl Guard {
         format!("http://{}/#ticket={}", self.address, self.ticket)
     }
 
-    /// Whether a request carries the token. A WebSocket offers the token as a subprotocol, and must state its origin.
+    /// Whether a request carries the token. A WebSocket offers the token as a subprotocol, and must state its
+    /// origin.
     pub fn has_token(&self, headers: &HeaderMap) -> bool {
         if headers.contains_key(header::SEC_WEBSOCKET_KEY) {
             let offers = text(headers, header::SEC_WEBSOCKET_PROTOCOL).unwrap_or_default();
@@ -82,8 +83,8 @@ impl Guard {
     }
 }
 
-/// Checks that Host is a loopback name (against DNS rebinding) and that Origin, if sent, is that same host and port.
-/// The port may differ from ours, as it does behind `ssh -L`.
+/// Checks that Host is a loopback name (against DNS rebinding) and that Origin, if sent, is that same host
+/// and port. The port may differ from ours, as it does behind `ssh -L`.
 pub fn is_same_origin(headers: &HeaderMap) -> bool {
     let Some(host) = text(headers, header::HOST) else {
         return false;

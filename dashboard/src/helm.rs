@@ -1,4 +1,5 @@
-//! Reads Helm's record of a revision: a Secret with gzipped JSON in base64. Records are untrusted, since any tenant can write one.
+//! Reads Helm's record of a revision: a Secret with gzipped JSON in base64. Records are untrusted, since any
+//! tenant can write one.
 
 use std::io::Read as _;
 

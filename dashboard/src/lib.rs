@@ -1,10 +1,12 @@
 //! The web dashboard: an ordinary API client that serves live pages on loopback. The main path starts at
 //! [`Dashboard::serve`], which runs the routes of `server.rs`.
 //!
-//! The browser loads a static shell and opens one server-sent event stream per page (`server`). Each event is the page
-//! rendered again (`views`) from watches and polls that run only while a page reads them (`cache`). `guard` decides which
-//! requests are served. Only `actions`, `drain`, `edit` and `terminal` change the cluster.
-//! The crate `skiff-diagnosis` explains problems, and provides the API client, the watches and the model of objects.
+//! The browser loads a static shell and opens one server-sent event stream per page (`server`). Each event is
+//! the page rendered again (`views`) from watches and polls that run only while a page reads them (`cache`).
+//! `guard` decides which requests are served. Only `actions`, `drain`, `edit` and `terminal` change the
+//! cluster.
+//! The crate `skiff-diagnosis` explains problems, and provides the API client, the watches and the model of
+//! objects.
 
 mod actions;
 mod cache;
@@ -60,7 +62,8 @@ impl Dashboard {
         self.app.guard.url()
     }
 
-    /// Returns a URL that is safe on a browser's command line: it works once, and only for this process's user.
+    /// Returns a URL that is safe on a browser's command line: it works once, and only for this process's
+    /// user.
     pub fn launch_url(&self) -> String {
         self.app.guard.launch_url()
     }

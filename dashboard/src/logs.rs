@@ -169,7 +169,8 @@ fn split_time(line: &[u8]) -> Option<(Timestamp, &[u8])> {
     ))
 }
 
-/// Streams whole logs unchanged. If there are several, each gets a heading, and a failure to read it is noted there.
+/// Streams whole logs unchanged. If there are several, each gets a heading, and a failure to read it is noted
+/// there.
 pub async fn download(
     api: Api,
     sources: Vec<Source>,

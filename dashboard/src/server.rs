@@ -283,7 +283,8 @@ struct SecretRequest {
     key: String,
 }
 
-/// Returns one value of a Secret, or one secret part of a Helm release. Rendered pages never contain these values.
+/// Returns one value of a Secret, or one secret part of a Helm release. Rendered pages never contain these
+/// values.
 async fn secret(api: &Api, request: SecretRequest) -> Result<String, Failure> {
     let route = Route::parse(&request.url);
     if let (Page::Release { namespace, .. }, Some((record, part))) =
@@ -305,7 +306,8 @@ async fn secret(api: &Api, request: SecretRequest) -> Result<String, Failure> {
     Ok(text.unwrap_or_else(|| format!("binary, in base64: {encoded}")))
 }
 
-/// Reads a request about the object on a page. Returns the object, the uid that the user saw, and the other fields.
+/// Reads a request about the object on a page. Returns the object, the uid that the user saw, and the other
+/// fields.
 async fn read_about<T: DeserializeOwned>(body: Incoming) -> Result<(Target, String, T), Refusal> {
     #[derive(Deserialize)]
     struct About<T> {
@@ -323,7 +325,8 @@ struct DrainRequest {
     consents: Option<Vec<String>>,
 }
 
-/// Responds with the drain's plan or, if the request has consents, with its progress: one JSON string of HTML per line.
+/// Responds with the drain's plan or, if the request has consents, with its progress: one JSON string of HTML
+/// per line.
 async fn drain(api: &Api, body: Incoming) -> Result<Response, Refusal> {
     let line = |html: maud::Markup| Bytes::from(format!("{}\n", serde_json::json!(html.0)));
     let (node, uid, DrainRequest { consents }) = read_about(body).await?;

@@ -60,7 +60,8 @@ pub struct Span {
     pub style: Style,
 }
 
-/// Turns log lines into spans. Keeps colours, also from one line to the next, and drops all other escape sequences.
+/// Turns log lines into spans. Keeps colours, also from one line to the next, and drops all other escape
+/// sequences.
 #[derive(Default)]
 pub struct LogStyler {
     /// An emulator that receives only the colour sequences. Its first cell shows their effect.

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs pebble, a test CA, until it is interrupted. It has its own DNS server, in which every name leads to one node.
-# Usage: pebble.sh DIR ADDRESS [NODE_ADDRESS [JSON_MEMBERS]]
+# Runs pebble, a test CA, until it is interrupted. It has its own DNS server, in which every name leads to one
+# node. Usage: pebble.sh DIR ADDRESS [NODE_ADDRESS [JSON_MEMBERS]]
 #   DIR           receives server.pem, for --acme-ca-file
 #   ADDRESS       an IPv4 address of this machine that skiff's servers reach
 #   NODE_ADDRESS  the node to validate at, on port 8080; by default ADDRESS

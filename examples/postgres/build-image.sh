@@ -1,7 +1,8 @@
 #!/bin/bash
-# build-image.sh ARCHIVE: builds the chart's image from the installed Debian packages postgresql and busybox-static, and writes it to
-# ARCHIVE as an OCI layout in a tar file. Needs umoci, but not root. PostgreSQL's packages may also be unpacked with `dpkg-deb -x`,
-# if PATH has their usr/lib/postgresql/VERSION/bin.
+# build-image.sh ARCHIVE: builds the chart's image from the installed Debian packages postgresql and
+# busybox-static, and writes it to ARCHIVE as an OCI layout in a tar file. Needs umoci, but not root.
+# PostgreSQL's packages may also be unpacked with `dpkg-deb -x`, if PATH has their
+# usr/lib/postgresql/VERSION/bin.
 set -euo pipefail
 archive=${1:?usage: build-image.sh ARCHIVE}
 server=$(printf '%s\n' /usr/lib/postgresql/*/bin/postgres | sort -V | tail -n 1)

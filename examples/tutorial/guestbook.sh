@@ -1,5 +1,6 @@
 #!/bin/sh
-# The tutorial's guest book, as a CGI script. A POST adds its body as an entry, and every request lists the entries.
+# The tutorial's guest book, as a CGI script. A POST adds its body as an entry, and every request lists the
+# entries.
 set -eu
 
 # respond STATUS TEXT: sends the response and exits.

@@ -19,8 +19,8 @@ use crate::{
     succession::{self, Phase},
 };
 
-/// A spare file descriptor. When no other is left, it lets a pending connection be accepted and closed; otherwise the client would hang and
-/// the loop would spin on the still readable listener.
+/// A spare file descriptor. When no other is left, it lets a pending connection be accepted and closed;
+/// otherwise the client would hang and the loop would spin on the still readable listener.
 #[derive(Debug)]
 pub struct SpareDescriptor(Mutex<Option<File>>);
 
@@ -31,8 +31,8 @@ impl Default for SpareDescriptor {
 }
 
 impl SpareDescriptor {
-    /// Accepts one connection with the spare descriptor, and resets it unless another descriptor has become free:
-    /// accept(2) reports exhaustion before it checks for a pending connection.
+    /// Accepts one connection with the spare descriptor, and resets it unless another descriptor has become
+    /// free: accept(2) reports exhaustion before it checks for a pending connection.
     pub(crate) fn accept(&self, listener: &impl AsFd) -> ReserveOutcome {
         let mut reserve = self.0.lock();
         drop(reserve.take());
@@ -101,8 +101,8 @@ pub fn is_exhaustion(error: &io::Error) -> bool {
     )
 }
 
-/// Whether a connect failed for lack of descriptors, a share of them, epoll watches (`ENOSPC`), memory or source ports, which says
-/// nothing about the server.
+/// Whether a connect failed for lack of descriptors, a share of them, epoll watches (`ENOSPC`), memory or
+/// source ports, which says nothing about the server.
 pub fn is_local_failure(error: &io::Error) -> bool {
     is_exhaustion(error)
         || error.kind() == io::ErrorKind::QuotaExceeded
@@ -112,7 +112,8 @@ pub fn is_local_failure(error: &io::Error) -> bool {
         )
 }
 
-/// Accepts like [`accept_unshared`], but only after this process's predecessor has stopped, and until its successor takes over.
+/// Accepts like [`accept_unshared`], but only after this process's predecessor has stopped, and until its
+/// successor takes over.
 pub async fn accept_all(
     listener: TcpListener,
     reserve: &SpareDescriptor,
@@ -127,8 +128,8 @@ pub async fn accept_all(
     }
 }
 
-/// Accepts forever and hands each connection to `serve`; calls `shed` for each one that had to be reset for lack of
-/// descriptors. Cancelled by dropping; connections handed out live on.
+/// Accepts forever and hands each connection to `serve`; calls `shed` for each one that had to be reset for
+/// lack of descriptors. Cancelled by dropping; connections handed out live on.
 pub async fn accept_unshared(
     listener: TcpListener,
     reserve: &SpareDescriptor,

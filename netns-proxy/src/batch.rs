@@ -1,4 +1,5 @@
-//! Buffers for streams between nodes. A stream holds one only while it has bytes that their destination has not taken.
+//! Buffers for streams between nodes. A stream holds one only while it has bytes that their destination has
+//! not taken.
 
 use std::{
     cell::RefCell,
@@ -6,8 +7,8 @@ use std::{
     sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-/// The sizes of the first batches in use and of further ones. Large batches save system calls and wake-ups, and their number is limited
-/// because a stream whose reader has stopped keeps its batches.
+/// The sizes of the first batches in use and of further ones. Large batches save system calls and wake-ups,
+/// and their number is limited because a stream whose reader has stopped keeps its batches.
 const LARGE_BYTES: usize = 256 * 1024;
 const LARGE_BATCHES: usize = 64;
 const SMALL_BYTES: usize = 64 * 1024;
@@ -53,7 +54,8 @@ impl Batch {
         self.queued.is_empty()
     }
 
-    /// Moves the queued bytes to the front, and returns the space behind them. That space holds old data of other streams.
+    /// Moves the queued bytes to the front, and returns the space behind them. That space holds old data of
+    /// other streams.
     pub fn room(&mut self) -> &mut [u8] {
         if self.queued.start > 0 {
             self.buffer.copy_within(self.queued.clone(), 0);

@@ -1,9 +1,10 @@
 //! The metrics of one scrape, in the classic Prometheus text format (0.0.4).
 //!
-//! The counters themselves are atomics of their owners. A scrape copies their values into an [`Exposition`] and encodes it once, so
-//! nothing is kept between scrapes.
+//! The counters themselves are atomics of their owners. A scrape copies their values into an [`Exposition`]
+//! and encodes it once, so nothing is kept between scrapes.
 //!
-//! `prometheus-client` writes OpenMetrics. Its counters and gauges can be made to match the classic format, and its histograms cannot.
+//! `prometheus-client` writes OpenMetrics. Its counters and gauges can be made to match the classic format,
+//! and its histograms cannot.
 
 use std::fmt::{self, Write as _};
 
@@ -125,8 +126,8 @@ struct Family {
 impl Collector for Family {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut metric = encoder.encode_descriptor(self.name, &format!("{}.", self.help), None, self.kind)?;
-        // `encode_counter` appends `_total` to the sample but not to `# TYPE`, which leaves it untyped in the classic format.
-        // `encode_gauge` writes the name as it is.
+        // `encode_counter` appends `_total` to the sample but not to `# TYPE`, which leaves it untyped in the
+        // classic format. `encode_gauge` writes the name as it is.
         for (labels, value) in &self.samples {
             if labels.is_empty() {
                 // An empty family would be written as `name{}`.
@@ -139,8 +140,8 @@ impl Collector for Family {
     }
 }
 
-/// Writes histograms by hand, because the library puts `le` first and spells a bound of 1 as `1.0`. Label values are compared as text,
-/// so `le="1.0"` is another series than the released `le="1"`.
+/// Writes histograms by hand, because the library puts `le` first and spells a bound of 1 as `1.0`. Label
+/// values are compared as text, so `le="1.0"` is another series than the released `le="1"`.
 fn write_histograms(
     text: &mut String,
     name: &str,

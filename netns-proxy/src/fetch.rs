@@ -1,4 +1,5 @@
-//! Endpoints that a node of a large cluster does not have yet. The first client asks for them, and all clients wait.
+//! Endpoints that a node of a large cluster does not have yet. The first client asks for them, and all
+//! clients wait.
 
 use std::{
     fmt,
@@ -57,12 +58,14 @@ impl Fetch {
         self.released.is_cancelled()
     }
 
-    /// Asks for the endpoints, and waits for the release; returns false on a timeout, or if this process drains. Cancel-safe.
+    /// Asks for the endpoints, and waits for the release; returns false on a timeout, or if this process
+    /// drains. Cancel-safe.
     pub async fn wait(&self) -> bool {
         self.wait_for(TIMEOUT).await
     }
 
-    /// Waits like [`Self::wait`]. The timeout counts from the first client, so that clients do not pile up while no server answers.
+    /// Waits like [`Self::wait`]. The timeout counts from the first client, so that clients do not pile up
+    /// while no server answers.
     pub(crate) async fn wait_for(&self, timeout: Duration) -> bool {
         tokio::select! {
             biased;

@@ -1,4 +1,5 @@
-//! The check that keeps listeners off host ports that have another owner, and the record of the host's listeners that have closed.
+//! The check that keeps listeners off host ports that have another owner, and the record of the host's
+//! listeners that have closed.
 
 use std::{
     collections::HashMap,
@@ -11,7 +12,8 @@ use parking_lot::Mutex;
 
 use crate::Protocol;
 
-/// How long a closed listener is remembered. That is far longer than a client keeps a connection that it has not used yet.
+/// How long a closed listener is remembered. That is far longer than a client keeps a connection that it has
+/// not used yet.
 const CLOSED_MEMORY: Duration = Duration::from_secs(3600);
 
 /// A port that has another owner.
@@ -45,8 +47,8 @@ pub trait PortGuard: Send + Sync + 'static {
     fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> Ruling;
 }
 
-/// The times at which TCP listeners on the host have closed. A connection outlives its listener, so a client that must know who has
-/// accepted it needs these too.
+/// The times at which TCP listeners on the host have closed. A connection outlives its listener, so a client
+/// that must know who has accepted it needs these too.
 #[derive(Debug, Default)]
 pub struct ClosedListeners(Mutex<HashMap<SocketAddr, Instant>>);
 

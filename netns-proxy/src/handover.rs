@@ -1,8 +1,9 @@
-//! Listening sockets outlive the proxy: the service manager that restarts it (the keeper) stores them by the protocol of sd_notify(3), and
-//! passes them to the next one. Clients that arrive in between wait in the backlog.
+//! Listening sockets outlive the proxy: the service manager that restarts it (the keeper) stores them by the
+//! protocol of sd_notify(3), and passes them to the next one. Clients that arrive in between wait in the
+//! backlog.
 //!
-//! close(2) does not close a socket that the keeper also holds, so the socket is shut down first, as a [`worker`](crate::worker) does. The
-//! keeper notices and drops it, without a message.
+//! close(2) does not close a socket that the keeper also holds, so the socket is shut down first, as a
+//! [`worker`](crate::worker) does. The keeper notices and drops it, without a message.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -45,7 +46,8 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Adds the [`sockets`] of a predecessor that still runs, and gives the keeper the listeners that it lacks. Blocks.
+    /// Adds the [`sockets`] of a predecessor that still runs, and gives the keeper the listeners that it
+    /// lacks. Blocks.
     pub fn inherit(&mut self, passed: Vec<(String, OwnedFd)>) {
         let kept: HashSet<_> = self
             .found
@@ -93,7 +95,8 @@ impl Handover {
     }
 }
 
-/// Stops listening for all holders of the socket, unless it is a successor's by now. Connections in its backlog are reset.
+/// Stops listening for all holders of the socket, unless it is a successor's by now. Connections in its
+/// backlog are reset.
 pub(crate) fn close(socket: impl AsFd) {
     if succession::phase() < Phase::Draining {
         let _ = rustix::net::shutdown(socket, Shutdown::Both);
@@ -116,7 +119,8 @@ impl Listeners {
         let mut found = InheritedListeners::new();
         for (name, socket) in handover.found {
             let socket = TcpListener::from(socket);
-            // A socket that was shut down just before the exit still reports its address, which another socket may have taken since.
+            // A socket that was shut down just before the exit still reports its address, which another
+            // socket may have taken since.
             let listens = rustix::net::sockopt::socket_acceptconn(&socket).unwrap_or(false);
             if let (true, Ok(namespace), Ok(address)) = (listens, name.parse(), socket.local_addr()) {
                 sockets::offer(name, &socket);

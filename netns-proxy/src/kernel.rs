@@ -1,15 +1,16 @@
-//! Connections that the kernel forwards by itself: for pods of this node it translates a service's address to a backend's, and the
-//! proxy sees neither the connection's bytes nor its end.
+//! Connections that the kernel forwards by itself: for pods of this node it translates a service's address to
+//! a backend's, and the proxy sees neither the connection's bytes nor its end.
 //!
 //! ```text
 //! client ─► service address ─┬─ in turns ─► a sound backend that it reaches      the kernel, by a [`Translator`]
 //!                            └─ all others ─► the proxy's listener ─► any backend
 //! ```
 //!
-//! The proxy still decides: [`Carrier`] gives turns (slots in the kernel's round robin) to the backends that the kernel reaches
-//! and that have not failed lately. A backend that refuses, stays silent or resets is reported back and loses its turns at once,
-//! and the connection is retried. It regains them once the proxy has connected to it, or for UDP after a pause. Services that need
-//! a decision per connection (client affinity) stay with the proxy.
+//! The proxy still decides: [`Carrier`] gives turns (slots in the kernel's round robin) to the backends that
+//! the kernel reaches and that have not failed lately. A backend that refuses, stays silent or resets is
+//! reported back and loses its turns at once, and the connection is retried. It regains them once the proxy
+//! has connected to it, or for UDP after a pause. Services that need a decision per connection (client
+//! affinity) stay with the proxy.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -77,7 +78,8 @@ pub struct Turns {
     pub backends: Vec<SocketAddrV4>,
     /// Turns of the proxy.
     pub others: u32,
-    /// Whether there is no other backend, not even a failed one. The only backend's refusal reaches the client.
+    /// Whether there is no other backend, not even a failed one. The only backend's refusal reaches the
+    /// client.
     pub is_alone: bool,
 }
 
@@ -90,7 +92,8 @@ pub struct Counts {
     pub sent: u64,
     /// Total connections (or UDP flows).
     pub connections: u64,
-    /// Connections that a policy of this node denied, and UDP flows that were dropped because their client had too many.
+    /// Connections that a policy of this node denied, and UDP flows that were dropped because their client
+    /// had too many.
     pub failures: u64,
     /// Total connections of each backend that currently has turns.
     pub given: HashMap<SocketAddrV4, u64>,
@@ -106,8 +109,8 @@ pub trait Translator: Send + Sync + 'static {
     /// Whether it can send packets to a backend.
     fn reaches(&self, protocol: Protocol, backend: IpAddr) -> bool;
 
-    /// Distributes new connections to `front` over backends in turns. Without backends, translation stops. Established TCP
-    /// connections continue.
+    /// Distributes new connections to `front` over backends in turns. Without backends, translation stops.
+    /// Established TCP connections continue.
     ///
     /// # Errors
     /// The kernel refused the change; the previous setting stays in force.
@@ -128,19 +131,22 @@ pub trait Translator: Send + Sync + 'static {
     /// The kernel refused the request.
     async fn counts(&self) -> io::Result<HashMap<Front, Counts>>;
 
-    /// Returns TCP connect times: a sample of the connections since the last call, from the last minute at most.
+    /// Returns TCP connect times: a sample of the connections since the last call, from the last minute at
+    /// most.
     ///
     /// # Errors
     /// The kernel refused the request.
     async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>>;
 
-    /// Records when the connections to a TCP front end, except those of `excluded` clients. `None` stops that.
+    /// Records when the connections to a TCP front end, except those of `excluded` clients. `None` stops
+    /// that.
     ///
     /// # Errors
     /// The kernel refused the change.
     async fn watch(&self, front: Front, excluded: Option<Vec<IpNet>>) -> io::Result<()>;
 
-    /// Returns the watched fronts that have no connection, not even a SYN under way, with the time since their last.
+    /// Returns the watched fronts that have no connection, not even a SYN under way, with the time since
+    /// their last.
     ///
     /// # Errors
     /// The kernel refused the request.
@@ -158,8 +164,8 @@ struct FrontState {
     in_flight: HashMap<SocketAddrV4, u64>,
 }
 
-/// Bounds of the interval between rebalancing checks, which give more turns to backends with fewer connections. The interval grows while no
-/// new connections arrive.
+/// Bounds of the interval between rebalancing checks, which give more turns to backends with fewer
+/// connections. The interval grows while no new connections arrive.
 const MIN_REBALANCE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_REBALANCE_INTERVAL: Duration = Duration::from_secs(16);
 
@@ -288,7 +294,8 @@ impl Carrier {
         told.is_ok()
     }
 
-    /// Rebalances the services that have several backends with turns. Returns whether there were new connections.
+    /// Rebalances the services that have several backends with turns. Returns whether there were new
+    /// connections.
     async fn rebalance(&self) -> bool {
         let has_choice = |carried: &FrontState| carried.turns.backends.len() > 1;
         if !self.fronts.lock().await.values().any(has_choice) {

@@ -27,7 +27,8 @@ impl SharedBalancer {
         self.0.lock().set(backends, None);
     }
 
-    /// Picks a backend that is not in `tried`: a ready one if possible, then an ejected one, then a terminating one.
+    /// Picks a backend that is not in `tried`: a ready one if possible, then an ejected one, then a
+    /// terminating one.
     pub fn pick(&self, tried: &[SocketAddr], now: Instant) -> Option<Lease> {
         let asking = Requester {
             client: Ipv4Addr::UNSPECIFIED.into(),

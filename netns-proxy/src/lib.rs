@@ -1,21 +1,25 @@
-//! The Service proxy: one set of listeners per service inside a network namespace, balancing over ready backends, the TCP and UDP data
-//! path, and cluster DNS. It takes services and endpoints as plain values and knows no Kubernetes objects.
+//! The Service proxy: one set of listeners per service inside a network namespace, balancing over ready
+//! backends, the TCP and UDP data path, and cluster DNS. It takes services and endpoints as plain values and
+//! knows no Kubernetes objects.
 //!
-//! A socket keeps the namespace it was created in: [`netns::Namespace`] is a thread that entered a namespace once and hands out sockets
-//! created there; epoll and splice then work on them from any thread.
+//! A socket keeps the namespace it was created in: [`netns::Namespace`] is a thread that entered a namespace
+//! once and hands out sockets created there; epoll and splice then work on them from any thread.
 //!
-//! The main path starts at [`Proxy::set`] in `lib.rs`: `port` opens the listeners, a `worker` accepts, asks `balance` for backends until
-//! one accepts, and moves the bytes with `pump`. `udp` does the same for datagrams. Connections that the kernel can forward by itself
-//! bypass the proxy (`kernel`). For pods, the backend is dialled before the listener accepts (`predial`). Clients of a Service that sleeps
-//! wait in [`hold`].
+//! The main path starts at [`Proxy::set`] in `lib.rs`: `port` opens the listeners, a `worker` accepts, asks
+//! `balance` for backends until one accepts, and moves the bytes with `pump`. `udp` does the same for
+//! datagrams. Connections that the kernel can forward by itself bypass the proxy (`kernel`). For pods, the
+//! backend is dialled before the listener accepts (`predial`). Clients of a Service that sleeps wait in
+//! [`hold`].
 //!
 //! The crate's own terms:
 //!
-//! - A *front* is a Service address that the kernel may translate, and a *turn* is a slot in the kernel's round robin for it.
-//! - A *gate* counts and holds the clients of one Service, a *visit* is one such client, and a *demand* asks to wake the Service.
+//! - A *front* is a Service address that the kernel may translate, and a *turn* is a slot in the kernel's
+//!   round robin for it.
+//! - A *gate* counts and holds the clients of one Service, a *visit* is one such client, and a *demand* asks
+//!   to wake the Service.
 //! - A *fetch* is a request for endpoints that this node does not have yet.
-//! - The *predecessor* and the *successor* are the processes before and after this one in a graceful restart. The *keeper* is the
-//!   service manager, which stores listening sockets across a restart.
+//! - The *predecessor* and the *successor* are the processes before and after this one in a graceful restart.
+//!   The *keeper* is the service manager, which stores listening sockets across a restart.
 
 pub mod accept;
 mod balance;
@@ -115,30 +119,34 @@ pub struct Service {
     pub affinity: Option<Duration>,
     /// Host IPs the host port listens on, empty: all.
     pub host_addresses: Vec<IpAddr>,
-    /// Addresses from outside the cluster (of a load balancer, external IPs) that the host listens on, with the service's
-    /// ports. They need not be the host's yet.
+    /// Addresses from outside the cluster (of a load balancer, external IPs) that the host listens on, with
+    /// the service's ports. They need not be the host's yet.
     pub external: Vec<IpAddr>,
     /// Inclusive address ranges that clients must be in; `None` allows all.
     pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
 }
 
-/// Decides how a backend is dialled: from which namespace, with which source address, and whether policies allow it.
+/// Decides how a backend is dialled: from which namespace, with which source address, and whether policies
+/// allow it.
 #[async_trait::async_trait]
 pub trait Dialer: Send + Sync + 'static {
     /// The namespace to connect from.
     fn namespace(&self, backend: IpAddr) -> Arc<netns::Namespace>;
 
-    /// Returns the opener of streams to a backend on another node; `None` to connect from [`Dialer::namespace`]. For TCP only.
+    /// Returns the opener of streams to a backend on another node; `None` to connect from
+    /// [`Dialer::namespace`]. For TCP only.
     fn remote(&self, _backend: IpAddr) -> Option<Arc<dyn remote::Opener>> {
         None
     }
 
-    /// Returns the address of `client` if `backend` is to see it; `None` to dial with an address of the namespace.
+    /// Returns the address of `client` if `backend` is to see it; `None` to dial with an address of the
+    /// namespace.
     fn source(&self, _client: IpAddr, _backend: IpAddr) -> Option<IpAddr> {
         None
     }
 
-    /// Returns the [`udp::relay`] through which the datagrams of `client` reach a backend on another node; `None` to send them directly.
+    /// Returns the [`udp::relay`] through which the datagrams of `client` reach a backend on another node;
+    /// `None` to send them directly.
     async fn datagram_relay(&self, _client: IpAddr, _backend: IpAddr) -> Option<SocketAddr> {
         None
     }
@@ -153,7 +161,8 @@ pub trait Dialer: Send + Sync + 'static {
         true
     }
 
-    /// Has the node that owns the host address `to` pre-dial for a connection that is about to come from `client`.
+    /// Has the node that owns the host address `to` pre-dial for a connection that is about to come from
+    /// `client`.
     async fn predial_remote(&self, _client: IpAddr, _to: SocketAddr) -> Predial {
         Predial::Proceed(None)
     }
@@ -233,8 +242,9 @@ impl Proxy {
         }
     }
 
-    /// Adds or replaces a service. When this returns, the service's listeners are open (or gone, for ports without ready backends that
-    /// [hold] no clients). Established connections stay unless their backend is gone from the list and the protocol is UDP.
+    /// Adds or replaces a service. When this returns, the service's listeners are open (or gone, for ports
+    /// without ready backends that [hold] no clients). Established connections stay unless their backend is
+    /// gone from the list and the protocol is UDP.
     ///
     /// # Errors
     /// Names the port that could not be listened on; the other ports work. Setting the service again retries.
@@ -242,7 +252,8 @@ impl Proxy {
         self.set_weighted(service, &[]).await
     }
 
-    /// Sets a service like [`Self::set`], but splits the new UDP flows on the host's addresses among `groups`.
+    /// Sets a service like [`Self::set`], but splits the new UDP flows on the host's addresses among
+    /// `groups`.
     ///
     /// # Errors
     /// As [`Self::set`].
@@ -261,7 +272,8 @@ impl Proxy {
                 port.close(&self.environment).await;
             }
         }
-        // Obsolete listeners are closed before any is opened: a port may move from one name or address to another.
+        // Obsolete listeners are closed before any is opened: a port may move from one name or address to
+        // another.
         for port in &service.ports {
             let entry = running
                 .entry(key(port))
@@ -287,7 +299,8 @@ impl Proxy {
         outcome
     }
 
-    /// Checks that one of the services `names` listens on an address of the host, or that the kernel would let it. The guard is not asked.
+    /// Checks that one of the services `names` listens on an address of the host, or that the kernel would
+    /// let it. The guard is not asked.
     ///
     /// # Errors
     /// As bind(2): `AddrInUse`, `PermissionDenied`.
@@ -312,11 +325,12 @@ impl Proxy {
         host.try_bind(protocol, address).await
     }
 
-    /// Whether a TCP connection to the host's address `to`, begun at `since` or later, may have reached a listener of a service, an
-    /// inherited listener, or a closed one of [`Self::host_listener`].
+    /// Whether a TCP connection to the host's address `to`, begun at `since` or later, may have reached a
+    /// listener of a service, an inherited listener, or a closed one of [`Self::host_listener`].
     pub fn may_have_accepted(&self, to: SocketAddr, since: Instant) -> bool {
         let environment = &*self.environment;
-        // A listener moves from the inherited ones to the open ones and then to the closed ones, so they are checked in that order.
+        // A listener moves from the inherited ones to the open ones and then to the closed ones, so they are
+        // checked in that order.
         environment.listeners.is_unclaimed(&environment.host, to)
             || (environment
                 .listened
@@ -330,9 +344,10 @@ impl Proxy {
         Arc::clone(&self.environment.closed)
     }
 
-    /// Listens on an address of the host for another server in this process. The guard knows that server as `name`. Like a node port,
-    /// the socket survives an agent restart. `siblings` are the server's other sockets with this port, whose addresses may overlap with
-    /// the new one: the more specific socket gets a connection.
+    /// Listens on an address of the host for another server in this process. The guard knows that server as
+    /// `name`. Like a node port, the socket survives an agent restart. `siblings` are the server's other
+    /// sockets with this port, whose addresses may overlap with the new one: the more specific socket gets a
+    /// connection.
     ///
     /// # Errors
     /// As bind(2): `AddrInUse`, `PermissionDenied`.
@@ -349,7 +364,8 @@ impl Proxy {
             Ruling::Omitted => return Err(io::ErrorKind::AddrNotAvailable.into()),
             Ruling::Refused(reserved) => return Err(reserved.into()),
         }
-        // SO_REUSEPORT is set only while binding. Otherwise another process of this user could take a share of the clients.
+        // SO_REUSEPORT is set only while binding. Otherwise another process of this user could take a share
+        // of the clients.
         for socket in siblings {
             set_socket_reuseport(socket, true)?;
         }
@@ -373,8 +389,8 @@ impl Proxy {
         }
     }
 
-    /// Closes the previous proxy's listeners that no service has taken over. Call it once all services are set; pods' ports can still be
-    /// claimed until it returns.
+    /// Closes the previous proxy's listeners that no service has taken over. Call it once all services are
+    /// set; pods' ports can still be claimed until it returns.
     pub async fn close_unwanted(&self) {
         self.environment.listeners.close_unwanted().await;
     }
@@ -384,7 +400,8 @@ impl Proxy {
         self.environment.workers.stop_accepting().await;
     }
 
-    /// Closes this process's copies of all listeners, and its UDP flows, once it is [draining](succession::Phase::Draining).
+    /// Closes this process's copies of all listeners, and its UDP flows, once it is
+    /// [draining](succession::Phase::Draining).
     pub async fn release(&self) {
         for port in self
             .services

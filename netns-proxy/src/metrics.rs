@@ -1,4 +1,5 @@
-//! Counters per service and port: plain atomics that live connections add to, read as a report or as Prometheus metrics.
+//! Counters per service and port: plain atomics that live connections add to, read as a report or as
+//! Prometheus metrics.
 
 use std::{
     net::SocketAddr,

@@ -1,10 +1,11 @@
 //! Threads that live in a network namespace and create sockets there.
 //!
-//! A socket belongs permanently to the namespace that it was created in, so all a namespace needs is one thread to call `socket(2)`;
-//! connect, epoll and splice work from anywhere. Two kinds of thread:
+//! A socket belongs permanently to the namespace that it was created in, so all a namespace needs is one
+//! thread to call `socket(2)`; connect, epoll and splice work from anywhere. Two kinds of thread:
 //! - a **dedicated** thread, for the node's and the host's namespace, which are used all the time;
-//! - a [`SharedThread`]: one thread for all pods, which enters (setns, about a microsecond) the namespace of each job and returns to its home
-//!   namespace when idle, so that it keeps no namespace of a dead pod alive. 250 pods cost one thread.
+//! - a [`SharedThread`]: one thread for all pods, which enters (setns, about a microsecond) the namespace of
+//!   each job and returns to its home namespace when idle, so that it keeps no namespace of a dead pod alive.
+//!   250 pods cost one thread.
 
 use std::{
     any::Any,
@@ -26,7 +27,8 @@ use tokio::net::{TcpSocket, TcpStream};
 
 use crate::source::bind_as;
 
-/// The stack of a namespace's thread. Jobs create sockets, use netlink and write sysctls; none of that needs a deep stack.
+/// The stack of a namespace's thread. Jobs create sockets, use netlink and write sysctls; none of that needs
+/// a deep stack.
 const STACK_BYTES: usize = 128 * 1024;
 
 /// Connections that wait to be accepted; the kernel caps it at net.core.somaxconn.
@@ -40,7 +42,8 @@ struct Job {
     work: Box<dyn FnOnce(io::Result<()>) + Send>,
 }
 
-/// A network namespace with a thread in it that creates sockets on request. A dedicated thread ends with the last handle.
+/// A network namespace with a thread in it that creates sockets on request. A dedicated thread ends with the
+/// last handle.
 pub struct Namespace {
     name: String,
     netns: Arc<OwnedFd>,
@@ -61,7 +64,8 @@ fn own_netns() -> io::Result<OwnedFd> {
     Ok(File::open("/proc/thread-self/ns/net")?.into())
 }
 
-/// Starts a thread that runs jobs until all senders are dropped. `enter` runs first; if it fails, the thread exits.
+/// Starts a thread that runs jobs until all senders are dropped. `enter` runs first; if it fails, the thread
+/// exits.
 fn start_thread(
     name: &str,
     enter: impl FnOnce() -> io::Result<OwnedFd> + Send + 'static,
@@ -118,15 +122,17 @@ fn serve(queue: &Receiver<Job>, home: &OwnedFd) {
     }
 }
 
-/// One thread for many namespaces. Jobs run in the order they come, so they must not wait for anything but the kernel.
+/// One thread for many namespaces. Jobs run in the order they come, so they must not wait for anything but
+/// the kernel.
 #[derive(Debug, Clone)]
 pub struct SharedThread {
     jobs: Sender<Job>,
 }
 
 impl SharedThread {
-    /// Starts the thread in a home namespace that it is allowed to re-enter, which the host's is not for an unprivileged user. A thread
-    /// that cannot return home would keep the last pod's namespace alive. The thread ends with the last handle and the last namespace.
+    /// Starts the thread in a home namespace that it is allowed to re-enter, which the host's is not for an
+    /// unprivileged user. A thread that cannot return home would keep the last pod's namespace alive. The
+    /// thread ends with the last handle and the last namespace.
     ///
     /// # Errors
     /// As [`Namespace::enter`].
@@ -249,8 +255,8 @@ impl Namespace {
         let _ = self.jobs.send(job);
     }
 
-    /// Runs `work` on the namespace's thread and returns its result (for rtnetlink, sysctls, special sockets). Other jobs wait meanwhile,
-    /// so `work` must not block.
+    /// Runs `work` on the namespace's thread and returns its result (for rtnetlink, sysctls, special
+    /// sockets). Other jobs wait meanwhile, so `work` must not block.
     ///
     /// # Errors
     /// When the namespace cannot be entered, or `work` panicked.
@@ -308,8 +314,8 @@ impl Namespace {
         .await?
     }
 
-    /// A connected TCP stream, optionally from a given source address. Waits as long as the kernel does (about two
-    /// minutes): callers bound it.
+    /// A connected TCP stream, optionally from a given source address. Waits as long as the kernel does
+    /// (about two minutes): callers bound it.
     ///
     /// # Errors
     /// As connect(2).
@@ -321,7 +327,8 @@ impl Namespace {
         .await
     }
 
-    /// Connects like [`Self::tcp_connect`], with the address of a client if [`Dialer::source`](crate::Dialer::source) has named one.
+    /// Connects like [`Self::tcp_connect`], with the address of a client if
+    /// [`Dialer::source`](crate::Dialer::source) has named one.
     ///
     /// # Errors
     /// As connect(2).
@@ -345,7 +352,8 @@ impl Namespace {
                 io::Result::Ok(socket.into())
             })
             .await??;
-        // On loopback and veth the whole handshake happens inside connect(2): let the caller's thread do that.
+        // On loopback and veth the whole handshake happens inside connect(2): let the caller's thread do
+        // that.
         TcpSocket::from_std_stream(socket).connect(to).await
     }
 
@@ -371,7 +379,8 @@ impl Namespace {
         self.udp(bind, Locality::Assigned).await
     }
 
-    /// Returns a non-blocking UDP socket that is connected to `to`, with the address of a client as in [`Self::tcp_connect_as`].
+    /// Returns a non-blocking UDP socket that is connected to `to`, with the address of a client as in
+    /// [`Self::tcp_connect_as`].
     ///
     /// # Errors
     /// As connect(2).
@@ -439,9 +448,9 @@ fn set_free_bind(socket: &Socket, address: SocketAddr) -> io::Result<()> {
     }
 }
 
-/// Sets TCP_NODELAY and keepalive, as both sockets of a proxied connection need. The keepalive detects a peer whose interface vanished
-/// within about two minutes. It also replaces the client's and the server's keepalives, which end here: NAT on the path forgets idle
-/// connections.
+/// Sets TCP_NODELAY and keepalive, as both sockets of a proxied connection need. The keepalive detects a peer
+/// whose interface vanished within about two minutes. It also replaces the client's and the server's
+/// keepalives, which end here: NAT on the path forgets idle connections.
 pub(crate) fn set_tcp_options(socket: &Socket) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(
@@ -452,7 +461,8 @@ pub(crate) fn set_tcp_options(socket: &Socket) -> io::Result<()> {
     )
 }
 
-/// Binds and listens. Accepted sockets have TCP_NODELAY and keepalive, like those of [`Namespace::tcp_connect`].
+/// Binds and listens. Accepted sockets have TCP_NODELAY and keepalive, like those of
+/// [`Namespace::tcp_connect`].
 ///
 /// # Errors
 /// As bind(2) and listen(2).

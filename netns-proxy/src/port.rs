@@ -50,19 +50,20 @@ pub(crate) struct Shared {
 
 type ListenerKey = (Protocol, ListenerScope, SocketAddr);
 
-/// The proxy's listen addresses, for all services. None of them may be a backend: a connection to it would loop forever.
+/// The proxy's listen addresses, for all services. None of them may be a backend: a connection to it would
+/// loop forever.
 #[derive(Debug, Default)]
 pub(crate) struct ListenerRegistry(RwLock<HashMap<ListenerKey, Weak<Shared>>>);
 
 impl ListenerRegistry {
-    /// Whether a connection to `to` from outside a pod reaches the proxy. `is_own` says whether `to` is an address of the connecting
-    /// namespace.
+    /// Whether a connection to `to` from outside a pod reaches the proxy. `is_own` says whether `to` is an
+    /// address of the connecting namespace.
     pub fn leads_back(&self, protocol: Protocol, to: SocketAddr, is_own: impl FnOnce() -> bool) -> bool {
         let listened = self.0.read();
         let is_listened =
             |place, ip| listened.contains_key(&(protocol, place, SocketAddr::new(ip, to.port())));
-        // A cluster address leads here from everywhere, a host address only on that host: every host listens on all external
-        // addresses.
+        // A cluster address leads here from everywhere, a host address only on that host: every host listens
+        // on all external addresses.
         let of_host = [
             (ListenerScope::External, to.ip()),
             (ListenerScope::Host, to.ip()),
@@ -73,7 +74,8 @@ impl ListenerRegistry {
             || (of_host.into_iter().any(|(place, ip)| is_listened(place, ip)) && is_own())
     }
 
-    /// Finds the port that listens at `to`: a cluster address in the scope `Node`, else any address of this host.
+    /// Finds the port that listens at `to`: a cluster address in the scope `Node`, else any address of this
+    /// host.
     pub fn port_at(&self, protocol: Protocol, to: SocketAddr, scope: ListenerScope) -> Option<Arc<Shared>> {
         let listened = self.0.read();
         let at = |place, ip| listened.get(&(protocol, place, SocketAddr::new(ip, to.port())));
@@ -102,7 +104,8 @@ impl Shared {
         self.protocol == Protocol::Tcp && self.gate.holds()
     }
 
-    /// Returns the address by which the dialer and the gate know a client; `None` if the client's own is forged.
+    /// Returns the address by which the dialer and the gate know a client; `None` if the client's own is
+    /// forged.
     pub fn identify(&self, client: SocketAddr, via: Via) -> Option<SocketAddr> {
         match via {
             Via::HostAddress => self.dialer.origin(client.ip()).known_as(client),
@@ -342,7 +345,8 @@ impl RunningPort {
     fn wanted_listeners(&self, service: &Service, port: &Port) -> Vec<(ListenerScope, SocketAddr)> {
         let is_deferred = self.shared.gate.fetch().is_some_and(|fetch| !fetch.has_arrived());
         let mut wanted = wanted_listeners(service, port, is_deferred || self.shared.holds());
-        // External addresses wait for the endpoints: only the backends tell whether a host-network pod needs that port.
+        // External addresses wait for the endpoints: only the backends tell whether a host-network pod needs
+        // that port.
         wanted.retain(|(place, _)| !is_deferred || *place != ListenerScope::External);
         wanted
     }
@@ -365,7 +369,8 @@ impl RunningPort {
         }
     }
 
-    /// Checks that a listener may be opened, and counts it against the service's namespace. Returns `None` if the guard omits it.
+    /// Checks that a listener may be opened, and counts it against the service's namespace. Returns `None` if
+    /// the guard omits it.
     fn admit(
         &self,
         environment: &Environment,
@@ -534,7 +539,8 @@ fn fronts(service: &Service, port: &Port) -> Vec<Front> {
     addresses.map(front).collect()
 }
 
-/// Returns a port's listeners. Without backends there are none, so a connection is refused at once, unless the port `holds` clients.
+/// Returns a port's listeners. Without backends there are none, so a connection is refused at once, unless
+/// the port `holds` clients.
 fn wanted_listeners(service: &Service, port: &Port, holds: bool) -> Vec<(ListenerScope, SocketAddr)> {
     if port.backends.is_empty() && !holds {
         return Vec::new();

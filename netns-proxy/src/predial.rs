@@ -1,9 +1,10 @@
 //! Dials a backend before the client's handshake completes.
 //!
-//! A listening socket completes handshakes by itself, so a client would see an open port even when a policy or every backend
-//! refuses. The pod network therefore holds a pod's SYN and asks a [`Predialer`] first. A worker picks and retries backends as
-//! for any connection; the result is parked at the port, and claimed when the listener accepts that client. A connection that
-//! arrives without one (from outside the cluster, say) is dialled after accept(2).
+//! A listening socket completes handshakes by itself, so a client would see an open port even when a policy
+//! or every backend refuses. The pod network therefore holds a pod's SYN and asks a [`Predialer`] first. A
+//! worker picks and retries backends as for any connection; the result is parked at the port, and claimed
+//! when the listener accepts that client. A connection that arrives without one (from outside the cluster,
+//! say) is dialled after accept(2).
 
 use std::{
     io,
@@ -20,8 +21,8 @@ use crate::{
 
 /// The outcome of a pre-dial.
 pub enum Predial {
-    /// Let the handshake go on. With a ticket, a backend connection waits for it; without, the proxy does not listen there or
-    /// another node keeps the connection.
+    /// Let the handshake go on. With a ticket, a backend connection waits for it; without, the proxy does not
+    /// listen there or another node keeps the connection.
     Proceed(Option<Ticket>),
     /// Policies or the backends refused.
     Refused,
@@ -29,8 +30,9 @@ pub enum Predial {
     NotReady,
 }
 
-/// The key of a parked connection. A client of a host listener is known by address only, because it picks its port later or
-/// has it translated. Policies and affinity depend on nothing else, so its connections are interchangeable.
+/// The key of a parked connection. A client of a host listener is known by address only, because it picks its
+/// port later or has it translated. Policies and affinity depend on nothing else, so its connections are
+/// interchangeable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ClientKey(IpAddr, Option<u16>);
 
@@ -41,7 +43,8 @@ impl ClientKey {
     }
 }
 
-/// Pre-dials for the TCP listeners of a [`Proxy`](crate::Proxy), without keeping it alive. Dropping a future cancels its dial.
+/// Pre-dials for the TCP listeners of a [`Proxy`](crate::Proxy), without keeping it alive. Dropping a future
+/// cancels its dial.
 #[derive(Clone)]
 pub struct Predialer(pub(crate) Weak<Environment>);
 
@@ -54,9 +57,9 @@ impl Predialer {
         }
     }
 
-    /// Pre-dials for a connection that this host is about to open or forward to `to`, which may be a node port, host port or
-    /// external address of any node. `local_source` is the address that a listener of this host would see, if the connection does not
-    /// come from one of the host's own sockets.
+    /// Pre-dials for a connection that this host is about to open or forward to `to`, which may be a node
+    /// port, host port or external address of any node. `local_source` is the address that a listener of this
+    /// host would see, if the connection does not come from one of the host's own sockets.
     pub async fn host_address(&self, to: SocketAddr, local_source: Option<IpAddr>) -> Predial {
         let Some(environment) = self.0.upgrade() else {
             return Predial::Proceed(None);
@@ -75,7 +78,8 @@ impl Predialer {
         }
     }
 
-    /// Whether a node port, host port or external address of the proxy has a listener at this address of the host.
+    /// Whether a node port, host port or external address of the proxy has a listener at this address of the
+    /// host.
     pub fn listens(&self, protocol: Protocol, address: SocketAddr) -> bool {
         self.0.upgrade().is_some_and(|environment| {
             let listened = &environment.listened;
@@ -83,8 +87,8 @@ impl Predialer {
         })
     }
 
-    /// Pre-dials for a connection that another node is about to open from `client` to `to`. Returns `None` if `to` is not an
-    /// address of this host.
+    /// Pre-dials for a connection that another node is about to open from `client` to `to`. Returns `None` if
+    /// `to` is not an address of this host.
     pub async fn for_other_node(&self, client: IpAddr, to: SocketAddr) -> Option<Predial> {
         let environment = self.0.upgrade()?;
         if !route(&environment, to.ip()).await.ok()?.is_local {

@@ -1,5 +1,5 @@
-//! One direction of a relay, as a state machine over two descriptors and their known readiness. It is independent of the event
-//! loop: the proxy's workers and tokio tasks drive the same machine.
+//! One direction of a relay, as a state machine over two descriptors and their known readiness. It is
+//! independent of the event loop: the proxy's workers and tokio tasks drive the same machine.
 //!
 //! ```text
 //!            readable            two full buffers             pipe empty, source has nothing
@@ -7,8 +7,8 @@
 //!      │  destination full: the rest is kept in a box until it is writable                   (pipe returned)
 //!      └─ end of file ─► shutdown(write) on the destination ─► Closed
 //! ```
-//! Small exchanges go through a scratch buffer of the thread; bulk goes through a pipe from a pool (splice(2): the
-//! bytes never enter user space). A half-closed connection stays half closed.
+//! Small exchanges go through a scratch buffer of the thread; bulk goes through a pipe from a pool
+//! (splice(2): the bytes never enter user space). A half-closed connection stays half closed.
 
 use std::{
     cell::RefCell,
@@ -28,9 +28,10 @@ use skiff_sys::net::is_at_urgent_mark;
 
 /// The size of one read, and the amount read before splicing is considered.
 const SCRATCH_BYTES: usize = 64 * 1024;
-/// Requested sizes of the first pipes (the limit for unprivileged users) and of further ones. A large segment fits into the former
-/// at once. The kernel counts pipes, even empty ones, against a per-user limit (`pipe-user-pages-soft`, 64 MiB by default), beyond
-/// which it creates very small ones. The first pipes use at most a quarter of that limit.
+/// Requested sizes of the first pipes (the limit for unprivileged users) and of further ones. A large segment
+/// fits into the former at once. The kernel counts pipes, even empty ones, against a per-user limit
+/// (`pipe-user-pages-soft`, 64 MiB by default), beyond which it creates very small ones. The first pipes use
+/// at most a quarter of that limit.
 const LARGE_PIPE_BYTES: usize = 1024 * 1024;
 const LARGE_PIPES: usize = 16;
 const PIPE_BYTES: usize = 256 * 1024;
@@ -116,11 +117,11 @@ pub(crate) struct Readiness {
     pub readable: bool,
     /// There may be room.
     pub writable: bool,
-    /// Whether data may remain after a short read: the end of the stream was signalled (its event is consumed, and no other will
-    /// come), or there is an urgent byte, before which every read stops.
+    /// Whether data may remain after a short read: the end of the stream was signalled (its event is
+    /// consumed, and no other will come), or there is an urgent byte, before which every read stops.
     pub ending: bool,
-    /// Whether an urgent byte was seen. If so, each read first checks for the next urgent mark, because reading past it loses the
-    /// byte.
+    /// Whether an urgent byte was seen. If so, each read first checks for the next urgent mark, because
+    /// reading past it loses the byte.
     pub urgent: bool,
 }
 
@@ -174,8 +175,8 @@ fn unless_blocked<T>(outcome: rustix::io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Reads the urgent byte from the source, which is at its mark, and sends it as urgent data. Returns false if the byte is announced but has
-/// not arrived; its arrival is another event.
+/// Reads the urgent byte from the source, which is at its mark, and sends it as urgent data. Returns false if
+/// the byte is announced but has not arrived; its arrival is another event.
 fn carry_urgent(from: &mut End<'_>, to: &mut End<'_>) -> io::Result<bool> {
     let mut byte = [0; 1];
     match recv(from.stream, &mut byte, RecvFlags::OOB) {
@@ -236,8 +237,9 @@ impl Direction {
         Ok(Progress::Again)
     }
 
-    /// Copies like [`Self::copy_once`], from a source that sends urgent bytes. A read that begins at an urgent byte loses it, so this reads
-    /// only when it knows the next byte. An empty source is not at a mark, but an urgent byte may arrive there before the read.
+    /// Copies like [`Self::copy_once`], from a source that sends urgent bytes. A read that begins at an
+    /// urgent byte loses it, so this reads only when it knows the next byte. An empty source is not at a
+    /// mark, but an urgent byte may arrive there before the read.
     fn copy_with_urgent(&mut self, from: &mut End<'_>, to: &mut End<'_>, moved: &mut u64) -> io::Result<()> {
         let has_input = unless_blocked(recv(from.stream, &mut [0; 1], RecvFlags::PEEK))?.is_some();
         let may_read = match is_at_urgent_mark(from.stream)? {
@@ -285,8 +287,8 @@ impl Direction {
         })
     }
 
-    /// One step of splicing: empties the pipe before it fills it again, so that "would block" on the way in always means
-    /// an empty source and never a full pipe.
+    /// One step of splicing: empties the pipe before it fills it again, so that "would block" on the way in
+    /// always means an empty source and never a full pipe.
     fn splice_once(&mut self, from: &mut End<'_>, to: &mut End<'_>, moved: &mut u64) -> io::Result<()> {
         let State::Splicing { pipe, inside } = &mut self.state else {
             return Ok(());

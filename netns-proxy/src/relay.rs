@@ -1,5 +1,5 @@
-//! Moves bytes both ways between two tokio TCP streams, with no buffer for an idle connection. It drives the state machine
-//! of `pump` with the runtime's events. A reset is passed on as a reset.
+//! Moves bytes both ways between two tokio TCP streams, with no buffer for an idle connection. It drives the
+//! state machine of `pump` with the runtime's events. A reset is passed on as a reset.
 
 use std::{
     future::poll_fn,
@@ -75,7 +75,8 @@ impl<'a> WatchedStream<'a> {
         }
     }
 
-    /// Takes the runtime's readiness and registers a waker for the rest. Returns whether anything is newly ready.
+    /// Takes the runtime's readiness and registers a waker for the rest. Returns whether anything is newly
+    /// ready.
     fn refresh(&mut self, cx: &mut Context<'_>) -> io::Result<bool> {
         let mut news = false;
         if !self.ready.readable && self.stream.poll_read_ready(cx)?.is_ready() {
@@ -133,8 +134,8 @@ fn pump(
     progress
 }
 
-/// Moves bytes both ways until both directions have ended, then closes both streams. When either stream fails, both
-/// are reset. Dropping the future closes both streams.
+/// Moves bytes both ways until both directions have ended, then closes both streams. When either stream
+/// fails, both are reset. Dropping the future closes both streams.
 ///
 /// # Errors
 /// The first failure of either stream, such as `ConnectionReset`.
@@ -160,7 +161,8 @@ pub async fn relay(first: TcpStream, second: TcpStream, moved: &ByteCounts) -> i
                 break;
             }
         }
-        // A stream is not read after its end of file, so no call would return its error while the other side is silent.
+        // A stream is not read after its end of file, so no call would return its error while the other side
+        // is silent.
         if (forward.is_closed() && first_failure.as_mut().poll(cx).is_ready())
             || (back.is_closed() && second_failure.as_mut().poll(cx).is_ready())
         {
@@ -237,7 +239,8 @@ mod tests {
         let before = watched.ready;
         assert_eq!(watched.stream.try_read(&mut [0; 8]).unwrap(), 1);
         watched.ready = empty;
-        // The runtime learns of the next byte with that of the witness, before it is told that the first was used up.
+        // The runtime learns of the next byte with that of the witness, before it is told that the first was
+        // used up.
         client.write_all(b"b").await.unwrap();
         other.write_all(b"c").await.unwrap();
         witness.readable().await.unwrap();

@@ -28,8 +28,9 @@ use crate::{
     relay::{ByteCounts, abort},
 };
 
-/// A stream to a backend on another node. Shutting it down is a half-close; dropping it before both directions have
-/// ended is a reset, and an end that was no half-close of the other side must be read as an error. Once read, an end is read again.
+/// A stream to a backend on another node. Shutting it down is a half-close; dropping it before both
+/// directions have ended is a reset, and an end that was no half-close of the other side must be read as an
+/// error. Once read, an end is read again.
 pub trait RemoteStream: AsyncRead + AsyncWrite + Send + Unpin {
     /// Marks the next byte written as urgent. By default it is sent as ordinary data.
     fn mark_urgent(&mut self) {}
@@ -89,15 +90,15 @@ impl Direction {
     }
 }
 
-/// The part of a batch that a socket read leaves free. With the stream's headers, the data then still fits one batch, and leaves no tiny
-/// remainder after the kernel's segments of almost 64 KiB.
+/// The part of a batch that a socket read leaves free. With the stream's headers, the data then still fits
+/// one batch, and leaves no tiny remainder after the kernel's segments of almost 64 KiB.
 const HEADROOM_BYTES: usize = 2048;
 
 /// Steps of one direction before other tasks of the thread get their turn.
 const TURNS: u32 = 4;
 
-/// Moves bytes both ways until both directions have ended. When either end fails, the stream is reset, and so is the socket when it is closed.
-/// An idle connection holds no buffer.
+/// Moves bytes both ways until both directions have ended. When either end fails, the stream is reset, and so
+/// is the socket when it is closed. An idle connection holds no buffer.
 ///
 /// # Errors
 /// The first failure of either end.
@@ -113,7 +114,8 @@ pub async fn relay(near: &TcpStream, mut far: Box<dyn RemoteStream>, moved: &Byt
         if one.is_ready() && other.is_ready() {
             Poll::Ready(Ok(()))
         } else if one.is_ready() && failure.as_mut().poll(cx).is_ready() {
-            // The socket is not read after its end of file, so no call would return its error while the stream is silent.
+            // The socket is not read after its end of file, so no call would return its error while the
+            // stream is silent.
             Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()))
         } else {
             Poll::Pending
@@ -217,8 +219,9 @@ fn write_near(near: &TcpStream, bytes: &[u8], is_urgent: bool) -> io::Result<usi
     }
 }
 
-/// Reads until the buffer is full or an urgent byte is reached: a stream delivers data in pieces, and each would otherwise be a separate
-/// write. Ready without bytes means end of file; an error that follows bytes is returned with them.
+/// Reads until the buffer is full or an urgent byte is reached: a stream delivers data in pieces, and each
+/// would otherwise be a separate write. Ready without bytes means end of file; an error that follows bytes is
+/// returned with them.
 fn fill(
     cx: &mut Context<'_>,
     far: &mut Box<dyn RemoteStream>,

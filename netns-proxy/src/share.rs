@@ -7,8 +7,8 @@ use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool, subtract};
 
 /// A fixed number of slots, with a limit per address.
 ///
-/// A few pods of one namespace can take all slots. So a quarter as many are reserved for the pods of namespaces that hold less than a
-/// sixteenth.
+/// A few pods of one namespace can take all slots. So a quarter as many are reserved for the pods of
+/// namespaces that hold less than a sixteenth.
 #[derive(Debug)]
 pub struct SlotLimiter {
     most: usize,
@@ -42,7 +42,8 @@ impl SlotLimiter {
         Self::with_cost(most, most_of_one, None)
     }
 
-    /// Creates slots like [`Self::new`], each of which also draws `descriptors` from a pool of the process's budget.
+    /// Creates slots like [`Self::new`], each of which also draws `descriptors` from a pool of the process's
+    /// budget.
     pub fn budgeted(most: usize, most_of_one: usize, pool: Pool, descriptors: usize) -> Arc<Self> {
         Self::with_cost(most, most_of_one, Some((pool, descriptors)))
     }
@@ -56,7 +57,8 @@ impl SlotLimiter {
         })
     }
 
-    /// Takes a slot for the pod or node `whose`. Returns `None` if the total or the per-address limit is reached.
+    /// Takes a slot for the pod or node `whose`. Returns `None` if the total or the per-address limit is
+    /// reached.
     pub fn take(self: &Arc<Self>, whose: IpAddr) -> Option<Share> {
         self.take_for(Holder::pod(whose))
     }

@@ -1,7 +1,8 @@
 //! The meaning of a client's source address, and how the proxy keeps it on its connection to a pod.
 //!
-//! The proxy's socket is in the node namespace, so its packets enter the pod by its interface, like all others. The socket is bound to
-//! the client's address and a free port, and has a mark by which the pod network returns the pod's replies to it.
+//! The proxy's socket is in the node namespace, so its packets enter the pod by its interface, like all
+//! others. The socket is bound to the client's address and a free port, and has a mark by which the pod
+//! network returns the pod's replies to it.
 
 use std::{
     io,
@@ -14,8 +15,9 @@ use socket2::{Socket, Type};
 /// The mark of sockets that have a client's address.
 pub const KEPT_CLIENT: u32 = 0x5c1e;
 
-/// The addresses by which pods and their policies know an [overlapping](Origin::Overlapping) client: the IPv4 dummy address (RFC 7600),
-/// and one of the IPv6 discard prefix (RFC 6666). Nodes of different releases exchange them.
+/// The addresses by which pods and their policies know an [overlapping](Origin::Overlapping) client: the IPv4
+/// dummy address (RFC 7600), and one of the IPv6 discard prefix (RFC 6666). Nodes of different releases
+/// exchange them.
 pub const STRANGERS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(192, 0, 0, 8)),
     IpAddr::V6(Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 8)),
@@ -26,8 +28,8 @@ pub const STRANGERS: [IpAddr; 2] = [
 pub enum Origin {
     /// The address is outside the cluster's ranges.
     Outside,
-    /// The address is in the cluster's ranges, and also on a network of the host. The client is served, but not as the pod or node that
-    /// has the same address.
+    /// The address is in the cluster's ranges, and also on a network of the host. The client is served, but
+    /// not as the pod or node that has the same address.
     Overlapping,
     /// The address is in the cluster's ranges, and on no network of the host. The client is refused.
     Forged,
@@ -45,7 +47,8 @@ impl Origin {
     }
 }
 
-/// Returns the address of `client` if it can be the source of a packet to `backend`, and would mean the client there.
+/// Returns the address of `client` if it can be the source of a packet to `backend`, and would mean the
+/// client there.
 pub fn usable(client: IpAddr, backend: IpAddr) -> Option<IpAddr> {
     let client = client.to_canonical();
     let is_of_a_link = matches!(client, IpAddr::V6(ip) if ip.is_unicast_link_local());
@@ -63,13 +66,14 @@ pub(crate) fn bind_as(socket: &Socket, client: IpAddr) -> io::Result<()> {
     socket.set_mark(KEPT_CLIENT)?;
     let address = SocketAddr::new(client, 0).into();
     if socket.r#type()? == Type::STREAM {
-        // The port is chosen once the destination is known, so a client has the whole range of ports for each backend.
+        // The port is chosen once the destination is known, so a client has the whole range of ports for each
+        // backend.
         setsockopt(socket, sockopt::IpBindAddressNoPort, &true)?;
         return socket.bind(&address);
     }
     socket.bind(&address)?;
-    // Egress binds the addresses and ports that pods send to, and this socket must not be in its way. The option is set after the bind,
-    // which could otherwise choose a port that is in use.
+    // Egress binds the addresses and ports that pods send to, and this socket must not be in its way. The
+    // option is set after the bind, which could otherwise choose a port that is in use.
     socket.set_reuse_address(true)
 }
 

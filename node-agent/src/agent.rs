@@ -50,7 +50,8 @@ pub(crate) struct Retiring {
     pub port_file: std::fs::File,
 }
 
-/// Runs the agent until SIGTERM or SIGINT, which leave the pods running, or until SIGPWR, which terminates them.
+/// Runs the agent until SIGTERM or SIGINT, which leave the pods running, or until SIGPWR, which terminates
+/// them.
 pub(crate) async fn run(
     config: &Config,
     entered: Entered,
@@ -210,8 +211,8 @@ fn watch_exit(spawner: &Spawner) -> anyhow::Result<AsyncFd<OwnedFd>> {
     skiff_tasks::watch_readable(spawner.pidfd().try_clone_to_owned()?).context("watch the spawner")
 }
 
-/// Starts eviction, image garbage collection and the holder of cluster images, which all spare the images in use. The holder serves
-/// until it is dropped.
+/// Starts eviction, image garbage collection and the holder of cluster images, which all spare the images in
+/// use. The holder serves until it is dropped.
 fn start_reclaiming(config: &Config, collector: ImageCollector, tasks: &Tasks) -> Arc<Holder> {
     let ImageCollector {
         node, pods, images, ..

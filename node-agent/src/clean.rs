@@ -1,5 +1,5 @@
-//! `skiff down`: stops all pods of a node whose agent is not running and removes what they left. Idempotent, and safe at
-//! any time.
+//! `skiff down`: stops all pods of a node whose agent is not running and removes what they left. Idempotent,
+//! and safe at any time.
 
 use std::{collections::BTreeSet, io};
 
@@ -21,14 +21,15 @@ pub enum Stopping {
     Immediate,
 }
 
-/// Stops all pods of a node whose agent is not running and removes every mount, process, cgroup and namespace they
-/// left (`skiff down`). Must be called before any thread is started.
+/// Stops all pods of a node whose agent is not running and removes every mount, process, cgroup and namespace
+/// they left (`skiff down`). Must be called before any thread is started.
 pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     if !config.run_dir.exists() && !config.data_dir.exists() {
         return Ok(());
     }
     for (dir, _) in supervisors::all(&config.run_dir) {
-        // Only the newer version knows what its pods leave behind. A corrupt file, by contrast, must not prevent this.
+        // Only the newer version knows what its pods leave behind. A corrupt file, by contrast, must not
+        // prevent this.
         if let Err(error) = supervisor::check(&dir)
             && error.kind() == io::ErrorKind::Unsupported
         {
@@ -103,7 +104,8 @@ fn terminate(config: &Config) -> io::Result<()> {
     Ok(())
 }
 
-/// Stops the pods with CSI volumes and releases those while their drivers still run. A pod that fails here is tried again with the rest.
+/// Stops the pods with CSI volumes and releases those while their drivers still run. A pod that fails here is
+/// tried again with the rest.
 fn unpublish(config: &Config) -> io::Result<()> {
     // Without a running pod no driver runs either, and the records may be a copy of another node's.
     if supervisors::any_running(&config.run_dir).is_none() {

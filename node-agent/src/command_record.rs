@@ -1,5 +1,5 @@
-//! The record of a running command of `skiff exec`, by which the next agent takes its network over. The record is an empty file, whose
-//! name is also the command's UID in the pod network.
+//! The record of a running command of `skiff exec`, by which the next agent takes its network over. The
+//! record is an empty file, whose name is also the command's UID in the pod network.
 
 use std::{
     fs::{self, File},
@@ -70,7 +70,8 @@ impl CommandRecord {
     /// Opens the command's network namespace.
     ///
     /// # Errors
-    /// `NotFound` if the process has exited, or is in another namespace now. That could be the host's, which must never be attached.
+    /// `NotFound` if the process has exited, or is in another namespace now. That could be the host's, which
+    /// must never be attached.
     pub fn network(self) -> io::Result<File> {
         let file = File::open(format!("/proc/{}/ns/net", self.pid))?;
         if file.metadata()?.ino() != self.network || alive_since(self.pid) != Some(self.start_time) {

@@ -85,7 +85,8 @@ pub struct Config {
     pub mirrors: Vec<(String, String)>,
     /// Further mirrors, and the logins and TLS settings of single registries.
     pub registries: skiff_image::Registries,
-    /// The Services that may be registries without a verified certificate, as `NAMESPACE/NAME` or `NAMESPACE/*`.
+    /// The Services that may be registries without a verified certificate, as `NAMESPACE/NAME` or
+    /// `NAMESPACE/*`.
     pub registry_services: Vec<String>,
 }
 

@@ -5,7 +5,8 @@ use skiff_netns_proxy::exposition::Exposition;
 use skiff_socket::budget::{DESCRIPTORS, LABELS};
 use tracing::{info, warn};
 
-/// The open file limit below which the agent warns, because one client then gets fewer than a thousand connections.
+/// The open file limit below which the agent warns, because one client then gets fewer than a thousand
+/// connections.
 const LOW_LIMIT: u64 = 4096;
 
 /// Raises this process's limit to the maximum, and sizes the budget from it.

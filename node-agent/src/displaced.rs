@@ -4,7 +4,8 @@
 //! 401 NodeDisplaced ─► displaced.json ─► addresses released, pods stopped ─► exit, which closes all ports
 //! a start with the same key ─► removes what is left of pods ─► idles, so that no service manager restarts it
 //! ```
-//! Volumes and images stay. The file concerns one key, so a join with a new key makes the machine a node again.
+//! Volumes and images stay. The file concerns one key, so a join with a new key makes the machine a node
+//! again.
 
 use std::{
     fs, io,
@@ -95,7 +96,8 @@ impl Displaced {
         AtomicFile::new(&data_dir.join(FILE)).write(serde_json::to_vec(self)?)
     }
 
-    /// Removes what an interrupted agent left of its pods, then idles until a signal. Must be called before any thread is started.
+    /// Removes what an interrupted agent left of its pods, then idles until a signal. Must be called before
+    /// any thread is started.
     pub(crate) fn idle(
         &self,
         config: &Config,
@@ -143,7 +145,8 @@ fn end_signal() -> io::Result<impl Future<Output = ()>> {
 pub(crate) async fn confirmed(client: &Client, unauthorized: &Notify) {
     loop {
         unauthorized.notified().await;
-        // The version is requested, because the server answers that itself. Other answers may come from a webhook or an aggregated API.
+        // The version is requested, because the server answers that itself. Other answers may come from a
+        // webhook or an aggregated API.
         let answer = timeout(ASK_TIMEOUT, client.apiserver_version()).await;
         if matches!(answer, Ok(Err(kube::Error::Api(status))) if status.code == 401 && status.reason == REASON)
         {
@@ -153,7 +156,8 @@ pub(crate) async fn confirmed(client: &Client, unauthorized: &Notify) {
     }
 }
 
-/// Records the displacement, stops the tasks, and removes the pods and their network. Returns the error to exit with.
+/// Records the displacement, stops the tasks, and removes the pods and their network. Returns the error to
+/// exit with.
 pub(crate) async fn leave(config: &Config, pods: &Pods, traffic: &Traffic, tasks: &Tasks) -> anyhow::Error {
     let displaced = Displaced {
         version: VERSION,

@@ -1,5 +1,5 @@
-//! Ends the agent when a part of it has died. Otherwise the lease would still be renewed, and keep a dead node Ready. The monitor
-//! or systemd starts a new agent, which adopts the pods.
+//! Ends the agent when a part of it has died. Otherwise the lease would still be renewed, and keep a dead
+//! node Ready. The monitor or systemd starts a new agent, which adopts the pods.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -25,7 +25,8 @@ static ENDING: OnceLock<i32> = OnceLock::new();
 
 /// Makes a panic on any thread end the process, before it unwinds and so even if it would be caught.
 ///
-/// The spawner and the supervisors do catch panics. They are not affected, because the spawner is a new execution of the binary.
+/// The spawner and the supervisors do catch panics. They are not affected, because the spawner is a new
+/// execution of the binary.
 pub(crate) fn exit_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let thread = std::thread::current();
@@ -47,7 +48,8 @@ pub(crate) fn exit_on_panic() {
     }));
 }
 
-/// Records that the agent is ending with `code`. Tasks that fail while the runtime shuts down no longer change that.
+/// Records that the agent is ending with `code`. Tasks that fail while the runtime shuts down no longer
+/// change that.
 pub(crate) fn ending_with(code: i32) {
     let _ = ENDING.set(code);
 }
@@ -69,7 +71,8 @@ pub(crate) async fn exit_with_essential(tasks: Tasks) {
 /// Exits without destructors or exit handlers, which could wait for a hung thread.
 fn exit(report: impl FnOnce()) -> ! {
     let code = ENDING.get().copied().unwrap_or(EXIT_CODE);
-    // Another thread enforces the exit, because this one may have panicked inside the logger while holding its lock.
+    // Another thread enforces the exit, because this one may have panicked inside the logger while holding
+    // its lock.
     let _ = std::thread::Builder::new().spawn(move || {
         std::thread::sleep(LOG_TIMEOUT);
         skiff_sys::process::exit(code)

@@ -1,7 +1,8 @@
 //! The node agent: registers this node, runs the pods bound to it, and reports on them.
 //!
-//! [`main`] is the table of contents: spawner → `enter` (namespaces; single-threaded) → `agent::run`, which builds the parts and waits
-//! for a signal. This crate keeps the wiring, the Node's status, eviction and the node's endpoints; the parts are crates of their own.
+//! [`main`] is the table of contents: spawner → `enter` (namespaces; single-threaded) → `agent::run`, which
+//! builds the parts and waits for a signal. This crate keeps the wiring, the Node's status, eviction and the
+//! node's endpoints; the parts are crates of their own.
 //!
 //! ```text
 //! skiff-node-agent ──► skiff-pod ──► skiff-volume ──► skiff-image-pull ──► skiff-node-client ──► skiff-tasks
@@ -79,12 +80,12 @@ pub enum Stage {
     Alone,
 }
 
-/// Runs the agent in the calling process until SIGTERM; returns the exit code. Must be called before any thread is
-/// started: it launches the spawner, as an ordinary user moves the process into a user and mount namespace (or into those of
-/// pods that are still running), and only then starts the async runtime. The program's `main` must begin with
-/// [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM, which may begin a drain ([`RestartConfig`]), and on SIGINT pods keep
-/// running; on SIGPWR they are terminated first. `reached` is
-/// called at each stage; if it fails, the agent exits.
+/// Runs the agent in the calling process until SIGTERM; returns the exit code. Must be called before any
+/// thread is started: it launches the spawner, as an ordinary user moves the process into a user and mount
+/// namespace (or into those of pods that are still running), and only then starts the async runtime. The
+/// program's `main` must begin with [`skiff_runtime::spawner::serve_if_launched`]. On SIGTERM, which may
+/// begin a drain ([`RestartConfig`]), and on SIGINT pods keep running; on SIGPWR they are terminated first.
+/// `reached` is called at each stage; if it fails, the agent exits.
 pub fn main(config: Config, handover: Handover, reached: &dyn Fn(Stage) -> anyhow::Result<()>) -> i32 {
     let result = start(config, handover, reached);
     if let Err(source) = &result {
@@ -126,7 +127,8 @@ fn start(
     let saved = skiff_pod::saved::load_all(&config.run_dir)?;
     // May move this process within its cgroup, so before it has children.
     let cgroups = skiff_pod::cgroup::Support::find(config.limited_swap);
-    // Before the user namespace: a spawner executed inside it could be traced by containers with CAP_SYS_PTRACE.
+    // Before the user namespace: a spawner executed inside it could be traced by containers with
+    // CAP_SYS_PTRACE.
     let spawner = skiff_runtime::spawner::Spawner::launch().context("launch the spawner")?;
     let user = enter::host_user();
     let mut machine = None;
@@ -192,8 +194,8 @@ fn end_child(pidfd: &impl std::os::fd::AsFd) {
 /// The file in the run directory that the agent keeps locked.
 const LOCK_FILE: &str = "lock";
 
-/// Locks the run directory, waiting for any other agent: two would fight over the pods. The lock is released by the last process
-/// that holds the file, which is the spawner if that outlives its agent.
+/// Locks the run directory, waiting for any other agent: two would fight over the pods. The lock is released
+/// by the last process that holds the file, which is the spawner if that outlives its agent.
 fn lock_run_dir(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
     let path = run_dir.join(LOCK_FILE);
     let lock = std::fs::File::create(&path).with_context(|| format!("create {path:?}"))?;
@@ -204,8 +206,8 @@ fn lock_run_dir(run_dir: &std::path::Path) -> anyhow::Result<std::fs::File> {
     Ok(lock)
 }
 
-/// Opens the image store of this node, as the agent does: moves the process into the agent's user namespace first, where
-/// the owners of files in layers exist. Must be called before any thread is started.
+/// Opens the image store of this node, as the agent does: moves the process into the agent's user namespace
+/// first, where the owners of files in layers exist. Must be called before any thread is started.
 pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
     let entered = enter::enter(&config.run_dir).context("enter the agent's namespaces")?;
     let check = registry_check::BesideAgent {
@@ -218,8 +220,9 @@ pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
     )
 }
 
-/// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have the owners that pods
-/// see. It keeps the caller's view of mounts. Must be called before any thread is started.
+/// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have
+/// the owners that pods see. It keeps the caller's view of mounts. Must be called before any thread is
+/// started.
 pub fn map_ids() -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         enter::new_user_namespace()?;

@@ -1,5 +1,5 @@
-//! Writes the agent's log on a thread of its own. Standard error is often a file in the data directory, and a frozen disk would
-//! otherwise stop every thread that logs.
+//! Writes the agent's log on a thread of its own. Standard error is often a file in the data directory, and a
+//! frozen disk would otherwise stop every thread that logs.
 
 use std::{
     io::{self, Write},
@@ -47,7 +47,8 @@ impl Queue {
     }
 }
 
-/// Returns the first `namespace` field of a line, which is that of its pod's span if it has one. Other lines have one share together.
+/// Returns the first `namespace` field of a line, which is that of its pod's span if it has one. Other lines
+/// have one share together.
 fn namespace_of(line: &[u8]) -> &str {
     let (_, value) = str::from_utf8(line)
         .unwrap_or_default()

@@ -1,6 +1,7 @@
-//! Measures the library's overhead over the bare system calls. `start ROUNDS` starts containers alternately through spawner and
-//! supervisor and with the bare calls (clone3, the same mounts, execve), timing each up to the exec. Prints JSON: milliseconds per
-//! round, and the memory (PSS, KiB) of one supervisor among ten. Used by tests/bench/runtime; run it as root.
+//! Measures the library's overhead over the bare system calls. `start ROUNDS` starts containers alternately
+//! through spawner and supervisor and with the bare calls (clone3, the same mounts, execve), timing each up
+//! to the exec. Prints JSON: milliseconds per round, and the memory (PSS, KiB) of one supervisor among ten.
+//! Used by tests/bench/runtime; run it as root.
 
 use std::{
     fs, io,
@@ -52,7 +53,8 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits for a start's deferred work (the spare supervisor, namespace teardown), so that it does not slow down the next start.
+/// Waits for a start's deferred work (the spare supervisor, namespace teardown), so that it does not slow
+/// down the next start.
 fn settle() {
     thread::sleep(Duration::from_millis(10));
 }
@@ -228,7 +230,8 @@ fn become_container(root: &Path, spec: &Spec) -> anyhow::Result<std::convert::In
     Ok(nix::unistd::execve(program, &[program], &[path])?)
 }
 
-/// Returns the PSS of one idle supervisor among ten, which share the binary's pages as an agent's supervisors do.
+/// Returns the PSS of one idle supervisor among ten, which share the binary's pages as an agent's supervisors
+/// do.
 fn supervisor_memory(spawner: &Spawner, dir: &Path, root: &Path) -> anyhow::Result<f64> {
     let mut pods = Vec::new();
     for number in 0..10 {

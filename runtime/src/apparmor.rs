@@ -24,7 +24,8 @@ pub fn is_enabled() -> bool {
     lsm::active("apparmor")
 }
 
-/// Checks that a profile is loaded, and that this process may enter it. Unlike the list of profiles, this needs no privilege.
+/// Checks that a profile is loaded, and that this process may enter it. Unlike the list of profiles, this
+/// needs no privilege.
 ///
 /// # Errors
 /// `NotFound` if there is no such profile, or no AppArmor.
@@ -32,15 +33,17 @@ pub fn check(name: &str) -> io::Result<()> {
     if !is_profile_name(name) || !is_enabled() {
         return Err(io::ErrorKind::NotFound.into());
     }
-    // `permprofile` makes the checks of `changeprofile`, and changes nothing. A thread can write only its own file.
+    // `permprofile` makes the checks of `changeprofile`, and changes nothing. A thread can write only its own
+    // file.
     OpenOptions::new()
         .write(true)
         .open("/proc/thread-self/attr/apparmor/current")?
         .write_all(format!("permprofile {name}").as_bytes())
 }
 
-/// Returns whether the kernel reads `name` as one profile. The kernel also accepts stacks, policy namespaces and every prefix of
-/// `unconfined`, with which a pod could leave confinement although Pod Security forbids that.
+/// Returns whether the kernel reads `name` as one profile. The kernel also accepts stacks, policy namespaces
+/// and every prefix of `unconfined`, with which a pod could leave confinement although Pod Security forbids
+/// that.
 fn is_profile_name(name: &str) -> bool {
     name.len() <= MAX_NAME_BYTES
         && name.trim() == name

@@ -1,7 +1,7 @@
 //! Errors: `io::Error` with the failed operation as context.
 //!
-//! The public interface uses `io::Error`, because every failure here comes from the kernel. [`Context::context`] adds
-//! the operation and its object and keeps the kind and the error number.
+//! The public interface uses `io::Error`, because every failure here comes from the kernel.
+//! [`Context::context`] adds the operation and its object and keeps the kind and the error number.
 
 use std::{fmt, io};
 
@@ -13,7 +13,8 @@ struct Step {
 
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The text includes the causes, because an io::Error prints only its own text and callers show it to users unchanged.
+        // The text includes the causes, because an io::Error prints only its own text and callers show it to
+        // users unchanged.
         write!(f, "{}: {}", self.what, self.source)
     }
 }
@@ -57,7 +58,8 @@ pub(crate) struct Failure {
 
 impl From<io::Error> for Failure {
     fn from(e: io::Error) -> Self {
-        // Map kinds that std creates without an errno to the matching errno, so that they survive serialization.
+        // Map kinds that std creates without an errno to the matching errno, so that they survive
+        // serialization.
         let errno = errno(&e).or(match e.kind() {
             io::ErrorKind::NotFound => Some(libc::ENOENT),
             io::ErrorKind::PermissionDenied => Some(libc::EACCES),

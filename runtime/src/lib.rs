@@ -1,9 +1,10 @@
 //! OCI runtime: from a bundle to namespaces, a cgroup and a process.
 //!
-//! The crate has two users. [`cli`] implements runc's command line, as `skiff oci` and as the binary `skiff-oci`; its main path starts at
-//! [`cli::main`] in `cli/mod.rs`. The node agent links this library and executes no program to start a container; its main path starts at
-//! [`spawner::Spawner::create_pod`] in `spawner/mod.rs`. Both paths lead to `create` in `container/create.rs`. For the agent, three
-//! processes work together:
+//! The crate has two users. [`cli`] implements runc's command line, as `skiff oci` and as the binary
+//! `skiff-oci`; its main path starts at [`cli::main`] in `cli/mod.rs`. The node agent links this library and
+//! executes no program to start a container; its main path starts at [`spawner::Spawner::create_pod`] in
+//! `spawner/mod.rs`. Both paths lead to `create` in `container/create.rs`. For the agent, three processes
+//! work together:
 //!
 //! ```text
 //! agent ──re-execute (or fork)────► spawner (single-threaded)

@@ -15,7 +15,8 @@ pub(crate) fn active(module: &str) -> bool {
             _ => false,
         },
     };
-    // Until a policy is loaded, SELinux accepts every label and enforces none, and every process has the label `kernel`.
+    // Until a policy is loaded, SELinux accepts every label and enforces none, and every process has the
+    // label `kernel`.
     let has_policy = || {
         fs::read_to_string("/proc/self/attr/current")
             .is_ok_and(|own| own.trim_end_matches(['\0', '\n']) != "kernel")

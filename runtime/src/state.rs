@@ -15,8 +15,8 @@ use crate::{
     supervisor::{ContainerState, Redirect, Sandbox},
 };
 
-/// Replaces the content of `path` (mode 0600). The file is not synced: run directories do not survive a reboot, and nor do the processes
-/// they describe.
+/// Replaces the content of `path` (mode 0600). The file is not synced: run directories do not survive a
+/// reboot, and nor do the processes they describe.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     Draft::write(path, content)?.publish()
 }

@@ -22,7 +22,8 @@ use crate::error::Context;
 /// Maximum message size; a container's configuration is some tens of kilobytes.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-/// Maximum number of file descriptors in a message: one per cgroup v1 hierarchy, or those of the spawner's `join`.
+/// Maximum number of file descriptors in a message: one per cgroup v1 hierarchy, or those of the spawner's
+/// `join`.
 const MAX_FDS: usize = 18;
 
 /// A connected pair of sockets, both close-on-exec.
@@ -42,8 +43,8 @@ pub(crate) fn socket(flags: SocketFlags) -> rustix::io::Result<OwnedFd> {
     rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)
 }
 
-/// Returns an address for the socket `name` in `dir` that fits `sun_path`, through a link that is valid while the returned directory
-/// is open.
+/// Returns an address for the socket `name` in `dir` that fits `sun_path`, through a link that is valid while
+/// the returned directory is open.
 pub(crate) fn address_in(dir: &Path, name: &str) -> io::Result<(OwnedFd, SocketAddrUnix)> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let fd = rustix::fs::open(dir, flags, Mode::empty()).context(|| format!("open {dir:?}"))?;

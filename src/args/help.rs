@@ -1,5 +1,5 @@
-//! The layout of the help for the commands that take the settings of a server or a node. `-h` shows the common flags, and `--help`
-//! shows all flags under headings.
+//! The layout of the help for the commands that take the settings of a server or a node. `-h` shows the
+//! common flags, and `--help` shows all flags under headings.
 
 use clap::Arg;
 

@@ -1,5 +1,6 @@
-//! The arguments of each command. The settings of servers and nodes are defined in [`crate::settings`], and a command gets their values
-//! only from a merge. The fields here that repeat a setting are therefore private, and serve only the parser and the help.
+//! The arguments of each command. The settings of servers and nodes are defined in [`crate::settings`], and a
+//! command gets their values only from a merge. The fields here that repeat a setting are therefore private,
+//! and serve only the parser and the help.
 
 mod backup;
 mod dashboard;
@@ -156,7 +157,8 @@ pub enum ServerAction {
         /// Its ID in `skiff server list`
         id: u64,
     },
-    /// Set the state of this machine's stopped server aside, so that it can join again; the node, its pods and volumes stay
+    /// Set the state of this machine's stopped server aside, so that it can join again; the node, its pods
+    /// and volumes stay
     Reset {
         /// Do not ask, even if this is the cluster's only server
         #[arg(long, short)]
@@ -164,7 +166,8 @@ pub enum ServerAction {
     },
     /// Encrypt all Secrets with a new key
     RotateSecretsKey,
-    /// Rotate the CA, the service account and Secret encryption keys, and the join tokens; the old ones stay valid until --finish
+    /// Rotate the CA, the service account and Secret encryption keys, and the join tokens; the old ones stay
+    /// valid until --finish
     RotateKeys {
         /// Revoke the old keys, once all servers, nodes and pods have the new ones
         #[arg(long)]
@@ -207,10 +210,12 @@ pub struct KubeconfigArgs {
     /// Print the file's path instead of its content
     #[arg(long)]
     pub path: bool,
-    /// For this server, https://host:port [default: the virtual IP, else the forwarder of the agent on this machine, else a context per server]
+    /// For this server, https://host:port [default: the virtual IP, else the forwarder of the agent on this
+    /// machine, else a context per server]
     #[arg(long, value_name = "URL", conflicts_with = "path")]
     pub server: Option<String>,
-    /// Add this cluster to $KUBECONFIG or ~/.kube/config instead of printing it; repeat within 90 days to renew the certificate
+    /// Add this cluster to $KUBECONFIG or ~/.kube/config instead of printing it; repeat within 90 days to
+    /// renew the certificate
     #[arg(long, conflicts_with = "path")]
     pub merge: bool,
     /// With --merge: the name of the context [default: skiff, or skiff-NAME for a named cluster]

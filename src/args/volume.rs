@@ -154,7 +154,8 @@ pub struct CopyArgs {
     pub source: ClaimArgs,
     /// Name of the new claim, in the same namespace
     pub name: String,
-    /// How to pause the pods that write to the source [default: the source's setting, or else freeze, or stop without a freezer]
+    /// How to pause the pods that write to the source [default: the source's setting, or else freeze, or stop
+    /// without a freezer]
     #[arg(long, value_name = "METHOD", value_parser = ["freeze", "stop", "hook"])]
     pub quiesce: Option<String>,
     /// Longest pause of one attempt [default: the source's setting, or else 10s]

@@ -105,7 +105,8 @@ pub struct RecoverVolumeArgs {
     /// Recover the claims of all namespaces, or of --namespace
     #[arg(long, conflicts_with = "claim")]
     pub all: bool,
-    /// Copy to use, as `skiff volume status` names it: NODE, NODE/ID, or @ID for a backup [default: the newest]
+    /// Copy to use, as `skiff volume status` names it: NODE, NODE/ID, or @ID for a backup [default: the
+    /// newest]
     #[arg(long, value_name = "COPY", conflicts_with = "all")]
     pub from: Option<String>,
     /// Node for volumes whose own is not ready [default: the cluster chooses]

@@ -11,7 +11,8 @@ use skiff_support::AtomicFile;
 
 use super::s3::Remote;
 
-/// The disk space that the store may use beyond a multiple of its data: see `docs/internals/store.md`, Checkpoints.
+/// The disk space that the store may use beyond a multiple of its data: see `docs/internals/store.md`,
+/// Checkpoints.
 const LOG_ALLOWANCE_BYTES: u64 = 64 << 20;
 
 pub(super) enum Destination {
@@ -39,7 +40,8 @@ impl Destination {
                 .with_context(|| format!("write to {dir:?}")),
             Self::S3 { remote, staging } => {
                 let stage = |dir: &Path| require_space(dir, bytes).and_then(|()| tempfile::tempfile_in(dir));
-                // The backup is encrypted, so it may be staged in the temporary directory if the data disk is full.
+                // The backup is encrypted, so it may be staged in the temporary directory if the data disk is
+                // full.
                 let file = stage(staging)
                     .or_else(|error| stage(&std::env::temp_dir()).map_err(|_| error))
                     .and_then(|mut file| fill(&mut file).map(|()| file))
@@ -68,7 +70,8 @@ impl Destination {
     }
 }
 
-/// Fails unless the disk has room for a backup of `bytes`, a checkpoint and as much log, because the store may share the disk.
+/// Fails unless the disk has room for a backup of `bytes`, a checkpoint and as much log, because the store
+/// may share the disk.
 fn require_space(dir: &Path, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::statvfs(dir)?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);

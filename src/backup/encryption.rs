@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 
 const MAGIC: &[u8] = b"age-encryption.org/";
 const MAX_KEY_FILE_BYTES: u64 = 1 << 16;
-/// The most scrypt work to accept, as a power of two: 4 GiB. The default depends on this machine's speed, and may be too low for a
-/// backup from a faster one.
+/// The most scrypt work to accept, as a power of two: 4 GiB. The default depends on this machine's speed, and
+/// may be too low for a backup from a faster one.
 const MAX_WORK_FACTOR: u8 = 22;
 
 /// Returns `None` if no encryption was asked for.

@@ -1,5 +1,5 @@
-//! The ledger: the record of the scheduled backups that this server wrote. Only backups that it names are pruned, in its order and not by
-//! the clock.
+//! The ledger: the record of the scheduled backups that this server wrote. Only backups that it names are
+//! pruned, in its order and not by the clock.
 
 use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
@@ -23,7 +23,8 @@ const MAX_OBSOLETE: usize = 64;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Ledger {
-    /// The store that the backups are of. A restored or copied store has another origin, so it inherits no backups to prune.
+    /// The store that the backups are of. A restored or copied store has another origin, so it inherits no
+    /// backups to prune.
     origin: Option<Origin>,
     /// Complete backups, oldest first.
     pub kept: Vec<String>,
@@ -68,7 +69,8 @@ impl Ledger {
         found.into_iter().flatten().find(is_valid).unwrap_or_default()
     }
 
-    /// Returns the ledger of this destination. Backups in an earlier destination are forgotten, and so are never pruned.
+    /// Returns the ledger of this destination. Backups in an earlier destination are forgotten, and so are
+    /// never pruned.
     pub fn open(paths: &Paths, destination: String) -> Self {
         let ledger = Self::load(paths);
         if ledger.status.destination == destination {
@@ -84,7 +86,8 @@ impl Ledger {
         }
     }
 
-    /// Saves the ledger in the data directory, or else in the run directory: a full disk must not stop backups to another disk.
+    /// Saves the ledger in the data directory, or else in the run directory: a full disk must not stop
+    /// backups to another disk.
     pub fn save(&self, paths: &Paths) -> io::Result<()> {
         let write = |dir: &Path| {
             AtomicFile::new(&dir.join(names::BACKUP_LEDGER))
@@ -100,20 +103,22 @@ impl Ledger {
         }
     }
 
-    /// Updates the origin after a `chown` or relabelling of the store, which cannot be a copy while it is open. Returns whether the origin
-    /// changed.
+    /// Updates the origin after a `chown` or relabelling of the store, which cannot be a copy while it is
+    /// open. Returns whether the origin changed.
     pub fn refresh_origin(&mut self, paths: &Paths) -> bool {
         std::mem::replace(&mut self.origin, store_origin::current(paths)) != self.origin
     }
 
-    /// Records an attempt, and returns the name for its backup. The name is unique, also in a destination that servers share.
+    /// Records an attempt, and returns the name for its backup. The name is unique, also in a destination
+    /// that servers share.
     pub fn begin(&mut self, now: Timestamp) -> String {
         let name = format!(
             "skiff-{}-{:08x}.backup",
             now.strftime("%Y%m%dT%H%M%SZ"),
             rand::random::<u32>()
         );
-        // During an outage, truncating forgets failed attempts and keeps the expired backups that precede them.
+        // During an outage, truncating forgets failed attempts and keeps the expired backups that precede
+        // them.
         self.obsolete.truncate(MAX_OBSOLETE - 1);
         self.obsolete.push(name.clone());
         name

@@ -1,4 +1,5 @@
-//! Takes a server's scheduled backups: wait until one is due, record its name, write it, record the success, prune.
+//! Takes a server's scheduled backups: wait until one is due, record its name, write it, record the success,
+//! prune.
 
 use std::{
     fs::File,
@@ -99,7 +100,8 @@ impl Schedule {
         }
     }
 
-    /// Takes backups until the process exits, on a thread of its own: the runtime's shutdown would wait for a destination that hangs.
+    /// Takes backups until the process exits, on a thread of its own: the runtime's shutdown would wait for a
+    /// destination that hangs.
     pub fn start(self, member: &Member, pki: Arc<Pki>) -> Result<()> {
         if self.interval.is_zero() {
             tracing::info!("scheduled backups are off");
@@ -221,8 +223,8 @@ impl Schedule {
     }
 }
 
-/// Returns the time until the next backup. Counts from stored times, so that restarts neither delay nor add backups. A stored time in the
-/// future makes a backup due at once.
+/// Returns the time until the next backup. Counts from stored times, so that restarts neither delay nor add
+/// backups. A stored time in the future makes a backup due at once.
 fn time_until_due(
     interval: Duration,
     created: Timestamp,

@@ -1,4 +1,5 @@
-//! Shell completion. The script of `skiff completion` calls skiff for each completion, so that it can offer the names in the cluster.
+//! Shell completion. The script of `skiff completion` calls skiff for each completion, so that it can offer
+//! the names in the cluster.
 
 use std::{ffi::OsStr, time::Duration};
 
@@ -103,7 +104,8 @@ fn with_names(command: Command) -> Command {
     command.mut_args(complete).mut_subcommands(with_names)
 }
 
-/// Returns the names that start with `begun`. Any failure gives none, because a completion cannot show an error.
+/// Returns the names that start with `begun`. Any failure gives none, because a completion cannot show an
+/// error.
 fn candidates(names: Names, begun: &str) -> Vec<CompletionCandidate> {
     let mut found = Line::typed()
         .and_then(|line| line.list(names, begun))

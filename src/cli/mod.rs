@@ -35,14 +35,16 @@ use crate::{
                   skiff down --purge                         stop it and remove everything"
 )]
 pub struct Cli {
-    /// Cluster to act on; `skiff up` creates it [default: the one that $KUBECONFIG leads to, else the unnamed one]
+    /// Cluster to act on; `skiff up` creates it [default: the one that $KUBECONFIG leads to, else the unnamed
+    /// one]
     #[arg(long = "name", global = true, help_heading = help::GLOBAL, hide_env_values = true, env = crate::paths::named::VARIABLE, value_name = "NAME", value_parser = dns_label)]
     cluster: Option<String>,
     /// Directory for persistent state [default: $XDG_DATA_HOME/skiff, as root /var/lib/skiff]
     #[arg(long, global = true, help_heading = help::GLOBAL, hide_short_help = true, env = "SKIFF_DATA_DIR", value_name = "DIR", value_parser = path())]
     data_dir: Option<PathBuf>,
-    /// Directory for sockets and other state that ends with a reboot [default: the one that the data directory is using; else
-    /// $XDG_RUNTIME_DIR/skiff, as root /run/skiff, with a suffix for any but the default data directory]
+    /// Directory for sockets and other state that ends with a reboot [default: the one that the data
+    /// directory is using; else $XDG_RUNTIME_DIR/skiff, as root /run/skiff, with a suffix for any but the
+    /// default data directory]
     #[arg(long, global = true, help_heading = help::GLOBAL, hide_short_help = true, env = "SKIFF_RUN_DIR", value_name = "DIR", value_parser = path())]
     run_dir: Option<PathBuf>,
     /// YAML file whose keys are the flags of `server` and `agent`; flags and the environment win [default:

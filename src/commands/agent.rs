@@ -69,7 +69,8 @@ pub fn run(paths: &Paths, args: &AgentArgs, given: &Given, server_port: Option<u
         FixedSettings::read(&paths.data)?;
         // Joining needs threads, and the agent must start single-threaded.
         let asked = on_scoped_thread(|| join::join(paths, server, &joining.read_token()?, &name, node_ip));
-        // A node that has already joined continues if that server is unreachable or the token is no longer valid.
+        // A node that has already joined continues if that server is unreachable or the token is no longer
+        // valid.
         match asked {
             Err(error) if join::NodeCredentials::load(paths).is_ok_and(|joined| joined.is_some()) => {
                 eprintln!(
@@ -87,7 +88,8 @@ pub fn run(paths: &Paths, args: &AgentArgs, given: &Given, server_port: Option<u
     fixed.check_agent_args(&settings.server)?;
     start.record(paths);
     let mut config = node::agent_config(paths, &settings.node, &fixed);
-    // Only under `skiff up` may a tenant's Service have a port of 127.0.0.1. With several nodes, the switch opens those.
+    // Only under `skiff up` may a tenant's Service have a port of 127.0.0.1. With several nodes, the switch
+    // opens those.
     let balances_localhost = process::has_monitor(&paths.run) && config.lan.is_none();
     config.loopback = settings.node.loopback(is_api_on_loopback, balances_localhost);
     config.registries = registries;
@@ -119,7 +121,8 @@ pub fn run(paths: &Paths, args: &AgentArgs, given: &Given, server_port: Option<u
     }))
 }
 
-/// Fails if another agent keeps running with these directories. Call this before joining, which would replace that agent's credentials.
+/// Fails if another agent keeps running with these directories. Call this before joining, which would replace
+/// that agent's credentials.
 fn refuse_second_agent(paths: &Paths) -> Result<()> {
     let is_free = || {
         !process::is_running(&paths.run, "monitor")

@@ -60,7 +60,8 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     }
     monitor::retired::end_all(&paths.run, "agent");
     let _locks = lock_stopped(paths)?;
-    // Before `clean`, after which a rootless process is UID 0 and would look for root's units and directories.
+    // Before `clean`, after which a rootless process is UID 0 and would look for root's units and
+    // directories.
     if units == Services::Remove {
         services::remove(paths)?;
     }
@@ -81,7 +82,8 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     } else {
         Stopping::Graceful
     };
-    // The process must still be single-threaded: `clean` enters the agent's namespaces, where files of other UIDs can be removed.
+    // The process must still be single-threaded: `clean` enters the agent's namespaces, where files of other
+    // UIDs can be removed.
     skiff_node_agent::clean(&config, stopping).context("clean up after the pods")?;
     remove(&paths.run, IN_RUN)?;
     record_policies(paths, &policies);

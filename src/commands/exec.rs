@@ -12,7 +12,8 @@ use crate::{
     topology::{paths_of, serving_node},
 };
 
-/// The environment variable that marks the command. skiff commands that need the host's namespaces refuse to run while it is set.
+/// The environment variable that marks the command. skiff commands that need the host's namespaces refuse to
+/// run while it is set.
 pub const MARKER: &str = "SKIFF_IN_EXEC";
 
 /// Replaces this process with the command. Returns an exit code only if that cannot be executed.

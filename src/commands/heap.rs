@@ -1,4 +1,5 @@
-//! Returns freed memory to the kernel after a burst of work. glibc keeps it otherwise, in the holes between live allocations.
+//! Returns freed memory to the kernel after a burst of work. glibc keeps it otherwise, in the holes between
+//! live allocations.
 
 use std::time::Duration;
 
@@ -13,13 +14,15 @@ const BUSY: Duration = Duration::from_secs(1);
 /// The least memory that compressing the history must free for a trim to follow.
 const TRIM_BYTES: usize = 4 << 20;
 
-/// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load. A server passes its
-/// `registry`, whose history is compressed while it is quiet.
+/// Trims the heap whenever a burst has ended. Trimming locks the allocator, so it is not done under load. A
+/// server passes its `registry`, whose history is compressed while it is quiet.
 ///
-/// The process switches to mimalloc once it has been busy, which turns huge pages off for it and for its later children. Containers keep
-/// their huge pages, because they descend from the spawner, which an agent launches before it calls this function.
+/// The process switches to mimalloc once it has been busy, which turns huge pages off for it and for its
+/// later children. Containers keep their huge pages, because they descend from the spawner, which an agent
+/// launches before it calls this function.
 ///
-/// Unmaps the binary once as well, because most code that ran at the start never runs again. The rest faults back in from the page cache.
+/// Unmaps the binary once as well, because most code that ran at the start never runs again. The rest faults
+/// back in from the page cache.
 pub async fn trim_after_bursts(registry: Option<Registry>) {
     let cpu_time = || clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).map_or(Duration::ZERO, Duration::from);
     let mut before = cpu_time();

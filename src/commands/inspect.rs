@@ -1,4 +1,5 @@
-//! Opens the cluster of `skiff why`, `skiff dashboard` and completions, which may be any that a kubeconfig leads to.
+//! Opens the cluster of `skiff why`, `skiff dashboard` and completions, which may be any that a kubeconfig
+//! leads to.
 
 use std::sync::Arc;
 
@@ -42,7 +43,8 @@ impl Access {
         })
     }
 
-    /// Names the cluster for a person. The contexts of all clusters that skiff starts have the same name, so the address follows.
+    /// Names the cluster for a person. The contexts of all clusters that skiff starts have the same name, so
+    /// the address follows.
     pub fn title(&self) -> String {
         let name = self.local.as_ref().and_then(Paths::name).unwrap_or(&self.context);
         let address = self
@@ -59,7 +61,8 @@ impl Access {
     }
 }
 
-/// Returns a cache of a cluster's objects. With the `local` directories of the cluster, a diagnosis also has the errors of its manifests.
+/// Returns a cache of a cluster's objects. With the `local` directories of the cluster, a diagnosis also has
+/// the errors of its manifests.
 pub fn cache(client: Client, local: Option<Paths>) -> Cache {
     let mut cache = Cache::new(Api::new(client));
     if let Some(paths) = local {

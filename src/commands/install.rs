@@ -1,4 +1,5 @@
-//! `skiff install` and `skiff uninstall`: systemd services that start at boot. User units for an ordinary user, system units for root.
+//! `skiff install` and `skiff uninstall`: systemd services that start at boot. User units for an ordinary
+//! user, system units for root.
 //!
 //! Typed and remembered flags go into the units; the services read the configuration file themselves. Joining
 //! happens here, once, so that no token is stored.
@@ -43,7 +44,8 @@ struct Plan<'a> {
     node: Option<&'a NodeArgs>,
 }
 
-/// Installs or updates the services. A service is restarted only if its unit, its configuration file or its binary has changed.
+/// Installs or updates the services. A service is restarted only if its unit, its configuration file or its
+/// binary has changed.
 pub fn install(
     paths: &Paths,
     command: &InstallCommand,
@@ -147,7 +149,8 @@ pub fn install(
     Ok(())
 }
 
-/// Stops the services and the pods, and removes the units. Lingering stays, because other services of the user may rely on it.
+/// Stops the services and the pods, and removes the units. Lingering stays, because other services of the
+/// user may rely on it.
 pub fn uninstall(paths: &Paths, args: &UninstallArgs) -> Result<()> {
     let units = systemd::installed(paths);
     if units.is_empty() {

@@ -28,7 +28,8 @@ pub fn run(paths: &Paths, args: &KubeconfigArgs) -> Result<()> {
     Ok(())
 }
 
-/// Says why the kubeconfig for `url` may not work. It never fails the command, because scripts ask for a file before its address works.
+/// Says why the kubeconfig for `url` may not work. It never fails the command, because scripts ask for a file
+/// before its address works.
 fn warn_of_problems(paths: &Paths, url: &str) {
     match kubeconfig::check::problems(paths, url) {
         Ok(problems) => {

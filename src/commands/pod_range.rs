@@ -73,7 +73,8 @@ pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
     })
 }
 
-/// Refuses a range that would hide Services, nodes or this host's networks, or that some agent could not route.
+/// Refuses a range that would hide Services, nodes or this host's networks, or that some agent could not
+/// route.
 fn check_surroundings(range: &PodRange, fixed: &FixedSettings, nodes: &[Node]) -> Result<()> {
     let services = [
         Some(fixed.service_cidr.v4.into()),

@@ -6,7 +6,8 @@ use skiff_support::remedy;
 
 use crate::{commands::snapshot, output::say, paths::Paths};
 
-/// Shows this member's state and what will be dropped, asks for confirmation, and makes it a single-member group.
+/// Shows this member's state and what will be dropped, asks for confirmation, and makes it a single-member
+/// group.
 pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
     let dir = paths.data.join("store");
     if !dir.exists() {

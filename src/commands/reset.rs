@@ -1,7 +1,9 @@
-//! `skiff server reset`: sets this machine's server state aside, so that it can join a cluster again. The node is not touched.
+//! `skiff server reset`: sets this machine's server state aside, so that it can join a cluster again. The
+//! node is not touched.
 //!
-//! The state moves into `server.resetting`, which becomes `server.old/TIME` at the end. No server starts while `server.resetting` exists. A
-//! `member.json` that says "joined" is left behind, so that a service which restarts creates no new cluster for the node to join.
+//! The state moves into `server.resetting`, which becomes `server.old/TIME` at the end. No server starts
+//! while `server.resetting` exists. A `member.json` that says "joined" is left behind, so that a service
+//! which restarts creates no new cluster for the node to join.
 
 use std::{
     fs::{self, File},

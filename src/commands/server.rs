@@ -31,7 +31,8 @@ use crate::{
     store_origin,
 };
 
-/// Serves until SIGTERM or SIGINT, or until one of its tasks dies. Joins first, if requested and not done yet.
+/// Serves until SIGTERM or SIGINT, or until one of its tasks dies. Joins first, if requested and not done
+/// yet.
 pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> {
     given.mask_token();
     let start = Start::of_process(paths, given, command.start.forget_flags)?;
@@ -142,7 +143,8 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> 
     };
     runtime()?.block_on(async {
         let id = config.identity.id;
-        // The same signal listener is used throughout, because a signal that arrives between two listeners is lost.
+        // The same signal listener is used throughout, because a signal that arrives between two listeners is
+        // lost.
         let mut shutdown = std::pin::pin!(shutdown_signal());
         let member = tokio::select! {
             member = member::start(config) => member?,
@@ -152,7 +154,8 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> 
             tracing::warn!(error = format!("{error:#}"), "cannot record the store's origin");
         }
         tracing::info!(member = id, %address, %advertise, "serving");
-        // Reading the log leaves as much freed memory as the log is long, in fragments that the allocator does not release.
+        // Reading the log leaves as much freed memory as the log is long, in fragments that the allocator
+        // does not release.
         skiff_sys::process::trim_heap();
         let tasks = member.tasks();
         tasks.spawn_until_stop(super::heap::trim_after_bursts(Some(member.registry())));
@@ -180,7 +183,8 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> 
         {
             tracing::warn!("connections were still open after 10 s");
         }
-        // The virtual IP is withdrawn last, because the server needs it to tell its clients that their connections are closed.
+        // The virtual IP is withdrawn last, because the server needs it to tell its clients that their
+        // connections are closed.
         if let Some(Err(error)) = args.virtual_ip.map(virtual_ip::withdraw) {
             tracing::warn!(?error, "cannot remove the virtual IP; it expires by itself");
         }
@@ -208,7 +212,8 @@ pub fn lock(paths: &Paths) -> Result<File> {
     })
 }
 
-/// Returns the address to advertise: the given one, else the listen address, else that of the route to the known members.
+/// Returns the address to advertise: the given one, else the listen address, else that of the route to the
+/// known members.
 pub fn advertised(args: &ServerArgs, join: Option<&str>, known: Option<&Identity>) -> Result<IpAddr> {
     if let Some(address) = args.advertise {
         return Ok(address);

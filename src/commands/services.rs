@@ -161,7 +161,8 @@ fn header(has_sleep: bool) -> Row {
     .map(str::to_owned)
 }
 
-/// Returns the owner and the port for display. A pod's host port is reported as `namespace/pod:hostport:number:…`.
+/// Returns the owner and the port for display. A pod's host port is reported as
+/// `namespace/pod:hostport:number:…`.
 fn names(port: &Port) -> (&str, String) {
     let of_host = port.service.split_once(":hostport:");
     match of_host.and_then(|(pod, rest)| Some((pod, rest.split_once(':')?.0))) {

@@ -97,8 +97,8 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
     })
 }
 
-/// Opens the store in the data directory, including entries that are only in the log; `None` while a server has it open, or one
-/// on another node of this machine serves.
+/// Opens the store in the data directory, including entries that are only in the log; `None` while a server
+/// has it open, or one on another node of this machine serves.
 fn stopped(paths: &Paths) -> Result<Option<Offline>> {
     if crate::topology::serving_server(paths)?.is_some() {
         return Ok(None);

@@ -115,7 +115,8 @@ async fn create(
     Ok(token)
 }
 
-/// Counts from the start of the current second, so that no token outlives its `--ttl`. A TTL of zero never expires.
+/// Counts from the start of the current second, so that no token outlives its `--ttl`. A TTL of zero never
+/// expires.
 fn expiry(now: Timestamp, ttl: SignedDuration) -> Result<Option<Timestamp>> {
     let expires = Timestamp::from_second(now.as_second())?.checked_add(ttl);
     Ok(Some(expires.context("--ttl is too long")?).filter(|_| !ttl.is_zero()))

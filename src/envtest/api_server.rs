@@ -146,7 +146,8 @@ impl Args {
     }
 
     fn disabled_plugins(&self) -> Result<Vec<Plugin>> {
-        // Of the plugins that skiff implements, this is the only one that kube-apiserver does not run by default.
+        // Of the plugins that skiff implements, this is the only one that kube-apiserver does not run by
+        // default.
         let mut disabled = vec![Plugin::NodeRestriction];
         for name in self
             .enable_admission_plugins
@@ -191,7 +192,8 @@ impl Args {
         })
     }
 
-    /// Returns the signing key. skiff accepts the tokens of exactly this key, so it must be among the keys that are given for verifying.
+    /// Returns the signing key. skiff accepts the tokens of exactly this key, so it must be among the keys
+    /// that are given for verifying.
     fn signing_key(&self) -> Result<String> {
         let path = &self.service_account_signing_key_file;
         let key = KeyPair::from_pem_and_sign_algo(&read(path)?, &PKCS_ECDSA_P256_SHA256).ok();

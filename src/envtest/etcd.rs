@@ -1,4 +1,5 @@
-//! skiff as `etcd`. It only answers the health check, because the stand-in for kube-apiserver has its own store.
+//! skiff as `etcd`. It only answers the health check, because the stand-in for kube-apiserver has its own
+//! store.
 
 use std::{convert::Infallible, ffi::OsString, time::Duration};
 

@@ -7,8 +7,9 @@ use clap::Parser;
 
 use crate::settings::values::is_listed;
 
-/// Parses the flags that `T` defines, and exits as clap does on a usage error. Of the other flags, those in the list `harmless` are named
-/// on standard error. The rest are refused, so a flag of a later Kubernetes fails closed.
+/// Parses the flags that `T` defines, and exits as clap does on a usage error. Of the other flags, those in
+/// the list `harmless` are named on standard error. The rest are refused, so a flag of a later Kubernetes
+/// fails closed.
 pub fn parse<T: Parser>(args: Vec<OsString>, harmless: &str) -> Result<T> {
     let mut command = T::command();
     command.build();

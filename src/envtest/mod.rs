@@ -1,5 +1,5 @@
-//! skiff as the programs that controller-runtime's envtest starts (`docs/guides/envtest.md`). [`print_path`] makes links with their names, and
-//! [`run_if_named`] acts on the name under which skiff was started.
+//! skiff as the programs that controller-runtime's envtest starts (`docs/guides/envtest.md`). [`print_path`]
+//! makes links with their names, and [`run_if_named`] acts on the name under which skiff was started.
 
 mod api_server;
 mod etcd;
@@ -33,8 +33,8 @@ pub fn run_if_named() -> Option<Result<()>> {
     }
 }
 
-/// Prints a directory with links to this binary, and creates it if necessary. Each binary has its own, so that tests with two releases
-/// can run at once.
+/// Prints a directory with links to this binary, and creates it if necessary. Each binary has its own, so
+/// that tests with two releases can run at once.
 pub fn print_path() -> Result<()> {
     let binary = std::env::current_exe().context("find skiff's binary")?;
     let cache = paths::xdg_dir("XDG_CACHE_HOME", ".cache").context("set HOME or XDG_CACHE_HOME")?;
@@ -57,8 +57,9 @@ fn link(binary: &Path, path: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns a future that resolves on SIGTERM or SIGINT, or when the present parent has ended. `PR_SET_PDEATHSIG` would also fire when
-/// only the thread that started this process ends, and Go ends threads.
+/// Returns a future that resolves on SIGTERM or SIGINT, or when the present parent has ended.
+/// `PR_SET_PDEATHSIG` would also fire when only the thread that started this process ends, and Go ends
+/// threads.
 fn stop_signal() -> impl Future<Output = ()> {
     let parent = parent_id();
     let orphaned = async move {

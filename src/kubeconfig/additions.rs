@@ -1,5 +1,5 @@
-//! Keeps what users add to the administrator's kubeconfig, which skiff rewrites. With `KUBECONFIG` set to that file, kubectl stores default
-//! namespaces in it, and other tools merge their clusters into it.
+//! Keeps what users add to the administrator's kubeconfig, which skiff rewrites. With `KUBECONFIG` set to
+//! that file, kubectl stores default namespaces in it, and other tools merge their clusters into it.
 
 use std::path::Path;
 

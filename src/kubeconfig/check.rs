@@ -1,7 +1,8 @@
 //! Tells the user why a kubeconfig for a chosen URL will not work.
 //!
-//! The URL is neither resolved nor contacted, because the file is meant for another machine, which sees other names and routes. Only the
-//! cluster's own servers are asked, for their certificates. The findings are warnings, because a tunnel or a load balancer may cure them.
+//! The URL is neither resolved nor contacted, because the file is meant for another machine, which sees other
+//! names and routes. Only the cluster's own servers are asked, for their certificates. The findings are
+//! warnings, because a tunnel or a load balancer may cure them.
 
 use std::{
     fmt,
@@ -113,7 +114,8 @@ pub fn problems(paths: &Paths, url: &str) -> Result<Vec<Problem>> {
     let target = Target::parse(url)?;
     let admin = AdminKubeconfig::parse(&read(paths)?)?;
     let listening = LocalServer::load(paths).and_then(|server| server.listening);
-    // The server of one of several local nodes is in a network of its own, and does not see the machine's addresses.
+    // The server of one of several local nodes is in a network of its own, and does not see the machine's
+    // addresses.
     let is_due = match listening.filter(|_| topology::attachment(paths).is_none()) {
         Some(listening) => host::names_at(listening.ip(), |_| false)
             .context("list this machine's names")?
@@ -178,7 +180,8 @@ fn judge(target: &Target, facts: &Facts) -> Vec<Problem> {
         }
         _ => None,
     };
-    // A certificate has only the local names at which its server listens, so the remedy for the listener cures it too.
+    // A certificate has only the local names at which its server listens, so the remedy for the listener
+    // cures it too.
     let follows_listener = !problems.is_empty() && facts.is_local;
     if let Some(listening) = server_port.filter(|listening| *listening != port) {
         problems.push(match target.port {
@@ -194,8 +197,8 @@ fn judge(target: &Target, facts: &Facts) -> Vec<Problem> {
     problems
 }
 
-/// Asks the servers for their certificates, this machine's first. If `is_due`, this machine's server is about to add `host`, as when a
-/// VPN has just come up, and gets the time to do so.
+/// Asks the servers for their certificates, this machine's first. If `is_due`, this machine's server is about
+/// to add `host`, as when a VPN has just come up, and gets the time to do so.
 fn find_coverage(admin: &AdminKubeconfig, host: &str, is_due: bool) -> Result<Coverage> {
     let Ok(name) = ServerName::try_from(host) else {
         return Ok(Coverage::NoServer);

@@ -1,7 +1,8 @@
 //! `skiff kubeconfig --merge`: adds this cluster to the user's kubeconfig.
 //!
-//! The file is edited as text, which keeps comments, order and unknown fields. The result is parsed and compared with the intended
-//! content; a layout that the edit does not fit, such as JSON, is written again in full, and the original is kept beside it.
+//! The file is edited as text, which keeps comments, order and unknown fields. The result is parsed and
+//! compared with the intended content; a layout that the edit does not fit, such as JSON, is written again in
+//! full, and the original is kept beside it.
 
 use std::{
     fs::File,
@@ -82,8 +83,9 @@ pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()>
     Ok(())
 }
 
-/// Returns the merged contexts of this data directory that lead to loopback, and differ from `own` in their port or CA. Contexts for
-/// other addresses, or of a cluster with several servers, are left out because they may still work.
+/// Returns the merged contexts of this data directory that lead to loopback, and differ from `own` in their
+/// port or CA. Contexts for other addresses, or of a cluster with several servers, are left out because they
+/// may still work.
 pub fn stale_contexts(paths: &Paths, own: &str) -> Option<Vec<String>> {
     let target = target(paths).ok().filter(|path| path.is_file())?;
     let merged = parse(&skiff_formats::text_file::read(&target, MAX_BYTES).ok()?).ok()?;

@@ -1,8 +1,8 @@
 //! The administrator's kubeconfig: written by the server on this machine, printed by `skiff kubeconfig`.
 //!
-//! A single-server cluster has one context. With several servers, the contexts are this machine's server, then the forwarder of an
-//! agent on this machine, which leads to any live server, then each other server. The current context is the forwarder, or else a
-//! server that responds.
+//! A single-server cluster has one context. With several servers, the contexts are this machine's server,
+//! then the forwarder of an agent on this machine, which leads to any live server, then each other server.
+//! The current context is the forwarder, or else a server that responds.
 
 mod additions;
 pub mod check;
@@ -42,13 +42,14 @@ use crate::{
 const USER: &str = "kubernetes-admin";
 /// Age at which the administrator's certificate, valid for 90 days, is renewed.
 const RENEWAL_AGE: Duration = Duration::from_secs(7 * 24 * 3600);
-/// Interval for checking the certificate's age and whether an agent with a forwarder runs here. The wall clock is polled, and often,
-/// because clocks jump and machines sleep for weeks.
+/// Interval for checking the certificate's age and whether an agent with a forwarder runs here. The wall
+/// clock is polled, and often, because clocks jump and machines sleep for weeks.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a server's readiness check.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Returns the administrator's kubeconfig for use elsewhere: for `server`, else for the virtual IP, else with a context that answers.
+/// Returns the administrator's kubeconfig for use elsewhere: for `server`, else for the virtual IP, else with
+/// a context that answers.
 pub fn export(paths: &Paths, server: Option<&str>) -> Result<String> {
     // The stored file never names the virtual IP: local commands must also work without a quorum.
     let shared = LocalServer::load(paths).and_then(|server| server.virtual_address);
@@ -75,7 +76,8 @@ pub fn merged_from(cluster: &kube::config::Cluster) -> Option<std::path::PathBuf
     Some(owner.extension["data-dir"].as_str()?.into())
 }
 
-/// Merges again into each context of the user's kubeconfig that still has an earlier cluster of this data directory, or an earlier port.
+/// Merges again into each context of the user's kubeconfig that still has an earlier cluster of this data
+/// directory, or an earlier port.
 pub fn refresh_merged(paths: &Paths) -> Result<()> {
     let own = read(paths)?;
     merge::stale_contexts(paths, &own)
@@ -94,7 +96,8 @@ pub fn current_path(paths: &Paths) -> Result<std::path::PathBuf> {
     Ok(path)
 }
 
-/// Returns the administrator's kubeconfig with a context that answers, and without the contexts that the user has added or selected.
+/// Returns the administrator's kubeconfig with a context that answers, and without the contexts that the user
+/// has added or selected.
 pub fn own(paths: &Paths) -> Result<Kubeconfig> {
     Ok(Kubeconfig::from_yaml(&current(paths, &read(paths)?, None)?)?)
 }
@@ -184,8 +187,8 @@ pub async fn config(kubeconfig: &Kubeconfig, context: &str) -> Result<Config> {
     let mut config = Config::from_custom_kubeconfig(kubeconfig.clone(), &options).await?;
     // A proxy in the environment is for external traffic, such as image pulls; servers are reached directly.
     config.proxy_url = None;
-    // kube would silently retry fifteen times. A server that cannot serve, for example without a quorum, gives the reason, and the
-    // user can decide when to retry.
+    // kube would silently retry fifteen times. A server that cannot serve, for example without a quorum,
+    // gives the reason, and the user can decide when to retry.
     config.default_retry = false;
     Ok(config)
 }
@@ -251,7 +254,8 @@ impl AdminKubeconfig {
         pki::kubeconfig(&self.ca_pem, servers, current, &self.user, &self.identity)
     }
 
-    /// Makes the forwarder the current server or, without one, the first server that responds. A single server is not probed.
+    /// Makes the forwarder the current server or, without one, the first server that responds. A single
+    /// server is not probed.
     fn choose(&mut self, paths: &Paths) -> Result<()> {
         if self.servers.len() > 1 {
             self.servers.retain(|server| server.name != CLUSTER);
@@ -298,7 +302,8 @@ async fn is_ready(kubeconfig: &Kubeconfig, context: &str) -> bool {
 
 /// Returns the forwarder port of the local agent, whose file is locked while it listens.
 fn forwarder(paths: &Paths) -> Option<u16> {
-    // The forwarder of one of several local nodes is in another network namespace, so the switch takes its place.
+    // The forwarder of one of several local nodes is in another network namespace, so the switch takes its
+    // place.
     if topology::attachment(paths).is_some() {
         return topology::machine_port(paths);
     }
@@ -318,11 +323,12 @@ fn forwarder_place(port: u16) -> ServerEndpoint {
 pub struct Updater {
     paths: Paths,
     pki: Arc<Pki>,
-    /// Changes of the CA. The subscription begins at the start, because a server that missed a key rotation may adopt it before
-    /// [`Self::run`].
+    /// Changes of the CA. The subscription begins at the start, because a server that missed a key rotation
+    /// may adopt it before [`Self::run`].
     ca: watch::Receiver<String>,
     local: ServerEndpoint,
-    /// The loopback port of the switch, if the cluster has several local nodes. Their servers are reachable only there.
+    /// The loopback port of the switch, if the cluster has several local nodes. Their servers are reachable
+    /// only there.
     switch_port: Option<u16>,
     me: u64,
     issued: (SystemTime, pki::Identity),
@@ -352,8 +358,8 @@ impl Updater {
         Ok(keeper)
     }
 
-    /// Rewrites the kubeconfig when the members or the CA change, well before the certificate expires, and when a local agent with a
-    /// forwarder starts or stops.
+    /// Rewrites the kubeconfig when the members or the CA change, well before the certificate expires, and
+    /// when a local agent with a forwarder starts or stops.
     pub async fn run(mut self, mut members: watch::Receiver<Vec<Record>>) {
         loop {
             let known = members.borrow_and_update().clone();
@@ -394,8 +400,8 @@ impl Updater {
     }
 }
 
-/// Ignores the failure to renew the kubeconfig at `path` if the disk is full and an earlier one is there. The cluster must start
-/// then: only through it can the pod or volume that filled the disk be deleted.
+/// Ignores the failure to renew the kubeconfig at `path` if the disk is full and an earlier one is there. The
+/// cluster must start then: only through it can the pod or volume that filled the disk be deleted.
 pub fn keep_old_on_full_disk(renewed: Result<()>, path: &std::path::Path) -> Result<()> {
     match renewed {
         Err(error) if path.exists() && skiff_support::error_chain::is_disk_full(&*error) => {

@@ -1,4 +1,5 @@
-//! Changes the API objects of a node whose processes have ended, so that the cluster need not wait for its timeouts.
+//! Changes the API objects of a node whose processes have ended, so that the cluster need not wait for its
+//! timeouts.
 
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ const API_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 
-/// Repeats idempotent requests until they succeed, because the servers may be electing a leader. Starts no thread, which would keep the
-/// process from entering a user namespace.
+/// Repeats idempotent requests until they succeed, because the servers may be electing a leader. Starts no
+/// thread, which would keep the process from entering a user namespace.
 pub fn with_client<T>(cluster: &Paths, work: impl AsyncFn(&Client) -> Result<T>) -> Result<T> {
     executor::local_runtime()?.block_on(async {
         let client = kubeconfig::client(cluster).await?;
@@ -50,8 +51,9 @@ pub async fn delete(client: &Client, id: NodeId) -> Result<()> {
     delete_pods(client, id, |_| true).await
 }
 
-/// Marks the Nodes unreachable, and deletes the pods that would eventually be evicted from them. An agent's next report makes its Node
-/// ready again. The out-of-service taint is not used, because a node that starts without a quorum could not remove it.
+/// Marks the Nodes unreachable, and deletes the pods that would eventually be evicted from them. An agent's
+/// next report makes its Node ready again. The out-of-service taint is not used, because a node that starts
+/// without a quorum could not remove it.
 pub async fn evict(client: &Client, ids: &[NodeId]) -> Result<()> {
     let nodes = Api::<Node>::all(client.clone());
     let unknown = Patch::Strategic(json!({"status": {"conditions": [{

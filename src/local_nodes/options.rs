@@ -53,7 +53,8 @@ pub fn api_addresses(Settings { server, node, .. }: &Settings) -> Vec<SocketAddr
     loopback.chain([(server.listen, server.port).into()]).collect()
 }
 
-/// Returns the Ingress settings with the machine's default ports. The nodes use the same ports, so that redirects lead to the right one.
+/// Returns the Ingress settings with the machine's default ports. The nodes use the same ports, so that
+/// redirects lead to the right one.
 pub fn ingress(settings: &Settings) -> IngressConfig {
     let lowest = skiff_node_agent::lowest_unprivileged_port();
     let permitted = |port: u16| match nix::unistd::getuid().is_root() || port >= lowest {
@@ -89,7 +90,8 @@ pub fn of_node(cluster: &Settings, layout: &Layout, id: NodeId) -> Settings {
     }
     let machine_port = std::mem::replace(&mut server.port, layout.api_port);
     if !layout.members[&id].is_server || machine_port != server.port {
-        // With the machine's port on the forwarder, the kubeconfig also works under `skiff exec` on this node.
+        // With the machine's port on the forwarder, the kubeconfig also works under `skiff exec` on this
+        // node.
         node.forwarder_port = Some(machine_port);
     }
     if id != NodeId::FIRST {
@@ -102,7 +104,8 @@ pub fn of_node(cluster: &Settings, layout: &Layout, id: NodeId) -> Settings {
             log.as_mut_os_string().push(format!(".{id}"));
         }
     }
-    // The usual kubelet port is free within a node, and a random port could hide a port of the machine's loopback.
+    // The usual kubelet port is free within a node, and a random port could hide a port of the machine's
+    // loopback.
     node.kubelet.prefer_usual_port();
     settings
 }

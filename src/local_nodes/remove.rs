@@ -34,7 +34,8 @@ pub fn run(cluster: &Paths, mut layout: Layout, mut state: State, id: NodeId, ye
     };
     let member = find_member(cluster, id)?;
     set_leaving(true)?;
-    // The member is removed before it stops, because one of two servers is needed for the vote on its own removal.
+    // The member is removed before it stops, because one of two servers is needed for the vote on its own
+    // removal.
     if let Some(member) = member
         && let Err(error) = members::remove(cluster, member)
     {
@@ -53,7 +54,8 @@ pub fn run(cluster: &Paths, mut layout: Layout, mut state: State, id: NodeId, ye
     Ok(())
 }
 
-/// Asks for consent to delete a node's volumes. Unlike a purge, this never goes by reclaim policies, because the claims live on.
+/// Asks for consent to delete a node's volumes. Unlike a purge, this never goes by reclaim policies, because
+/// the claims live on.
 fn ask(node: &Node, yes: bool) -> Result<Consent> {
     if yes {
         return Ok(Consent::All);
@@ -103,7 +105,8 @@ impl Purge {
         })
     }
 
-    /// Records the reclaim policies, and purges with consent. The nodes must be stopped. Returns whether volumes are kept.
+    /// Records the reclaim policies, and purges with consent. The nodes must be stopped. Returns whether
+    /// volumes are kept.
     pub fn finish(self, cluster: &Paths, policies: &Policies) -> Result<bool> {
         let mut keeps_volumes = false;
         for (node, consent, skiff) in &self.nodes {

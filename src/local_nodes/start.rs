@@ -28,8 +28,8 @@ use crate::{
 /// The members' roles are polled, because they cannot be watched.
 const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. Returns the number of nodes. `settings` apply unless
-/// the cluster runs. The caller holds the [`crate::topology::lock`].
+/// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. Returns the number
+/// of nodes. `settings` apply unless the cluster runs. The caller holds the [`crate::topology::lock`].
 pub fn up(
     cluster: &Paths,
     mut layout: Layout,
@@ -71,7 +71,8 @@ fn half_removed(id: NodeId) -> String {
     )
 }
 
-/// Starts these nodes. Returns whether they are ready, which they cannot be without a quorum or beyond a partition.
+/// Starts these nodes. Returns whether they are ready, which they cannot be without a quorum or beyond a
+/// partition.
 pub fn start(
     cluster: &Paths,
     layout: &Layout,
@@ -227,8 +228,8 @@ impl Starter<'_> {
         Launch::node(&node.paths, &settings)?.recorded().map(Some)
     }
 
-    /// Returns a new node's subdirectory of the `--volume-dir` of an earlier start. Only the nodes that existed then have recorded that
-    /// flag.
+    /// Returns a new node's subdirectory of the `--volume-dir` of an earlier start. Only the nodes that
+    /// existed then have recorded that flag.
     fn remembered_volume_dir(&self, node: &Node) -> Option<PathBuf> {
         let first = volumes::store(self.cluster).current_dir().ok()?;
         if !first.ends_with(NodeId::FIRST.to_string()) || volumes::store(&node.paths).may_have_volumes() {
@@ -282,7 +283,8 @@ impl Starter<'_> {
         }
     }
 
-    /// Waits until the new servers are voters. Before that, the cluster does not survive the loss of the first server.
+    /// Waits until the new servers are voters. Before that, the cluster does not survive the loss of the
+    /// first server.
     fn wait_for_voters(&self, nodes: &[&Node]) -> Result<()> {
         let voting = async {
             let client = kubeconfig::client(self.cluster).await?;

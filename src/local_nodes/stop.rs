@@ -61,7 +61,8 @@ pub fn halt(nodes: &[Node]) -> Result<()> {
         monitor::retired::end_all(&node.paths.run, "agent");
         teardown::lock_stopped(&node.paths)?;
     }
-    // Each node is cleaned by a child process, because cleaning enters the mount namespace of the node's pods.
+    // Each node is cleaned by a child process, because cleaning enters the mount namespace of the node's
+    // pods.
     let used = nodes.iter().filter(|node| {
         node.paths.run.join("agent/lock").exists() || node.paths.data.join("agent/pods").exists()
     });

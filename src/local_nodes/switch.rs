@@ -18,7 +18,8 @@ use crate::{
     topology::{Layout, Node, State},
 };
 
-/// Starts the switch and its monitor unless both run this version, and waits until it serves. The state must have been saved.
+/// Starts the switch and its monitor unless both run this version, and waits until it serves. The state must
+/// have been saved.
 pub fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
     let [supervisor, switch] = process::SWITCH_ROLES.map(|role| process::surviving(&cluster.run, role));
     if let Some(supervisor) = supervisor {

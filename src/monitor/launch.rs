@@ -78,8 +78,8 @@ impl Launch {
         })
     }
 
-    /// Records the monitor before it does so itself, so that the next command finds it even if this one does not wait. The caller must
-    /// exclude other starts.
+    /// Records the monitor before it does so itself, so that the next command finds it even if this one does
+    /// not wait. The caller must exclude other starts.
     pub fn recorded(self) -> Result<Self> {
         if let Some(process) = self.process {
             process.save(&process::file(&self.paths.run, self.role))?;

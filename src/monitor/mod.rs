@@ -1,13 +1,15 @@
-//! The supervisor behind `skiff up`: starts server and agent, and restarts them when they exit or retire. [`supervise`] is the main loop.
+//! The supervisor behind `skiff up`: starts server and agent, and restarts them when they exit or retire.
+//! [`supervise`] is the main loop.
 //!
-//! The monitor has no threads and no state of its own. Children are recorded in the run directory, so the next `skiff up` replaces a killed
-//! monitor and adopts the processes that still run. The monitor reports to the waiting `skiff up` on standard output, one line each:
-//! `server ready`, `failed <text>`.
+//! The monitor has no threads and no state of its own. Children are recorded in the run directory, so the
+//! next `skiff up` replaces a killed monitor and adopts the processes that still run. The monitor reports to
+//! the waiting `skiff up` on standard output, one line each: `server ready`, `failed <text>`.
 //!
-//! The monitor stores the agent's listening sockets for the next agent, as systemd does (`FileDescriptorStoreMax`).
+//! The monitor stores the agent's listening sockets for the next agent, as systemd does
+//! (`FileDescriptorStoreMax`).
 //!
-//! A *role* names a process, such as `server`, `agent` or `switch`. A process *retires* when it gives up its role to a successor but keeps
-//! draining its connections.
+//! A *role* names a process, such as `server`, `agent` or `switch`. A process *retires* when it gives up its
+//! role to a successor but keeps draining its connections.
 
 pub mod launch;
 pub mod notify;
@@ -59,7 +61,8 @@ const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const STABLE_UPTIME: Duration = Duration::from_secs(10);
 const FIRST_RESTART_DELAY: Duration = Duration::from_millis(100);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
-/// Caps the descriptor limit, so that the names of half this many file descriptors fit into one environment variable.
+/// Caps the descriptor limit, so that the names of half this many file descriptors fit into one environment
+/// variable.
 const MAX_FD_LIMIT: u64 = 16384;
 
 /// A supervised child: its command line and its current process.
@@ -105,7 +108,8 @@ pub fn make_way(run: &Path, monitor: Process, role: &str) {
     }
 }
 
-/// Runs the monitor's main loop. `adopt` returns the agent, and the child that must serve before the agent starts.
+/// Runs the monitor's main loop. `adopt` returns the agent, and the child that must serve before the agent
+/// starts.
 fn supervise(
     paths: &Paths,
     role: &str,
@@ -281,7 +285,8 @@ impl Child {
         true
     }
 
-    /// Retries later after a failed start (a full disk, the process limit). Such errors are transient, and the monitor must keep running.
+    /// Retries later after a failed start (a full disk, the process limit). Such errors are transient, and
+    /// the monitor must keep running.
     fn retry_later(&mut self, error: &anyhow::Error) {
         log_error(&format!("{error:#}"));
         self.back_off();
@@ -295,7 +300,8 @@ impl Child {
 /// Stored file descriptors with their names, by number.
 type FdStore = BTreeMap<RawFd, (String, OwnedFd)>;
 
-/// Wraps a command with the environment of sd_listen_fds(3). A shell sets `LISTEN_PID`, because only the process itself knows its PID.
+/// Wraps a command with the environment of sd_listen_fds(3). A shell sets `LISTEN_PID`, because only the
+/// process itself knows its PID.
 fn with_listen_fds(command: &Command, kept: &FdStore) -> Command {
     let names: Vec<&str> = kept.values().map(|(name, _)| name.as_str()).collect();
     let mut shell = Command::new("/bin/sh");
@@ -313,7 +319,8 @@ fn with_listen_fds(command: &Command, kept: &FdStore) -> Command {
     shell
 }
 
-/// Returns how many file descriptors to store at most: the receiver needs as many again before it can raise its limit.
+/// Returns how many file descriptors to store at most: the receiver needs as many again before it can raise
+/// its limit.
 fn max_stored_fds() -> usize {
     // File descriptors cannot be passed on without a shell.
     if !Path::new("/bin/sh").exists() {
@@ -392,7 +399,8 @@ fn reap() {
     }
 }
 
-/// Writes to the monitor's log, and ignores errors: its disk may be the full one. A support bundle selects lines by the prefix.
+/// Writes to the monitor's log, and ignores errors: its disk may be the full one. A support bundle selects
+/// lines by the prefix.
 fn log_error(line: &str) {
     let _ = writeln!(std::io::stderr(), "skiff: {line}");
 }
@@ -407,8 +415,8 @@ fn open_log(paths: &Paths, role: &str) -> Result<File> {
     opened.with_context(|| format!("open {path:?}"))
 }
 
-/// Rotates a log that has reached the given size, by copying and truncating it. The writer holds an appending file descriptor, so the
-/// inode must stay the same; lines written between the two steps are lost.
+/// Rotates a log that has reached the given size, by copying and truncating it. The writer holds an appending
+/// file descriptor, so the inode must stay the same; lines written between the two steps are lost.
 fn rotate_log(log: &Path, max_bytes: u64) -> io::Result<()> {
     if fs::metadata(log)?.len() < max_bytes {
         return Ok(());
@@ -454,7 +462,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path().into(), dir.path().into());
         let program = dir.path().join("skiff");
-        // Copy in a child: a program cannot be executed while another thread's fork still has it open for writing.
+        // Copy in a child: a program cannot be executed while another thread's fork still has it open for
+        // writing.
         let copied = Command::new("cp")
             .args(["/bin/sleep".as_ref(), program.as_os_str()])
             .status();

@@ -1,5 +1,5 @@
-//! The sd_notify(3) protocol, which systemd understands too: reports readiness to the supervisor, and passes it
-//! file descriptors to store for the next process.
+//! The sd_notify(3) protocol, which systemd understands too: reports readiness to the supervisor, and passes
+//! it file descriptors to store for the next process.
 
 use std::{
     io,

@@ -13,8 +13,8 @@ use skiff_node_agent::RestartConfig;
 use super::{CHILD_STOP_TIMEOUT, notify};
 use crate::process::{self, Process};
 
-/// The environment variable by which a parent promises to start a successor when its child retires. The monitor of 0.2.0 would wait for the
-/// child's exit.
+/// The environment variable by which a parent promises to start a successor when its child retires. The
+/// monitor of 0.2.0 would wait for the child's exit.
 pub const VARIABLE: &str = "SKIFF_HANDOVER";
 const PREFIX: &str = "draining-";
 const DEFAULT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -57,7 +57,8 @@ pub fn config(run: &Path, role: &str, drain_timeout: Option<Duration>) -> Restar
     }
 }
 
-/// Records that the calling process has retired, and wakes its parent. Ends the oldest ones if there are too many.
+/// Records that the calling process has retired, and wakes its parent. Ends the oldest ones if there are too
+/// many.
 pub fn record_current(run: &Path, role: &str) -> Result<()> {
     for oldest in all(run, role).iter().rev().skip(MAX_PROCESSES - 1) {
         tracing::warn!(

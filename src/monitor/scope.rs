@@ -1,8 +1,8 @@
 //! Gives the agent its own cgroup through the user's systemd.
 //!
-//! Limits need a delegated cgroup that holds no other process. A login session's is not delegated, so the agent is started in a
-//! scope of the user's service manager. Without one (no systemd, no cgroup v2, no bus) it stays in its cgroup, and the runtime
-//! reports the consequences.
+//! Limits need a delegated cgroup that holds no other process. A login session's is not delegated, so the
+//! agent is started in a scope of the user's service manager. Without one (no systemd, no cgroup v2, no bus)
+//! it stays in its cgroup, and the runtime reports the consequences.
 
 use std::{
     os::unix::process::CommandExt as _,
@@ -30,8 +30,8 @@ const SCOPE: [&str; 6] = [
 ];
 /// Set in an agent that [`enter`] has moved.
 const ENTERED: &str = "SKIFF_AGENT_SCOPE";
-/// systemd before 253 does not support this property for scopes, and leaves them alone; without it, later versions would stop
-/// every pod after the first OOM kill.
+/// systemd before 253 does not support this property for scopes, and leaves them alone; without it, later
+/// versions would stop every pod after the first OOM kill.
 const OOM_POLICY: [&str; 2] = ["-p", "OOMPolicy=continue"];
 /// Timeout for the service manager's response.
 const MANAGER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,8 +45,8 @@ pub fn manager() -> Option<PathBuf> {
     (!uid.is_root() && manager.join("cgroup.controllers").exists()).then_some(manager)
 }
 
-/// Returns a command that starts a program in its own scope, or directly if scopes are unavailable. The PID stays the same:
-/// systemd-run executes the program.
+/// Returns a command that starts a program in its own scope, or directly if scopes are unavailable. The PID
+/// stays the same: systemd-run executes the program.
 pub fn command(program: &Path) -> Command {
     let own = || {
         manager()?;
@@ -64,7 +64,8 @@ pub fn command(program: &Path) -> Command {
     }
 }
 
-/// Executes this program again in a new scope, with the same pid and arguments. Returns if that is not needed or not possible.
+/// Executes this program again in a new scope, with the same pid and arguments. Returns if that is not needed
+/// or not possible.
 pub fn enter() {
     if std::env::var_os(ENTERED).is_some() || manager().is_none() || has_usable_cgroup() {
         return;
@@ -77,7 +78,8 @@ pub fn enter() {
     }
 }
 
-/// Whether an agent keeps its limits if its parent is in the same cgroup: the agent needs no cgroup of its own, or can get a scope.
+/// Whether an agent keeps its limits if its parent is in the same cgroup: the agent needs no cgroup of its
+/// own, or can get a scope.
 pub fn allows_parent() -> bool {
     getuid().is_root()
         || !Path::new("/sys/fs/cgroup/cgroup.controllers").exists()
@@ -91,7 +93,8 @@ fn has_usable_cgroup() -> bool {
     let procs = Path::new("/sys/fs/cgroup")
         .join(own.trim().trim_start_matches("0::/"))
         .join("cgroup.procs");
-    // systemd before 254 cannot restart a service whose cgroup has controllers enabled for pods that still run.
+    // systemd before 254 cannot restart a service whose cgroup has controllers enabled for pods that still
+    // run.
     !own.trim().ends_with(units::AGENT)
         && read(&procs).lines().count() == 1
         && std::fs::File::options().write(true).open(&procs).is_ok()

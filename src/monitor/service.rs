@@ -1,7 +1,8 @@
 //! The main process of `skiff-agent.service`, and the agent's parent.
 //!
-//! systemd starts the next agent only when the main process has exited, but a draining agent keeps running. This process therefore exits in
-//! the agent's place. It passes notifications on, because systemd accepts only those of the main process.
+//! systemd starts the next agent only when the main process has exited, but a draining agent keeps running.
+//! This process therefore exits in the agent's place. It passes notifications on, because systemd accepts
+//! only those of the main process.
 
 use std::{
     os::{
@@ -28,7 +29,8 @@ use crate::{
 
 const ROLE: &str = "agent";
 
-/// Whether systemd has started this process for the agent's unit, and a child would not lose its pods' limits.
+/// Whether systemd has started this process for the agent's unit, and a child would not lose its pods'
+/// limits.
 pub fn is_main_process() -> bool {
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     std::env::var_os("NOTIFY_SOCKET").is_some()
@@ -39,8 +41,8 @@ pub fn is_main_process() -> bool {
         && super::scope::allows_parent()
 }
 
-/// Runs the agent with this process's arguments until it exits or retires, and returns the exit code. Calls `started` when the
-/// arguments are no longer needed.
+/// Runs the agent with this process's arguments until it exits or retires, and returns the exit code. Calls
+/// `started` when the arguments are no longer needed.
 pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
     let stored = skiff_sys::process::take_listen_fds()
         .into_iter()

@@ -65,8 +65,8 @@ pub fn name(given: Option<&str>, paths: &Paths) -> Result<String> {
     Ok(name)
 }
 
-/// Returns the agent's settings without those that only a running agent needs: its name, its key, its use of loopback, and the
-/// registries file.
+/// Returns the agent's settings without those that only a running agent needs: its name, its key, its use of
+/// loopback, and the registries file.
 pub fn agent_config(paths: &Paths, node: &NodeArgs, fixed: &FixedSettings) -> skiff_node_agent::Config {
     skiff_node_agent::Config {
         data_dir: paths.data.join("agent"),

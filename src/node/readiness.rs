@@ -29,7 +29,8 @@ pub fn node_is_ready(node: &Node, since: Option<SystemTime>) -> bool {
     })
 }
 
-/// Watches the node until it is ready. Reports from before `since` do not count: they came from a previous agent.
+/// Watches the node until it is ready. Reports from before `since` do not count: they came from a previous
+/// agent.
 pub async fn wait_for_node(
     client: kube::Client,
     name: &str,
@@ -67,7 +68,8 @@ pub async fn wait_for_node(
     }
 }
 
-/// Waits until the node with the directories `own` is ready, as [`wait_for_node`] does. The error quotes its log.
+/// Waits until the node with the directories `own` is ready, as [`wait_for_node`] does. The error quotes its
+/// log.
 pub fn wait_for_local_node(
     cluster: &Paths,
     own: &Paths,
@@ -89,8 +91,8 @@ pub fn wait_for_local_node(
     Ok(())
 }
 
-/// Waits for the next second if the previous agent was still logging in the current one. API timestamps have whole seconds, so that agent's
-/// last heartbeat would pass for the new agent's.
+/// Waits for the next second if the previous agent was still logging in the current one. API timestamps have
+/// whole seconds, so that agent's last heartbeat would pass for the new agent's.
 pub fn outwait_last_heartbeat(paths: &Paths) {
     let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let logged = monitor::log_file(paths, "agent")

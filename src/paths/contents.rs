@@ -94,7 +94,8 @@ fn has_fixed_settings(dir: &Path) -> bool {
     })
 }
 
-/// Refuses a directory that was mistyped: one that is not marked, and has entries with these names that are not empty.
+/// Refuses a directory that was mistyped: one that is not marked, and has entries with these names that are
+/// not empty.
 pub fn check_own(dir: &Path, names: &[&str]) -> Result<()> {
     match names
         .iter()
@@ -148,7 +149,8 @@ pub fn check_roles(data: &Path, run: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Applies [`check_own`] to a directory that skiff is about to use. A store, keys and volumes may have been copied into it.
+/// Applies [`check_own`] to a directory that skiff is about to use. A store, keys and volumes may have been
+/// copied into it.
 pub fn check_usable(dir: &Path, names: &[&str]) -> Result<()> {
     let mut names = names.to_vec();
     names.retain(|name| match *name {
@@ -244,15 +246,17 @@ fn remove_if_empty(dir: &Path) -> Result<()> {
     })
 }
 
-/// Removes an empty directory. For a symlink, removes its target, which may be on another disk, and then the link.
+/// Removes an empty directory. For a symlink, removes its target, which may be on another disk, and then the
+/// link.
 fn remove_empty(dir: &Path) -> io::Result<()> {
     let is_link = dir.is_symlink();
     fs::remove_dir(dir.canonicalize()?)?;
     if is_link { fs::remove_file(dir) } else { Ok(()) }
 }
 
-/// Whether a file is the temporary file of one of `names`, left by a killed writer: `NAME.tmp` or `NAME.PID.tmp` from
-/// `skiff_support::atomic_file`, or `STEM.PID.tmp`, `STEM.tmp` or `STEM.new` from earlier releases.
+/// Whether a file is the temporary file of one of `names`, left by a killed writer: `NAME.tmp` or
+/// `NAME.PID.tmp` from `skiff_support::atomic_file`, or `STEM.PID.tmp`, `STEM.tmp` or `STEM.new` from earlier
+/// releases.
 fn is_unfinished(found: &str, names: &[&str]) -> bool {
     let stem = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
     (found.ends_with(".tmp") || found.ends_with(".new")) && names.iter().any(|name| stem(name) == stem(found))

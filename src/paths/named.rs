@@ -1,4 +1,5 @@
-//! The data directories of named clusters: `clusters/NAME` in the base directory, which is that of the unnamed cluster.
+//! The data directories of named clusters: `clusters/NAME` in the base directory, which is that of the
+//! unnamed cluster.
 
 use std::path::{Path, PathBuf};
 

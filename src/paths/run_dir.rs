@@ -1,7 +1,8 @@
-//! Pairs a data directory with its run directory, so that no command acts on the processes and pods of another cluster.
+//! Pairs a data directory with its run directory, so that no command acts on the processes and pods of
+//! another cluster.
 //!
-//! `<data>/run-dir.json` names the run directory, and `<run>/owner.json` the data directory. Releases up to 0.2.0 wrote neither, so
-//! running processes and pods are the better evidence wherever there are any.
+//! `<data>/run-dir.json` names the run directory, and `<run>/owner.json` the data directory. Releases up to
+//! 0.2.0 wrote neither, so running processes and pods are the better evidence wherever there are any.
 
 use std::{
     fs::{self, File},
@@ -64,7 +65,8 @@ impl RunDirLocator {
     /// Returns the run directory of `data`. `is_default` says whether that is the default data directory.
     pub fn find(&self, data: &Path, is_default: bool, given: Option<PathBuf>) -> PathBuf {
         if let Some(given) = given {
-            // The recorded spelling of the path is preferred, because the names of the host's links and firewall tables depend on it.
+            // The recorded spelling of the path is preferred, because the names of the host's links and
+            // firewall tables depend on it.
             return recorded(data).filter(|run| is_same(run, &given)).unwrap_or(given);
         }
         let known = self.known(data);
@@ -74,7 +76,8 @@ impl RunDirLocator {
                 .find(|(_, usage)| *usage == wanted)
                 .map(|(run, _)| run.clone())
         };
-        // An earlier release used a default for any data directory, and the host's network may still be set up from there.
+        // An earlier release used a default for any data directory, and the host's network may still be set
+        // up from there.
         let inherited = || {
             let is_earlier = recorded(data).is_none() && data.join("agent").exists();
             let is_left = |run: &&PathBuf| owner(run).is_none() && run.join("agent/network").exists();
@@ -136,7 +139,8 @@ impl RunDirLocator {
         Ok(())
     }
 
-    /// Records the pair in both directories, which must exist. Of two commands that race for either, one fails.
+    /// Records the pair in both directories, which must exist. Of two commands that race for either, one
+    /// fails.
     pub fn claim(&self, paths: &Paths) -> Result<()> {
         let Paths { data, run, .. } = paths;
         let is_recorded = recorded(data).as_ref() == Some(run);
@@ -147,7 +151,8 @@ impl RunDirLocator {
         let is_claimed = owner(run).is_some_and(|owner| {
             is_same(&owner.data_dir, data) && owner.claimant.is_some_and(Process::is_alive)
         });
-        // JSON cannot hold a path that is not UTF-8. For such a path, processes and pods still identify the owner.
+        // JSON cannot hold a path that is not UTF-8. For such a path, processes and pods still identify the
+        // owner.
         let data_dir = real(data);
         if !is_claimed && data_dir.to_str().is_some() {
             let claimant = Process::current();
@@ -159,7 +164,8 @@ impl RunDirLocator {
         Ok(())
     }
 
-    /// Fails unless the run directory shows all pods of the node. No other run directory can take its place until the result is dropped.
+    /// Fails unless the run directory shows all pods of the node. No other run directory can take its place
+    /// until the result is dropped.
     pub fn pin(&self, paths: &Paths) -> Result<File> {
         let Paths { data, run, .. } = paths;
         let pinned = File::open(data).and_then(|dir| dir.lock_shared().map(|()| dir));
@@ -181,7 +187,8 @@ impl RunDirLocator {
              was started with. After a reboot, start the node or run {} first",
             remedy!("down")
         );
-        // The stale record is removed, or an agent could start with the recorded directory, for which it takes no lock.
+        // The stale record is removed, or an agent could start with the recorded directory, for which it
+        // takes no lock.
         if recorded(data).is_some_and(|recorded| recorded != *run) {
             let path = data.join(RECORD);
             fs::remove_file(&path).with_context(|| format!("remove {path:?}"))?;
@@ -252,9 +259,11 @@ fn usage(run: &Path, data: &Path) -> Usage {
     }
 }
 
-/// Finds the data directory of a process: from the file that a server or an agent locks there, or else from its arguments.
+/// Finds the data directory of a process: from the file that a server or an agent locks there, or else from
+/// its arguments.
 fn data_dir_of(process: Process) -> Option<PathBuf> {
-    // Only the first descriptors are read: the lock files are opened early, and a server may have many thousands of connections.
+    // Only the first descriptors are read: the lock files are opened early, and a server may have many
+    // thousands of connections.
     let descriptors = entries(format!("/proc/{}/fd", process.pid()).as_ref());
     let locked = descriptors.take(1024).find_map(|entry| {
         let target = fs::read_link(entry.path()).ok()?;

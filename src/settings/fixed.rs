@@ -81,8 +81,9 @@ impl FixedSettings {
         Ok(now)
     }
 
-    /// Returns the defaults for a data directory without recorded settings. Its ranges avoid the host's networks and name servers,
-    /// unless it holds a restored store, whose objects may have addresses of the usual ones.
+    /// Returns the defaults for a data directory without recorded settings. Its ranges avoid the host's
+    /// networks and name servers, unless it holds a restored store, whose objects may have addresses of the
+    /// usual ones.
     pub fn proposed(args: &ServerArgs, data: &Path) -> Self {
         if data.join("store").exists() {
             return Self::default();
@@ -157,7 +158,8 @@ impl FixedSettings {
         Ok(())
     }
 
-    /// Reads the settings of the first start, or those that the server sent when this node joined. Returns `None` if there are neither.
+    /// Reads the settings of the first start, or those that the server sent when this node joined. Returns
+    /// `None` if there are neither.
     pub fn read(data: &Path) -> Result<Option<Self>, FormatError> {
         FORMAT.read(&data.join(names::FIXED_SETTINGS))
     }

@@ -112,8 +112,8 @@ pub fn component(name: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns the name that `typed` is a slip or the start of. A name that is merely spelled alike may do something else, as `restore` does
-/// for a user who types `restart`.
+/// Returns the name that `typed` is a slip or the start of. A name that is merely spelled alike may do
+/// something else, as `restore` does for a user who types `restart`.
 pub fn misspelled<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let max_slips = 1 + typed.len() / 10;
     let slips = |name: &&str| strsim::damerau_levenshtein(typed, name);

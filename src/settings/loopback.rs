@@ -75,7 +75,8 @@ impl NodeArgs {
         self.host_loopback_port.iter().map(|port| port.get()).collect()
     }
 
-    /// Returns the agent's settings. Load balancers and host ports stay on loopback if the API, the node ports and the Ingress all do.
+    /// Returns the agent's settings. Load balancers and host ports stay on loopback if the API, the node
+    /// ports and the Ingress all do.
     pub fn loopback(&self, is_api_on_loopback: bool, balances_localhost: bool) -> LoopbackConfig {
         let is_ingress_on_loopback = self.ingress.config().address.is_some_and(|ip| ip.is_loopback());
         let is_off_network = self.local_only || is_api_on_loopback && is_ingress_on_loopback;

@@ -128,7 +128,8 @@ pub fn enable_lingering() -> Result<()> {
     Ok(())
 }
 
-/// Waits until a unit's start job is done and it is active. Fails with its last log lines as soon as it exits.
+/// Waits until a unit's start job is done and it is active. Fails with its last log lines as soon as it
+/// exits.
 pub fn wait_until_active(unit: &str, deadline: Instant) -> Result<()> {
     let problem = loop {
         let shown = systemctl(&["show", "--property=SubState,Job", unit])?;

@@ -8,7 +8,8 @@ use super::{
 };
 use crate::{output::say, paths::Paths};
 
-/// Stops the installed services. The agent goes first, so that stopping [`PODS`] is not taken for a host shutdown.
+/// Stops the installed services. The agent goes first, so that stopping [`PODS`] is not taken for a host
+/// shutdown.
 pub fn stop(paths: &Paths) -> Result<()> {
     let installed = super::installed(paths);
     for unit in [AGENT, PODS, SERVER]

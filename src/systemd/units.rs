@@ -19,8 +19,9 @@ pub const ALL: [&str; 3] = [SERVER, AGENT, PODS];
 pub const HEADER: &str =
     "# Written by `skiff install`, which replaces this file. Add settings with `systemctl edit`.";
 
-/// Lifts systemd's limit of 90 s on a start. A server is ready only once it has a quorum, which may take until other machines have
-/// booted. An agent that is slow on a busy machine would be just as slow after a restart. `skiff install` has its own `--timeout`.
+/// Lifts systemd's limit of 90 s on a start. A server is ready only once it has a quorum, which may take
+/// until other machines have booted. An agent that is slow on a busy machine would be just as slow after a
+/// restart. `skiff install` has its own `--timeout`.
 const START_TIMEOUT: &str = "TimeoutStartSec=infinity\n";
 
 /// The settings that all units of a machine share.
@@ -114,7 +115,8 @@ pub fn quote(word: &OsStr) -> String {
     quoted
 }
 
-/// Returns the words of the command that a unit starts: the inverse of [`quote`]. Bytes that are not UTF-8 are replaced.
+/// Returns the words of the command that a unit starts: the inverse of [`quote`]. Bytes that are not UTF-8
+/// are replaced.
 pub fn started_words(unit: &str) -> Option<Vec<String>> {
     let command = unit.lines().find_map(|line| line.strip_prefix("ExecStart="))?;
     let unquote = |word: &str| {

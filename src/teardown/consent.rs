@@ -1,7 +1,7 @@
 //! Chooses the persistent volumes that `skiff down --purge` deletes.
 //!
-//! Only this node's own volumes are deleted. Without `--yes` or a confirmation, a volume is deleted only if it would be deleted with its
-//! claim, and only if the cluster ends with this machine.
+//! Only this node's own volumes are deleted. Without `--yes` or a confirmation, a volume is deleted only if
+//! it would be deleted with its claim, and only if the cluster ends with this machine.
 
 use std::{
     collections::BTreeMap,
@@ -31,8 +31,8 @@ pub struct PurgeArgs {
     /// Remove all data too: objects, images, volumes, keys
     #[arg(long)]
     pub purge: bool,
-    /// With --purge: delete all persistent volumes of this node without asking. A script without it keeps those with the policy
-    /// Retain, and all on a worker or one of several servers
+    /// With --purge: delete all persistent volumes of this node without asking. A script without it keeps
+    /// those with the policy Retain, and all on a worker or one of several servers
     #[arg(long, short, requires = "purge")]
     pub yes: bool,
 }
@@ -53,7 +53,8 @@ pub enum Policies {
 impl Policies {
     /// Asks the server, so call this before stopping it. Leaves no thread behind.
     pub fn ask(paths: &Paths) -> Self {
-        // All servers of a cluster with several local nodes end with this machine, and any of them can answer.
+        // All servers of a cluster with several local nodes end with this machine, and any of them can
+        // answer.
         if topology::Layout::exists(&paths.data) {
             let nodes = topology::Node::all(paths);
             let has_volumes = nodes

@@ -18,8 +18,8 @@ use crate::{
     process,
 };
 
-/// Locks the data directory of a node whose recorded processes have exited. Fails if other processes or pods use it from another run
-/// directory.
+/// Locks the data directory of a node whose recorded processes have exited. Fails if other processes or pods
+/// use it from another run directory.
 pub fn lock_stopped(paths: &Paths) -> Result<Vec<File>> {
     let locks = lock_data_dir(paths, Duration::from_secs(1))?;
     check_no_stray_pod(paths)?;
@@ -33,7 +33,8 @@ pub fn record_policies(paths: &Paths, policies: &Policies) {
     }
 }
 
-/// Removes the data of a stopped node, from within its pods' user namespace. Returns whether volumes are kept.
+/// Removes the data of a stopped node, from within its pods' user namespace. Returns whether volumes are
+/// kept.
 pub fn purge(paths: &Paths, consent: &Consent, skiff: &str) -> Result<bool> {
     let purged = consent.purge(&volumes::store(paths), skiff);
     let keeps_volumes = purged.context("remove the node's data")?;
@@ -43,7 +44,8 @@ pub fn purge(paths: &Paths, consent: &Consent, skiff: &str) -> Result<bool> {
     Ok(keeps_volumes)
 }
 
-/// Fails if no agent has used the run directory, and yet a process has the files of one of the node's pods mounted.
+/// Fails if no agent has used the run directory, and yet a process has the files of one of the node's pods
+/// mounted.
 fn check_no_stray_pod(paths: &Paths) -> Result<()> {
     if paths.run.join("agent/lock").exists() {
         return Ok(());
@@ -74,7 +76,8 @@ fn check_no_stray_pod(paths: &Paths) -> Result<()> {
     Ok(())
 }
 
-/// Locks the data directory. Fails if it is in use by a server or an agent that the run directory does not record.
+/// Locks the data directory. Fails if it is in use by a server or an agent that the run directory does not
+/// record.
 fn lock_data_dir(paths: &Paths, timeout: Duration) -> Result<Vec<File>> {
     let mut held = Vec::new();
     for path in [paths.server_lock(), paths.forwarder()] {

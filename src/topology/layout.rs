@@ -27,7 +27,8 @@ const fn slash_24(first: u8, second: u8, third: u8) -> Ipv4Net {
     Ipv4Net::new_assert(Ipv4Addr::new(first, second, third, 0), 24)
 }
 
-/// The address ranges for the nodes, the default first. The machine has no route to them, so several clusters can use the same range.
+/// The address ranges for the nodes, the default first. The machine has no route to them, so several clusters
+/// can use the same range.
 const RANGES: [Ipv4Net; 4] = [
     slash_24(10, 243, 0),
     slash_24(172, 27, 243),
@@ -73,7 +74,8 @@ impl Member {
 #[derive(Serialize, Deserialize)]
 pub struct Layout {
     pub range: Ipv4Net,
-    /// The servers' port. It stays when the machine's API port changes, because the members cannot all move at once.
+    /// The servers' port. It stays when the machine's API port changes, because the members cannot all move
+    /// at once.
     pub api_port: u16,
     pub members: BTreeMap<NodeId, Member>,
     /// The node that was added last.
@@ -99,7 +101,8 @@ impl Layout {
         )?)
     }
 
-    /// Returns the layout for `skiff up`: the stored one, or a new one; `None` for a cluster of one node. Writes nothing.
+    /// Returns the layout for `skiff up`: the stored one, or a new one; `None` for a cluster of one node.
+    /// Writes nothing.
     pub fn resolve(cluster: &Paths, size: SizeArgs) -> Result<Option<Self>> {
         if Self::exists(&cluster.data) {
             let layout = Self::load(cluster)?;
@@ -157,7 +160,8 @@ impl Layout {
         self.range = ranges::choose(RANGES, &HostRoutes::read().unwrap_or_default(), &taken);
     }
 
-    /// Adds a node. A removed node's name comes back as late as possible, because PersistentVolumes may still refer to it.
+    /// Adds a node. A removed node's name comes back as late as possible, because PersistentVolumes may still
+    /// refer to it.
     pub fn add(&mut self, cluster: &Paths, is_server: bool) -> Result<NodeId> {
         let mut ids = (self.newest.0..=NodeId::LAST.0)
             .skip(1)

@@ -11,7 +11,8 @@ use crate::{
     process::{self, Process},
 };
 
-/// The directory, within the cluster's data directory, that holds the data directories of all nodes but the first.
+/// The directory, within the cluster's data directory, that holds the data directories of all nodes but the
+/// first.
 pub const DIR: &str = "nodes";
 
 /// The number of a node, from 1 to 99. It prints as the node's name.
@@ -65,7 +66,8 @@ impl Node {
         Self { id, paths }
     }
 
-    /// Finds all nodes but the first by their directories. This also works if the layout is corrupt or a purge has kept their volumes.
+    /// Finds all nodes but the first by their directories. This also works if the layout is corrupt or a
+    /// purge has kept their volumes.
     pub fn others(cluster: &Paths) -> Vec<Self> {
         let dirs = entries(&cluster.data.join(DIR))
             .map(|entry| entry.path())

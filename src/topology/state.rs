@@ -103,7 +103,8 @@ pub fn machine_port(node: &Paths) -> Option<u16> {
     machine_address(node).map(|address| address.port())
 }
 
-/// Returns the address at which the switch serves the API on the machine, if these are the directories of one of several nodes.
+/// Returns the address at which the switch serves the API on the machine, if these are the directories of one
+/// of several nodes.
 pub fn machine_address(node: &Paths) -> Option<SocketAddr> {
     let state = State::read(super::attachment(node)?.socket.parent()?).ok()??;
     let server = state.settings().ok()?.server;

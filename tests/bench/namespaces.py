@@ -44,7 +44,8 @@ def isolate(logs=None):
     def stop(number, _):
         signals.append(number)
         with contextlib.suppress(OSError):
-            # The script, or whichever of its ancestors has started. unshare then waits until the namespace is empty.
+            # The script, or whichever of its ancestors has started. unshare then waits until the namespace is
+            # empty.
             shell = (children(child.pid) or [child.pid])[0]
             os.kill((children(shell) or [shell])[0], signal.SIGKILL)
 
@@ -97,7 +98,8 @@ class Bridge:
     def __init__(self, netns=None):
         self.pid = netns.pid if netns else os.getpid()
         self.ip = netns.ip if netns else lambda words: run("ip", *words.split())
-        # Without its own MAC address, a bridge takes the lowest of its ports', which changes as hosts are added.
+        # Without its own MAC address, a bridge takes the lowest of its ports', which changes as hosts are
+        # added.
         self.ip("link add lan0 address 02:00:00:00:00:01 type bridge")
         self.ip(f"address add {self.GATEWAY}/22 dev lan0")
         self.ip("link set lan0 up")

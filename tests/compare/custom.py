@@ -35,7 +35,8 @@ SCHEMALESS = {
     "deprecationWarning": "schemaless",
     "selectableFields": [],
 }
-# Where skiff means to differ from Kubernetes 1.34 on the left: see docs/reference/custom-resources.md. Matched against a difference and its request.
+# Where skiff means to differ from Kubernetes 1.34 on the left: see docs/reference/custom-resources.md.
+# Matched against a difference and its request.
 MEANT = {
     "2.0 is an integer": r"expected int, got float64|expected XIntOrString|type float64, expected int64|(generation:|Duplicate value:|self == oldSelf).*\n.*\d\.0\b",
     "a fractional multipleOf applies to integers": r"left refuses: .*factor MultipleOf",

@@ -21,7 +21,8 @@ PATHS = [
     *(f"/spec/l/{key}" for key in ["0", "1", "2", "3", "-", "-0", "-1", "-2", "-3", "-4", "01", "+1", "x", "-1/a", "-/a"]),
     *["/spec/e/0", "/spec/e/-1", "/spec/m", "/spec/l", "text/spec/m/a", "spec"],
 ]
-# Not recorded: a `test` without a value, on which 1.34 panics, and replacing the whole object by a number, which it ignores.
+# Not recorded: a `test` without a value, on which 1.34 panics, and replacing the whole object by a number,
+# which it ignores.
 MALFORMED = [
     {},
     None,

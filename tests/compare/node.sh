@@ -1,15 +1,17 @@
 # shellcheck shell=bash
 # Sourced by csi and kubelet: a cluster of one node, either skiff or Kubernetes 1.34 with containerd.
 #
-# The node has mount, PID, IPC, network and cgroup namespaces of its own, and its own /dev, /etc, /var/lib, /var/log and /run. Installs
-# Kubernetes with micromamba unless KUBERNETES_BIN names a folder with it. Runs SKIFF_BIN or the debug build. Needs root and cgroup v1.
-# The caller sets self (its path) and here (this folder).
+# The node has mount, PID, IPC, network and cgroup namespaces of its own, and its own /dev, /etc, /var/lib,
+# /var/log and /run. Installs Kubernetes with micromamba unless KUBERNETES_BIN names a folder with it. Runs
+# SKIFF_BIN or the debug build. Needs root and cgroup v1. The caller sets self (its path) and here (this
+# folder).
 : "${self:?}" "${here:?}"
 # shellcheck source=tests/lib/packages.sh
 . "$here/../lib/packages.sh"
 IMAGE=localhost/hello:v1 ADDRESS=198.51.100.2 ORDINARY_USER=47112
 
-# outside ARGUMENT...: installs what is missing, and runs the script again as the first process of new namespaces.
+# outside ARGUMENT...: installs what is missing, and runs the script again as the first process of new
+# namespaces.
 outside() {
     [ -d /sys/fs/cgroup/memory ] || { echo "this host has no cgroup v1" >&2; exit 77; }
     need_packages busybox-static containernetworking-plugins containerd curl iproute2 openssl runc uidmap umoci
@@ -63,7 +65,8 @@ isolate() {
     "$here/../lib/hello-image.sh" image - >/dev/null
 }
 
-# protect_sysctls: keeps a node that runs as root from tuning the kernel. Under these mounts, an ordinary user could not mount a new /proc.
+# protect_sysctls: keeps a node that runs as root from tuning the kernel. Under these mounts, an ordinary user
+# could not mount a new /proc.
 protect_sysctls() {
     local name
     for name in vm kernel; do mount --bind -o ro /proc/sys/$name /proc/sys/$name; done

@@ -1,11 +1,14 @@
 # shellcheck shell=bash
-# Provides Debian and Ubuntu packages without adding, starting or restarting a service. Sourced by packages.sh.
+# Provides Debian and Ubuntu packages without adding, starting or restarting a service. Sourced by
+# packages.sh.
 #
-# A package that ships a systemd unit, an init script or a cron job is unpacked into a private directory instead of being
-# installed, and so is every package that depends on it. dpkg never learns of these packages, so none of their scripts can run,
-# not even when a later `apt-get` completes an interrupted installation. All other packages are installed.
+# A package that ships a systemd unit, an init script or a cron job is unpacked into a private directory
+# instead of being installed, and so is every package that depends on it. dpkg never learns of these packages,
+# so none of their scripts can run, not even when a later `apt-get` completes an interrupted installation. All
+# other packages are installed.
 
-# unpacked_dir: prints the directory of the unpacked packages. It holds their files in root/ and their programs in bin/.
+# unpacked_dir: prints the directory of the unpacked packages. It holds their files in root/ and their
+# programs in bin/.
 unpacked_dir() {
     local dir parent
     dir=$(target_dir)/unpacked
@@ -49,8 +52,9 @@ ships_service() {
     grep -qE '[ /](lib|etc)/systemd/(system|user)/.|[ /]etc/(init\.d|cron\.[a-z]+)/.' <<<"$files"
 }
 
-# classify_packages DIR PACKAGE...: sorts the archives in DIR, which are these packages and their missing dependencies.
-# Prints "unpack NAME" for those that must not be installed, and "install NAME" for those that apt is to be asked for.
+# classify_packages DIR PACKAGE...: sorts the archives in DIR, which are these packages and their missing
+# dependencies. Prints "unpack NAME" for those that must not be installed, and "install NAME" for those that
+# apt is to be asked for.
 classify_packages() {
     local archive
     for archive in "$1"/*.deb; do
@@ -69,12 +73,14 @@ classify_packages() {
                 changed = 0
                 for (package in kind) {
                     if (package in unpacked) continue
-                    # Programs and data from one source, such as chromium and chromium-common, look for each other side by side.
+                    # Programs and data from one source, such as chromium and chromium-common, look for each
+                    # other side by side.
                     is_sibling = source[package] in unpacked_sources && package !~ /^lib/
                     if (kind[package] == "plain" && !is_sibling && !any(depends[package], absent)) continue
                     unpacked[package] = unpacked_sources[source[package]] = changed = 1
                     add(provides[package], absent)
-                    # A service that is merely a dependency never runs, so it can do without its own dependencies.
+                    # A service that is merely a dependency never runs, so it can do without its own
+                    # dependencies.
                     if (kind[package] == "plain" || is_requested(package)) add(depends[package], needed)
                 }
             } while (changed)
@@ -100,7 +106,8 @@ with_lists() {
     LC_ALL=C "$1" "${options[@]}" "${@:2}"
 }
 
-# planned_packages PACKAGE...: prints the packages that `apt-get install` would install or upgrade. Fails if it would remove one.
+# planned_packages PACKAGE...: prints the packages that `apt-get install` would install or upgrade. Fails if
+# it would remove one.
 planned_packages() {
     local plan removed
     plan=$(with_lists apt-get --simulate --no-install-recommends install "$@") || return 1
@@ -178,7 +185,8 @@ provide_debian_packages() {
     )
 }
 
-# check_plan PACKAGE...: fails if installing these would touch a package other than `planned`, or one of `unpack`.
+# check_plan PACKAGE...: fails if installing these would touch a package other than `planned`, or one of
+# `unpack`.
 check_plan() {
     local package changed
     changed=$(planned_packages "$@") || return 1
@@ -190,7 +198,8 @@ check_plan() {
     done
 }
 
-# install_planned ARCHIVES PACKAGE...: installs packages from the directory ARCHIVES, if their plan is safe and the user agrees.
+# install_planned ARCHIVES PACKAGE...: installs packages from the directory ARCHIVES, if their plan is safe
+# and the user agrees.
 install_planned() {
     local status=0
     check_plan "${@:2}" && may_install "${@:2}" || return 1

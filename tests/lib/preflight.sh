@@ -22,7 +22,8 @@ kernel_setting_is() {
     [ "$(cat "/proc/sys/${1//.//}" 2>/dev/null)" = "$2" ]
 }
 
-# apparmor_restricts_namespaces: succeeds where only programs with a profile get user namespaces, as on Ubuntu 24.04.
+# apparmor_restricts_namespaces: succeeds where only programs with a profile get user namespaces, as on Ubuntu
+# 24.04.
 apparmor_restricts_namespaces() {
     [ "$(id -u)" -ne 0 ] && kernel_setting_is kernel.apparmor_restrict_unprivileged_userns 1
 }
@@ -53,8 +54,8 @@ check_namespaces() {
     fi
 }
 
-# check_apparmor_profile PROGRAM: where AppArmor restricts user namespaces, offers a profile that allows them for this path alone.
-# The profile and its name are those of `skiff check --apparmor-profile`.
+# check_apparmor_profile PROGRAM: where AppArmor restricts user namespaces, offers a profile that allows them
+# for this path alone. The profile and its name are those of `skiff check --apparmor-profile`.
 check_apparmor_profile() {
     local program name quoted profile file command
     apparmor_restricts_namespaces || return 0
@@ -78,7 +79,8 @@ check_apparmor_profile() {
     problem "AppArmor restricts user namespaces. This allows them for $program alone:" "$command"
 }
 
-# check_subordinate_ids: prints a note if this user has no range. That is no problem, because pods then run with one user.
+# check_subordinate_ids: prints a note if this user has no range. That is no problem, because pods then run
+# with one user.
 check_subordinate_ids() {
     local user first
     [ "$(id -u)" -ne 0 ] || return 0
@@ -117,7 +119,8 @@ check_data_dir() {
     fi
 }
 
-# check_disk_space DIR GIGABYTES: checks that DIR can grow to this size. What it holds already counts towards that.
+# check_disk_space DIR GIGABYTES: checks that DIR can grow to this size. What it holds already counts towards
+# that.
 check_disk_space() {
     local free used=0 needed=$(($2 * 1000))
     free=$(df --output=avail --block-size=1MB "$(nearest_dir "$1")" | tail -n 1)
@@ -153,7 +156,8 @@ check_rust() {
     fi
 }
 
-# check_machine_for_tests: the checks of ./test. Exits if one fails. need_test_packages deals with packages and kubectl.
+# check_machine_for_tests: the checks of ./test. Exits if one fails. need_test_packages deals with packages
+# and kubectl.
 check_machine_for_tests() {
     check_namespaces
     if apparmor_restricts_namespaces; then

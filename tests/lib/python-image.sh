@@ -1,6 +1,7 @@
 #!/bin/bash
-# python-image.sh ARCHIVE REQUIREMENT ENTRYPOINT...: builds an image of Debian's Python with one pip package, and writes it to ARCHIVE
-# as an OCI layout in a tar file. Needs python3-pip, busybox-static and umoci, but not root.
+# python-image.sh ARCHIVE REQUIREMENT ENTRYPOINT...: builds an image of Debian's Python with one pip package,
+# and writes it to ARCHIVE as an OCI layout in a tar file. Needs python3-pip, busybox-static and umoci, but
+# not root.
 set -euo pipefail
 [ $# -ge 3 ] || { echo "usage: $0 ARCHIVE REQUIREMENT ENTRYPOINT..." >&2; exit 2; }
 entrypoint=("${@:3}")

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # The host of QEMU guests. need_qemu also needs packages.sh.
 
-# need_qemu PACKAGE...: installs QEMU's packages. Debian 12's would remove a qemu-utils from backports, so in that case they come from
-# there too, through a private source list.
+# need_qemu PACKAGE...: installs QEMU's packages. Debian 12's would remove a qemu-utils from backports, so in
+# that case they come from there too, through a private source list.
 need_qemu() {
     local work apt
     if [[ $(dpkg-query -W -f '${Version}' qemu-utils 2>/dev/null) != *~bpo12* ]]; then

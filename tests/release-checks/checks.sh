@@ -1,12 +1,13 @@
 # shellcheck shell=bash
-# The checks of tests/release, which sources this file at the top of the checkout. The function check_NAME runs the check NAME.
+# The checks of tests/release, which sources this file at the top of the checkout. The function check_NAME
+# runs the check NAME.
 # shellcheck disable=SC2034 # tests/release reads the lists.
 : "${commit:?}" "${target:?}" "${out:?}"
 . tests/lib/packages.sh
 . tests/lib/cross.sh
 
-# These checks mostly compile, and get the CPU time that the others leave over. They must have no prerequisites, and use neither apt nor
-# target/debug.
+# These checks mostly compile, and get the CPU time that the others leave over. They must have no
+# prerequisites, and use neither apt nor target/debug.
 background_builds=(old_releases build_arm64 rustdoc cargo_install)
 # The other checks run one at a time. The short ones come first.
 checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats guest_images virtualbox build_amd64 manual
@@ -18,8 +19,9 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 export SKIFF_BIN=$out/bin/skiff
 # Some checks would prefer the binary that this variable names.
 unset SKIFF
-# The binaries report this commit, and a new value makes Cargo optimize and link them again. It is therefore the last commit that
-# changed more than tests and docs. Cargo still decides from the sources what is out of date.
+# The binaries report this commit, and a new value makes Cargo optimize and link them again. It is therefore
+# the last commit that changed more than tests and docs. Cargo still decides from the sources what is out of
+# date.
 product_commit=$(git log -1 --format=%H -- . ':!tests' ':!*/tests/*' ':!docs' ':!*.md')
 
 # prerequisites CHECK
@@ -81,11 +83,12 @@ check_allocations() {
 }
 check_quickstart() { with_ci_build -u SKIFF_BIN tests/release-checks/vm/readme --first --logs "$out/quickstart"; }
 check_readme() { with_ci_build -u SKIFF_BIN tests/release-checks/vm/readme --container --logs "$out/readme"; }
-# Unoptimized: the question is whether a clone has all that the build needs. A user's `cargo install` does not read
-# .cargo/config.toml, so it cannot share the dependencies of target/debug. Its own are kept for later runs.
+# Unoptimized: the question is whether a clone has all that the build needs. A user's `cargo install` does not
+# read .cargo/config.toml, so it cannot share the dependencies of target/debug. Its own are kept for later
+# runs.
 check_cargo_install() {
-    # Cargo ignores the modification times in its clones, so it would take skiff's crates of any earlier build for fresh. The path of a
-    # wrapper is part of their hashes, and this one names the commit.
+    # Cargo ignores the modification times in its clones, so it would take skiff's crates of any earlier build
+    # for fresh. The path of a wrapper is part of their hashes, and this one names the commit.
     ln -sf /usr/bin/env "$out/env"
     CARGO_INCREMENTAL=0 SKIFF_COMMIT=$product_commit RUSTC_WORKSPACE_WRAPPER=$out/env \
         cargo install --locked --debug --force --git "file://$PWD" --rev "$commit" \

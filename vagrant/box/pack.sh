@@ -1,6 +1,6 @@
 #!/bin/bash
-# pack.sh ROOT PREFIX PROVIDER...: makes a bootable disk of the directory ROOT, and packs it as PREFIX-PROVIDER.box.
-# It mounts nothing, so fakeroot will do for root.
+# pack.sh ROOT PREFIX PROVIDER...: makes a bootable disk of the directory ROOT, and packs it as
+# PREFIX-PROVIDER.box. It mounts nothing, so fakeroot will do for root.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 root=$1 prefix=$2

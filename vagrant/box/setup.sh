@@ -3,7 +3,8 @@
 set -eu
 unset TMPDIR INITRD
 
-# No password. Vagrant replaces its well-known public key, $BOX_KEY, at the first login. Provisioning adds the subordinate IDs.
+# No password. Vagrant replaces its well-known public key, $BOX_KEY, at the first login. Provisioning adds the
+# subordinate IDs.
 useradd --create-home --uid 1000 --shell /bin/bash --password '*' -K SUB_UID_COUNT=0 -K SUB_GID_COUNT=0 vagrant
 mkdir -m 700 ~vagrant/.ssh
 printf '%s\n' "$BOX_KEY" >~vagrant/.ssh/authorized_keys

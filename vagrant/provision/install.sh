@@ -1,5 +1,6 @@
 #!/bin/bash
-# install.sh server|agent ADDRESS [URL TOKEN-FILE]: installs the services, joins the cluster at URL if given, and imports the example's image.
+# install.sh server|agent ADDRESS [URL TOKEN-FILE]: installs the services, joins the cluster at URL if given,
+# and imports the example's image.
 set -euo pipefail
 # shellcheck source=vagrant/provision/lib.sh
 . "$(dirname "$0")/lib.sh"

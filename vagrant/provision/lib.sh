@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# Sourced by the provisioning scripts. They run as the guest's login user, who has sudo. SKIFF_MODE is "rootless" or "root".
+# Sourced by the provisioning scripts. They run as the guest's login user, who has sudo. SKIFF_MODE is
+# "rootless" or "root".
 
 # as_owner COMMAND...: runs a command as the user who runs skiff.
 as_owner() {

@@ -1,5 +1,6 @@
 #!/bin/bash
-# prepare.sh DEB: installs or upgrades the package and, for rootless mode, does everything else that needs root.
+# prepare.sh DEB: installs or upgrades the package and, for rootless mode, does everything else that needs
+# root.
 set -euo pipefail
 # shellcheck source=vagrant/provision/lib.sh
 . "$(dirname "$0")/lib.sh"
@@ -30,7 +31,8 @@ Delegate=cpu cpuset io memory pids
 TimeoutStopSec=120'
 # Drop-ins apply in the order of their names, and Ubuntu's timeout.conf allows 5 s.
 drop_in=/etc/systemd/system/user@.service.d/zz-skiff.conf
-# Release 0.2.0 wrote the same settings under another name. Restarting the manager for that would stop the pods.
+# Release 0.2.0 wrote the same settings under another name. Restarting the manager for that would stop the
+# pods.
 if [ "$settings" = "$(cat "${drop_in/zz-/}" 2>/dev/null)" ]; then
     sudo mv "${drop_in/zz-/}" "$drop_in"
     sudo systemctl daemon-reload

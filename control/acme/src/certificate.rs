@@ -9,7 +9,8 @@ use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
 use crate::objects::{annotation, digest, secret_data};
 
-/// Holds the digest of the `tls.crt` that the controller wrote. A plain marker would outlive `kubectl apply` of a user's own certificate.
+/// Holds the digest of the `tls.crt` that the controller wrote. A plain marker would outlive `kubectl apply`
+/// of a user's own certificate.
 const DIGEST_ANNOTATION: &str = "skiff.dev/acme-sha256";
 const DIRECTORY_ANNOTATION: &str = "skiff.dev/acme-directory";
 const CERT_MANAGER_ANNOTATION: &str = "cert-manager.io/certificate-name";

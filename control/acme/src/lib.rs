@@ -1,5 +1,5 @@
-//! Automatic certificates for Ingresses and Gateways, by ACME (RFC 8555) with the HTTP-01 challenge. It runs on the leader, and keeps
-//! all its state in API objects, so that it can be stopped anywhere.
+//! Automatic certificates for Ingresses and Gateways, by ACME (RFC 8555) with the HTTP-01 challenge. It runs
+//! on the leader, and keeps all its state in API objects, so that it can be stopped anywhere.
 //!
 //! ```text
 //! Ingresses, Gateways ─► plan ─► controller ─► issuer ◄─► authority (the CA)

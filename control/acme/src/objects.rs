@@ -81,7 +81,8 @@ pub struct State<T> {
 }
 
 impl<T: Default + Serialize + DeserializeOwned> State<T> {
-    /// Reads the Secret whose name ends in `suffix`. If it has to be created, it will be deleted with its `owners`.
+    /// Reads the Secret whose name ends in `suffix`. If it has to be created, it will be deleted with its
+    /// `owners`.
     pub async fn load(api: &dyn Api, suffix: &str, owners: &[Value]) -> Result<Self, Error> {
         let name = format!("{STATE_PREFIX}{suffix}");
         let (value, secret) = match find(api, SECRETS, NAMESPACE, &name).await? {

@@ -1,7 +1,8 @@
 //! The front-proxy CA, and the client certificate by which extension API servers recognize this server.
 //!
-//! Both are derived from the service-account signing key. Ed25519 signatures are deterministic, so every server computes the same
-//! certificates, nothing is stored, and rotating the cluster's keys rotates them. The API server itself does not trust this CA.
+//! Both are derived from the service-account signing key. Ed25519 signatures are deterministic, so every
+//! server computes the same certificates, nothing is stored, and rotating the cluster's keys rotates them.
+//! The API server itself does not trust this CA.
 
 use std::{fmt, sync::Arc};
 
@@ -67,7 +68,8 @@ impl FrontProxy {
     }
 }
 
-/// The parameters and key of the certificate with this common name. The default serial number and validity do not depend on the time.
+/// The parameters and key of the certificate with this common name. The default serial number and validity do
+/// not depend on the time.
 fn subject(name: &str, secret: &PrivateKeyDer<'_>) -> Result<(CertificateParams, KeyPair), rcgen::Error> {
     let seed = Sha256::new()
         .chain_update(format!("skiff {name}\0"))

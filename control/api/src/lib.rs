@@ -1,18 +1,20 @@
 //! The Kubernetes API server: serves HTTP over TLS, and turns requests into transactions on the store.
 //!
-//! The main path starts at `handle` in `filters/mod.rs`. The modules form layers, and none imports from a layer above it.
-//! The test in `tests.rs` has the exact order.
+//! The main path starts at `handle` in `filters/mod.rs`. The modules form layers, and none imports from a
+//! layer above it. The test in `tests.rs` has the exact order.
 //!
 //! 1. [`server`] starts and stops everything.
-//! 2. The steps of a request: `listener` (accept, TLS, HTTP), `filters` (audit, authentication, authorization, flow control),
-//!    `router` (path to handler) and `handlers` (request to registry call, and result to response).
+//! 2. The steps of a request: `listener` (accept, TLS, HTTP), `filters` (audit, authentication,
+//!    authorization, flow control), `router` (path to handler) and `handlers` (request to registry call, and
+//!    result to response).
 //! 3. `app` holds the services that those steps share.
-//! 4. The services, each with only the state that it needs: `aggregation` (APIServices), `usage` (the built-in metrics APIs),
-//!    `images` (cluster images), `endpoints` (EndpointSlices on demand), `sleep` (scale to zero), `watch`, `flow`, [`audit`],
-//!    `discovery` and `openapi`.
+//! 4. The services, each with only the state that it needs: `aggregation` (APIServices), `usage` (the
+//!    built-in metrics APIs), `images` (cluster images), `endpoints` (EndpointSlices on demand), `sleep`
+//!    (scale to zero), `watch`, `flow`, [`audit`], `discovery` and `openapi`.
 //! 5. [`registry`] writes objects. It runs `admission`, which calls webhooks through the `dialer`.
 //! 6. [`storage`] has the catalog of resources, and reads objects.
-//! 7. `response`, `request` and `budget` have the types of an exchange. Clients see every error as a [`status::Status`].
+//! 7. `response`, `request` and `budget` have the types of an exchange. Clients see every error as a
+//!    [`status::Status`].
 
 mod admission;
 mod aggregation;
@@ -91,7 +93,8 @@ pub struct Config {
     pub service_cidr: DualRange,
     /// The range of node ports. Kubernetes: 30000-32767.
     pub node_ports: std::ops::RangeInclusive<u16>,
-    /// The address at which other machines and pods reach this server: the endpoint of the service `kubernetes`.
+    /// The address at which other machines and pods reach this server: the endpoint of the service
+    /// `kubernetes`.
     pub advertise: SocketAddr,
     /// Key file for secrets at rest; `None`: a key that ends with the process, for a store in memory.
     pub secrets_key: Option<PathBuf>,
@@ -124,7 +127,8 @@ pub trait Join: Send + Sync + 'static {
     async fn renew_node(&self, node: &str, csr_pem: &str) -> Result<String, JoinError>;
     /// Returns the CAs that a node must trust, in PEM.
     fn authorities(&self) -> String;
-    /// Returns the identifier of a request's key, as in [`NODE_KEY`]. It is the same for every request with that key.
+    /// Returns the identifier of a request's key, as in [`NODE_KEY`]. It is the same for every request with
+    /// that key.
     fn key(&self, csr_pem: &str) -> Result<String, JoinError>;
     /// Returns the cluster settings that every node needs.
     fn facts(&self) -> ClusterFacts;

@@ -1,5 +1,6 @@
-//! The protocol between control plane members on the API port, and the administrator's requests about them: `/skiff/v1/raft`,
-//! `/skiff/v1/members`. This crate authorizes the requests, and [`Members`] implements them.
+//! The protocol between control plane members on the API port, and the administrator's requests about them:
+//! `/skiff/v1/raft`, `/skiff/v1/members`. This crate authorizes the requests, and [`Members`] implements
+//! them.
 
 use std::sync::Arc;
 
@@ -64,10 +65,11 @@ impl StreamKind {
 
 /// The path at which a member requests a stream to a node that is connected to another member.
 pub const NODE_PATH: &str = "/skiff/v1/members/nodes/";
-/// The protocol of a stream at [`NODE_PATH`]: raw bytes, as if the node were connected to the requesting member.
+/// The protocol of a stream at [`NODE_PATH`]: raw bytes, as if the node were connected to the requesting
+/// member.
 pub const NODE_PROTOCOL: &str = "skiff-node/1";
-/// The path at which a member with a full disk opens a connection for a client. The query has the client's IP `address` and, if it
-/// has one, its verified `certificate` in hex.
+/// The path at which a member with a full disk opens a connection for a client. The query has the client's IP
+/// `address` and, if it has one, its verified `certificate` in hex.
 pub const CLIENT_PATH: &str = "/skiff/v1/raft/client";
 /// The protocol of a stream at [`CLIENT_PATH`]: HTTP, as if the client had connected itself.
 pub const CLIENT_PROTOCOL: &str = "skiff-client/1";
@@ -103,7 +105,8 @@ pub struct Certificate {
     pub is_expired: bool,
 }
 
-/// The reason of the 401 for a key that has lost its node name for good. On this answer, and no other, an agent stops its pods.
+/// The reason of the 401 for a key that has lost its node name for good. On this answer, and no other, an
+/// agent stops its pods.
 pub const NODE_DISPLACED: &str = "NodeDisplaced";
 
 /// Returns the refusal of a join under the name of an existing Node.
@@ -124,7 +127,8 @@ pub(crate) async fn revoked(members: &dyn Members, certificate: &Certificate) {
     }
 }
 
-/// An extension of a node's upgrade request. The upgraded stream outlives its connection, so it must end itself.
+/// An extension of a node's upgrade request. The upgraded stream outlives its connection, so it must end
+/// itself.
 #[derive(Clone)]
 pub(crate) struct Revocation(pub(crate) Arc<dyn Members>, pub(crate) Certificate);
 
@@ -147,8 +151,9 @@ pub trait Members: Send + Sync + 'static {
     /// Returns why a certificate that was accepted at the handshake has since been refused, if it has.
     fn refused(&self, certificate: &Certificate) -> Option<String>;
 
-    /// Checks that a node's key holds its name, and registers the key if it is entitled to the name. `is_connected` tells whether the name
-    /// has a tunnel, and is awaited only if two keys claim it. Certificates that are not a node's pass.
+    /// Checks that a node's key holds its name, and registers the key if it is entitled to the name.
+    /// `is_connected` tells whether the name has a tunnel, and is awaited only if two keys claim it.
+    /// Certificates that are not a node's pass.
     ///
     /// # Errors
     /// 401, with the reason [`NODE_DISPLACED`] if the refusal is final; 503 if the decision needs a quorum.
@@ -194,6 +199,7 @@ pub trait Members: Send + Sync + 'static {
     /// A stream to a node that is connected to another member.
     async fn open(&self, node: &str) -> Option<BoxStream>;
 
-    /// Opens [`CLIENT_PATH`] with this query on the leader; `None` unless another member leads and accepts it.
+    /// Opens [`CLIENT_PATH`] with this query on the leader; `None` unless another member leads and accepts
+    /// it.
     async fn open_leader(&self, query: &str) -> Option<BoxStream>;
 }

@@ -154,7 +154,8 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Records an answered request. Only existing resources and subresources become labels, so clients cannot create series.
+    /// Records an answered request. Only existing resources and subresources become labels, so clients cannot
+    /// create series.
     pub(crate) fn answered(&self, info: &RequestInfo, row: Option<&Resource>, code: u16, took: Duration) {
         let verb = Verb(info.verb);
         let (group, version, resource) = row

@@ -36,7 +36,8 @@ impl Document {
 /// The version 3 documents of the built-in groups, which no catalog changes.
 static BUILT_IN: OnceLock<Vec<Document>> = OnceLock::new();
 
-/// The documents of one catalog. Those of custom groups are large and seldom read, so they are built for each request.
+/// The documents of one catalog. Those of custom groups are large and seldom read, so they are built for each
+/// request.
 pub(crate) struct OpenApi {
     catalog: Arc<Catalog>,
     v2: OnceLock<Document>,
@@ -93,8 +94,8 @@ impl OpenApi {
         }
     }
 
-    /// Answers a path under `/openapi/`. Building a document takes a while, so it is done off the event loop. The index also lists
-    /// the paths and hashes of `aggregated`, whose documents are proxied.
+    /// Answers a path under `/openapi/`. Building a document takes a while, so it is done off the event loop.
+    /// The index also lists the paths and hashes of `aggregated`, whose documents are proxied.
     pub(crate) fn answer(
         &self,
         storage: &Storage,
@@ -194,7 +195,8 @@ fn built_in(storage: &Storage, path: &str, resources: &[&Resource]) -> Option<&'
     documents.iter().find(|document| document.path == path)
 }
 
-/// The hash of a version 3 document. That of a custom group is made from the identity of its definitions, without building it.
+/// The hash of a version 3 document. That of a custom group is made from the identity of its definitions,
+/// without building it.
 fn v3_hash(storage: &Storage, path: &str, resources: &[&Resource]) -> String {
     if let Some(document) = built_in(storage, path, resources) {
         return document.hash.clone();

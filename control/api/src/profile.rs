@@ -1,4 +1,5 @@
-//! The settings in which the stand-in for kube-apiserver (`docs/guides/envtest.md`) differs from a cluster's server.
+//! The settings in which the stand-in for kube-apiserver (`docs/guides/envtest.md`) differs from a cluster's
+//! server.
 
 use serde::{
     Deserialize,
@@ -12,10 +13,12 @@ pub struct Profile {
     pub disabled_plugins: Vec<Plugin>,
     /// Whether the Node authorizer runs before RBAC.
     pub has_node_authorizer: bool,
-    /// Whether the server has the objects and admission rules that skiff's controllers and nodes need, and kube-apiserver lacks.
+    /// Whether the server has the objects and admission rules that skiff's controllers and nodes need, and
+    /// kube-apiserver lacks.
     pub has_additions: bool,
-    /// Whether writes keep the timing that tests rely on: watchers learn of a write first, a role or binding is in force once it is
-    /// written, and a pod is visibly terminating before it goes. A cluster saves that time.
+    /// Whether writes keep the timing that tests rely on: watchers learn of a write first, a role or binding
+    /// is in force once it is written, and a pod is visibly terminating before it goes. A cluster saves that
+    /// time.
     pub has_test_timing: bool,
     /// The CAs of client certificates in PEM, for a server that has no [`Join`](crate::Join) to name them.
     pub client_ca: String,

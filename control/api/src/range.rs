@@ -5,7 +5,8 @@ use std::{fmt, str::FromStr};
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-/// An IPv4 range and, in a dual-stack cluster, an IPv6 one. Written as in Kubernetes: `10.42.0.0/16,fd00:42::/56`.
+/// An IPv4 range and, in a dual-stack cluster, an IPv6 one. Written as in Kubernetes:
+/// `10.42.0.0/16,fd00:42::/56`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct DualRange {

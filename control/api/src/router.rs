@@ -45,7 +45,8 @@ pub(crate) async fn route(app: &Arc<App>, call: Call, member: Option<u64>) -> Re
         .ok_or_else(|| Status::unavailable("the server is shutting down"))?
 }
 
-/// Whether a request is about all objects of a kind, or all kinds: more than other connections of its shard should wait for.
+/// Whether a request is about all objects of a kind, or all kinds: more than other connections of its shard
+/// should wait for.
 fn may_take_long(info: &RequestInfo) -> bool {
     matches!(info.verb, "list" | "watch" | "deletecollection") || info.path.starts_with("/openapi/")
 }

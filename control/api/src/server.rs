@@ -70,9 +70,9 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts serving, and creates the missing bootstrap objects (namespaces, roles, the service `kubernetes`). Returns
-    /// when that is done, or after a few seconds without quorum; it then continues in the background, and `/readyz`
-    /// reports that.
+    /// Starts serving, and creates the missing bootstrap objects (namespaces, roles, the service
+    /// `kubernetes`). Returns when that is done, or after a few seconds without quorum; it then continues in
+    /// the background, and `/readyz` reports that.
     ///
     /// # Errors
     /// Fails when a key is unusable, a listener is broken, or a thread cannot be created.
@@ -139,7 +139,8 @@ impl Server {
             openapi: PerCatalog::default(),
             join: config.join,
             members: config.members,
-            // The leader counts relayed reads among this member's connections, and Raft's connections must still fit.
+            // The leader counts relayed reads among this member's connections, and Raft's connections must
+            // still fit.
             strangers: Default::default(),
             relayed_reads: RelayedReads::new(listener::connection_share() / 2),
             audit: match &config.audit {
@@ -237,7 +238,8 @@ impl Server {
         &self.addresses
     }
 
-    /// Waits until a task of the server has died. A panic in a request ends only that request. Only one caller may wait at a time.
+    /// Waits until a task of the server has died. A panic in a request ends only that request. Only one
+    /// caller may wait at a time.
     pub async fn failure(&self) -> Failure {
         self.tasks.failure().await
     }

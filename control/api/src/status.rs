@@ -1,5 +1,5 @@
-//! Errors as clients see them: Kubernetes' `Status` object. Every failure of this crate becomes a [`Status`] and
-//! every `Status` is rendered here.
+//! Errors as clients see them: Kubernetes' `Status` object. Every failure of this crate becomes a [`Status`]
+//! and every `Status` is rendered here.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use skiff_resources::{FieldError, Resource, validate::MAX_ERRORS};
 use skiff_schema::PatchError;
 
-/// The longest message in a response, in bytes. Messages quote the request, which must not make the response large.
+/// The longest message in a response, in bytes. Messages quote the request, which must not make the response
+/// large.
 const MAX_MESSAGE: usize = 32 << 10;
 /// The same for each text in the details.
 const MAX_DETAIL: usize = 1 << 10;
@@ -24,7 +25,8 @@ pub(crate) fn clip(text: &str, most: usize) -> Cow<'_, str> {
     format!("{head}...{tail}").into()
 }
 
-/// Returns the error for a field with an invalid value. `detail` starts with that value, if the message shows it.
+/// Returns the error for a field with an invalid value. `detail` starts with that value, if the message shows
+/// it.
 pub(crate) fn invalid_value(field: &str, detail: impl std::fmt::Display) -> FieldError {
     FieldError {
         reason: "FieldValueInvalid",
@@ -398,8 +400,8 @@ impl Status {
     }
 }
 
-/// A `Status` object. Some clients compare it as text, so its members, and those of [`Details`] and [`Cause`], are declared in
-/// Kubernetes' order.
+/// A `Status` object. Some clients compare it as text, so its members, and those of [`Details`] and
+/// [`Cause`], are declared in Kubernetes' order.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Wire<'a> {
@@ -428,7 +430,8 @@ impl Wire<'_> {
         }
     }
 
-    /// Encodes the object as Go does, which escapes the characters that are special in HTML and JavaScript, and ends the line.
+    /// Encodes the object as Go does, which escapes the characters that are special in HTML and JavaScript,
+    /// and ends the line.
     fn to_bytes(&self) -> Bytes {
         let mut text = serde_json::to_string(self).unwrap_or_default();
         for special in ['<', '>', '&', '\u{2028}', '\u{2029}'] {

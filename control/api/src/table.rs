@@ -171,7 +171,8 @@ impl View {
         let Shape::Table { beta } = self.shape else {
             return self.shaped(resource, &bytes, || scale.clone(), Columns::Defined);
         };
-        // Kubernetes prints a custom resource's Scale with printer columns, which find no value for zero replicas.
+        // Kubernetes prints a custom resource's Scale with printer columns, which find no value for zero
+        // replicas.
         let (name_format, age_type, zero) = match resource.custom {
             Some(_) => ("name", "date", Value::Null),
             None => ("", "string", json!(0)),

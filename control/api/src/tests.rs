@@ -54,7 +54,8 @@ fn product_code(path: &Path) -> String {
         .collect()
 }
 
-/// Returns the first segment of each path that starts with `crate::`, also within a group such as `crate::{a::B, c}`.
+/// Returns the first segment of each path that starts with `crate::`, also within a group such as
+/// `crate::{a::B, c}`.
 fn imports(code: &str) -> BTreeSet<&str> {
     let mut names = BTreeSet::new();
     for path in code.split("crate::").skip(1) {

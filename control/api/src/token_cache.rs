@@ -11,8 +11,8 @@ use crate::{
     storage::{Storage, meta},
 };
 
-/// Caches tokens with a verified signature, because verifying costs more than the rest of a small request. The key is the whole token: hashing
-/// it would cost a tenth of such a request.
+/// Caches tokens with a verified signature, because verifying costs more than the rest of a small request.
+/// The key is the whole token: hashing it would cost a tenth of such a request.
 pub(crate) struct TokenCache {
     known: Mutex<Cache<Box<[u8]>, Arc<Verified>>>,
 }
@@ -61,8 +61,8 @@ impl TokenCache {
     }
 }
 
-/// Whether the service account, and the pod, secret or node that a token is bound to, exist with the same uid. The node in a pod-bound token is
-/// only informational.
+/// Whether the service account, and the pod, secret or node that a token is bound to, exist with the same
+/// uid. The node in a pod-bound token is only informational.
 fn bound_objects_exist(storage: &Storage, verified: &Verified) -> bool {
     let request = &verified.request;
     let check = |plural: &str, namespace: &str, name: &str, uid: &str| {

@@ -1,7 +1,8 @@
-//! Node tunnels: `GET /skiff/v1/nodes/{name}/tunnel`, `Upgrade: skiff-tunnel/1`. After the 101 both sides speak yamux, and the server
-//! opens the streams. A node may briefly hold several tunnels, because it dials a new one before it closes the old one; the newest is
-//! used. A node whose address has changed takes some seconds to redial, and its old tunnel is silently dead meanwhile, so a request for
-//! a stream waits for the new one.
+//! Node tunnels: `GET /skiff/v1/nodes/{name}/tunnel`, `Upgrade: skiff-tunnel/1`. After the 101 both sides
+//! speak yamux, and the server opens the streams. A node may briefly hold several tunnels, because it dials a
+//! new one before it closes the old one; the newest is used. A node whose address has changed takes some
+//! seconds to redial, and its old tunnel is silently dead meanwhile, so a request for a stream waits for the
+//! new one.
 
 use std::{
     collections::HashMap,
@@ -28,11 +29,12 @@ use crate::{
     status::Status,
 };
 
-/// The most streams in a tunnel. yamux ends a connection that exceeds its own limit, which is 1,024 in agents.
+/// The most streams in a tunnel. yamux ends a connection that exceeds its own limit, which is 1,024 in
+/// agents.
 const MAX_STREAMS: usize = 896;
 
-/// Returns the yamux settings of the server's end. yamux counts dropped streams until it is polled again, so its limit is above
-/// [`MAX_STREAMS`].
+/// Returns the yamux settings of the server's end. yamux counts dropped streams until it is polled again, so
+/// its limit is above [`MAX_STREAMS`].
 pub(crate) fn settings() -> yamux::Config {
     let mut settings = yamux::Config::default();
     settings.set_max_num_streams(2 * MAX_STREAMS);

@@ -1,5 +1,5 @@
-//! A server that is about to run out of file descriptors. This is a separate target, because the limit applies to the
-//! whole process.
+//! A server that is about to run out of file descriptors. This is a separate target, because the limit
+//! applies to the whole process.
 
 mod support;
 

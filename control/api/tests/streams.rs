@@ -1,5 +1,5 @@
-//! Streams to nodes: a mock node dials in and answers the requests that the server sends through the tunnel. This is a
-//! separate target, because one test raises the process's limit of open files.
+//! Streams to nodes: a mock node dials in and answers the requests that the server sends through the tunnel.
+//! This is a separate target, because one test raises the process's limit of open files.
 
 mod support;
 
@@ -418,8 +418,8 @@ async fn a_tunnel_of_another_version_is_refused_with_both_versions() -> anyhow::
     Ok(())
 }
 
-/// Reads yamux frames (version, type, flags, stream, length; big-endian) until they hold the head of an HTTP request.
-/// Returns its stream and its text.
+/// Reads yamux frames (version, type, flags, stream, length; big-endian) until they hold the head of an HTTP
+/// request. Returns its stream and its text.
 async fn read_request(tunnel: &mut (impl AsyncReadExt + Unpin)) -> anyhow::Result<(u32, String)> {
     const DATA: u8 = 0;
     const SYN: u16 = 1;
@@ -443,7 +443,8 @@ async fn read_request(tunnel: &mut (impl AsyncReadExt + Unpin)) -> anyhow::Resul
     Ok((opened.expect("a new stream"), text))
 }
 
-/// Plays a node byte by byte, without the yamux library, whose next version must not change the protocol unnoticed.
+/// Plays a node byte by byte, without the yamux library, whose next version must not change the protocol
+/// unnoticed.
 #[tokio::test(flavor = "multi_thread")]
 async fn version_1_of_the_node_streams_is_http_1_in_yamux() -> anyhow::Result<()> {
     let (cluster, admin) = cluster_with_pod().await?;

@@ -38,8 +38,8 @@ pub fn from_certificate(der: &[u8]) -> Result<User, CertificateError> {
     })
 }
 
-/// Hex SHA-256 of a certificate's public key (DER of its SubjectPublicKeyInfo): it stays when the certificate is
-/// renewed with the same key. `None` when the certificate does not parse.
+/// Hex SHA-256 of a certificate's public key (DER of its SubjectPublicKeyInfo): it stays when the certificate
+/// is renewed with the same key. `None` when the certificate does not parse.
 pub fn key_hash(der: &[u8]) -> Option<String> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
     Some(hex_sha256(certificate.public_key().raw))
@@ -113,8 +113,8 @@ impl NodeCertificate {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let validity = certificate.validity();
         let start = validity.not_before.timestamp();
-        // Earlier releases did not mark an agent's certificate, so it is recognized by its validity and by its lack of basic constraints,
-        // which the signers of CertificateSigningRequests always add.
+        // Earlier releases did not mark an agent's certificate, so it is recognized by its validity and by
+        // its lack of basic constraints, which the signers of CertificateSigningRequests always add.
         let is_for_agent = validity.not_after.timestamp() - start == NODE_VALIDITY
             && matches!(certificate.basic_constraints(), Ok(None));
         let mut units = certificate.subject().iter_organizational_unit();

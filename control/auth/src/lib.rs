@@ -1,7 +1,7 @@
-//! Authentication and authorization: client certificates, service-account and OIDC tokens, RBAC with Kubernetes'
-//! bootstrap roles, and the Node authorizer. No I/O: the API server supplies objects and time. Authentication starts at
-//! `from_certificate` in `authn.rs` or `Tokens::verify` in `token.rs`, and authorization at `authorize` in `node.rs`
-//! and `rbac/mod.rs`.
+//! Authentication and authorization: client certificates, service-account and OIDC tokens, RBAC with
+//! Kubernetes' bootstrap roles, and the Node authorizer. No I/O: the API server supplies objects and time.
+//! Authentication starts at `from_certificate` in `authn.rs` or `Tokens::verify` in `token.rs`, and
+//! authorization at `authorize` in `node.rs` and `rbac/mod.rs`.
 
 pub mod authn;
 pub mod bootstrap;
@@ -70,8 +70,8 @@ impl User {
 /// The attributes of a request that authorizers decide on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attributes<'a> {
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or for paths the method in
-    /// lower case.
+    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or for paths the
+    /// method in lower case.
     pub verb: &'a str,
     /// API group, empty for core.
     pub group: &'a str,

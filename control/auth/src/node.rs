@@ -1,5 +1,6 @@
-//! The Node authorizer: a node reads what its own pods refer to, and writes itself, its lease and its pods' status
-//! (Kubernetes, "Using Node Authorization"). Which pods a node may change is left to the NodeRestriction admission.
+//! The Node authorizer: a node reads what its own pods refer to, and writes itself, its lease and its pods'
+//! status (Kubernetes, "Using Node Authorization"). Which pods a node may change is left to the
+//! NodeRestriction admission.
 
 use skiff_protocol::ingress::challenges;
 pub use skiff_protocol::names::local_volume::NODE_LABEL as VOLUME_NODE_LABEL;
@@ -13,12 +14,14 @@ use crate::{Attributes, Decision};
 
 /// The authorizer's view of the cluster.
 pub trait Graph: Send + Sync {
-    /// Whether a pod bound to `node` refers to this object (`secrets`, `configmaps`, `persistentvolumeclaims`, …).
-    /// For a PodCertificateRequest or VolumeAttachment: whether it names the node.
+    /// Whether a pod bound to `node` refers to this object (`secrets`, `configmaps`,
+    /// `persistentvolumeclaims`, …). For a PodCertificateRequest or VolumeAttachment: whether it names the
+    /// node.
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool;
     /// The node a pod is bound to.
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String>;
-    /// Whether a PersistentVolume has [`VOLUME_NODE_LABEL`] with this node's name, or this node's member label.
+    /// Whether a PersistentVolume has [`VOLUME_NODE_LABEL`] with this node's name, or this node's member
+    /// label.
     fn stores(&self, node: &str, volume: &str) -> bool;
     /// Whether a claim is bound to a CSI volume.
     fn is_csi_claim(&self, namespace: &str, name: &str) -> bool;
@@ -146,8 +149,8 @@ pub fn authorize(node: &str, what: &Attributes<'_>, graph: &dyn Graph) -> Decisi
     }
 }
 
-/// Whether a request can return nothing but one Secret of this type. The selector decides, not the stored type,
-/// because a watch outlives the object: a Secret of another type may be created under the same name.
+/// Whether a request can return nothing but one Secret of this type. The selector decides, not the stored
+/// type, because a watch outlives the object: a Secret of another type may be created under the same name.
 fn selects_one_secret(what: &Attributes<'_>, kind: &str) -> bool {
     matches!(what.verb, "list" | "watch")
         && !what.namespace.is_empty()

@@ -19,8 +19,9 @@ use serde_json::{Value, json};
 
 use crate::User;
 
-/// Longest encoded header of a token; ours have about 100 bytes. The header is parsed before the signature is checked, and
-/// `serde_json` recurses without a limit into strings under its reserved keys, so a long one could overflow the stack.
+/// Longest encoded header of a token; ours have about 100 bytes. The header is parsed before the signature is
+/// checked, and `serde_json` recurses without a limit into strings under its reserved keys, so a long one
+/// could overflow the stack.
 const MAX_HEADER_BYTES: usize = 512;
 
 /// The subject, bindings and lifetime of a token.
@@ -51,7 +52,8 @@ pub struct Verified {
     pub user: Arc<User>,
     /// The audiences of the token.
     pub audiences: Vec<String>,
-    /// The request that the token was issued for. The caller checks that the service account and pod still exist with these uids.
+    /// The request that the token was issued for. The caller checks that the service account and pod still
+    /// exist with these uids.
     pub request: Request,
     /// Seconds since the epoch.
     pub expires_at: i64,
@@ -121,7 +123,8 @@ pub struct Tokens {
 }
 
 struct Key {
-    /// The parsed private key. jsonwebtoken would parse it again for each token, and has no precomputed tables for the curve.
+    /// The parsed private key. jsonwebtoken would parse it again for each token, and has no precomputed
+    /// tables for the curve.
     signing: EcdsaKeyPair,
     verifying: DecodingKey,
     jwk: Jwk,
@@ -168,7 +171,8 @@ impl Key {
 }
 
 impl Tokens {
-    /// Takes EC P-256 private keys in PEM (PKCS#8) and the issuer URL. The first key signs; tokens of all of them verify.
+    /// Takes EC P-256 private keys in PEM (PKCS#8) and the issuer URL. The first key signs; tokens of all of
+    /// them verify.
     ///
     /// # Errors
     /// When a PEM is no such key, or there is none.

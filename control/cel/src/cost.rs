@@ -1,7 +1,8 @@
 //! Bounds the work, memory and stack of an evaluation.
 //!
-//! The interpreter's functions are plain function pointers, so the meter is thread-local. Once it is exhausted every
-//! further charge fails and the result is discarded: `||` and `exists` cannot absorb the error.
+//! The interpreter's functions are plain function pointers, so the meter is thread-local. Once it is
+//! exhausted every further charge fails and the result is discarded: `||` and `exists` cannot absorb the
+//! error.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,7 +33,8 @@ thread_local! {
     static DEADLINE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// The cost that the expressions of one request may incur together. A unit is roughly one operation, as in Kubernetes.
+/// The cost that the expressions of one request may incur together. A unit is roughly one operation, as in
+/// Kubernetes.
 #[derive(Clone, Debug)]
 pub struct Budget {
     limit: u64,
@@ -130,7 +132,8 @@ pub(crate) fn charge_bytes(length: usize) -> Result<(), ExecutionError> {
     charge((length / BYTES_PER_UNIT) as u64)
 }
 
-/// Charges for a copy of `value`. Lists and maps that are read in place charge for themselves when they are read.
+/// Charges for a copy of `value`. Lists and maps that are read in place charge for themselves when they are
+/// read.
 pub(crate) fn charge_copy(value: &dyn Val) -> Result<(), ExecutionError> {
     fn visit(value: &dyn Val, depth: usize) -> Result<(), ExecutionError> {
         let child = |child: &dyn Val| {

@@ -48,7 +48,8 @@ pub enum ListType<'a> {
 
 /// A node of a schema. A value that does not fit its schema keeps its JSON type.
 ///
-/// An object without [`values`](Self::values) has fields: their names are [escaped](unescape), and null ones are absent.
+/// An object without [`values`](Self::values) has fields: their names are [escaped](unescape), and null ones
+/// are absent.
 pub trait Schema: Send + Sync {
     /// The type of a string or number.
     fn scalar(&self) -> Scalar;

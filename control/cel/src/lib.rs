@@ -1,5 +1,5 @@
-//! Kubernetes' CEL environment over JSON values, with bounded evaluation cost. The main path is [`Program::compile`],
-//! then [`Program::evaluate`].
+//! Kubernetes' CEL environment over JSON values, with bounded evaluation cost. The main path is
+//! [`Program::compile`], then [`Program::evaluate`].
 //!
 //! The `cel` crate parses and interprets. This crate adds the rest of what an API server needs:
 //!
@@ -83,7 +83,8 @@ pub enum EvalError {
     /// The [`Budget`] is spent. No further expression can be evaluated with it.
     #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
     BudgetSpent,
-    /// An error of the language, such as `no such key: x`. Operands of the wrong type give `no such overload`.
+    /// An error of the language, such as `no such key: x`. Operands of the wrong type give
+    /// `no such overload`.
     #[error("{0}")]
     Failed(String),
 }
@@ -153,8 +154,8 @@ impl Program {
     /// Compiles an expression. Operand types are checked at evaluation, not here.
     ///
     /// # Errors
-    /// Bad syntax, an undeclared variable or function, a wrong number of arguments, an invalid constant regular
-    /// expression, or an expression that is too long or too deeply nested.
+    /// Bad syntax, an undeclared variable or function, a wrong number of arguments, an invalid constant
+    /// regular expression, or an expression that is too long or too deeply nested.
     pub fn compile(source: &str, environment: &Environment<'_>) -> Result<Self, CompileError> {
         let nesting = parse::nesting(source)?;
         cost::isolated(nesting, || {
@@ -186,7 +187,8 @@ impl Program {
         self.output
     }
 
-    /// Evaluates the expression and charges the budget. In the result, timestamps, durations and bytes are strings.
+    /// Evaluates the expression and charges the budget. In the result, timestamps, durations and bytes are
+    /// strings.
     ///
     /// May be called from async code: expensive work first hands the worker's other tasks to another thread.
     pub fn evaluate(

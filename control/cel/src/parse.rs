@@ -16,7 +16,8 @@ const MAX_NESTING: usize = 250;
 struct Group {
     /// The `?`s of the current element. Each nests the rest of the element.
     conditionals: usize,
-    /// The operators, selections and calls of the current operand of `&&` or `||`, whose chains the parser balances.
+    /// The operators, selections and calls of the current operand of `&&` or `||`, whose chains the parser
+    /// balances.
     chain: usize,
     /// The nesting of the deepest group in that operand.
     inner: usize,
@@ -29,8 +30,8 @@ impl Group {
     }
 }
 
-/// Estimates the height of the syntax tree from the tokens. The parser's own limit counts only brackets, and a long
-/// chain such as `a.b.c` or `1 + 1 + 1` would overflow the stack when it is copied or dropped.
+/// Estimates the height of the syntax tree from the tokens. The parser's own limit counts only brackets, and
+/// a long chain such as `a.b.c` or `1 + 1 + 1` would overflow the stack when it is copied or dropped.
 pub(crate) fn nesting(source: &str) -> Result<usize, CompileError> {
     let refuse = |message: String| Err(CompileError(format!("ERROR: <input>:-1:0: {message}")));
     let length = source.chars().count();

@@ -1,8 +1,8 @@
 //! Checks the names in a parsed expression and inserts the calls that charge for its evaluation.
 //!
-//! Three rules bound the work: a comprehension charges for its body on each iteration; a value charges for its size
-//! when it is passed to a function or put into a container; and a function whose work or result can exceed the size of
-//! its arguments charges for the excess itself.
+//! Three rules bound the work: a comprehension charges for its body on each iteration; a value charges for
+//! its size when it is passed to a function or put into a container; and a function whose work or result can
+//! exceed the size of its arguments charges for the excess itself.
 
 use std::collections::BTreeSet;
 use std::mem::take;
@@ -273,8 +273,8 @@ impl Rewriter<'_> {
         self.locals.truncate(self.locals.len() - 2);
         let body = int(cost(std::mem::replace(&mut self.nodes, outer_nodes)) as i64);
 
-        // A constant condition must stay, or `map` and `filter` copy their result on each iteration. They visit every
-        // element, so they are charged in advance.
+        // A constant condition must stay, or `map` and `filter` copy their result on each iteration. They
+        // visit every element, so they are charged in advance.
         expr.iter_range = match &expr.loop_cond.expr {
             _ if expr.accu_var != RESULT => range,
             Expr::Literal(_) => call("@iterateAll", vec![range, body]),

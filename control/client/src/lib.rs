@@ -1,7 +1,8 @@
-//! The interface through which the loops inside a server reach its API: the controllers, the scheduler and ACME.
+//! The interface through which the loops inside a server reach its API: the controllers, the scheduler and
+//! ACME.
 //!
-//! [`Api`] has the same admission, validation and conflicts as any client, but no HTTP. The loops and the API server do not know
-//! each other; `skiff-control` connects them.
+//! [`Api`] has the same admission, validation and conflicts as any client, but no HTTP. The loops and the API
+//! server do not know each other; `skiff-control` connects them.
 
 use std::sync::Arc;
 
@@ -73,8 +74,9 @@ pub struct DeleteOptions {
     pub grace_seconds: Option<i64>,
 }
 
-/// The API as controllers see it; `skiff-control` implements it over the server's registry with the controller's
-/// own service-account identity (`system:serviceaccount:kube-system:<controller>` or `system:kube-scheduler`).
+/// The API as controllers see it; `skiff-control` implements it over the server's registry with the
+/// controller's own service-account identity (`system:serviceaccount:kube-system:<controller>` or
+/// `system:kube-scheduler`).
 #[async_trait]
 pub trait Api: Send + Sync + 'static {
     /// Every kind that is stored now, here or by an extension API server, once per kind and not per version.
@@ -85,18 +87,20 @@ pub trait Api: Send + Sync + 'static {
     async fn get(&self, r: ResourceName<'_>, namespace: &str, name: &str) -> Result<Arc<Value>, ApiError>;
     /// Lists objects, in one namespace or (empty) everywhere.
     async fn list(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError>;
-    /// Like [`list`](Self::list), but may leave out everything except namespace, name, UID, finalizers and deletion timestamp. Whole
-    /// objects take ten times the memory of their JSON.
+    /// Like [`list`](Self::list), but may leave out everything except namespace, name, UID, finalizers and
+    /// deletion timestamp. Whole objects take ten times the memory of their JSON.
     async fn list_metadata(&self, r: ResourceName<'_>, namespace: &str) -> Result<Vec<Arc<Value>>, ApiError> {
         self.list(r, namespace).await
     }
-    /// Watches the objects of a resource whose compact JSON passes the filter `wanted`: first a list, then batches of changes. A batch is
-    /// empty if the filter dropped all of it. An object that stops passing is sent once more; deletions and objects that are encrypted at
-    /// rest are always sent. The stream ends only when the server stops, and relists after it has fallen behind.
+    /// Watches the objects of a resource whose compact JSON passes the filter `wanted`: first a list, then
+    /// batches of changes. A batch is empty if the filter dropped all of it. An object that stops passing is
+    /// sent once more; deletions and objects that are encrypted at rest are always sent. The stream ends only
+    /// when the server stops, and relists after it has fallen behind.
     fn watch(&self, r: ResourceName<'_>, wanted: fn(&str) -> bool) -> BoxStream<'static, Vec<WatchEvent>>;
     /// Creates an object in its `metadata.namespace`, and returns its JSON.
     async fn create(&self, r: ResourceName<'_>, object: Value) -> Result<Bytes, ApiError>;
-    /// Replaces an object; its resourceVersion is the precondition. `subresource` is empty, `status`, `finalize`, …
+    /// Replaces an object; its resourceVersion is the precondition. `subresource` is empty, `status`,
+    /// `finalize`, …
     async fn update(
         &self,
         r: ResourceName<'_>,
@@ -138,7 +142,8 @@ pub trait Api: Send + Sync + 'static {
         name: &str,
         scale: &Value,
     ) -> Result<(), ApiError>;
-    /// Gets a path below the best version of a metrics API group, built-in or aggregated. Empty parameters are left out.
+    /// Gets a path below the best version of a metrics API group, built-in or aggregated. Empty parameters
+    /// are left out.
     async fn metrics(
         &self,
         group: &str,
@@ -147,7 +152,8 @@ pub trait Api: Send + Sync + 'static {
     ) -> Result<Value, ApiError>;
     /// Reads an owner of pods of any stored kind, without a read barrier.
     fn workload(&self, namespace: &str, reference: &WorkloadRef) -> Option<Workload>;
-    /// Changes the sleep state of Services and their workloads in one transaction, and returns the changed Services.
+    /// Changes the sleep state of Services and their workloads in one transaction, and returns the changed
+    /// Services.
     async fn commit_sleep(
         &self,
         namespace: &str,
@@ -157,8 +163,8 @@ pub trait Api: Send + Sync + 'static {
     async fn restore_abandoned(&self, namespace: &str) -> Result<(), ApiError>;
     /// Asks a node for its use of Services. 501 if its agent is too old.
     async fn activity(&self, node: &str, questions: &Questions) -> Result<Reports, ApiError>;
-    /// Binds many pods to nodes in one log entry where possible: `(namespace, name, uid, node)` each; one result
-    /// per pod, in order.
+    /// Binds many pods to nodes in one log entry where possible: `(namespace, name, uid, node)` each; one
+    /// result per pod, in order.
     async fn bind(&self, bindings: &[Binding]) -> Vec<Result<(), ApiError>>;
 }
 

@@ -1,9 +1,10 @@
-//! The controllers and the scheduler. Each controller is level-triggered: for one key at a time, it computes a plan from the desired
-//! and the observed state, and then applies it. They run in the server process on the Raft leader, and reach the API through the
-//! [`Api`] trait, with the same admission, validation and conflicts as any client but without HTTP.
+//! The controllers and the scheduler. Each controller is level-triggered: for one key at a time, it computes
+//! a plan from the desired and the observed state, and then applies it. They run in the server process on the
+//! Raft leader, and reach the API through the [`Api`] trait, with the same admission, validation and
+//! conflicts as any client but without HTTP.
 //!
-//! The main path starts at [`run`] in this file. `registration.rs` lists the controllers, and `machinery/` has the caches, queue and
-//! client that they share.
+//! The main path starts at [`run`] in this file. `registration.rs` lists the controllers, and `machinery/`
+//! has the caches, queue and client that they share.
 
 mod access;
 mod lifecycle;
@@ -49,8 +50,8 @@ pub struct Config {
     pub root_ca: tokio::sync::watch::Receiver<String>,
     /// Signs approved CertificateSigningRequests; without one they stay unsigned.
     pub certificate_authority: Option<Arc<dyn CertificateAuthority>>,
-    /// The cluster's pod range, of which every node gets a subnet (`spec.podCIDR`). An IPv6 range may follow after a comma; every node then
-    /// gets a /64 too.
+    /// The cluster's pod range, of which every node gets a subnet (`spec.podCIDR`). An IPv6 range may follow
+    /// after a comma; every node then gets a /64 too.
     pub pod_cidr: String,
     /// The prefix length of a node's IPv4 subnet.
     pub node_cidr_mask_size: u8,
@@ -71,14 +72,15 @@ pub struct Config {
 /// After a panic in a shared cache, all controllers start again after this time.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 
-/// Runs all controllers and the scheduler until `stop` is cancelled (leadership lost or shutdown). Returns when
-/// all have ended. `api` gives each controller its own identity by name.
+/// Runs all controllers and the scheduler until `stop` is cancelled (leadership lost or shutdown). Returns
+/// when all have ended. `api` gives each controller its own identity by name.
 ///
 /// The names are those of the bootstrap roles; `registration.rs` lists them.
 pub async fn run(api: impl Fn(&'static str) -> Arc<dyn Api>, config: Config, stop: CancellationToken) {
     loop {
         let term = stop.child_token();
-        // The call and the `await` are separate statements, so that the future does not hold the reference to `api`.
+        // The call and the `await` are separate statements, so that the future does not hold the reference to
+        // `api`.
         let running = run_with(&api, config.clone(), Clock::system(), term);
         running.await;
         // Unless `stop` is cancelled, only a panic ends a term. The next term starts with empty caches.
@@ -133,7 +135,8 @@ pub(crate) fn run_with(
             if let Err(error) = ended
                 && error.is_panic()
             {
-                // Controllers recover by themselves, so this is a cache or the event recorder, which all share.
+                // Controllers recover by themselves, so this is a cache or the event recorder, which all
+                // share.
                 tracing::error!(%error, "a task that all controllers share panicked");
                 stop.cancel();
             }

@@ -23,7 +23,8 @@ use crate::{
 pub enum Scope {
     /// The controllers whose work kube-apiserver and etcd do themselves.
     ApiServer,
-    /// The garbage collector, the namespace controller, and the controllers of the finalizers that admission adds.
+    /// The garbage collector, the namespace controller, and the controllers of the finalizers that admission
+    /// adds.
     Deletion,
     /// The controllers and the scheduler of a cluster.
     Cluster,
@@ -40,7 +41,8 @@ pub struct ControllerList<'a> {
 }
 
 impl ControllerList<'_> {
-    /// Adds a controller: its name in logs and metrics, the name of its ServiceAccount and bootstrap role, and its constructor.
+    /// Adds a controller: its name in logs and metrics, the name of its ServiceAccount and bootstrap role,
+    /// and its constructor.
     fn add<C: Controller>(
         &mut self,
         name: &'static str,
@@ -53,7 +55,8 @@ impl ControllerList<'_> {
     }
 }
 
-/// Constructs the controllers of the scope. Call it before the caches are fed, so that no listener misses an object.
+/// Constructs the controllers of the scope. Call it before the caches are fed, so that no listener misses an
+/// object.
 #[rustfmt::skip]
 pub fn register<'a>(client: &'a dyn Fn(&'static str) -> Client, config: &Config, graph: &Arc<garbage::Graph>) -> ControllerList<'a> {
     let mut list = ControllerList { client, metrics: config.metrics.clone(), controllers: Vec::new() };

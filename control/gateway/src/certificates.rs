@@ -148,7 +148,8 @@ impl Certificates {
         (line.map(|_| key), parsed.as_ref().err().map(|cause| fault(cause)))
     }
 
-    /// Joins the CAs of all valid `references` into one item. `wrong_kind` is the reason for an unsupported kind.
+    /// Joins the CAs of all valid `references` into one item. `wrong_kind` is the reason for an unsupported
+    /// kind.
     pub fn roots(
         &mut self,
         objects: &Objects,
@@ -198,7 +199,8 @@ impl Certificates {
         source
     }
 
-    /// Adds an item and charges its size to the namespace. Returns false if the namespace has no room for a new item.
+    /// Adds an item and charges its size to the namespace. Returns false if the namespace has no room for a
+    /// new item.
     fn add(&mut self, namespace: &str, key: &str, size: usize, line: impl FnOnce() -> Bytes) -> bool {
         if !self.items.contains_key(key) {
             let used = self.bytes_by_namespace.entry(namespace.to_owned()).or_default();

@@ -1,4 +1,5 @@
-//! The stream of configuration to a node: everything once, then the differences. All nodes share the encoded lines.
+//! The stream of configuration to a node: everything once, then the differences. All nodes share the encoded
+//! lines.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -65,7 +66,8 @@ fn difference(old: &Items, new: &Items) -> Vec<Bytes> {
     lines
 }
 
-/// Returns the lines for one node. A slow reader skips versions, so nothing queues up. Ends when the sender is dropped.
+/// Returns the lines for one node. A slow reader skips versions, so nothing queues up. Ends when the sender
+/// is dropped.
 pub fn feed(resolutions: Resolutions) -> impl Stream<Item = Bytes> + Send {
     let batches = stream::unfold((resolutions, None), |(mut resolutions, sent)| async move {
         let (mut lines, sent) = next_batch(&mut resolutions, sent).await?;

@@ -115,7 +115,8 @@ pub fn resolve(
     (gateways, foreign)
 }
 
-/// Places the listeners of all Gateways before those of any ListenerSet, so that a set gains nothing from the age of its Gateway.
+/// Places the listeners of all Gateways before those of any ListenerSet, so that a set gains nothing from the
+/// age of its Gateway.
 fn place_listeners(objects: &Objects, gateways: &mut [Gateway], previous: &[Gateway]) {
     let mut ports = holds::reserve(objects, gateways, previous);
     let mut sets = HashMap::new();

@@ -191,7 +191,8 @@ fn act(cluster: &mut Cluster, random: &mut StdRng) {
     }
 }
 
-/// Returns red's host names that get some of the clients of `own`. The ListenerSets of one Gateway share its names, and are left out.
+/// Returns red's host names that get some of the clients of `own`. The ListenerSets of one Gateway share its
+/// names, and are left out.
 fn narrower_of_red<'s>(served: &'s BTreeMap<String, Listener>, own: &Listener) -> BTreeSet<&'s str> {
     let of_red = served
         .iter()

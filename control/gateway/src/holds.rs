@@ -1,8 +1,8 @@
 //! Finds the holds of listeners, which are the claims that they have been granted.
 //!
-//! The leader records each hold in the listener's condition [`CONDITION`], where tenants cannot write and every server finds it. A record
-//! counts until it is overwritten, even if the listener has changed or is gone. Otherwise a tenant could let another take its port, and
-//! return with the old record.
+//! The leader records each hold in the listener's condition [`CONDITION`], where tenants cannot write and
+//! every server finds it. A record counts until it is overwritten, even if the listener has changed or is
+//! gone. Otherwise a tenant could let another take its port, and return with the old record.
 
 use std::collections::{HashMap, HashSet};
 
@@ -16,7 +16,8 @@ use crate::{
     status::list,
 };
 
-/// The type of a listener's condition that says whether it has its port. While it is true, its message is the [`Claim`] as JSON.
+/// The type of a listener's condition that says whether it has its port. While it is true, its message is the
+/// [`Claim`] as JSON.
 pub const CONDITION: &str = "skiff.dev/PortHeld";
 
 /// The stored decision about one listener.
@@ -83,7 +84,8 @@ pub fn record(listener: &Listener) -> Option<String> {
     Some(json!(claim).to_string())
 }
 
-/// Returns the ports with all holds. `gateways` have their listeners, none of them placed, and `previous` is this server's last result.
+/// Returns the ports with all holds. `gateways` have their listeners, none of them placed, and `previous` is
+/// this server's last result.
 pub fn reserve(objects: &Objects, gateways: &[Gateway], previous: &[Gateway]) -> Ports {
     let mut ports = Ports::default();
     for gateway in oldest_first(&objects.gateways) {
@@ -106,7 +108,8 @@ pub fn reserve(objects: &Objects, gateways: &[Gateway], previous: &[Gateway]) ->
                 });
                 let is_held = match verdict {
                     Some(verdict) => matches!(verdict.outcome, Outcome::Unrecorded),
-                    // Memory counts only until the leader has decided, so servers that saw changes in different orders come to agree.
+                    // Memory counts only until the leader has decided, so servers that saw changes in
+                    // different orders come to agree.
                     None => served.get(&listener.key) == Some(&&listener.claim),
                 };
                 if let Some(claim) = listener.claim.as_ref().filter(|_| is_held) {
@@ -128,8 +131,8 @@ fn reserve_recorded(ports: &mut Ports, kind: Kind, meta: &Meta, verdicts: &[Verd
     }
 }
 
-/// Returns the updates that end the holds of objects which get no other status: Gateways that have left skiff's classes, and
-/// ListenerSets without a Gateway of those classes.
+/// Returns the updates that end the holds of objects which get no other status: Gateways that have left
+/// skiff's classes, and ListenerSets without a Gateway of those classes.
 pub fn releases(objects: &Objects, gateways: &[Gateway]) -> Vec<Update> {
     let owners = gateways.iter().flat_map(Gateway::owners);
     let resolved: HashSet<&str> = owners.map(|(_, meta, _)| &*meta.uid).collect();

@@ -1,6 +1,8 @@
-//! Host names of listeners and routes. An empty name matches all hosts, and a wildcard covers any number of labels.
+//! Host names of listeners and routes. An empty name matches all hosts, and a wildcard covers any number of
+//! labels.
 
-/// Whether the host name `wide` matches every name that `narrow` does. Either may be a wildcard, and an empty `wide` matches all.
+/// Whether the host name `wide` matches every name that `narrow` does. Either may be a wildcard, and an empty
+/// `wide` matches all.
 pub fn covers(wide: &str, narrow: &str) -> bool {
     wide.is_empty()
         || wide == narrow

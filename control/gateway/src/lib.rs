@@ -1,10 +1,13 @@
 //! Resolves the objects of the Gateway API into the configuration of nodes, and into statuses. No I/O.
 //!
 //! The main path is [`Resolver::resolve`] in `resolver.rs`. The crate's terms:
-//! - An *item* is one keyed entry of the nodes' configuration: a listener, a route, a certificate or a set of CAs.
+//! - An *item* is one keyed entry of the nodes' configuration: a listener, a route, a certificate or a set of
+//!   CAs.
 //! - A *fault* is the reason and message of a condition that reports a problem.
-//! - A *claim* is a listener's request for a host name on a port, and a *hold* is a claim that has been granted.
-//! - A *binding* is a resolved route, and the *frame* is the part of a resolution that does not depend on routes.
+//! - A *claim* is a listener's request for a host name on a port, and a *hold* is a claim that has been
+//!   granted.
+//! - A *binding* is a resolved route, and the *frame* is the part of a resolution that does not depend on
+//!   routes.
 //!
 //! ```text
 //! JSON ─► objects ─► gateways, policies (certificates) ─► routes ─► Resolution ─┬─► feed ───► nodes

@@ -27,7 +27,8 @@ pub struct Listener {
     pub unresolved: Option<Fault>,
     /// The port and host name that the listener asks for; `None` if its protocol is not supported.
     pub claim: Option<Claim>,
-    /// Whether the listener holds its host name on its port. A listener without certificates or CAs still does, and refuses its clients.
+    /// Whether the listener holds its host name on its port. A listener without certificates or CAs still
+    /// does, and refuses its clients.
     pub has_port: bool,
 }
 

@@ -161,7 +161,8 @@ pub struct Objects {
 pub type Referrer<'a> = (Kind, &'a str);
 
 impl Objects {
-    /// Checks that a reference stays in its namespace, or that a ReferenceGrant allows it. Returns the target's key.
+    /// Checks that a reference stays in its namespace, or that a ReferenceGrant allows it. Returns the
+    /// target's key.
     pub fn permit(
         &self,
         (from, own): Referrer<'_>,
@@ -191,7 +192,8 @@ impl Objects {
         Err(Fault::new("RefNotPermitted", message))
     }
 
-    /// Whether an object in the namespace `own` admits attachments from `other`. `default` applies if `from` is absent.
+    /// Whether an object in the namespace `own` admits attachments from `other`. `default` applies if `from`
+    /// is absent.
     pub fn admits(&self, allowed: &spec::Namespaces, default: &str, own: &str, other: &str) -> bool {
         match allowed.from.as_deref().unwrap_or(default) {
             "All" => true,

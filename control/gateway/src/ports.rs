@@ -1,7 +1,8 @@
 //! Decides which listeners get their ports and host names.
 //!
-//! Listeners are placed in the order of the Gateway API, by age. But a listener is also refused if it conflicts with a hold of another
-//! namespace, so between namespaces age decides only among listeners that ask at the same time.
+//! Listeners are placed in the order of the Gateway API, by age. But a listener is also refused if it
+//! conflicts with a hold of another namespace, so between namespaces age decides only among listeners that
+//! ask at the same time.
 
 use std::collections::HashMap;
 
@@ -21,7 +22,8 @@ pub const LIMIT_MESSAGE: &str = "the limit of";
 /// A scope, a port, and whether the port is UDP.
 type PortKey = (String, u16, bool);
 
-/// A listener's request for a host name on a port. Statuses store it as JSON, so the names of the fields must not change.
+/// A listener's request for a host name on a port. Statuses store it as JSON, so the names of the fields must
+/// not change.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct Claim {
     pub port: u16,
@@ -43,7 +45,8 @@ impl Claim {
         (self.scope.clone(), self.port, self.protocol == Protocol::Udp)
     }
 
-    /// Returns why this claim and another on its port exclude each other. The message is for a tenant, so it does not name the other.
+    /// Returns why this claim and another on its port exclude each other. The message is for a tenant, so it
+    /// does not name the other.
     fn conflict(&self, other: &Self) -> Option<Fault> {
         let can_share = |is: fn(Protocol) -> bool| is(self.protocol) && is(other.protocol);
         if !can_share(Protocol::is_tls) && !can_share(|protocol| protocol == Protocol::Http) {
@@ -63,8 +66,9 @@ impl Claim {
             && covers(&other.hostname, &self.hostname)
     }
 
-    /// Whether only the order of the Gateway API decides between this claim and a hold. That is so within a namespace, and for a Gateway
-    /// against its own ListenerSets, over which the specification gives it precedence.
+    /// Whether only the order of the Gateway API decides between this claim and a hold. That is so within a
+    /// namespace, and for a Gateway against its own ListenerSets, over which the specification gives it
+    /// precedence.
     fn may_displace(&self, hold: &Self) -> bool {
         self.namespace == hold.namespace || self.gateway == hold.gateway && !self.is_of_set
     }
@@ -79,8 +83,8 @@ struct Port {
 
 impl Port {
     fn refusal(&self, claim: &Claim) -> Option<Fault> {
-        // A wider name of another namespace does not cover what the claim's namespace holds under it. A ListenerSet holds its names only
-        // on its Gateway, which may have let it under a wildcard.
+        // A wider name of another namespace does not cover what the claim's namespace holds under it. A
+        // ListenerSet holds its names only on its Gateway, which may have let it under a wildcard.
         let own_holds = self.holds.iter().filter(|hold| {
             hold.namespace == claim.namespace
                 && (hold.gateway == claim.gateway || !hold.is_of_set)
@@ -108,7 +112,8 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Reserves a claim for its namespace, unless an earlier hold excludes it. All holds must be added before any listener is placed.
+    /// Reserves a claim for its namespace, unless an earlier hold excludes it. All holds must be added before
+    /// any listener is placed.
     pub fn hold(&mut self, claim: Claim) {
         let holds = &mut self.ports.entry(claim.key()).or_default().holds;
         let excludes = |earlier: &Claim| {

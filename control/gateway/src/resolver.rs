@@ -112,7 +112,8 @@ pub struct Resolver {
     routes: BTreeMap<String, BTreeMap<RouteKey, CachedRoute>>,
     /// The changes of routes that wait for the regular expressions of their namespace.
     staging: Staging<RouteChanges>,
-    /// Whether there has been a resolution. The first must have all routes, so until then no change is staged.
+    /// Whether there has been a resolution. The first must have all routes, so until then no change is
+    /// staged.
     has_resolved: bool,
     frame: Frame,
     /// The Gateways that nodes got last, which may be those of an earlier resolver.
@@ -122,8 +123,8 @@ pub struct Resolver {
 }
 
 impl Resolver {
-    /// Creates a resolver without objects. With a pool, each Gateway has an address of its own. `previous` is the last resolution that
-    /// nodes got.
+    /// Creates a resolver without objects. With a pool, each Gateway has an address of its own. `previous` is
+    /// the last resolution that nodes got.
     pub fn new(has_pool: bool, previous: Option<&Resolution>) -> Self {
         let snapshot = previous
             .map(|previous| Arc::clone(&previous.snapshot))
@@ -238,9 +239,11 @@ impl Resolver {
         routes.insert(key, new);
     }
 
-    /// Checks a slice of the new regular expressions of each namespace, and applies the route changes of the namespaces that are done.
+    /// Checks a slice of the new regular expressions of each namespace, and applies the route changes of the
+    /// namespaces that are done.
     ///
-    /// A batch ends after a namespace's limit of expressions, so that a deletion never waits long. Its other routes join the next one.
+    /// A batch ends after a namespace's limit of expressions, so that a deletion never waits long. Its other
+    /// routes join the next one.
     pub fn prepare(&mut self) {
         let ready = self.staging.advance(|batch| {
             let mut slice = Pattern::SLICE;
@@ -278,7 +281,8 @@ impl Resolver {
         self.changes != Changes::default()
     }
 
-    /// Resolves all objects but the routes that wait for [`Self::prepare`]. `now` is the time of transitions, in RFC 3339.
+    /// Resolves all objects but the routes that wait for [`Self::prepare`]. `now` is the time of transitions,
+    /// in RFC 3339.
     pub fn resolve(&mut self, now: &str) -> Resolution {
         self.has_resolved = true;
         if self.changes.frame {

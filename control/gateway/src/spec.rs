@@ -1,4 +1,5 @@
-//! The `spec` of each kind, in all its versions. Unknown fields are ignored, and no default of a CRD is relied on.
+//! The `spec` of each kind, in all its versions. Unknown fields are ignored, and no default of a CRD is
+//! relied on.
 
 use std::collections::BTreeMap;
 
@@ -234,7 +235,8 @@ pub struct Grant {
 #[serde(default, rename_all = "camelCase")]
 pub struct Policy {
     pub target_refs: Vec<Reference>,
-    /// The target in `v1alpha2`, whose other fields are not read. Its backends thus fail instead of getting plain text.
+    /// The target in `v1alpha2`, whose other fields are not read. Its backends thus fail instead of getting
+    /// plain text.
     pub target_ref: Option<Reference>,
     pub validation: BackendValidation,
 }

@@ -14,7 +14,8 @@ const NOW: &str = "2026-01-01T00:00:00Z";
 struct Cluster(Resolver);
 
 impl Cluster {
-    /// Creates a cluster with the Gateway `edge/main`, which is open to all namespaces, and the Service `shop/web`.
+    /// Creates a cluster with the Gateway `edge/main`, which is open to all namespaces, and the Service
+    /// `shop/web`.
     fn new() -> Self {
         let mut cluster = Self(Resolver::new(false, None));
         let listener = json!({"name": "web", "port": 80, "protocol": "HTTP", "hostname": "*.test",

@@ -145,8 +145,8 @@ struct Stamp {
 }
 
 impl Listing {
-    /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks. Fails if an
-    /// untrusted user could write any of them.
+    /// Finds the `.yaml`, `.yml` and `.json` files in `dir` and below, without hidden ones. Follows symlinks.
+    /// Fails if an untrusted user could write any of them.
     pub fn of(dir: &Path) -> Result<Self, FolderError> {
         let trust = Trust::of(dir)?;
         let mut files = BTreeMap::new();
@@ -208,7 +208,8 @@ impl Listing {
         })
     }
 
-    /// Returns the objects in the order of their paths, and the errors. A file with an error yields no object.
+    /// Returns the objects in the order of their paths, and the errors. A file with an error yields no
+    /// object.
     pub fn read(&self) -> (Vec<Manifest>, Vec<String>) {
         let mut manifests = Vec::new();
         let mut errors = Vec::new();
@@ -246,7 +247,8 @@ impl Listing {
 }
 
 fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>, FileError> {
-    // The path may lead elsewhere since it was listed, even to a FIFO, so the open must not block and the file is checked again.
+    // The path may lead elsewhere since it was listed, even to a FIFO, so the open must not block and the
+    // file is checked again.
     let opened = File::options()
         .read(true)
         .custom_flags(OFlag::O_NONBLOCK.bits())
@@ -269,7 +271,8 @@ fn read_file(trust: &Trust, path: &Path, file: &Path) -> Result<Vec<Manifest>, F
     objects.zip(1..).map(manifest).collect()
 }
 
-/// Turns JSON objects that follow each other, as `jq` prints them, into YAML documents. Returns any other text unchanged.
+/// Turns JSON objects that follow each other, as `jq` prints them, into YAML documents. Returns any other
+/// text unchanged.
 fn separate_json_objects(bytes: Vec<u8>) -> Vec<u8> {
     let mut values = serde_json::Deserializer::from_slice(&bytes).into_iter::<IgnoredAny>();
     let mut documents = Vec::new();
@@ -287,7 +290,8 @@ fn separate_json_objects(bytes: Vec<u8>) -> Vec<u8> {
     documents.join(&b"\n---\n"[..])
 }
 
-/// Returns the items of a list, or else the document itself. The items of a list from the API have no type of their own.
+/// Returns the items of a list, or else the document itself. The items of a list from the API have no type of
+/// their own.
 fn objects_of(mut document: Value) -> Vec<Value> {
     let item_kind = document["kind"]
         .as_str()

@@ -1,4 +1,5 @@
-//! The objects that were created from the folder. Only these can be pruned; an object that a killed server failed to record stays.
+//! The objects that were created from the folder. Only these can be pruned; an object that a killed server
+//! failed to record stays.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

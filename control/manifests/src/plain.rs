@@ -1,5 +1,6 @@
-//! Writes an object that server-side apply cannot merge, such as one with a repeated variable. As `kubectl apply` does, it keeps the
-//! written object in an annotation, so that the next write can remove the fields that have left the file.
+//! Writes an object that server-side apply cannot merge, such as one with a repeated variable. As
+//! `kubectl apply` does, it keeps the written object in an annotation, so that the next write can remove the
+//! fields that have left the file.
 
 use http::{Request, header::CONTENT_TYPE};
 use kube::{Api, Client, ResourceExt as _, api::DynamicObject};
@@ -11,8 +12,8 @@ use crate::{apply::FIELD_MANAGER, folder::Manifest};
 pub const UNMERGEABLE: &str = "failed to create typed patch object";
 const LAST_WRITTEN: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Returns what [`write()`] last wrote to an object. Such an object is written that way from then on, because server-side apply would not
-/// remove the fields of that write.
+/// Returns what [`write()`] last wrote to an object. Such an object is written that way from then on, because
+/// server-side apply would not remove the fields of that write.
 pub fn last_written(object: &DynamicObject) -> Option<Value> {
     let mut writes = object
         .managed_fields()

@@ -79,7 +79,8 @@ impl Report {
         let _ = std::fs::remove_file(file);
     }
 
-    /// Waits until all objects are applied or there is no more progress. `None` if the first attempt outlasts `timeout`.
+    /// Waits until all objects are applied or there is no more progress. `None` if the first attempt outlasts
+    /// `timeout`.
     pub fn wait(file: &Path, timeout: Duration) -> Option<Self> {
         let begin = Instant::now();
         let mut last = None;

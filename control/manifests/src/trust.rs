@@ -1,7 +1,8 @@
-//! Decides whose files a manifests folder may hold. Manifests are applied as cluster-admin, so no untrusted user may be able to write one.
+//! Decides whose files a manifests folder may hold. Manifests are applied as cluster-admin, so no untrusted
+//! user may be able to write one.
 //!
-//! The trusted users are root, skiff's user, and those to whom root has given the folder or a directory above it. Every file,
-//! directory and symbolic link on the way to a manifest must belong to one of them.
+//! The trusted users are root, skiff's user, and those to whom root has given the folder or a directory above
+//! it. Every file, directory and symbolic link on the way to a manifest must belong to one of them.
 
 use std::{
     fs::{self, Metadata},
@@ -63,14 +64,16 @@ fn read_failed(path: &Path) -> impl FnOnce(io::Error) -> TrustError {
 #[derive(Clone, PartialEq, Eq)]
 pub struct Trust {
     users: Vec<u32>,
-    /// The owner of `/`. In a user namespace that is the overflow ID, which all unmapped users have too, so it is not among `users`.
+    /// The owner of `/`. In a user namespace that is the overflow ID, which all unmapped users have too, so
+    /// it is not among `users`.
     system: u32,
     /// Whether the kernel lets users make hard links only to files that they may write.
     protects_hard_links: bool,
 }
 
 impl Trust {
-    /// Finds the trusted users of a folder. Fails if an untrusted user has put the folder, or a directory above it, in its place.
+    /// Finds the trusted users of a folder. Fails if an untrusted user has put the folder, or a directory
+    /// above it, in its place.
     pub fn of(folder: &Path) -> Result<Self> {
         let setting = fs::read_to_string("/proc/sys/fs/protected_hardlinks");
         let mut trust = Self {
@@ -137,8 +140,8 @@ fn inspect(path: &Path) -> Result<Metadata> {
     path.symlink_metadata().map_err(read_failed(path))
 }
 
-/// Resolves a path as the kernel does, and returns its target. `visit` gets each entry on the way, links included: its path, its
-/// metadata, and that of its directory.
+/// Resolves a path as the kernel does, and returns its target. `visit` gets each entry on the way, links
+/// included: its path, its metadata, and that of its directory.
 fn walk(path: &Path, mut visit: impl FnMut(&Path, &Metadata, &Metadata) -> Result<()>) -> Result<PathBuf> {
     let mut rest = std::path::absolute(path).map_err(read_failed(path))?;
     let mut reached = PathBuf::new();
@@ -191,7 +194,8 @@ mod tests {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    /// Makes a folder in `home` whose one manifest is behind random directories and links. Returns the folder, and all entries on the way.
+    /// Makes a folder in `home` whose one manifest is behind random directories and links. Returns the
+    /// folder, and all entries on the way.
     fn generate(rng: &mut StdRng, home: &Path) -> (PathBuf, Vec<PathBuf>) {
         let mut entries = Vec::new();
         let mut place = |parent: &Path, name: &str, is_dir: bool| {

@@ -1,12 +1,13 @@
 //! Counts the log's fsynced records, in a small file beside the log.
 //!
-//! Opening the log truncates an incomplete record at its end: a crash may have torn it, and then it was never acknowledged. But
-//! a record that was fsynced, acknowledged and later corrupted looks the same, and would silently be dropped with the rest of
-//! its file. This file distinguishes the two: each record has a number, which is written here after the record's fsync.
+//! Opening the log truncates an incomplete record at its end: a crash may have torn it, and then it was never
+//! acknowledged. But a record that was fsynced, acknowledged and later corrupted looks the same, and would
+//! silently be dropped with the rest of its file. This file distinguishes the two: each record has a number,
+//! which is written here after the record's fsync.
 //!
-//! This file is not fsynced, which would double the cost of a write. It need not be: it never claims more than the log has, so
-//! no crash makes an intact log look corrupt. After a kill it is exact; after a power loss it may be some seconds old, and
-//! corruption of later records goes unnoticed.
+//! This file is not fsynced, which would double the cost of a write. It need not be: it never claims more
+//! than the log has, so no crash makes an intact log look corrupt. After a kill it is exact; after a power
+//! loss it may be some seconds old, and corruption of later records goes unnoticed.
 
 use std::{
     fs::File,
@@ -50,7 +51,8 @@ impl Confirmed {
         self.records
     }
 
-    /// Stores the number of fsynced records, but never lowers it below the count found at open. A failure only weakens the detection.
+    /// Stores the number of fsynced records, but never lowers it below the count found at open. A failure
+    /// only weakens the detection.
     pub fn note(&self, records: u64) {
         if records > self.records
             && let Err(error) = self.file.write_all_at(&encode(records), 0)

@@ -1,8 +1,9 @@
 //! Appends to a log file with `O_DIRECT` (open(2)), into blocks that have been written before.
 //!
-//! Space from fallocate(2) is marked as unwritten: the fsync of a record that starts a new block also has to write that metadata,
-//! and on most file systems a journal. So a short record is padded with zeros, which the next ones only overwrite. And data that is
-//! fsynced at once gains nothing from the page cache, whose write-back is a third to a half of an fsync's CPU time.
+//! Space from fallocate(2) is marked as unwritten: the fsync of a record that starts a new block also has to
+//! write that metadata, and on most file systems a journal. So a short record is padded with zeros, which the
+//! next ones only overwrite. And data that is fsynced at once gains nothing from the page cache, whose
+//! write-back is a third to a half of an fsync's CPU time.
 //!
 //! ```text
 //!   │ block             │ block             │ block             │
@@ -10,9 +11,9 @@
 //!   └──────────────────── one write ────────────────────────────┘
 //! ```
 //!
-//! The file's content is the same as with buffered writes: reserved space reads as zeros, and the page cache also rewrites the last
-//! block repeatedly. Nothing is durable before the fsync. Reads use the page cache, which Linux invalidates for the range of a
-//! direct write.
+//! The file's content is the same as with buffered writes: reserved space reads as zeros, and the page cache
+//! also rewrites the last block repeatedly. Nothing is durable before the fsync. Reads use the page cache,
+//! which Linux invalidates for the range of a direct write.
 
 use std::{
     fs::File,
@@ -23,17 +24,20 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
-/// The alignment of offsets, lengths and addresses. A disk with larger sectors rejects direct writes, and gets buffered ones.
+/// The alignment of offsets, lengths and addresses. A disk with larger sectors rejects direct writes, and
+/// gets buffered ones.
 const BLOCK: usize = 4096;
 /// The zeros written after a record: enough for a few hundred short ones, without a long wait on a slow disk.
 const PADDING_BYTES: usize = 128 << 10;
-/// The longest record that is padded. For longer ones, writing every block twice costs more than the metadata updates.
+/// The longest record that is padded. For longer ones, writing every block twice costs more than the metadata
+/// updates.
 const MAX_PADDED_RECORD: usize = PADDING_BYTES / 4;
 /// The longest record that is written directly; it bounds the buffer.
 const MAX_DIRECT_RECORD: usize = 256 << 10;
 
 enum Descriptor {
-    /// The descriptor is opened with the first record: the engine may need the last free descriptor itself when it creates a file.
+    /// The descriptor is opened with the first record: the engine may need the last free descriptor itself
+    /// when it creates a file.
     Unopened(PathBuf),
     Open(File),
     Refused,
@@ -70,8 +74,8 @@ impl Appender {
         self.written = self.written.min(length);
     }
 
-    /// Writes `record` at `offset` of `file`, and may overwrite anything after it. Uses direct I/O where possible, else a buffered
-    /// write.
+    /// Writes `record` at `offset` of `file`, and may overwrite anything after it. Uses direct I/O where
+    /// possible, else a buffered write.
     ///
     /// # Errors
     /// Those of pwrite(2); a part may have been written.

@@ -1,5 +1,5 @@
-//! The core's interface to the log on disk. [`Log`](crate::log::Log) is the durable implementation, `memory.rs` has one
-//! without a disk, and the simulation has its own.
+//! The core's interface to the log on disk. [`Log`](crate::log::Log) is the durable implementation,
+//! `memory.rs` has one without a disk, and the simulation has its own.
 
 use raft::eraftpb::{Entry, HardState};
 
@@ -19,8 +19,8 @@ pub enum LogError {
     /// Writing a record.
     #[error("write to the log")]
     Write(#[source] raft_engine::Error),
-    /// The disk is full, or there is no file descriptor for the next file. Nothing was written, and the write may be
-    /// retried.
+    /// The disk is full, or there is no file descriptor for the next file. Nothing was written, and the write
+    /// may be retried.
     #[error("no space left for the Raft log")]
     NoSpace,
     /// An fsync failed: nothing may be acknowledged from here on.
@@ -65,8 +65,8 @@ pub struct Record {
     pub hard: Option<HardState>,
 }
 
-/// A log on disk: entries, the hard state, and the position it begins after. Writes come from one thread at a time, reads
-/// from any. A write is durable when it returns.
+/// A log on disk: entries, the hard state, and the position it begins after. Writes come from one thread at a
+/// time, reads from any. A write is durable when it returns.
 pub trait LogDisk: Send + Sync + 'static {
     /// Term, vote and commit as last written; `None` in a new log.
     fn hard_state(&self) -> Result<Option<HardState>, LogError>;

@@ -1,5 +1,5 @@
-//! Runs the core on threads: "raft" feeds it, "raft-log" writes the log, and each running checkpoint or snapshot has its own. In a
-//! group of several members, "raft" never waits for the disk.
+//! Runs the core on threads: "raft" feeds it, "raft-log" writes the log, and each running checkpoint or
+//! snapshot has its own. In a group of several members, "raft" never waits for the disk.
 
 use std::{
     convert::Infallible,
@@ -25,14 +25,15 @@ use crate::{
 const TAKE_BYTES: usize = 1 << 20;
 /// Inputs collected before Raft processes them.
 const TAKE_INPUTS: usize = 4096;
-/// The most entries that the thread "raft" writes itself. With more concurrent writers it is better to collect the next proposals
-/// while the disk works.
+/// The most entries that the thread "raft" writes itself. With more concurrent writers it is better to
+/// collect the next proposals while the disk works.
 const MAX_INLINE_ENTRIES: usize = 8;
 /// The error of a thread that panicked. Without it, the core would wait for that thread's report for ever.
 const PANICKED: &str = "panicked; see the server's log";
 
 struct Driver<S: StateMachine, D: LogDisk, T> {
-    /// The log is dropped before the core, whose machine may hold the directory's lock: the next holder of the lock opens the log.
+    /// The log is dropped before the core, whose machine may hold the directory's lock: the next holder of
+    /// the lock opens the log.
     log: Arc<D>,
     core: Core<S, D>,
     transport: T,
@@ -143,7 +144,8 @@ impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
                 Err(RecvTimeoutError::Disconnected) => return Err(End::Gone),
             }
             if now >= next_tick {
-                // A stalled thread ticks once, not once per missed tick: its own delay is no evidence that the leader is gone.
+                // A stalled thread ticks once, not once per missed tick: its own delay is no evidence that
+                // the leader is gone.
                 next_tick = now + tick;
                 self.core.tick(now);
             }
@@ -178,9 +180,9 @@ impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
         written
     }
 
-    /// Writes a few entries of a group of one on this thread: the round trip through the writer thread would be a third of a lone
-    /// proposer's latency. Other proposers would wait for the disk anyway, and reads need no thread. Returns `None` if the task is
-    /// left to the writer.
+    /// Writes a few entries of a group of one on this thread: the round trip through the writer thread would
+    /// be a third of a lone proposer's latency. Other proposers would wait for the disk anyway, and reads
+    /// need no thread. Returns `None` if the task is left to the writer.
     fn write_inline(&self, task: &mut Task) -> Option<Report> {
         let Task::Write {
             number,
@@ -242,7 +244,8 @@ impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
             thread.join().ok();
         }
         let result = self.core.end(&reason, checkpoint);
-        // The remaining waiters see their senders dropped, and then read the reason. Dropping `self` closes the log.
+        // The remaining waiters see their senders dropped, and then read the reason. Dropping `self` closes
+        // the log.
         drop(inbox);
         drop(self);
         if let Some(answer) = answer {

@@ -1,8 +1,9 @@
 //! Implements `raft-engine`'s file system trait for the log.
 //!
-//! The default implementation is unsuitable: `raft-engine` panics when an fsync fails, and a failed disk must close the store, not end the
-//! process. So `sync` never fails here: it keeps the first error in [`FileHealth`], which the writer checks afterwards (see `log.rs`). This
-//! module also counts fsyncs, creates files with mode 0600, and lets tests inject disk faults.
+//! The default implementation is unsuitable: `raft-engine` panics when an fsync fails, and a failed disk must
+//! close the store, not end the process. So `sync` never fails here: it keeps the first error in
+//! [`FileHealth`], which the writer checks afterwards (see `log.rs`). This module also counts fsyncs, creates
+//! files with mode 0600, and lets tests inject disk faults.
 
 use std::{
     fs::{File, OpenOptions},
@@ -67,8 +68,8 @@ impl FileHealth {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// The first fsync error, if there was one. After it nothing on this log may be trusted to be durable: the
-    /// kernel may have dropped the dirty pages (fsync(2), EIO), so trying again proves nothing.
+    /// The first fsync error, if there was one. After it nothing on this log may be trusted to be durable:
+    /// the kernel may have dropped the dirty pages (fsync(2), EIO), so trying again proves nothing.
     pub fn sync_error(&self) -> Option<String> {
         self.sync_error.lock().clone()
     }
@@ -123,8 +124,8 @@ pub(crate) struct LogFile {
     cuts: Truncations,
 }
 
-/// The tails that the engine truncated during recovery. They are written back when the last clone is dropped, unless
-/// [`Truncations::forget`] was called.
+/// The tails that the engine truncated during recovery. They are written back when the last clone is dropped,
+/// unless [`Truncations::forget`] was called.
 #[derive(Clone, Default)]
 pub(crate) struct Truncations(Arc<Mutex<Vec<Truncation>>>);
 
@@ -174,7 +175,8 @@ impl FileSystem for LogFiles {
         if self.health.fault_space.load(Ordering::Relaxed) {
             return Err(self.full());
         }
-        // Check for a spare file descriptor: the engine opens the directory next, to fsync it, and panics if it cannot.
+        // Check for a spare file descriptor: the engine opens the directory next, to fsync it, and panics if
+        // it cannot.
         let opened = open_private(path.as_ref()).and_then(|file| file.try_clone().map(|_| file));
         let file = opened.map_err(|error| {
             if !is_shortage(&error) {
@@ -240,7 +242,8 @@ fn no_space() -> io::Error {
 }
 
 impl Handle for LogFile {
-    /// Truncates the file and remembers its tail. The engine calls this only during recovery, for data that it finds corrupt.
+    /// Truncates the file and remembers its tail. The engine calls this only during recovery, for data that
+    /// it finds corrupt.
     fn truncate(&self, offset: usize) -> io::Result<()> {
         let at = offset as u64;
         let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len().saturating_sub(at)).unwrap_or(0)];
@@ -343,7 +346,8 @@ impl WriteExt for Writer {
         Ok(())
     }
 
-    /// Preallocates space, so that an fsync need not write a new length. Best effort: the engine logs a failure and continues.
+    /// Preallocates space, so that an fsync need not write a new length. Best effort: the engine logs a
+    /// failure and continues.
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
         let offset = offset as u64;
         let size = size as u64;

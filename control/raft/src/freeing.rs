@@ -1,8 +1,9 @@
 //! Frees the space of unlinked files without stalling the log.
 //!
-//! The last close of an unlinked file frees all its blocks at once. With the mount option `discard` that takes as long as dozens of
-//! fsyncs, and the log's fsyncs wait behind it. So a separate thread truncates the file in steps, with pauses, as RocksDB does
-//! (`bytes_max_delete_chunk`). After a crash the file system frees the rest.
+//! The last close of an unlinked file frees all its blocks at once. With the mount option `discard` that
+//! takes as long as dozens of fsyncs, and the log's fsyncs wait behind it. So a separate thread truncates the
+//! file in steps, with pauses, as RocksDB does (`bytes_max_delete_chunk`). After a crash the file system
+//! frees the rest.
 
 use std::{
     fs::File,
@@ -21,7 +22,8 @@ use crate::files::FileHealth;
 const STEP_BYTES: u64 = 1 << 20;
 /// The length of a pause, as a multiple of its step's duration.
 const PAUSE_STEPS: u32 = 2;
-/// The time after unlinking at which the rest of a file is freed at once. On a slow disk, unlinked files would otherwise pile up.
+/// The time after unlinking at which the rest of a file is freed at once. On a slow disk, unlinked files
+/// would otherwise pile up.
 const FREE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The handle of the thread that frees the files of one directory. The thread exits after the last file.
@@ -84,7 +86,8 @@ struct UnlinkedFile {
 
 impl UnlinkedFile {
     fn cut_down(self, dir: &File, health: &FileHealth) -> io::Result<()> {
-        // Persist the unlink first, or a power loss might bring the file back truncated, which is corruption in the middle of the log.
+        // Persist the unlink first, or a power loss might bring the file back truncated, which is corruption
+        // in the middle of the log.
         if let Err(error) = dir.sync_all() {
             health.sync_failed(&error);
             return Err(error);

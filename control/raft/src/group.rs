@@ -50,7 +50,8 @@ pub enum FirstStart {
     Alone,
     /// The member waits to be added to an existing group, and gets its state from the leader.
     Join,
-    /// The member has run before, so an empty disk means data loss. Starting afresh would forget its votes and acknowledged writes.
+    /// The member has run before, so an empty disk means data loss. Starting afresh would forget its votes
+    /// and acknowledged writes.
     Past,
 }
 
@@ -78,20 +79,22 @@ pub struct Config {
     pub tick: Duration,
     /// Ticks between heartbeats.
     pub heartbeat_ticks: usize,
-    /// The minimum ticks without a heartbeat before an election. The timeout is random in `[shortest, 2 * shortest)`, where
-    /// `shortest` is 1 to 5 times this, depending on the latency of the disk and of the leader's messages.
+    /// The minimum ticks without a heartbeat before an election. The timeout is random in
+    /// `[shortest, 2 * shortest)`, where `shortest` is 1 to 5 times this, depending on the latency of the
+    /// disk and of the leader's messages.
     pub election_ticks: usize,
     /// How long a proposal waits for a leader to exist before it is refused.
     pub leader_wait: Duration,
     /// How long a proposal or a read waits for its answer.
     pub answer_wait: Duration,
-    /// Bytes of recent entries kept for slightly lagging members, in memory and on disk, even if a checkpoint covers them.
+    /// Bytes of recent entries kept for slightly lagging members, in memory and on disk, even if a checkpoint
+    /// covers them.
     pub follower_bytes: usize,
 }
 
 impl Config {
-    /// A group of one in `dir`. With more members: elections after 0.7 to 1.4 s without the leader (later where the disk
-    /// or the network is slow), heartbeats each 100 ms.
+    /// A group of one in `dir`. With more members: elections after 0.7 to 1.4 s without the leader (later
+    /// where the disk or the network is slow), heartbeats each 100 ms.
     pub fn new(dir: impl Into<PathBuf>, member: u64) -> Self {
         Self {
             dir: dir.into(),
@@ -114,7 +117,8 @@ pub const NO_SPACE: &str = "no space left for the Raft log";
 /// Why a call failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// No leader, no quorum, or a disk too full or too slow, within the deadline. A proposal may or may not happen.
+    /// No leader, no quorum, or a disk too full or too slow, within the deadline. A proposal may or may not
+    /// happen.
     #[error("unavailable: {0}")]
     Unavailable(String),
     /// The group has been closed, or its disk failed. It accepts no more requests.
@@ -272,7 +276,8 @@ pub struct Stats {
     pub checkpoints: u64,
     /// Index of the last applied entry.
     pub applied: u64,
-    /// The current minimum election timeout, as adapted to measurements. The actual one is random between this and twice this.
+    /// The current minimum election timeout, as adapted to measurements. The actual one is random between
+    /// this and twice this.
     pub election_timeout: Duration,
 }
 
@@ -367,11 +372,12 @@ impl<O: Send + 'static> Group<O> {
         })
     }
 
-    /// Proposes an entry and returns the result of applying it here, after a majority has it on disk. A follower forwards it to the
-    /// leader. Cancelling does not undo it.
+    /// Proposes an entry and returns the result of applying it here, after a majority has it on disk. A
+    /// follower forwards it to the leader. Cancelling does not undo it.
     ///
     /// # Errors
-    /// `Unavailable`: the entry may or may not be applied. `Closed`: likewise, and no more proposals are accepted.
+    /// `Unavailable`: the entry may or may not be applied. `Closed`: likewise, and no more proposals are
+    /// accepted.
     pub async fn propose(&self, data: Bytes) -> Result<O, Error> {
         let bytes = u32::try_from(data.len().clamp(1, QUEUE_BYTES)).unwrap_or(u32::MAX);
         let work = async {
@@ -419,8 +425,8 @@ impl<O: Send + 'static> Group<O> {
         self.send(Request::Unreachable { member });
     }
 
-    /// Reports that a member's process has exited: its connections are closed, and its host refuses new ones. If it was the leader,
-    /// the election need not wait for a timeout.
+    /// Reports that a member's process has exited: its connections are closed, and its host refuses new ones.
+    /// If it was the leader, the election need not wait for a timeout.
     pub fn ended(&self, member: u64) {
         self.send(Request::Ended { member });
     }
@@ -454,7 +460,8 @@ impl<O: Send + 'static> Group<O> {
         }
     }
 
-    /// Returns whether the disk is full and the log lives on its reserve. Callers should then propose only what frees space.
+    /// Returns whether the disk is full and the log lives on its reserve. Callers should then propose only
+    /// what frees space.
     pub fn is_on_reserve(&self) -> bool {
         self.shared.health.reserve.get().is_some_and(Reserve::is_in_use)
     }
@@ -485,7 +492,8 @@ impl<O: Send + 'static> Group<O> {
         &self.shared.health
     }
 
-    /// Stops: writes a checkpoint if asked, and returns when the log is closed. Later calls fail with `Closed`.
+    /// Stops: writes a checkpoint if asked, and returns when the log is closed. Later calls fail with
+    /// `Closed`.
     pub async fn close(&self, checkpoint: FinalCheckpoint) -> Result<(), Error> {
         self.ask(|answer| Request::Close { checkpoint, answer }).await
     }

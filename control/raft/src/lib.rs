@@ -8,11 +8,12 @@
 //!                                           │ persisted              (disk.rs; log.rs on raft-engine, files.rs)
 //!            answer ◄── StateMachine::apply ◄┘ committed
 //! ```
-//! No write is acknowledged, and no vote or append response is sent, before it is on disk. A failed fsync closes the group (writes are
-//! refused, the state machine stays readable); a full disk makes it wait.
+//! No write is acknowledged, and no vote or append response is sent, before it is on disk. A failed fsync
+//! closes the group (writes are refused, the state machine stays readable); a full disk makes it wait.
 //!
-//! A *group* is a Raft cluster, and a *member* is one of its nodes. A *record* is one atomic, fsynced write to the log. A *checkpoint* is
-//! the state machine on the local disk, which allows compaction; a *snapshot* is the state machine as it is sent to another member.
+//! A *group* is a Raft cluster, and a *member* is one of its nodes. A *record* is one atomic, fsynced write
+//! to the log. A *checkpoint* is the state machine on the local disk, which allows compaction; a *snapshot*
+//! is the state machine as it is sent to another member.
 
 mod confirmed;
 pub mod core;

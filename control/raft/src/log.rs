@@ -1,8 +1,8 @@
 //! The log on disk: entries, hard state and where the log begins, in `raft-engine`.
 //!
-//! Three keys accompany the entries: `hard` (term, vote, commit), `base` (the position the log begins after) and `records` (the number
-//! of fsynced records, see `confirmed.rs`). All changes of one write are one checksummed record, which survives a crash entirely or
-//! not at all.
+//! Three keys accompany the entries: `hard` (term, vote, commit), `base` (the position the log begins after)
+//! and `records` (the number of fsynced records, see `confirmed.rs`). All changes of one write are one
+//! checksummed record, which survives a crash entirely or not at all.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -60,19 +60,22 @@ pub(crate) struct Log {
     health: Arc<FileHealth>,
     confirmed: Confirmed,
     writing: Mutex<WriteState>,
-    /// Restores truncated tails once the engine is closed (see [`Log::read`]), so it must be declared after the engine.
+    /// Restores truncated tails once the engine is closed (see [`Log::read`]), so it must be declared after
+    /// the engine.
     _cut_off: Option<Truncations>,
 }
 
 impl Log {
     /// Opens the log in `dir`, which must exist.
     ///
-    /// A torn record at the end is truncated (`TolerateTailCorruption`). That is safe for acknowledged writes: a write is acknowledged
-    /// after the fsync of its record, so an incomplete record was never acknowledged, and every file but the last was fsynced before
-    /// the next one was created. Opening fails on corruption anywhere else, and if the truncation dropped more than a crash can tear.
+    /// A torn record at the end is truncated (`TolerateTailCorruption`). That is safe for acknowledged
+    /// writes: a write is acknowledged after the fsync of its record, so an incomplete record was never
+    /// acknowledged, and every file but the last was fsynced before the next one was created. Opening fails
+    /// on corruption anywhere else, and if the truncation dropped more than a crash can tear.
     ///
-    /// A record that a killed process left in the page cache reads back like any other, though no fsync may have
-    /// covered it. Raft would count such entries as persisted, so the log is fsynced once, here, before it is used.
+    /// A record that a killed process left in the page cache reads back like any other, though no fsync may
+    /// have covered it. Raft would count such entries as persisted, so the log is fsynced once, here, before
+    /// it is used.
     ///
     /// # Errors
     /// The disk is left as it was found.
@@ -84,8 +87,8 @@ impl Log {
         }
     }
 
-    /// Opens the log for reading, and returns how many fsynced records are missing at its end. If there are any, dropping the log
-    /// restores the files as they were found.
+    /// Opens the log for reading, and returns how many fsynced records are missing at its end. If there are
+    /// any, dropping the log restores the files as they were found.
     pub fn read(dir: &Path, health: Arc<FileHealth>) -> Result<(Self, u64), LogError> {
         let name = dir.to_string_lossy().into_owned();
         let config = raft_engine::Config {
@@ -157,13 +160,15 @@ impl Log {
         Ok(())
     }
 
-    /// Deletes the files that hold only compacted entries. The engine may first rewrite live data that remains in old files.
+    /// Deletes the files that hold only compacted entries. The engine may first rewrite live data that
+    /// remains in old files.
     fn purge(&self) -> Result<(), LogError> {
         self.health.take_no_space();
         self.outcome(|| self.engine.purge_expired_files())
     }
 
-    /// Runs an engine write and derives its outcome from the files' health. The engine panics on some failures.
+    /// Runs an engine write and derives its outcome from the files' health. The engine panics on some
+    /// failures.
     fn outcome<T>(&self, write: impl FnOnce() -> raft_engine::Result<T>) -> Result<(), LogError> {
         let result = catch_unwind(AssertUnwindSafe(write));
         self.check()?;
@@ -253,15 +258,16 @@ impl LogDisk for Log {
             batch.add_command(GROUP, Command::Compact { index });
             batch.put(GROUP, BASE.to_vec(), encode(base))
         })?;
-        // Purge only after the commit's fsync: the previous base is recorded only in the files that are purged.
+        // Purge only after the commit's fsync: the previous base is recorded only in the files that are
+        // purged.
         self.purge()
     }
 }
 
 /// Opens the log in `dir`, which must exist, without a group. The simulation uses it to test recovery.
 ///
-/// A thread must read entries of one log only, as a server's threads do: `raft-engine` caches the record that a thread read last,
-/// keyed by its location alone.
+/// A thread must read entries of one log only, as a server's threads do: `raft-engine` caches the record that
+/// a thread read last, keyed by its location alone.
 ///
 /// # Errors
 /// The log is corrupt, or cannot be written.
@@ -269,9 +275,10 @@ pub fn open_log(dir: &Path) -> Result<impl LogDisk + use<>, LogError> {
     Log::open(dir, Arc::default())
 }
 
-/// Removes a log file without a header, which was never used. On a full disk the engine may create its next file, fail to write the
-/// header, and keep writing to the previous one, which has reserved space after its last record until it is closed. After a kill,
-/// recovery would find that space in a file that is not the last, and treat it as corruption.
+/// Removes a log file without a header, which was never used. On a full disk the engine may create its next
+/// file, fail to write the header, and keep writing to the previous one, which has reserved space after its
+/// last record until it is closed. After a kill, recovery would find that space in a file that is not the
+/// last, and treat it as corruption.
 fn remove_headerless_file(dir: &Path) -> std::io::Result<()> {
     const LEAST: u64 = 16;
     for queue in ["raftlog", "rewrite"] {
@@ -360,7 +367,8 @@ mod tests {
         assert_eq!((log.base().unwrap(), log.span()), (Some(base), Some((19, 20))));
     }
 
-    /// A record reuses the buffer of the previous one. Neither that record nor one that a full disk refused may be written again.
+    /// A record reuses the buffer of the previous one. Neither that record nor one that a full disk refused
+    /// may be written again.
     #[test]
     fn a_record_holds_nothing_of_those_before() {
         let dir = tempfile::tempdir().unwrap();

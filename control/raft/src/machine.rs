@@ -23,9 +23,9 @@ pub type Attempt = Box<dyn FnMut() -> io::Result<()> + Send>;
 
 /// The state machine that committed entries are applied to. All calls come from one thread, in log order.
 ///
-/// Applying must be deterministic: the same entries give the same state on every member and after every restart.
-/// A state machine keeps its state in memory and writes checkpoints; after a restart it begins at its last
-/// checkpoint and gets every later entry again.
+/// Applying must be deterministic: the same entries give the same state on every member and after every
+/// restart. A state machine keeps its state in memory and writes checkpoints; after a restart it begins at
+/// its last checkpoint and gets every later entry again.
 pub trait StateMachine: Send + 'static {
     /// The result that an entry's proposer receives.
     type Output: Send + 'static;
@@ -36,27 +36,29 @@ pub trait StateMachine: Send + 'static {
     /// Applies one entry. Errors in the request belong in the output.
     ///
     /// # Errors
-    /// This version cannot apply an entry that other members may. The member stops with this reason, since its state would
-    /// diverge permanently.
+    /// This version cannot apply an entry that other members may. The member stops with this reason, since
+    /// its state would diverge permanently.
     fn apply(&mut self, index: u64, term: u64, data: Bytes) -> Result<Self::Output, String>;
 
-    /// Does the work that proposers need not wait for. It is called after a batch is applied and its proposers are answered.
+    /// Does the work that proposers need not wait for. It is called after a batch is applied and its
+    /// proposers are answered.
     fn end_batch(&mut self) {}
 
     /// Whether a checkpoint is due, given the bytes of entries since the last one.
     fn checkpoint_due(&self, log_bytes: u64) -> bool;
 
-    /// Starts a checkpoint of the current state. This call must be cheap: the slow part (write, fsync) is the returned job,
-    /// which runs on another thread while entries are still applied. When the job succeeds the checkpoint is durable, and the
-    /// log may be compacted up to `at`.
+    /// Starts a checkpoint of the current state. This call must be cheap: the slow part (write, fsync) is the
+    /// returned job, which runs on another thread while entries are still applied. When the job succeeds the
+    /// checkpoint is durable, and the log may be compacted up to `at`.
     fn checkpoint(&mut self, at: Position) -> Job<()>;
 
-    /// Serializes the current state for a member that is too far behind for the log. The rules of `checkpoint` apply.
+    /// Serializes the current state for a member that is too far behind for the log. The rules of
+    /// `checkpoint` apply.
     fn snapshot(&mut self, at: Position) -> Job<Vec<u8>>;
 
-    /// Begins to restore another member's snapshot; [`install`](Self::install) finishes, since the disk may be slow. The returned job, run
-    /// on another thread, validates the snapshot and durably replaces the last checkpoint with it (unless that one is newer). The current
-    /// state is unchanged.
+    /// Begins to restore another member's snapshot; [`install`](Self::install) finishes, since the disk may
+    /// be slow. The returned job, run on another thread, validates the snapshot and durably replaces the last
+    /// checkpoint with it (unless that one is newer). The current state is unchanged.
     fn receive(&mut self, at: Position, data: Bytes) -> Attempt;
 
     /// Makes the snapshot that [`receive`](Self::receive) persisted the current state.

@@ -24,7 +24,8 @@ const READ_BYTES: u64 = 4 << 20;
 pub struct Replayed {
     /// The position after the last entry of the log.
     pub at: Position,
-    /// The last entry that it knew to be committed. Later ones may have been acknowledged by the group, or not.
+    /// The last entry that it knew to be committed. Later ones may have been acknowledged by the group, or
+    /// not.
     pub committed: u64,
     /// The number of fsynced records missing at the end of the log: see [`accept_loss`](crate::accept_loss).
     pub lost: u64,

@@ -1,9 +1,9 @@
 //! Disk space set aside so that a group of one can still write after its disk has filled up.
 //!
-//! On a single machine the log shares its disk with the pods, and deleting the pod that filled the disk is itself a write. So a
-//! write that fails with ENOSPC shrinks the reserve file and is retried. From then on [`Reserve::is_in_use`] tells callers to
-//! propose only what frees space, until the file has grown back. A larger group does not use its reserve: another member
-//! takes over.
+//! On a single machine the log shares its disk with the pods, and deleting the pod that filled the disk is
+//! itself a write. So a write that fails with ENOSPC shrinks the reserve file and is retried. From then on
+//! [`Reserve::is_in_use`] tells callers to propose only what frees space, until the file has grown back. A
+//! larger group does not use its reserve: another member takes over.
 
 use std::{
     fs::File,
@@ -19,7 +19,8 @@ use tokio::sync::watch;
 
 use crate::roster::Members;
 
-/// Released beyond the length of a write, for partial blocks and metadata. Small, since other writers take what is left over.
+/// Released beyond the length of a write, for partial blocks and metadata. Small, since other writers take
+/// what is left over.
 const SLACK_BYTES: u64 = 16 << 10;
 
 /// The location and size of the reserve file.

@@ -118,7 +118,8 @@ impl<D: LogDisk> LogStorage<D> {
         self.cache_start
     }
 
-    /// Moves the start of the log to `base`, which precedes the cache. A durable checkpoint covers everything up to it.
+    /// Moves the start of the log to `base`, which precedes the cache. A durable checkpoint covers everything
+    /// up to it.
     pub fn compacted(&mut self, base: Position) {
         self.base = base;
     }
@@ -249,16 +250,17 @@ pub(crate) struct Start {
 /// Reads the state on disk and repairs what a crash can leave. Returns `None` if there is no state yet.
 ///
 /// A checkpoint is durable before the log is compacted to it, and an entry is applied after it is on disk, so
-/// `base.index <= checkpoint.index <= last` holds after any crash. If the disk lost more than that (`last` below the
-/// checkpoint), only the checkpoint is used, and the log restarts after it. The same happens if the log has a different entry at
-/// the checkpoint's index.
+/// `base.index <= checkpoint.index <= last` holds after any crash. If the disk lost more than that (`last`
+/// below the checkpoint), only the checkpoint is used, and the log restarts after it. The same happens if the
+/// log has a different entry at the checkpoint's index.
 pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Result<Option<Start>, LogError> {
     let hard = log.hard_state()?;
     let base = log.base()?;
     let (mut base, mut hard) = match (base, hard, &checkpoint) {
         (Some(base), Some(hard), _) => (base, hard),
         (None, None, None) => return Ok(None),
-        // A restored snapshot is at the start of a new group, and has no log yet. Any other member has had one, with its votes.
+        // A restored snapshot is at the start of a new group, and has no log yet. Any other member has had
+        // one, with its votes.
         (None, None, Some(checkpoint)) if checkpoint.index <= 1 => {
             (Position::default(), HardState::default())
         }
@@ -280,7 +282,8 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
             first - 1
         )));
     }
-    // A new group starts after an imaginary entry 1, and needs no checkpoint; any other compacted entry must be in one.
+    // A new group starts after an imaginary entry 1, and needs no checkpoint; any other compacted entry must
+    // be in one.
     if checkpoint.is_none() && base.index > 1 {
         return Err(LogError::Damaged(format!(
             "it begins after entry {}, and no checkpoint covers the earlier entries",
@@ -298,8 +301,8 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
     hard.commit = hard.commit.max(applied.index).min(last.max(applied.index));
     hard.term = hard.term.max(applied.term);
     let members = decode_members(&applied.members)?;
-    // A crash between persisting a received snapshot and resetting the log leaves the old log. It may end earlier, or hold a
-    // deposed leader's entries, which must not precede a state that they never led to.
+    // A crash between persisting a received snapshot and resetting the log leaves the old log. It may end
+    // earlier, or hold a deposed leader's entries, which must not precede a state that they never led to.
     let diverges =
         last >= applied.index && applied.index > base.index && log.term(applied.index)? != Some(applied.term);
     if last < applied.index || diverges {
@@ -319,7 +322,8 @@ pub(crate) fn recover<D: LogDisk>(log: &D, checkpoint: Option<Position>) -> Resu
     }))
 }
 
-/// Reads all entries once: recovery verifies the checksum of the last record only, and Raft panics on an unreadable entry.
+/// Reads all entries once: recovery verifies the checksum of the last record only, and Raft panics on an
+/// unreadable entry.
 fn check_entries<D: LogDisk>(log: &D, first: u64, last: u64) -> Result<(), LogError> {
     let mut next = first;
     while next <= last {

@@ -22,8 +22,8 @@ pub fn decode(bytes: &Bytes) -> Result<Message, ProtobufError> {
 
 /// Carries Raft messages to other members. The other direction is [`Group::receive`](crate::Group::receive).
 ///
-/// Messages may be lost, delayed and reordered; except that a `MsgPropose` must not be delivered twice, since a
-/// proposal applied twice would be two writes (an ordinary stream per pair of members is enough).
+/// Messages may be lost, delayed and reordered; except that a `MsgPropose` must not be delivered twice, since
+/// a proposal applied twice would be two writes (an ordinary stream per pair of members is enough).
 pub trait Transport: Send + 'static {
     /// Sends to `message.to`. Called from the group's thread: must not block.
     fn send(&mut self, message: Message);

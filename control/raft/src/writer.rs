@@ -1,7 +1,8 @@
 //! The log's write tasks, and the thread that executes them.
 //!
-//! The thread takes everything that has queued up while the last fsync ran and writes it as one record with one fsync
-//! (group commit). The thread that runs Raft never waits for the disk, so heartbeats go on when the disk is slow.
+//! The thread takes everything that has queued up while the last fsync ran and writes it as one record with
+//! one fsync (group commit). The thread that runs Raft never waits for the disk, so heartbeats go on when the
+//! disk is slow.
 
 use std::{
     collections::VecDeque,
@@ -52,7 +53,8 @@ pub enum Task {
 }
 
 impl Task {
-    /// Runs the task's next step, and returns whether it was the last. After `NoSpace` the same step can be retried.
+    /// Runs the task's next step, and returns whether it was the last. After `NoSpace` the same step can be
+    /// retried.
     ///
     /// # Errors
     /// Those of the log, and `Snapshot`.
@@ -105,8 +107,8 @@ pub enum Report {
     Failed(LogError),
 }
 
-/// Takes the next task off the queue, merged with all that can share its record. Entries that overwrite earlier ones
-/// start a new record.
+/// Takes the next task off the queue, merged with all that can share its record. Entries that overwrite
+/// earlier ones start a new record.
 pub fn gather(queue: &mut VecDeque<Task>) -> Option<Task> {
     let mut task = queue.pop_front()?;
     if let Task::Write {
@@ -183,8 +185,8 @@ pub(crate) fn run(log: &impl LogDisk, tasks: &mpsc::Receiver<Task>, report: impl
     }
 }
 
-/// Waits for `pause` while queueing new tasks. Returns false if the sender was dropped, so the current task is not
-/// needed.
+/// Waits for `pause` while queueing new tasks. Returns false if the sender was dropped, so the current task
+/// is not needed.
 fn wait(pause: Duration, tasks: &mpsc::Receiver<Task>, queue: &mut VecDeque<Task>) -> bool {
     let end = Instant::now() + pause;
     loop {

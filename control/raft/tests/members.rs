@@ -201,7 +201,8 @@ async fn three_led_by_the_first() -> ([Member; 3], [Group<usize>; 3]) {
     (members, [first, second, third])
 }
 
-/// Proposes until it gets an answer. An unanswered proposal may have been applied, so numbers may appear twice.
+/// Proposes until it gets an answer. An unanswered proposal may have been applied, so numbers may appear
+/// twice.
 async fn write(groups: &[&Group<usize>], text: &str) {
     let deadline = Instant::now() + Duration::from_secs(30);
     for group in groups.iter().cycle() {

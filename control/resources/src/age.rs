@@ -8,8 +8,8 @@ pub fn parse(time: &str) -> Option<i64> {
     time.parse::<Timestamp>().ok().map(Timestamp::as_second)
 }
 
-/// A duration in seconds as kubectl prints ages: `90s`, `5m3s`, `3h20m`, `47h`, `5d2h`, `400d`, `2y10d`, `9y`.
-/// Up to one second in the future is `0s` (clocks differ), more is `<invalid>`.
+/// A duration in seconds as kubectl prints ages: `90s`, `5m3s`, `3h20m`, `47h`, `5d2h`, `400d`, `2y10d`,
+/// `9y`. Up to one second in the future is `0s` (clocks differ), more is `<invalid>`.
 pub fn human(seconds: i64) -> String {
     match seconds {
         ..-1 => "<invalid>".to_owned(),

@@ -1,4 +1,5 @@
-//! Lists that Kubernetes refuses when they are empty, although it accepts their absence. Canonical form loses that difference.
+//! Lists that Kubernetes refuses when they are empty, although it accepts their absence. Canonical form loses
+//! that difference.
 
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! The resource table: every kind the API serves is one row ([`Resource`]) and one [`Strategy`] (defaults,
 //! validation, what each sub-resource may change, selectable fields, printer columns).
 //!
-//! Adding a kind is one file in `kinds/` and one row in [`table`](table()), in `table.rs`. No I/O, and the time is passed
-//! in.
+//! Adding a kind is one file in `kinds/` and one row in [`table`](table()), in `table.rs`. No I/O, and the
+//! time is passed in.
 //!
 //! The order of a write: decode → [`Strategy::to_storage`] → [`Strategy::default`] → admission →
 //! [`Strategy::prepare_create`] or [`Strategy::prepare_update`] → [`Strategy::validate`] or
@@ -41,7 +41,8 @@ use validate::Errors;
 use serde_json::Value;
 pub use skiff_schema::structural::DefaultsTooLarge;
 
-/// The most objects that the lists of a built-in object may hold. With more, the store's size limit would leave under 12 bytes for each.
+/// The most objects that the lists of a built-in object may hold. With more, the store's size limit would
+/// leave under 12 bytes for each.
 const MAX_OBJECTS_IN_LISTS: usize = 1 << 18;
 
 fn objects_in_lists(value: &Value) -> usize {
@@ -128,13 +129,14 @@ pub trait Strategy: Send + Sync + 'static {
         })
     }
 
-    /// Returns a new object as mutating admission sees it, if that differs. It replaces the object only if admission changes it.
+    /// Returns a new object as mutating admission sees it, if that differs. It replaces the object only if
+    /// admission changes it.
     fn mutating_form(&self, _object: &Value) -> Option<Value> {
         None
     }
 
-    /// Returns a new object as validating webhooks and policies see it, if that differs: without the defaults that Kubernetes adds
-    /// only when it reads the stored object.
+    /// Returns a new object as validating webhooks and policies see it, if that differs: without the defaults
+    /// that Kubernetes adds only when it reads the stored object.
     fn validating_form(&self, _object: &Value) -> Option<Value> {
         None
     }
@@ -157,8 +159,8 @@ pub trait Strategy: Send + Sync + 'static {
     /// Before a create: clear what clients may not set (status), set generation.
     fn prepare_create(&self, _object: &mut Value) {}
 
-    /// Before an update of `part`: carry over what the part may not change and bump `metadata.generation` when the
-    /// spec changed.
+    /// Before an update of `part`: carry over what the part may not change and bump `metadata.generation`
+    /// when the spec changed.
     fn prepare_update(&self, _part: Part, new: &mut Value, old: &Value) {
         meta::keep_generation(new, old);
     }
@@ -166,8 +168,8 @@ pub trait Strategy: Send + Sync + 'static {
     /// Adds the errors of a new object to `errors`, which starts empty.
     fn check_create(&self, _errors: &mut Errors, _object: &Value) {}
 
-    /// Adds the errors of a change to `errors`, which starts empty. The default checks the metadata that nothing may change, and the
-    /// whole new object. Kinds with immutable fields override it.
+    /// Adds the errors of a change to `errors`, which starts empty. The default checks the metadata that
+    /// nothing may change, and the whole new object. Kinds with immutable fields override it.
     fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
         validate::meta::update(errors, new, old);
         errors.append(self.validate(new));
@@ -192,7 +194,8 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the warnings about those fields of a new object that [`Strategy::prepare_create`] removes or rewrites.
+    /// Returns the warnings about those fields of a new object that [`Strategy::prepare_create`] removes or
+    /// rewrites.
     fn warnings_before_create(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }

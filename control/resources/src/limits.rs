@@ -14,7 +14,8 @@ use crate::{
 /// The annotation that lists the defaults that were filled in.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
-/// Gives the containers of a new pod the defaults of the LimitRanges in its namespace, and says so in an annotation.
+/// Gives the containers of a new pod the defaults of the LimitRanges in its namespace, and says so in an
+/// annotation.
 pub fn fill<R: Borrow<Value>>(pod: &mut Value, ranges: &[R]) {
     let mut defaulted = Vec::new();
     for range in ranges {

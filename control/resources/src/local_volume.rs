@@ -1,4 +1,5 @@
-//! The names and annotations of the built-in provisioner's volumes that the API server and the controllers share.
+//! The names and annotations of the built-in provisioner's volumes that the API server and the controllers
+//! share.
 
 use serde_json::Value;
 pub use skiff_protocol::names::local_volume::{CREATED, FINALIZER, NODE_LABEL, PROVISIONER, VOLUME_DIR};
@@ -6,11 +7,13 @@ use skiff_protocol::volume::{Origin, PLACEMENT, Placement};
 
 use crate::validate::names;
 
-/// Annotation of a PersistentVolume that follows its pod: the time of the first attempt to evict the pod from a cordoned node.
+/// Annotation of a PersistentVolume that follows its pod: the time of the first attempt to evict the pod from
+/// a cordoned node.
 pub const DRAIN: &str = "skiff.dev/drain";
 /// The value that the controller gives [`DRAIN`] once it has started a move, or has found that it cannot.
 pub const DRAIN_SEEN: &str = "seen";
-/// Finalizer of a pod that a drain is allowed to evict. It keeps the drain waiting until the pod's volumes have moved.
+/// Finalizer of a pod that a drain is allowed to evict. It keeps the drain waiting until the pod's volumes
+/// have moved.
 pub const DRAIN_FINALIZER: &str = "skiff.dev/volume-move";
 
 /// Whether the built-in provisioner created a PersistentVolume.

@@ -2,13 +2,14 @@
 
 use rand::RngExt as _;
 
-/// The characters of a suffix. There are no vowels and no look-alike characters, so that no words appear by chance.
+/// The characters of a suffix. There are no vowels and no look-alike characters, so that no words appear by
+/// chance.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX: usize = 5;
 const MAX: usize = 63;
 
-/// `base` and five random characters, `base` shortened so that the whole has at most 63. The caller tries again
-/// when the name is taken.
+/// `base` and five random characters, `base` shortened so that the whole has at most 63. The caller tries
+/// again when the name is taken.
 pub fn generate(base: &str) -> String {
     let mut end = base.len().min(MAX - SUFFIX);
     while !base.is_char_boundary(end) {

@@ -1,8 +1,8 @@
-//! Evaluates NetworkPolicies for one connection, as the server must before it lets a client wake a Service, and to warn of a
-//! policy that would block DNS.
+//! Evaluates NetworkPolicies for one connection, as the server must before it lets a client wake a Service,
+//! and to warn of a policy that would block DNS.
 //!
-//! Nodes instead compile the same policies into rules for the addresses of running pods (`node-agent/traffic/src/policy`). A test
-//! there compares the two evaluators on generated policies.
+//! Nodes instead compile the same policies into rules for the addresses of running pods
+//! (`node-agent/traffic/src/policy`). A test there compares the two evaluators on generated policies.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -34,13 +34,15 @@ type Direction = [&'static str; 3];
 const INGRESS: Direction = ["Ingress", "spec.ingress", "from"];
 const EGRESS: Direction = ["Egress", "spec.egress", "to"];
 
-/// Returns whether the policies of both ends allow a connection to a TCP port. `named_ports` are the TCP ports of the target.
+/// Returns whether the policies of both ends allow a connection to a TCP port. `named_ports` are the TCP
+/// ports of the target.
 pub fn allows(source: &End<'_>, target: &End<'_>, port: i64, named_ports: &BTreeMap<String, i64>) -> bool {
     let covers_port = |entry: &Value| covers(entry, "TCP", port, named_ports);
     source.allows(EGRESS, target, covers_port) && target.allows(INGRESS, source, covers_port)
 }
 
-/// Returns whether an entry of a rule's `ports` covers a port. `named_ports` are the target's ports of that protocol.
+/// Returns whether an entry of a rule's `ports` covers a port. `named_ports` are the target's ports of that
+/// protocol.
 fn covers(entry: &Value, protocol: &str, port: i64, named_ports: &BTreeMap<String, i64>) -> bool {
     let is_in_range = |first| (first..=int(entry, "endPort").unwrap_or(first)).contains(&port);
     let listed = Some(text(entry, "protocol")).filter(|listed| !listed.is_empty());
@@ -48,9 +50,9 @@ fn covers(entry: &Value, protocol: &str, port: i64, named_ports: &BTreeMap<Strin
         && get(entry, "port").is_none_or(|first| port_number(first, named_ports).is_some_and(is_in_range))
 }
 
-/// Returns whether `policy` keeps pods from querying cluster DNS over UDP, although the other `stored` policies of its namespace apply
-/// too. `system` is the namespace of cluster DNS, and an `ipBlock` names cluster DNS by any of `addresses`,
-/// the last of which is in the pod range.
+/// Returns whether `policy` keeps pods from querying cluster DNS over UDP, although the other `stored`
+/// policies of its namespace apply too. `system` is the namespace of cluster DNS, and an `ipBlock` names
+/// cluster DNS by any of `addresses`, the last of which is in the pod range.
 pub fn blocks_dns(policy: &Value, stored: &Scope, system: &Arc<Value>, addresses: &[IpAddr]) -> bool {
     let port = i64::from(cluster_dns::PORT);
     let named = cluster_dns::PORTS
@@ -159,7 +161,8 @@ impl End<'_> {
                 let peers = list(rule, peers);
                 let ports = list(rule, "ports");
                 let is_open = ports.is_empty() || ports.iter().any(&has_port);
-                // A node resolves the named ports of an egress rule only on the pods that its selectors choose, not within an `ipBlock`.
+                // A node resolves the named ports of an egress rule only on the pods that its selectors
+                // choose, not within an `ipBlock`.
                 let is_open_to_blocks = if kind == EGRESS[0] && !ports.is_empty() {
                     ports
                         .iter()
@@ -194,7 +197,8 @@ impl End<'_> {
     }
 }
 
-/// Returns whether a selector matches the labels, or `None` if it is invalid. An absent selector matches everything.
+/// Returns whether a selector matches the labels, or `None` if it is invalid. An absent selector matches
+/// everything.
 fn selects(selector: Option<&Value>, labels: &Value) -> Option<bool> {
     Some(
         selector.is_none()

@@ -13,7 +13,8 @@ use crate::{
     value::{get, get_mut, text},
 };
 
-/// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run time.
+/// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run
+/// time.
 #[derive(Clone)]
 pub struct Resource {
     /// API group, empty for core.
@@ -51,8 +52,8 @@ pub struct Resource {
 }
 
 impl Resource {
-    /// Whether this is the resource `plural` of `group`. A custom resource may share its plural or kind with a built-in one, so
-    /// never compare those alone.
+    /// Whether this is the resource `plural` of `group`. A custom resource may share its plural or kind with
+    /// a built-in one, so never compare those alone.
     pub fn is(&self, group: &str, plural: &str) -> bool {
         self.plural == plural && self.group == group
     }
@@ -77,8 +78,8 @@ impl Resource {
         }
     }
 
-    /// Keeps the stored values whose default or rounding has changed since an earlier release. Call it before the defaults of an update are
-    /// set.
+    /// Keeps the stored values whose default or rounding has changed since an earlier release. Call it before
+    /// the defaults of an update are set.
     pub fn keep_former_defaults(&self, new: &mut Value, old: &Value) {
         if let Some(ty) = skiff_schema::lookup(text(old, "apiVersion"), &self.kind) {
             skiff_schema::keep_rounded_quantities(new, old, ty);
@@ -90,8 +91,8 @@ impl Resource {
         }
     }
 
-    /// Adds the defaults that an earlier release did not store, so that an update does not count them as changes. Copies only an
-    /// object that lacks one.
+    /// Adds the defaults that an earlier release did not store, so that an update does not count them as
+    /// changes. Copies only an object that lacks one.
     pub fn with_newer_defaults(&self, mut stored: Arc<Value>) -> Arc<Value> {
         if let Some(path) = self.pod_spec()
             && get(&stored, path).is_some_and(defaults::lacks_newer)
@@ -120,7 +121,8 @@ impl Resource {
         errors
     }
 
-    /// Whether a new pod or workload has only faults that it inherits from `owner`, a stored object of the resource `of`.
+    /// Whether a new pod or workload has only faults that it inherits from `owner`, a stored object of the
+    /// resource `of`.
     pub fn inherits_errors(&self, errors: &[FieldError], of: &Self, owner: &Value) -> bool {
         self.pod_spec().is_some()
             && of.pod_spec().is_some()
@@ -139,7 +141,8 @@ impl Resource {
         warnings
     }
 
-    /// Returns the warnings for an update. As in Kubernetes, only a pod's status has any, and a workload repeats none while its generation stays.
+    /// Returns the warnings for an update. As in Kubernetes, only a pod's status has any, and a workload
+    /// repeats none while its generation stays.
     pub fn update_warnings(&self, part: Part, new: &Value, old: &Value) -> Vec<String> {
         let is_same_workload =
             self.pod_spec().is_some() && get(new, "metadata.generation") == get(old, "metadata.generation");
@@ -204,7 +207,8 @@ pub struct Rules {
 pub struct Subresource {
     /// Name, e.g. `status`.
     pub name: &'static str,
-    /// Group, version and kind of its body, e.g. `("autoscaling", "v1", "Scale")`; `None`: those of the resource.
+    /// Group, version and kind of its body, e.g. `("autoscaling", "v1", "Scale")`; `None`: those of the
+    /// resource.
     pub gvk: Option<(&'static str, &'static str, &'static str)>,
     /// Verbs.
     pub verbs: &'static [&'static str],

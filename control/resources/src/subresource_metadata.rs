@@ -1,4 +1,5 @@
-//! The metadata that a write through a subresource cannot change or own. Kubernetes decides both for each kind, and not always alike.
+//! The metadata that a write through a subresource cannot change or own. Kubernetes decides both for each
+//! kind, and not always alike.
 
 use serde_json::Value;
 
@@ -36,8 +37,8 @@ impl Resource {
         }
     }
 
-    /// Returns the paths that a write through `subresource` never owns in the managed fields, in addition to the part of the object that it
-    /// does not reach.
+    /// Returns the paths that a write through `subresource` never owns in the managed fields, in addition to
+    /// the part of the object that it does not reach.
     pub fn unowned_fields(&self, subresource: &str) -> &'static [&'static str] {
         match &*self.kind {
             "CertificateSigningRequest" if self.custom.is_none() => match subresource {

@@ -1,4 +1,5 @@
-//! Field access for strategies: the accessors of [`skiff_formats::json`], and Kubernetes' semantic comparison.
+//! Field access for strategies: the accessors of [`skiff_formats::json`], and Kubernetes' semantic
+//! comparison.
 
 use serde_json::{Map, Value};
 pub use skiff_formats::json::{
@@ -6,8 +7,8 @@ pub use skiff_formats::json::{
     set_default_int, set_default_text, text,
 };
 
-/// Whether two values mean the same: null, a missing field, and an empty list or object are equal, as in Kubernetes'
-/// semantic comparison.
+/// Whether two values mean the same: null, a missing field, and an empty list or object are equal, as in
+/// Kubernetes' semantic comparison.
 pub fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
     fn empty(v: &Value) -> bool {
         match v {
@@ -17,7 +18,8 @@ pub fn same(a: Option<&Value>, b: Option<&Value>) -> bool {
             _ => false,
         }
     }
-    // An empty nested object is a deliberate choice (`emptyDir: {}`), so only null and empty lists count as absent.
+    // An empty nested object is a deliberate choice (`emptyDir: {}`), so only null and empty lists count as
+    // absent.
     fn empty_field(v: &Value) -> bool {
         v.is_null() || v.as_array().is_some_and(Vec::is_empty)
     }

@@ -9,7 +9,8 @@ use crate::{
     value::{get, list, text},
 };
 
-/// A number of warnings above what a response shows. A check whose warnings can be far longer than its input stops at this number.
+/// A number of warnings above what a response shows. A check whose warnings can be far longer than its input
+/// stops at this number.
 pub(crate) const MAX_WARNINGS: usize = 1000;
 
 /// Visits the items of a list with their paths.

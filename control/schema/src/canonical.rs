@@ -1,4 +1,5 @@
-//! Canonical form: the JSON that results when Kubernetes decodes an object into its Go type and encodes it again.
+//! Canonical form: the JSON that results when Kubernetes decodes an object into its Go type and encodes it
+//! again.
 //!
 //! Two objects that a Go client cannot tell apart have the same canonical form.
 //! See `docs/internals/canonical-form.md`.
@@ -14,7 +15,8 @@ use crate::{
 /// Go's zero time, which it encodes as `null`.
 const ZERO_TIMES: [&str; 2] = ["0001-01-01T00:00:00Z", "0001-01-01T00:00:00.000000Z"];
 
-/// Puts an object into canonical form. Idempotent. Unknown fields and values of the wrong type are left as they are.
+/// Puts an object into canonical form. Idempotent. Unknown fields and values of the wrong type are left as
+/// they are.
 pub fn canonicalize(object: &mut Value, ty: Type) {
     normalize(object, Shape::Object(ty.0));
 }
@@ -94,7 +96,8 @@ fn is_omitted(field: &Field, value: &Value) -> bool {
     match (field.shape, value) {
         (Shape::Time | Shape::MicroTime, Value::Null) => field.flags & ALWAYS == 0,
         (_, Value::Null) => field.flags & NULL == 0,
-        // Kubernetes stores protobuf, which has no empty list or map: with or without `omitempty` they are lost.
+        // Kubernetes stores protobuf, which has no empty list or map: with or without `omitempty` they are
+        // lost.
         (Shape::List(_), Value::Array(items)) => items.is_empty(),
         (Shape::Map(_), Value::Object(entries)) => entries.is_empty(),
         (Shape::Bytes, Value::String(text)) => text.is_empty(),

@@ -1,4 +1,5 @@
-//! One handle for the two kinds of schema: the published types of built-in kinds, and the structural schemas of custom ones.
+//! One handle for the two kinds of schema: the published types of built-in kinds, and the structural schemas
+//! of custom ones.
 
 use std::sync::Arc;
 
@@ -80,8 +81,8 @@ impl Layout<'_> {
         }
     }
 
-    /// Prunes the configuration of a server-side apply. The configuration of a built-in kind stays as sent, because its nulls and its
-    /// spelling of quantities decide ownership and conflicts.
+    /// Prunes the configuration of a server-side apply. The configuration of a built-in kind stays as sent,
+    /// because its nulls and its spelling of quantities decide ownership and conflicts.
     ///
     /// # Errors
     /// As [`decode`](Self::decode).

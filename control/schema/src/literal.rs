@@ -1,8 +1,9 @@
 //! Parsing of untrusted input into a [`Value`].
 //!
-//! `Value`'s own `Deserialize` gives a private meaning to keys that start with `$serde_json::private::`: it parses the
-//! string under such a key as another document, with a new recursion limit. Nested, that overflows the stack; stored, it
-//! is read back as something other than what was validated. [`Literal`] refuses these keys.
+//! `Value`'s own `Deserialize` gives a private meaning to keys that start with `$serde_json::private::`: it
+//! parses the string under such a key as another document, with a new recursion limit. Nested, that overflows
+//! the stack; stored, it is read back as something other than what was validated. [`Literal`] refuses these
+//! keys.
 
 use std::fmt;
 

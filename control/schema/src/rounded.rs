@@ -1,4 +1,5 @@
-//! Quantities that releases up to 0.2.0 rounded up to whole units: they stored `1.1Gi` as `1181116007`. They also kept `16Ei`, which is now capped.
+//! Quantities that releases up to 0.2.0 rounded up to whole units: they stored `1.1Gi` as `1181116007`. They
+//! also kept `16Ei`, which is now capped.
 
 use std::collections::HashMap;
 
@@ -10,8 +11,8 @@ use crate::{Type, facts::Shape};
 /// The amount above which those releases rounded a quantity.
 const ROUNDED_FROM: i64 = 1024;
 
-/// Keeps each stored quantity that equals the new one rounded up. Otherwise an unchanged manifest would start a rollout, shrink a claim or
-/// change an immutable field.
+/// Keeps each stored quantity that equals the new one rounded up. Otherwise an unchanged manifest would start
+/// a rollout, shrink a claim or change an immutable field.
 pub fn keep_rounded_quantities(new: &mut Value, old: &Value, ty: Type) {
     keep(new, old, Shape::Object(ty.0));
 }

@@ -1,4 +1,5 @@
-//! Checks that JSON can be read back: as a `Value`, as its `k8s-openapi` type, and inside every envelope of the API.
+//! Checks that JSON can be read back: as a `Value`, as its `k8s-openapi` type, and inside every envelope of
+//! the API.
 
 use std::fmt;
 
@@ -18,12 +19,14 @@ const ANY: Shape = Shape::Any("");
 /// Checks an object's JSON in one pass, without building it. Unknown fields are allowed.
 ///
 /// # Errors
-/// For malformed JSON, nesting beyond [`MAX_DEPTH`], reserved keys, and values that their field's type cannot hold.
+/// For malformed JSON, nesting beyond [`MAX_DEPTH`], reserved keys, and values that their field's type cannot
+/// hold.
 pub fn verify(json: &[u8], ty: Option<Type>) -> Result<(), serde_json::Error> {
     verify_to_depth(json, ty, MAX_DEPTH)
 }
 
-/// As [`verify`], for an object that is served without an envelope and may use all levels that `serde_json` reads.
+/// As [`verify`], for an object that is served without an envelope and may use all levels that `serde_json`
+/// reads.
 ///
 /// # Errors
 /// As [`verify`].
@@ -31,8 +34,8 @@ pub fn verify_alone(json: &[u8], ty: Option<Type>) -> Result<(), serde_json::Err
     verify_to_depth(json, ty, 127)
 }
 
-/// Whether the JSON of an object would pass [`verify`], judged without serializing the object. May return false for an object that would
-/// pass.
+/// Whether the JSON of an object would pass [`verify`], judged without serializing the object. May return
+/// false for an object that would pass.
 pub fn is_surely_sound(object: &Value, ty: Option<Type>) -> bool {
     let root = Expect {
         allows_floats: false,
@@ -60,8 +63,8 @@ struct Expect {
     /// Objects and lists around the value.
     depth: usize,
     max_depth: usize,
-    /// Whether floats are accepted. They are only if the source is text, because `serde_json` does not read every float back as it printed
-    /// it.
+    /// Whether floats are accepted. They are only if the source is text, because `serde_json` does not read
+    /// every float back as it printed it.
     allows_floats: bool,
 }
 
@@ -181,7 +184,8 @@ impl<'de> Visitor<'de> for Expect {
     }
 }
 
-/// Reads a key and yields the expectation of its value. It holds the shape of the parent and the depth of the member.
+/// Reads a key and yields the expectation of its value. It holds the shape of the parent and the depth of the
+/// member.
 #[derive(Clone, Copy)]
 struct Key(Expect);
 

@@ -20,7 +20,8 @@ pub enum Idleness<N> {
     Unknown(N),
 }
 
-/// Combines the reports of all nodes. With a `withdrawal`, [`Idleness::Idle`] means that no connection can reach a pod any more.
+/// Combines the reports of all nodes. With a `withdrawal`, [`Idleness::Idle`] means that no connection can
+/// reach a pod any more.
 pub fn idleness<'a, N>(
     reports: impl IntoIterator<Item = (N, Option<&'a Activity>)>,
     sleep_after: Duration,

@@ -1,6 +1,8 @@
-//! The decisions of scale to zero, which the leader's controller and every API server share. No I/O and no clock.
+//! The decisions of scale to zero, which the leader's controller and every API server share. No I/O and no
+//! clock.
 //!
-//! `idle` decides when a Service may sleep, `machine` has all other transitions, and `record` the stored data. The crate's terms:
+//! `idle` decides when a Service may sleep, `machine` has all other transitions, and `record` the stored
+//! data. The crate's terms:
 //! - A *withdrawal* keeps a Service's pods out of its EndpointSlices while they are being put to sleep.
 //! - A *demand* is a node's request to wake a Service for a connection that it holds.
 

@@ -7,8 +7,8 @@
 //!       └────────────────────┴────────────────────────────────────┴─────────────────┘
 //! ```
 //!
-//! The withdrawal lasts from Draining until the old pods terminate. An earlier wake waits for that, because their deletion may
-//! already be on its way.
+//! The withdrawal lasts from Draining until the old pods terminate. An earlier wake waits for that, because
+//! their deletion may already be on its way.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ use skiff_protocol::sleep::Reason::{self, *};
 
 use crate::{Record, ServiceChange, Transition};
 
-/// How long a wake waits for a scale-down, which an ordered StatefulSet or an operator can prolong without limit.
+/// How long a wake waits for a scale-down, which an ordered StatefulSet or an operator can prolong without
+/// limit.
 const SCALE_DOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a wake waits for the workloads' controllers to observe it.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,7 +106,8 @@ impl Step {
     }
 }
 
-/// Returns the leader's next step. The step abandons a drain, so the leader must not call this during its own drain.
+/// Returns the leader's next step. The step abandons a drain, so the leader must not call this during its own
+/// drain.
 pub fn step(facts: &Facts) -> Step {
     let is_enabled = matches!(facts.resting, Some(Awake | Blocked));
     let has_slept = matches!(facts.reason, Some(Asleep | Waking));
@@ -153,7 +155,8 @@ pub fn step(facts: &Facts) -> Step {
     Step::to(failure.filter(|_| is_enabled).or(facts.resting))
 }
 
-/// Returns the step that a server takes on a permitted demand to wake, if any. `elapsed` is the time in the state.
+/// Returns the step that a server takes on a permitted demand to wake, if any. `elapsed` is the time in the
+/// state.
 pub fn on_demand(reason: Reason, is_withdrawn: bool, elapsed: Duration) -> Option<Step> {
     let restores = match reason {
         Draining => return Some(Step::to(Awake)),

@@ -11,13 +11,15 @@ use serde_json::Value;
 use skiff_formats::json::{list, text};
 use skiff_protocol::sleep::Reason;
 
-/// The annotation with the [`Record`] of a Service that drains, sleeps or wakes, as JSON. Clients cannot change it.
+/// The annotation with the [`Record`] of a Service that drains, sleeps or wakes, as JSON. Clients cannot
+/// change it.
 pub const RECORD: &str = "skiff.dev/sleep-record";
 
 /// The facts that cannot be observed without pods.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The id of the withdrawal, set while pods that are not terminating must be kept out of the EndpointSlices.
+    /// The id of the withdrawal, set while pods that are not terminating must be kept out of the
+    /// EndpointSlices.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub withdrawal: Option<String>,
     /// The selector that found the workloads.

@@ -1,7 +1,8 @@
-//! A seeded model of one Service, its workload, leaders and nodes. Reads lag, and writes are delayed and outlive their leader.
+//! A seeded model of one Service, its workload, leaders and nodes. Reads lag, and writes are delayed and
+//! outlive their leader.
 //!
-//! Safety: sleep never deletes a pod that has a connection, and no connection reaches a pod that sleep has deleted.
-//! Liveness: once the faults end, every held connection is served by the user's number of replicas.
+//! Safety: sleep never deletes a pod that has a connection, and no connection reaches a pod that sleep has
+//! deleted. Liveness: once the faults end, every held connection is served by the user's number of replicas.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -26,8 +26,9 @@ pub struct Identity {
     /// Whether the member's store has ever existed. If so, a missing store is not recreated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stored: bool,
-    /// Whether `skiff server --recover` was run and the cluster's records do not show it yet: if the group is this member alone, the others
-    /// were dropped. The flag is saved before they are dropped, so that it survives a crash.
+    /// Whether `skiff server --recover` was run and the cluster's records do not show it yet: if the group is
+    /// this member alone, the others were dropped. The flag is saved before they are dropped, so that it
+    /// survives a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recovered: bool,
     /// All members, so that a starting member finds the others before there is a leader to ask.

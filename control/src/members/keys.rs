@@ -1,14 +1,16 @@
-//! Rotates the keys of a running cluster: the CA, service-account tokens, join tokens, and the key that encrypts Secrets.
+//! Rotates the keys of a running cluster: the CA, service-account tokens, join tokens, and the key that
+//! encrypts Secrets.
 //!
 //! ```text
 //! skiff server rotate-keys ─► record in the store ─► every member adopts it: files, TLS, certificates, kubeconfigs
 //!                                                    the leader publishes it in the EndpointSlices ─► agents renew
 //! skiff server rotate-keys --finish: once members, nodes and pods have the new keys ─► the record without the old ones
 //! ```
-//! Each step of a rotation is one write of the key record: a single transaction, encrypted with the key that members have in a file. Each
-//! member reconciles itself with the record, also after a crash. `pki/keyring.rs` describes how the two CAs relate. The next key for
-//! `pki/secrets.key` is stored beside the record, encrypted with the previous one, until the rotation is finished; all Secrets are
-//! encrypted with a new key under it.
+//! Each step of a rotation is one write of the key record: a single transaction, encrypted with the key that
+//! members have in a file. Each member reconciles itself with the record, also after a crash.
+//! `pki/keyring.rs` describes how the two CAs relate. The next key for `pki/secrets.key` is stored beside the
+//! record, encrypted with the previous one, until the rotation is finished; all Secrets are encrypted with a
+//! new key under it.
 
 use std::time::{Duration, SystemTime};
 
@@ -74,7 +76,8 @@ impl Membership {
             registry
                 .set_service_account_keys(&self.pki.service_account_keys())
                 .map_err(Status::internal)?;
-            // The announcement must come last: it rewrites the token Secrets, which must get tokens of the new key.
+            // The announcement must come last: it rewrites the token Secrets, which must get tokens of the
+            // new key.
             self.pki.announce();
             tracing::info!(stage = %self.pki.stage(), "loaded the cluster's keys");
             // Certificates of a CA that is no longer trusted are refused; the leader notifies the nodes.

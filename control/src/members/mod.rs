@@ -1,5 +1,5 @@
-//! Control plane membership: joining, leaving, and the leader's reconciliation of the Raft group with the records
-//! (`record.rs`). [`plan::next`] decides each step.
+//! Control plane membership: joining, leaving, and the leader's reconciliation of the Raft group with the
+//! records (`record.rs`). [`plan::next`] decides each step.
 
 pub mod identity;
 mod keys;
@@ -75,7 +75,8 @@ impl Membership {
         self.known.subscribe()
     }
 
-    /// Sets the registry, once the API server has created it. The leader publishes the servers' addresses through it.
+    /// Sets the registry, once the API server has created it. The leader publishes the servers' addresses
+    /// through it.
     pub fn publish_through(&self, registry: Registry) {
         let _ = self.registry.set(registry);
     }
@@ -93,7 +94,8 @@ fn conflict(message: impl Into<String>) -> Status {
 impl Members for Membership {
     fn member_of(&self, user: &User, key: &str) -> Option<u64> {
         let id = pki::member_of(user)?;
-        // A member that has just joined or started does not have the records yet, but its peers come from the list that it was given.
+        // A member that has just joined or started does not have the records yet, but its peers come from the
+        // list that it was given.
         let record = record::get(&self.store, id).map(|stored| stored.record);
         let record = record.or_else(|| self.peers.record(id))?;
         (record.key == key).then_some(id)

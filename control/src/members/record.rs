@@ -1,5 +1,5 @@
-//! The cluster's member records, in the replicated store: `/skiff/members/<id>` (a [`Record`]), `/skiff/next-member`
-//! (the next id to assign), and `/skiff/removed/<hash of key>` for revoked keys.
+//! The cluster's member records, in the replicated store: `/skiff/members/<id>` (a [`Record`]),
+//! `/skiff/next-member` (the next id to assign), and `/skiff/removed/<hash of key>` for revoked keys.
 
 use std::net::SocketAddr;
 
@@ -228,8 +228,8 @@ pub async fn forget(store: &Store, record: &Record) -> Result<(), Error> {
     }
 }
 
-/// Deletes and revokes all members but one. The dropped members must not return with writes that only they have, so
-/// they are refused and have to join as new members.
+/// Deletes and revokes all members but one. The dropped members must not return with writes that only they
+/// have, so they are refused and have to join as new members.
 pub async fn forget_others(store: &Store, id: u64) -> Result<(), Error> {
     for stored in all(store).iter().filter(|stored| stored.record.id != id) {
         tracing::warn!(

@@ -96,7 +96,8 @@ impl Membership {
     }
 
     async fn join(&self, body: &[u8]) -> Result<Value, Status> {
-        /// The only field that is parsed before the sender is known, because parsed JSON can be a hundred times its text.
+        /// The only field that is parsed before the sender is known, because parsed JSON can be a hundred
+        /// times its text.
         #[derive(Deserialize)]
         struct Credential {
             token: String,
@@ -133,7 +134,8 @@ impl Membership {
                 AddError::TooOld(_) => conflict(error.to_string()),
                 AddError::Store(error) => error.into(),
             })?;
-        // Read the keys after adding the record: a rotation cannot finish until every recorded member has the new keys.
+        // Read the keys after adding the record: a rotation cannot finish until every recorded member has the
+        // new keys.
         let keys = self.pki.keys().map_err(Status::internal)?;
         tracing::info!(id = record.id, name = record.name, address = %record.address, "a server is joining");
         self.changed.notify_one();

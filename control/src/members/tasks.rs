@@ -1,5 +1,5 @@
-//! The three background tasks of a member: it follows the other members' records, keeps its own record current and, while it
-//! leads, reconciles the Raft group with the records.
+//! The three background tasks of a member: it follows the other members' records, keeps its own record
+//! current and, while it leads, reconciles the Raft group with the records.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -20,7 +20,8 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The interval for polling conditions that no event signals.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often the servers' published addresses are checked, since any client may change them. Kubernetes: 10 s.
+/// How often the servers' published addresses are checked, since any client may change them. Kubernetes: 10
+/// s.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The published server addresses and trusted CAs, and when they were last verified.
@@ -164,8 +165,8 @@ impl Membership {
         }
     }
 
-    /// Checks that the group keeps its quorum without the member `id`. Waits to hear from the remaining members, since one that was heard a
-    /// moment ago may have died since.
+    /// Checks that the group keeps its quorum without the member `id`. Waits to hear from the remaining
+    /// members, since one that was heard a moment ago may have died since.
     ///
     /// # Errors
     /// The reason why the member must stay.

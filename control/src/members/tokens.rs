@@ -7,7 +7,8 @@ use super::Membership;
 use crate::pki::join_token::{self, Record, Role};
 
 impl Membership {
-    /// Returns whether a token admits a machine of this role. The read is linearizable, so a revocation holds on every server.
+    /// Returns whether a token admits a machine of this role. The read is linearizable, so a revocation holds
+    /// on every server.
     pub(crate) async fn admits(&self, token: &str, role: Role) -> Result<bool, Status> {
         let is_permanent = match role {
             Role::Agent => self.pki.accepts(token),

@@ -3,8 +3,8 @@
 //! ```text
 //! member ── header of its Raft stream ──► leader ── member record ──► all support format N ──► /skiff/log-format = N
 //! ```
-//! The leader writes the records because release 0.1.0 publishes nothing: a member that was rolled back to it would otherwise
-//! keep the version that it published before.
+//! The leader writes the records because release 0.1.0 publishes nothing: a member that was rolled back to it
+//! would otherwise keep the version that it published before.
 
 use std::fmt;
 
@@ -90,8 +90,8 @@ pub struct TooOld {
 
 /// Records the version that each member runs, then raises the log format as far as all of them support.
 ///
-/// `running` gives the version of a member that is connected now. One that is not connected holds the format back whatever its
-/// record says, because it may come back with another binary.
+/// `running` gives the version of a member that is connected now. One that is not connected holds the format
+/// back whatever its record says, because it may come back with another binary.
 pub(super) async fn reconcile(store: &Store, running: impl Fn(u64) -> Option<Version>) -> Result<(), Error> {
     // Read before the records: a server that joins after this changes the counter and fails the transaction.
     let mut compare = vec![
@@ -151,7 +151,8 @@ mod tests {
         record::add(store, &applicant).await
     }
 
-    /// Reconciles until nothing changes, with members 2 and up running these formats. Returns the cluster's format.
+    /// Reconciles until nothing changes, with members 2 and up running these formats. Returns the cluster's
+    /// format.
     async fn settle(store: &Store, running: [Option<u8>; 3]) -> u8 {
         loop {
             let before = store.revision();
@@ -188,7 +189,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = three_old_members(dir.path()).await;
         assert_eq!(settle(&store, [Some(2), Some(2), Some(1)]).await, 1);
-        // Member 3 has published format 2, but is down while the last one is upgraded, and comes back rolled back.
+        // Member 3 has published format 2, but is down while the last one is upgraded, and comes back rolled
+        // back.
         assert_eq!(settle(&store, [Some(2), None, Some(2)]).await, 1);
         assert_eq!(settle(&store, [Some(2), Some(1), Some(2)]).await, 1);
         assert_eq!(record::get(&store, 3).unwrap().record.version, supporting(1));

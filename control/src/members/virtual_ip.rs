@@ -1,8 +1,9 @@
-//! Elects the holder of the API's virtual IP, with a lease in the store: `/skiff-virtual-ips/<address>` holds a member's ID.
+//! Elects the holder of the API's virtual IP, with a lease in the store: `/skiff-virtual-ips/<address>` holds
+//! a member's ID.
 //!
-//! The address does not follow the leader, which may be unable to hold it. Each renewal is a write, so it proves that the holder has
-//! a quorum and disk space. The kernel drops the address before another member takes the lease, whatever happens to the process.
-//! All times are measured on the local monotonic clock.
+//! The address does not follow the leader, which may be unable to hold it. Each renewal is a write, so it
+//! proves that the holder has a quorum and disk space. The kernel drops the address before another member
+//! takes the lease, whatever happens to the process. All times are measured on the local monotonic clock.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -21,7 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the address lasts, from the start of the write that renewed the lease.
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(5);
-/// How long a lease must be unchanged before another member takes it. The kernel may drop an address a second late.
+/// How long a lease must be unchanged before another member takes it. The kernel may drop an address a second
+/// late.
 const LEASE_DURATION: Duration = Duration::from_secs(6);
 /// How long a member leaves the address to others after failing to announce it; longer than its lease.
 const RETRY_DELAY: Duration = Duration::from_secs(8);
@@ -29,7 +31,8 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a lease must be unchanged before a member without that address deletes it.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
-/// Adds or renews an address on this machine for a lifetime of at least a second, and announces it. It must return quickly.
+/// Adds or renews an address on this machine for a lifetime of at least a second, and announces it. It must
+/// return quickly.
 pub type Announce<E> = fn(Ipv4Addr, Duration) -> Result<(), E>;
 
 fn key_of(address: Ipv4Addr) -> Bytes {
@@ -68,7 +71,8 @@ async fn delete(store: &Store, lease: &Entry) -> Result<(), Error> {
     store.commit(txn).await.map(drop)
 }
 
-/// Checks once the leases of addresses other than `own`: deletes abandoned ones, as in a restored store, and warns of the rest.
+/// Checks once the leases of addresses other than `own`: deletes abandoned ones, as in a restored store, and
+/// warns of the rest.
 pub(crate) async fn sweep(store: &Store, own: Option<Ipv4Addr>) {
     let mut others = leases(store);
     others.retain(|lease| address_of(lease) != own);
@@ -141,7 +145,8 @@ impl Candidate {
         }
     }
 
-    /// Takes or renews the lease, if this member may. Returns whether this member holds the lease as of `now`.
+    /// Takes or renews the lease, if this member may. Returns whether this member holds the lease as of
+    /// `now`.
     async fn acquire(&mut self, now: Instant) -> bool {
         let key = key_of(self.address);
         let lease = self.store.get(&key);
@@ -153,7 +158,8 @@ impl Candidate {
         if lease.is_some() && !is_mine && now.duration_since(self.seen.1) < LEASE_DURATION {
             return false;
         }
-        // A sole server has no rival, so it needs no renewals. With a full disk, clients must still reach it to delete objects.
+        // A sole server has no rival, so it needs no renewals. With a full disk, clients must still reach it
+        // to delete objects.
         let is_full = self.store.write_error().is_some();
         if self.store.is_alone() && (is_mine || is_full) {
             return true;

@@ -20,10 +20,12 @@ use crate::{members::version::Version, pki::member_name};
 
 /// The timeout for connecting, including TLS and the response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A Raft stream whose data is unacknowledged for this long is closed and reopened. The kernel's retransmission backoff
-/// grows to two minutes, so a member would stay unreachable that long after a long partition has healed.
+/// A Raft stream whose data is unacknowledged for this long is closed and reopened. The kernel's
+/// retransmission backoff grows to two minutes, so a member would stay unreachable that long after a long
+/// partition has healed.
 const UNACKED_TIMEOUT: Duration = Duration::from_secs(3);
-/// The TCP keepalive that ends a stream that is only read, such as a relayed watch, within a minute after the other member goes silent.
+/// The TCP keepalive that ends a stream that is only read, such as a relayed watch, within a minute after the
+/// other member goes silent.
 const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
@@ -46,7 +48,8 @@ pub enum DialError {
         /// The cause.
         source: std::io::Error,
     },
-    /// The member's certificate has expired or is not yet valid. The operator has to find out which clock is wrong.
+    /// The member's certificate has expired or is not yet valid. The operator has to find out which clock is
+    /// wrong.
     #[error(
         "the certificate of the server at {address} has expired or is not yet valid by this server's clock: synchronize the two clocks"
     )]
@@ -107,7 +110,8 @@ impl Peers {
     /// Opens a stream to a node through a member.
     pub(super) async fn open_node(&self, id: u64, node: &str) -> Result<BoxStream, DialError> {
         let address = self.address(id)?;
-        // The stream has no timeout for unacknowledged data, because its reader may pause for any length of time.
+        // The stream has no timeout for unacknowledged data, because its reader may pause for any length of
+        // time.
         let loss = None;
         self.upgrade(id, address, loss, &format!("{NODE_PATH}{node}"), NODE_PROTOCOL)
             .await
@@ -194,7 +198,8 @@ impl Peers {
             if loss.is_none() {
                 socket2::SockRef::from(&tcp).set_tcp_keepalive(&KEEPALIVE)?;
             }
-            // Only that member's certificate has this name, so an address that has passed to another member is detected.
+            // Only that member's certificate has this name, so an address that has passed to another member
+            // is detected.
             let name = ServerName::try_from(member_name(id)).map_err(std::io::Error::other)?;
             tokio_rustls::TlsConnector::from(Arc::clone(&self.tls.client()))
                 .connect(name, tcp)

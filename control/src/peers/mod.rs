@@ -5,8 +5,9 @@
 //!                          └ snapshots ──► one slot per member ───────► snapshot.rs: a connection of its own, resumed
 //! API server ── accept ──► stream.rs, snapshot.rs (receiving) ──► Store::receive
 //! ```
-//! Nothing here blocks the group: a full queue drops messages, and Raft resends them. Members are identified by id and key. Their
-//! addresses come from the replicated records and, sooner, from a member's announcement when it connects.
+//! Nothing here blocks the group: a full queue drops messages, and Raft resends them. Members are identified
+//! by id and key. Their addresses come from the replicated records and, sooner, from a member's announcement
+//! when it connects.
 
 mod dial;
 #[cfg(test)]
@@ -55,7 +56,8 @@ pub struct Peers {
     /// The address at which others reach this member.
     advertise: watch::Sender<SocketAddr>,
     tls: Arc<Tls>,
-    /// The thread that runs the streams, and nothing that could delay a heartbeat. It starts with the first peer.
+    /// The thread that runs the streams, and nothing that could delay a heartbeat. It starts with the first
+    /// peer.
     thread: OnceLock<Option<Threads>>,
     /// The runtime that is used if `thread` cannot be started.
     shared: tokio::runtime::Handle,
@@ -216,8 +218,8 @@ impl Peers {
         self.by_id.lock().keys().copied().collect()
     }
 
-    /// Returns when a member was last heard; `None` if never in this run, or if no stream from it is open, as after its process
-    /// has exited.
+    /// Returns when a member was last heard; `None` if never in this run, or if no stream from it is open, as
+    /// after its process has exited.
     fn heard(&self, id: u64) -> Option<Instant> {
         let by_id = self.by_id.lock();
         let peer = by_id.get(&id).filter(|peer| peer.is_connected())?;
@@ -258,11 +260,12 @@ impl Peers {
         true
     }
 
-    /// Serves a stream that a member has opened. The stream ends when the member is removed; the member learns of its removal when its next
-    /// connection is refused.
+    /// Serves a stream that a member has opened. The stream ends when the member is removed; the member
+    /// learns of its removal when its next connection is refused.
     pub fn accept(self: &Arc<Self>, member: u64, kind: StreamKind, announced: &Announcement, io: BoxStream) {
         let mut by_id = self.by_id.lock();
-        // Drop the stream of a member that has just joined and is not known here yet; the member will reconnect.
+        // Drop the stream of a member that has just joined and is not known here yet; the member will
+        // reconnect.
         let Some(peer) = by_id.get_mut(&member) else {
             return;
         };
@@ -298,8 +301,8 @@ impl Peers {
     }
 
     fn receive(&self, member: u64, message: Message) {
-        // A member may send only its own messages. One that it forwards for another (Raft forwards messages sent to a former
-        // leader) is dropped, as any message may be.
+        // A member may send only its own messages. One that it forwards for another (Raft forwards messages
+        // sent to a former leader) is dropped, as any message may be.
         if message.from != member {
             tracing::debug!(
                 member,
@@ -391,11 +394,12 @@ fn reconnect_delay(backoff: &mut Backoff) -> Duration {
 pub(crate) struct TunnelLocations(Mutex<HashMap<String, u64>>);
 
 impl TunnelLocations {
-    /// Opens a stream to a node that is connected to another member. Tries the cached member first, then all others.
+    /// Opens a stream to a node that is connected to another member. Tries the cached member first, then all
+    /// others.
     pub(crate) async fn open(&self, peers: &Arc<Peers>, node: &str) -> Option<BoxStream> {
         let known = self.0.lock().get(node).copied();
-        // Followers exchange no messages, so to each other they are connected but never alive. For the same reason, a follower reconnects
-        // late after this member has lost power.
+        // Followers exchange no messages, so to each other they are connected but never alive. For the same
+        // reason, a follower reconnects late after this member has lost power.
         let mut candidates: Vec<u64> = peers.others();
         candidates.retain(|id| Some(*id) != known);
         candidates.sort_by_cached_key(|id| (!peers.is_alive(*id), !peers.is_connected(*id)));

@@ -1,5 +1,5 @@
-//! Transfers snapshots in chunks on a separate connection, so that they do not delay heartbeats and entries. A broken transfer
-//! resumes where it stopped.
+//! Transfers snapshots in chunks on a separate connection, so that they do not delay heartbeats and entries.
+//! A broken transfer resumes where it stopped.
 //!
 //! ```text
 //! sender    ── the message without its data (a frame), length (8 bytes) ──►
@@ -32,7 +32,8 @@ use super::{Peers, RECONNECT_BACKOFF, reconnect_delay, stream::read_frame};
 
 /// The bytes written, and counted as received, at a time.
 const CHUNK: usize = 256 << 10;
-/// The time without progress after which Raft is told that the snapshot failed; Raft may then take a newer one.
+/// The time without progress after which Raft is told that the snapshot failed; Raft may then take a newer
+/// one.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum length of the header, which is mostly the membership.
 const MAX_HEADER_BYTES: usize = 1 << 20;
@@ -47,14 +48,15 @@ pub(super) struct Partials {
 struct Partial {
     /// The snapshot's index, term and length. A different snapshot starts from zero.
     of: (u64, u64, u64),
-    /// The connection that delivers the rest. A partitioned one may linger here long after the sender has opened the next.
+    /// The connection that delivers the rest. A partitioned one may linger here long after the sender has
+    /// opened the next.
     connection: u64,
     bytes: Vec<u8>,
 }
 
 impl Partials {
-    /// Registers a connection that resumes a snapshot, superseding the previous one. Returns its number and the bytes received
-    /// so far.
+    /// Registers a connection that resumes a snapshot, superseding the previous one. Returns its number and
+    /// the bytes received so far.
     fn resume(&self, member: u64, of: (u64, u64, u64)) -> (u64, usize) {
         let connection = self.connections.fetch_add(1, Ordering::Relaxed);
         let mut parts = self.parts.lock();
@@ -72,7 +74,8 @@ impl Partials {
         (connection, there)
     }
 
-    /// Appends received bytes to a member's partial snapshot. Returns false if another connection has taken over.
+    /// Appends received bytes to a member's partial snapshot. Returns false if another connection has taken
+    /// over.
     fn add(&self, member: u64, connection: u64, bytes: &[u8]) -> bool {
         let mut parts = self.parts.lock();
         match parts.get_mut(&member) {
@@ -93,8 +96,8 @@ impl Partials {
         Some(part.bytes)
     }
 
-    /// Receives a snapshot, or the rest of one, and returns the stream. The data of a broken connection is kept only as long as
-    /// the sender may retry, since the sender may have died.
+    /// Receives a snapshot, or the rest of one, and returns the stream. The data of a broken connection is
+    /// kept only as long as the sender may retry, since the sender may have died.
     async fn read_snapshot<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         member: u64,
@@ -189,7 +192,8 @@ pub(super) fn head(message: &Message, length: usize) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Sends the snapshot over one connection. The error says whether this attempt got further than the previous ones.
+/// Sends the snapshot over one connection. The error says whether this attempt got further than the previous
+/// ones.
 async fn attempt(
     peers: &Peers,
     id: u64,

@@ -13,7 +13,8 @@ use tokio::{
 
 use super::{Peers, RECONNECT_BACKOFF, reconnect_delay};
 
-/// The maximum frame length, which exceeds any message: Raft sends at most 1 MiB of entries at once, or a single longer entry.
+/// The maximum frame length, which exceeds any message: Raft sends at most 1 MiB of entries at once, or a
+/// single longer entry.
 const MAX_FRAME_BYTES: usize = 64 << 20;
 /// The most messages per write.
 const BATCH: usize = 64;
@@ -74,13 +75,14 @@ pub(super) async fn send(
                 message = queue.recv() => if message.is_none() { return },
             }
         }
-        // Report the member as unreachable only after the pause, since the messages dropped during the pause were lost too.
+        // Report the member as unreachable only after the pause, since the messages dropped during the pause
+        // were lost too.
         peers.unreachable(id);
     }
 }
 
-/// Limits the warnings about an unreachable member. One that restarts within [`WARN_AFTER`] causes none, and each
-/// reason is logged once, not on every attempt.
+/// Limits the warnings about an unreachable member. One that restarts within [`WARN_AFTER`] causes none, and
+/// each reason is logged once, not on every attempt.
 #[derive(Default)]
 struct WarningLimiter {
     since: Option<Instant>,

@@ -50,8 +50,8 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, PkiError> {
     }
 }
 
-/// Writes a file so that a crash leaves the old content or the new, never a part. A file that has this content already needs no
-/// disk space, so a server can start on a full disk.
+/// Writes a file so that a crash leaves the old content or the new, never a part. A file that has this
+/// content already needs no disk space, so a server can start on a full disk.
 ///
 /// # Errors
 /// `File`.

@@ -1,7 +1,8 @@
 //! Join tokens that expire and can be revoked.
 //!
-//! Each is a Secret in `kube-system` that holds a verifier instead of the token. The verifier is keyed with the cluster's permanent
-//! server token, so the right to write Secrets is not enough to make a token or to extend one, and a key rotation ends them all.
+//! Each is a Secret in `kube-system` that holds a verifier instead of the token. The verifier is keyed with
+//! the cluster's permanent server token, so the right to write Secrets is not enough to make a token or to
+//! extend one, and a key rotation ends them all.
 
 use std::collections::BTreeMap;
 

@@ -3,12 +3,12 @@
 //! ```text
 //! one CA ──renewed──► two: the new one signs, both are trusted ──settled──► one CA, the new one
 //! ```
-//! While there are two, the old CA also cross-signs the new CA's certificate. The cross-signed certificate is sent with
-//! everything the new CA signs, so a peer that trusts only the old one (a kubeconfig, a node that was off, a lagging
-//! member) keeps working.
+//! While there are two, the old CA also cross-signs the new CA's certificate. The cross-signed certificate is
+//! sent with everything the new CA signs, so a peer that trusts only the old one (a kubeconfig, a node that
+//! was off, a lagging member) keeps working.
 //!
-//! On disk, `ca.key` selects the signer: the certificate in `ca.crt` with that key. It is written last, so that
-//! [`Keys::install`](super::Keys::install) leaves either the old state or the new one at every moment.
+//! On disk, `ca.key` selects the signer: the certificate in `ca.crt` with that key. It is written last, so
+//! that [`Keys::install`](super::Keys::install) leaves either the old state or the new one at every moment.
 
 use std::{path::Path, time::SystemTime};
 
@@ -34,7 +34,8 @@ pub(super) const FORMER_FORMAT: Format = Format {
 const FIRST: u64 = 1;
 const CA_NAME: &str = "skiff-ca";
 
-/// Whether a certificate, in DER, has the name that skiff gives the CAs of its clusters. This is a hint, and no proof.
+/// Whether a certificate, in DER, has the name that skiff gives the CAs of its clusters. This is a hint, and
+/// no proof.
 pub fn is_cluster_ca(der: &[u8]) -> bool {
     x509_parser::parse_x509_certificate(der).is_ok_and(|(_, certificate)| {
         let mut names = certificate.subject().iter_common_name();
@@ -121,7 +122,8 @@ impl Keyring {
         self.trusted.iter().map(|ca| ca.pem.as_str()).collect()
     }
 
-    /// Appends the cross-signed certificate to a leaf of the current CA, for peers that trust only the previous CA.
+    /// Appends the cross-signed certificate to a leaf of the current CA, for peers that trust only the
+    /// previous CA.
     pub fn with_cross(&self, leaf_pem: &str) -> String {
         format!("{leaf_pem}{}", self.cross.as_deref().unwrap_or_default())
     }
@@ -131,7 +133,8 @@ impl Keyring {
         self.trusted.iter().map(|ca| ca.key_id.as_str())
     }
 
-    /// Returns the rotation stage, which grows with each change: the signing CA's generation, and whether it is the only CA.
+    /// Returns the rotation stage, which grows with each change: the signing CA's generation, and whether it
+    /// is the only CA.
     pub fn stage(&self) -> (u64, bool) {
         (self.trusted[0].generation, self.trusted.len() == 1)
     }
@@ -175,7 +178,8 @@ pub(super) fn make_ca(
     Ok(made.pem())
 }
 
-/// Sets a CA's dates so that it stays valid when the clock of a machine's first start is corrected, in either direction.
+/// Sets a CA's dates so that it stays valid when the clock of a machine's first start is corrected, in either
+/// direction.
 fn ca_validity(params: &mut CertificateParams, now: SystemTime) {
     // A clock that shows an earlier date has not been set.
     let earliest = SystemTime::from(rcgen::date_time_ymd(2026, 1, 1));

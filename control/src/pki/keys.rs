@@ -35,8 +35,8 @@ pub struct Keys {
     /// The previous keys for Secrets, concatenated, in Base64. It is empty in the store's copy.
     #[serde(default)]
     former_secrets_keys: String,
-    /// The CA's certificate, cross-signed by the previous CA while that one is still trusted. The previous CA's own
-    /// certificate is then the second in `ca_certificate`.
+    /// The CA's certificate, cross-signed by the previous CA while that one is still trusted. The previous
+    /// CA's own certificate is then the second in `ca_certificate`.
     #[serde(default)]
     cross: Option<String>,
     #[serde(default)]
@@ -84,7 +84,8 @@ impl Pki {
             path,
             source,
         };
-        // Read the current key before the former ones, so that a key replaced between the two reads is in at least one of them.
+        // Read the current key before the former ones, so that a key replaced between the two reads is in at
+        // least one of them.
         let secrets = read(SECRETS_KEY).map_err(failed)?;
         let former = match read(FORMER_SECRETS_KEYS) {
             Err((_, error)) if error.kind() == ErrorKind::NotFound => Vec::new(),
@@ -172,8 +173,9 @@ impl Pki {
         }
     }
 
-    /// Adopts the keys if they are at a later stage, and returns whether they were. After a kill at any point, the next
-    /// start has the old keys or the new ones. Subscribers are not notified before [`Pki::announce`].
+    /// Adopts the keys if they are at a later stage, and returns whether they were. After a kill at any
+    /// point, the next start has the old keys or the new ones. Subscribers are not notified before
+    /// [`Pki::announce`].
     ///
     /// # Errors
     /// `File`, `Unusable`.
@@ -208,7 +210,8 @@ impl Pki {
 }
 
 impl Keys {
-    /// Writes the keys beside the member key in `dir`, which becomes the directory of a [`Pki`] once it is renamed.
+    /// Writes the keys beside the member key in `dir`, which becomes the directory of a [`Pki`] once it is
+    /// renamed.
     ///
     /// # Errors
     /// `File`; `Unusable` when the keys are invalid.
@@ -257,8 +260,8 @@ impl Keys {
     }
 }
 
-/// Creates the member key in `dir` if it is missing, and returns its hash. It identifies a server that retries its join
-/// after a crash.
+/// Creates the member key in `dir` if it is missing, and returns its hash. It identifies a server that
+/// retries its join after a crash.
 ///
 /// # Errors
 /// `File`, `Unusable`.
@@ -424,7 +427,8 @@ mod tests {
                     }
                 }
                 let pki = Pki::open(dir.path()).unwrap();
-                // Clients that trust either the old CA or the new one keep working; then the member catches up.
+                // Clients that trust either the old CA or the new one keep working; then the member catches
+                // up.
                 let shown = serving(&pki);
                 assert!(
                     takes(&before, &shown) || takes(&first.pki.ca_pem(), &shown),

@@ -20,7 +20,8 @@ use super::{
 const GROUP: &str = "skiff:members";
 const USER: &str = "skiff:member:";
 
-/// Returns the name in a member's serving certificate, by which the others verify that they reached this member.
+/// Returns the name in a member's serving certificate, by which the others verify that they reached this
+/// member.
 pub fn member_name(id: u64) -> String {
     format!("member-{id}.skiff")
 }

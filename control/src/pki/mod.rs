@@ -1,9 +1,10 @@
 //! The cluster's own certificate authority: a CA, a server certificate that renews itself in process, client
 //! certificates for the admin and for nodes, and the key of service-account tokens.
 //!
-//! Files in `<data dir>/pki`, all 0600 and written by rename: `ca.key`, `ca.crt`, `service-account.key`, `join-token`, `server-token`,
-//! the same on all members; and `member.key`, which identifies a member to the others. Leaf certificates are not stored, but issued at
-//! every start. `keyring.rs` describes the rotation of the CA.
+//! Files in `<data dir>/pki`, all 0600 and written by rename: `ca.key`, `ca.crt`, `service-account.key`,
+//! `join-token`, `server-token`, the same on all members; and `member.key`, which identifies a member to the
+//! others. Leaf certificates are not stored, but issued at every start. `keyring.rs` describes the rotation
+//! of the CA.
 
 mod files;
 mod inspect;
@@ -47,7 +48,8 @@ const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// The lifetime of user and node certificates. Servers recognize the certificates of agents by it: see
 /// [`skiff_auth::authn::NODE_VALIDITY`].
 const CLIENT_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
-/// The lifetime of members' serving and peer certificates, which are issued at every start and renewed in their last third.
+/// The lifetime of members' serving and peer certificates, which are issued at every start and renewed in
+/// their last third.
 const SERVER_LIFETIME: Duration = Duration::from_secs(14 * 24 * 3600);
 /// Clocks of other machines may be behind ours.
 const BACKDATE: Duration = DAY;
@@ -117,8 +119,8 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// Reads the keys in `dir`, creating the missing ones. A crash at any point leaves a directory that the next start completes: the
-    /// CA's certificate is written last and can be recreated from its key.
+    /// Reads the keys in `dir`, creating the missing ones. A crash at any point leaves a directory that the
+    /// next start completes: the CA's certificate is written last and can be recreated from its key.
     ///
     /// # Errors
     /// `File` and `Unusable`.
@@ -159,13 +161,15 @@ impl Pki {
         self.keyring().trusted.iter().map(|ca| ca.pin.clone()).collect()
     }
 
-    /// Whether the CA with this key identifier was trusted earlier in this run and no longer is. Its existing connections must be
-    /// refused like new ones, which TLS rejects. An unknown CA may be the next one, verified through the current one.
+    /// Whether the CA with this key identifier was trusted earlier in this run and no longer is. Its existing
+    /// connections must be refused like new ones, which TLS rejects. An unknown CA may be the next one,
+    /// verified through the current one.
     pub fn has_dropped(&self, issuer: &str) -> bool {
         self.dropped.read().iter().any(|dropped| dropped == issuer)
     }
 
-    /// The keys of service-account tokens, EC P-256, PKCS#8: the one that signs, then one that still verifies.
+    /// The keys of service-account tokens, EC P-256, PKCS#8: the one that signs, then one that still
+    /// verifies.
     pub fn service_account_keys(&self) -> Vec<String> {
         let keyring = self.keyring();
         let former = keyring
@@ -177,26 +181,28 @@ impl Pki {
             .collect()
     }
 
-    /// Returns the token with which a node joins: `K<hex SHA-256 of the CA's certificate>::<secret>`. The first half lets the node
-    /// authenticate the cluster, the second lets the cluster authenticate the node.
+    /// Returns the token with which a node joins: `K<hex SHA-256 of the CA's certificate>::<secret>`. The
+    /// first half lets the node authenticate the cluster, the second lets the cluster authenticate the node.
     pub fn join_token(&self) -> String {
         let keyring = self.keyring();
         token('K', &keyring.trusted[0].pin, &keyring.join_token)
     }
 
-    /// Returns the token with which a server joins. It differs from the nodes' token, since members get the cluster's keys.
+    /// Returns the token with which a server joins. It differs from the nodes' token, since members get the
+    /// cluster's keys.
     pub fn server_token(&self) -> String {
         let keyring = self.keyring();
         token('S', &keyring.trusted[0].pin, &keyring.server_token)
     }
 
-    /// Whether `token` (as made by [`Pki::join_token`]) is ours, or was until a rotation that is not finished.
+    /// Whether `token` (as made by [`Pki::join_token`]) is ours, or was until a rotation that is not
+    /// finished.
     pub fn accepts(&self, token: &str) -> bool {
         self.is_former_join_token(token) || is_same(token, &self.join_token())
     }
 
-    /// Whether `token` (as made by [`Pki::server_token`]) is ours. One from before a rotation is refused, since it grants the
-    /// cluster's keys.
+    /// Whether `token` (as made by [`Pki::server_token`]) is ours. One from before a rotation is refused,
+    /// since it grants the cluster's keys.
     pub fn accepts_server(&self, token: &str) -> bool {
         is_same(token, &self.server_token())
     }
@@ -236,8 +242,8 @@ impl Pki {
         self.sign_node_in(None, node, csr_pem)
     }
 
-    /// Signs the request of the node beside this server, like [`Pki::sign_node`]. No server has checked that the node's name is free, so
-    /// the certificate is marked.
+    /// Signs the request of the node beside this server, like [`Pki::sign_node`]. No server has checked that
+    /// the node's name is free, so the certificate is marked.
     ///
     /// # Errors
     /// As [`Pki::sign_node`].
@@ -308,7 +314,8 @@ impl ServerEndpoint {
 /// Name of the cluster where a kubeconfig names one server only, or one that stands for all.
 pub const CLUSTER: &str = "skiff";
 
-/// Returns a kubeconfig for one user of the cluster behind these servers, with the CA `ca_pem`. `current` names the current context.
+/// Returns a kubeconfig for one user of the cluster behind these servers, with the CA `ca_pem`. `current`
+/// names the current context.
 pub fn kubeconfig(
     ca_pem: &str,
     servers: &[ServerEndpoint],
@@ -358,7 +365,8 @@ pub fn der_pin(der: &[u8]) -> String {
     hex::encode(Sha256::digest(der))
 }
 
-/// Returns the name of a public key: its hex SHA-256, as [`skiff_auth::authn::key_hash`] computes it for a certificate.
+/// Returns the name of a public key: its hex SHA-256, as [`skiff_auth::authn::key_hash`] computes it for a
+/// certificate.
 pub fn key_name(key: &impl rcgen::PublicKeyData) -> String {
     der_pin(&key.subject_public_key_info())
 }

@@ -14,11 +14,12 @@ use rustls::{
 
 use super::{BACKDATE, Identity, PkiError};
 
-/// The longest time between expiry checks. Clocks jump and machines sleep for weeks, and every peer refuses an expired certificate
-/// until the next check, so checks are frequent; they cost nothing.
+/// The longest time between expiry checks. Clocks jump and machines sleep for weeks, and every peer refuses
+/// an expired certificate until the next check, so checks are frequent; they cost nothing.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The current certificate and its expiry. It is replaced in the last third of its life, and when another CA signs.
+/// The current certificate and its expiry. It is replaced in the last third of its life, and when another CA
+/// signs.
 #[derive(Debug)]
 pub(super) struct Renewable {
     current: RwLock<Current>,
@@ -56,8 +57,8 @@ impl Renewable {
         self.current.write().ends = SystemTime::UNIX_EPOCH;
     }
 
-    /// Replaces the certificate when less than a third of its life is left, when the clock was set back to before or near its start,
-    /// or when the keys have changed. Returns the time until the next check.
+    /// Replaces the certificate when less than a third of its life is left, when the clock was set back to
+    /// before or near its start, or when the keys have changed. Returns the time until the next check.
     pub(super) fn renew_if_due(
         &self,
         now: SystemTime,

@@ -86,8 +86,8 @@ fn params(request: &Request, usages: &[Usage]) -> Result<CertificateParams, rcge
     Ok(params)
 }
 
-/// Replaces the subject of a certificate and signs it again. rcgen keeps one value per attribute type, but a user in several groups
-/// has several organizations.
+/// Replaces the subject of a certificate and signs it again. rcgen keeps one value per attribute type, but a
+/// user in several groups has several organizations.
 fn with_subject(certificate: &[u8], subject: &[u8], key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
     let split = |der: &[u8]| {
         let fields = yasna::parse_der(der, |reader| reader.collect_sequence_of(|field| field.read_der()));

@@ -1,6 +1,7 @@
 //! EC private keys in the SEC1 form (RFC 5915).
 //!
-//! Java's fabric8 client takes every PKCS #8 key in a kubeconfig for RSA, and so cannot read an EC key in that form.
+//! Java's fabric8 client takes every PKCS #8 key in a kubeconfig for RSA, and so cannot read an EC key in
+//! that form.
 
 use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::KeyPair;

@@ -1,4 +1,5 @@
-//! The server's TLS: a certificate that is replaced in process before it expires, and client certificates of our CA.
+//! The server's TLS: a certificate that is replaced in process before it expires, and client certificates of
+//! our CA.
 
 use std::{
     sync::Arc,
@@ -55,8 +56,9 @@ pub struct Serving {
 }
 
 impl Serving {
-    /// Issues the first certificate for `names`, and builds the TLS configuration that serves it: h2 and HTTP/1.1, with
-    /// client certificates of our CA accepted but not required (there are tokens and anonymous requests).
+    /// Issues the first certificate for `names`, and builds the TLS configuration that serves it: h2 and
+    /// HTTP/1.1, with client certificates of our CA accepted but not required (there are tokens and anonymous
+    /// requests).
     ///
     /// # Errors
     /// `Certificate`, `Tls`.
@@ -91,8 +93,8 @@ impl Serving {
         }
     }
 
-    /// Replaces the certificate when less than a third of its life is left, or the cluster's keys have changed. Returns
-    /// the time until the next check.
+    /// Replaces the certificate when less than a third of its life is left, or the cluster's keys have
+    /// changed. Returns the time until the next check.
     ///
     /// # Errors
     /// `Certificate`; the old one stays.
@@ -158,8 +160,8 @@ impl TrustedCas {
 }
 
 impl ClientCertVerifier for ClientVerifier {
-    /// Sends no hints: a client with a certificate of the next CA would not offer it to a server that hints at the
-    /// current one.
+    /// Sends no hints: a client with a certificate of the next CA would not offer it to a server that hints
+    /// at the current one.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -174,8 +176,9 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        // An agent's certificate is verified as of its nearest valid second, so that the handshake proves possession of the key.
-        // The API server checks the dates again, and allows one that is expired or postdated only to renew.
+        // An agent's certificate is verified as of its nearest valid second, so that the handshake proves
+        // possession of the key. The API server checks the dates again, and allows one that is expired or
+        // postdated only to renew.
         let time = nearest_valid_time(certificate, now).unwrap_or(now);
         self.verifier()
             .verify_client_cert(certificate, intermediates, time)

@@ -1,5 +1,5 @@
-//! An API server without a cluster, which stands in for kube-apiserver and etcd in tests (`docs/guides/envtest.md`). Its store is in memory, and
-//! its keys and certificates come from the caller.
+//! An API server without a cluster, which stands in for kube-apiserver and etcd in tests
+//! (`docs/guides/envtest.md`). Its store is in memory, and its keys and certificates come from the caller.
 
 mod tls;
 
@@ -56,7 +56,8 @@ pub enum Error {
     Task(#[from] Failure),
 }
 
-/// Serves until `stop` resolves. Open requests are not drained, because their results end with the process anyway.
+/// Serves until `stop` resolves. Open requests are not drained, because their results end with the process
+/// anyway.
 ///
 /// # Errors
 /// See [`Error`].
@@ -93,7 +94,8 @@ pub async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(),
         },
     })
     .await?;
-    // The CA of the serving certificate is unknown, so that certificate itself is published as the one to trust.
+    // The CA of the serving certificate is unknown, so that certificate itself is published as the one to
+    // trust.
     let (_root_ca, root_ca) = watch::channel(tls::public_part(&config.tls.certificate));
     let (_gateways, gateways) = watch::channel(None);
     let controllers = skiff_controllers::Config {

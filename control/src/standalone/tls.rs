@@ -81,7 +81,8 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Cause> {
     Ok(all)
 }
 
-/// Verifies clients as Go does, which also accepts the certificate of a CA itself. The API server checks its dates in each request.
+/// Verifies clients as Go does, which also accepts the certificate of a CA itself. The API server checks its
+/// dates in each request.
 #[derive(Debug)]
 struct Clients {
     authorities: Vec<CertificateDer<'static>>,

@@ -6,11 +6,12 @@
 //! then         entries in key order, then events in revision order, in blocks of about 256 KiB
 //! end:         a block of length 0
 //! ```
-//! The checkpoint is a plain file and not a database (redb): the state is in memory, so the disk copy is only ever written and read whole,
-//! in order. A sequential file with checksums does that at disk speed, needs no page cache in this process, and is the snapshot and backup
-//! format as well. The cost of rewriting everything is bounded by the schedule: a checkpoint is written after as many bytes of log as the
-//! state has (and at least [`Config::checkpoint_log_bytes`](crate::Config)). So at most one byte is rewritten per incoming byte, and disk
-//! use stays under twice the live data (old and new file) plus that log.
+//! The checkpoint is a plain file and not a database (redb): the state is in memory, so the disk copy is only
+//! ever written and read whole, in order. A sequential file with checksums does that at disk speed, needs no
+//! page cache in this process, and is the snapshot and backup format as well. The cost of rewriting
+//! everything is bounded by the schedule: a checkpoint is written after as many bytes of log as the state has
+//! (and at least [`Config::checkpoint_log_bytes`](crate::Config)). So at most one byte is rewritten per
+//! incoming byte, and disk use stays under twice the live data (old and new file) plus that log.
 
 use std::io::{self, Read, Write};
 
@@ -54,8 +55,8 @@ impl Image {
         }
     }
 
-    /// Rebases the state onto a new group of `member` alone, whose log is at `index` and `term`. Drops the history, and
-    /// continues at `revision`.
+    /// Rebases the state onto a new group of `member` alone, whose log is at `index` and `term`. Drops the
+    /// history, and continues at `revision`.
     pub fn of_new_group(mut self, member: u64, (index, term): (u64, u64), revision: Revision) -> Self {
         let members = members_of_one(member);
         self.at = Position { index, term, members };

@@ -1,14 +1,15 @@
 //! The encoding of transactions and entries, in the log and in checkpoints.
 //!
-//! Numbers are LEB128; a byte string is its length and its bytes. Not a serde format, so that decoding hands out
-//! slices of the log entry instead of copies. The first byte of a transaction is its format: a member must never
-//! guess at an entry that it does not understand, since all members must apply alike.
+//! Numbers are LEB128; a byte string is its length and its bytes. Not a serde format, so that decoding hands
+//! out slices of the log entry instead of copies. The first byte of a transaction is its format: a member
+//! must never guess at an entry that it does not understand, since all members must apply alike.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use crate::{Compare, Entry, Event, Op, Txn, Value};
 
-/// Format of transactions in the log. A later one may be written only while [`crate::Store::log_format`] is at least its number.
+/// Format of transactions in the log. A later one may be written only while [`crate::Store::log_format`] is
+/// at least its number.
 const TXN_FORMAT: u8 = crate::format::FIRST;
 
 /// Bytes that do not decode.

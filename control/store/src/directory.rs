@@ -1,7 +1,7 @@
 //! The store's directory: `FORMAT`, `LOCK`, `checkpoint`, `reserve`, `log/`.
 //!
-//! A first start that is killed at any point leaves a directory that the next start completes: `FORMAT` is written atomically, before
-//! anything else.
+//! A first start that is killed at any point leaves a directory that the next start completes: `FORMAT` is
+//! written atomically, before anything else.
 
 use std::{
     fs::{DirBuilder, File, TryLockError},
@@ -212,7 +212,8 @@ pub(crate) fn log_failed(path: &Path) -> impl FnOnce(skiff_raft::OpenError) -> O
     }
 }
 
-/// Fails if the directory of a store that has existed is missing or empty: its file system may not be mounted. Creates nothing.
+/// Fails if the directory of a store that has existed is missing or empty: its file system may not be
+/// mounted. Creates nothing.
 pub(crate) fn check_not_gone(path: &Path) -> Result<(), OpenError> {
     let is_gone = match std::fs::read_dir(path) {
         Ok(mut files) => files.next().is_none(),
@@ -244,7 +245,8 @@ fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Returns whether `path` is the temporary file of an interrupted [`replace`]. [`AtomicFile`] names it `NAME.tmp`.
+/// Returns whether `path` is the temporary file of an interrupted [`replace`]. [`AtomicFile`] names it
+/// `NAME.tmp`.
 pub(crate) fn is_unfinished(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "tmp")
 }

@@ -1,8 +1,9 @@
 //! The log format that a cluster has agreed on.
 //!
-//! Every member applies every log entry, so a member must not write a format that another cannot read. The format in use is
-//! therefore replicated state, under [`KEY`]. The leader raises it once all members support a newer one, and it never goes
-//! down. It also governs snapshots and the records under `/skiff/`, which travel between members too.
+//! Every member applies every log entry, so a member must not write a format that another cannot read. The
+//! format in use is therefore replicated state, under [`KEY`]. The leader raises it once all members support
+//! a newer one, and it never goes down. It also governs snapshots and the records under `/skiff/`, which
+//! travel between members too.
 
 use crate::Store;
 

@@ -1,4 +1,5 @@
-//! A secondary index: the keys under one prefix, by terms found in their values. It is derived from the state and never stored.
+//! A secondary index: the keys under one prefix, by terms found in their values. It is derived from the state
+//! and never stored.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -14,7 +15,8 @@ use crate::{Entry, Event, map::Map};
 pub struct IndexDefinition {
     /// Only keys with this prefix are indexed.
     pub prefix: Bytes,
-    /// Returns the terms of a value. It runs for every write under the prefix, with the state locked, so it must be cheap.
+    /// Returns the terms of a value. It runs for every write under the prefix, with the state locked, so it
+    /// must be cheap.
     pub terms: fn(&[u8]) -> Vec<&[u8]>,
 }
 

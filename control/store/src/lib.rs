@@ -1,18 +1,21 @@
 //! MVCC key-value store with revisions and watch, applied from the Raft log.
 //!
 //! Every object is one key whose value is the object's JSON **as it goes on the wire**, so that get, list and
-//! watch copy bytes. The one thing that is not known when a write is proposed is its revision, which Kubernetes
-//! shows as `metadata.resourceVersion`: a [`Value`] says at which byte the revision is spliced in when the write
-//! is applied. Applying is deterministic: times, uids and names are chosen by the proposer and are in the entry.
+//! watch copy bytes. The one thing that is not known when a write is proposed is its revision, which
+//! Kubernetes shows as `metadata.resourceVersion`: a [`Value`] says at which byte the revision is spliced in
+//! when the write is applied. Applying is deterministic: times, uids and names are chosen by the proposer and
+//! are in the entry.
 //!
 //! Keys are `/registry/<group or "core">/<plural>/<namespace or "">/<name>`, see [`key`].
 //!
-//! The main path starts at [`Store::commit`] in `store.rs`: → `codec.rs` → the Raft group → `machine.rs` → `state/mod.rs` (apply, range)
-//! over `map.rs`, `index.rs` and `history/`. `watch.rs` reads the history when `topic.rs` and `rounds.rs` wake it; `checkpoint.rs` and
-//! `directory.rs` handle the disk. The design and its invariants are in `docs/internals/store.md`.
+//! The main path starts at [`Store::commit`] in `store.rs`: → `codec.rs` → the Raft group → `machine.rs` →
+//! `state/mod.rs` (apply, range) over `map.rs`, `index.rs` and `history/`. `watch.rs` reads the history when
+//! `topic.rs` and `rounds.rs` wake it; `checkpoint.rs` and `directory.rs` handle the disk. The design and its
+//! invariants are in `docs/internals/store.md`.
 //!
-//! The *history* holds the recent changes, and its *floor* is the oldest revision that can be read. A *topic* is a set of keys whose
-//! watchers are woken together, and a *round* is one such wakeup. An *image* is the state at one position of the log.
+//! The *history* holds the recent changes, and its *floor* is the oldest revision that can be read. A *topic*
+//! is a set of keys whose watchers are woken together, and a *round* is one such wakeup. An *image* is the
+//! state at one position of the log.
 
 mod checkpoint;
 mod codec;
@@ -48,8 +51,8 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 
-/// A position in the history of the store; each committed transaction that changes something gets the next one.
-/// Shown to clients as `resourceVersion`. The empty store is at revision 1.
+/// A position in the history of the store; each committed transaction that changes something gets the next
+/// one. Shown to clients as `resourceVersion`. The empty store is at revision 1.
 pub type Revision = u64;
 
 /// A value to write: the bytes, and where the decimal revision is to be inserted into them when the write is
@@ -91,8 +94,8 @@ pub enum Compare {
 pub enum Op {
     /// Write a key.
     Put(Bytes, Value),
-    /// Delete a key. The value is sent to watchers as the deleted object (its final state with the revision of the deletion); without
-    /// it they get the last stored value.
+    /// Delete a key. The value is sent to watchers as the deleted object (its final state with the revision
+    /// of the deletion); without it they get the last stored value.
     Delete(Bytes, Option<Value>),
 }
 
@@ -110,8 +113,8 @@ pub struct Txn {
 pub struct Committed {
     /// The revision of the transaction.
     pub revision: Revision,
-    /// One per op: the entry as written, or for a deletion the entry as deleted (value as watchers see it; `None`
-    /// when the key was not there).
+    /// One per op: the entry as written, or for a deletion the entry as deleted (value as watchers see it;
+    /// `None` when the key was not there).
     pub entries: Vec<Option<Entry>>,
 }
 
@@ -246,8 +249,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// The defaults for a directory: one member, 100 000 revisions or 64 MiB of history, 3 MiB per transaction,
-    /// checkpoints after 32 MiB of log.
+    /// The defaults for a directory: one member, 100 000 revisions or 64 MiB of history, 3 MiB per
+    /// transaction, checkpoints after 32 MiB of log.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
             dir: dir.into(),

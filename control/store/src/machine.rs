@@ -25,8 +25,8 @@ use crate::{
 
 /// The storage of a member's checkpoint.
 pub(crate) trait CheckpointStorage: Send + Sync + 'static {
-    /// Replaces the checkpoint atomically and durably: a crash leaves the old one or the new one, complete. A flush in
-    /// `write` syncs the data written so far.
+    /// Replaces the checkpoint atomically and durably: a crash leaves the old one or the new one, complete. A
+    /// flush in `write` syncs the data written so far.
     fn replace(&self, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()>;
 }
 
@@ -42,8 +42,8 @@ impl CheckpointStorage for NoCheckpoints {
 /// The checkpoint on disk, shared with the jobs that replace it.
 struct CheckpointWriter {
     storage: Arc<dyn CheckpointStorage>,
-    /// The index of the newest checkpoint. A job that finishes after a received snapshot must not bring back an older state: the log may
-    /// already start after that state.
+    /// The index of the newest checkpoint. A job that finishes after a received snapshot must not bring back
+    /// an older state: the log may already start after that state.
     newest: Mutex<u64>,
     /// Bytes of entries applied so far. A checkpoint yields to writers for `allowance` more.
     applied: AtomicU64,
@@ -181,7 +181,8 @@ impl StateMachine for Machine {
     fn install(&mut self, at: &Position) {
         let received = self.received.lock().take_if(|(position, _)| position == at);
         let Some((_, mut state)) = received else {
-            // `install` is called only after the job of `receive` has succeeded. A later snapshot must not be installed in its place.
+            // `install` is called only after the job of `receive` has succeeded. A later snapshot must not be
+            // installed in its place.
             panic!("the snapshot at {} is missing", at.index);
         };
         let floor = state.history.floor;

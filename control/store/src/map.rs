@@ -1,11 +1,13 @@
-//! The ordered map of entries: two levels, copied on write, so that a clone is one reference count and shows the map
-//! as it was for as long as it is kept (for checkpoints, and for readers that should not hold a lock).
+//! The ordered map of entries: two levels, copied on write, so that a clone is one reference count and shows
+//! the map as it was for as long as it is kept (for checkpoints, and for readers that should not hold a
+//! lock).
 //!
 //! ```text
 //! leaves: Arc<[ k Arc<[e e e e]>, k Arc<[e e e]>, … ]>     keys ascend within and across leaves; no leaf is empty
 //! ```
-//! A change copies only the parts that a clone still shares: at most one leaf (64 entries) and the list of leaves (40 bytes per leaf).
-//! The available persistent map crates have a licence or a size that this does not justify.
+//! A change copies only the parts that a clone still shares: at most one leaf (64 entries) and the list of
+//! leaves (40 bytes per leaf). The available persistent map crates have a licence or a size that this does
+//! not justify.
 
 use std::sync::Arc;
 
@@ -25,8 +27,8 @@ pub(crate) struct Map {
 
 #[derive(Clone)]
 struct Leaf {
-    /// A key that is greater than all keys of the previous leaf, and not greater than any of this one. It is stored inline so that a search
-    /// dereferences only one leaf: each is a separate allocation.
+    /// A key that is greater than all keys of the previous leaf, and not greater than any of this one. It is
+    /// stored inline so that a search dereferences only one leaf: each is a separate allocation.
     first: Bytes,
     entries: Arc<Vec<StoredEntry>>,
 }

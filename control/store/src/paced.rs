@@ -1,9 +1,10 @@
 //! Paces the writing of a checkpoint while clients write too.
 //!
-//! The log's fsyncs queue behind earlier I/O: behind a whole checkpoint, if that is fsynced only at its end. So a checkpoint is synced in
-//! steps, with pauses for the log. But the log cannot be compacted before the checkpoint is done, so there is a schedule, as in PostgreSQL
-//! (`checkpoint_completion_target`): finish by the time the log has grown by an allowance. Behind schedule, steps are longer and there are
-//! no pauses. Without writers, as at shutdown, the rest is written at once after a few steps.
+//! The log's fsyncs queue behind earlier I/O: behind a whole checkpoint, if that is fsynced only at its end.
+//! So a checkpoint is synced in steps, with pauses for the log. But the log cannot be compacted before the
+//! checkpoint is done, so there is a schedule, as in PostgreSQL (`checkpoint_completion_target`): finish by
+//! the time the log has grown by an allowance. Behind schedule, steps are longer and there are no pauses.
+//! Without writers, as at shutdown, the rest is written at once after a few steps.
 
 use std::{
     io::{self, Write},
@@ -16,7 +17,8 @@ const STEP_BYTES: u64 = 256 << 10;
 /// The length of a pause, as a multiple of its step's duration, up to a maximum.
 const PAUSE_STEPS: u32 = 4;
 const LONGEST_PAUSE: Duration = Duration::from_millis(10);
-/// Steps without an applied entry after which the store counts as idle. One is not enough: writers may be waiting for the disk.
+/// Steps without an applied entry after which the store counts as idle. One is not enough: writers may be
+/// waiting for the disk.
 const QUIET_STEPS: u32 = 8;
 
 /// The deadline of a checkpoint.
@@ -93,7 +95,8 @@ impl<W: Write> Write for Paced<'_, W> {
 mod tests {
     use super::*;
 
-    /// Returns how many steps are on disk after each step, given the bytes applied before that step. One byte per step is on schedule.
+    /// Returns how many steps are on disk after each step, given the bytes applied before that step. One byte
+    /// per step is on schedule.
     fn flushed<const N: usize>(more: [u64; N]) -> [usize; N] {
         let step = vec![0; STEP_BYTES as usize];
         let applied = AtomicU64::new(7);

@@ -5,7 +5,8 @@ use crate::{Op, Txn, key};
 /// The size of the reserve: above the largest log record, and enough for hundreds of deletions.
 pub(crate) const BYTES: u64 = 8 << 20;
 
-/// Returns whether a transaction only deletes objects or advances their deletion. `exists` tells whether a key is stored.
+/// Returns whether a transaction only deletes objects or advances their deletion. `exists` tells whether a
+/// key is stored.
 ///
 /// That includes updates of PersistentVolumes, which are released before their data is removed.
 pub(crate) fn frees_space(txn: &Txn, exists: impl Fn(&[u8]) -> bool) -> bool {

@@ -1,12 +1,14 @@
 //! Rounds: wakes the watchers of a topic together, at a rate that leaves time for their wakeups and writes.
 //!
-//! A delivery costs about one write to a connection, whatever its size. So a round is followed by a pause that grows with the number of
-//! watchers and of changes in the round; changes during the pause are batched into the next round. When changes are rare the pause ends
-//! before the next one, which is announced at once. A small number of watchers never waits.
+//! A delivery costs about one write to a connection, whatever its size. So a round is followed by a pause
+//! that grows with the number of watchers and of changes in the round; changes during the pause are batched
+//! into the next round. When changes are rare the pause ends before the next one, which is announced at once.
+//! A small number of watchers never waits.
 //!
-//! No change is left unannounced: it is recorded in the topic before [`Rounds::changed`], which either announces it, finds a round
-//! `scheduled`, or schedules one. A round clears that flag *before* it reads the newest revision. So either it reads this change, or
-//! the flag was clear and this change schedules the next round.
+//! No change is left unannounced: it is recorded in the topic before [`Rounds::changed`], which either
+//! announces it, finds a round `scheduled`, or schedules one. A round clears that flag *before* it reads the
+//! newest revision. So either it reads this change, or the flag was clear and this change schedules the next
+//! round.
 
 use std::{
     sync::{
@@ -23,7 +25,8 @@ use crate::{Revision, throttle::Throttle};
 
 /// The pause per watcher and change: about the CPU time of one small write.
 const PAUSE_PER_DELIVERY: Duration = Duration::from_micros(5);
-/// The most changes per round that lengthen the pause. Beyond that, bytes dominate a delivery's cost and a longer pause saves nothing.
+/// The most changes per round that lengthen the pause. Beyond that, bytes dominate a delivery's cost and a
+/// longer pause saves nothing.
 const MAX_COUNTED_CHANGES: u32 = 8;
 /// The timer's resolution. Shorter pauses are skipped.
 const MIN_PAUSE: Duration = Duration::from_millis(1);

@@ -1,7 +1,9 @@
-//! Snapshot files, and operations on a stopped store: saving, restoring, and recovering without the other members.
+//! Snapshot files, and operations on a stopped store: saving, restoring, and recovering without the other
+//! members.
 //!
-//! A snapshot has the format of a checkpoint (see `checkpoint.rs`): a version, checksums and an end marker. Objects that are
-//! encrypted at rest stay encrypted in it, so a snapshot is usable only together with the keys.
+//! A snapshot has the format of a checkpoint (see `checkpoint.rs`): a version, checksums and an end marker.
+//! Objects that are encrypted at rest stay encrypted in it, so a snapshot is usable only together with the
+//! keys.
 
 use std::{
     collections::BTreeMap,
@@ -29,11 +31,11 @@ const REVISIONS_AHEAD: Revision = 1_000_000_000;
 /// The start of 2020 in microseconds. A clock before that has not been set.
 const EARLIEST_CLOCK: Revision = 1_577_836_800_000_000;
 
-/// Returns the revision at which a restored or recovered store continues. It is above all that the cluster has used, so
-/// clients that saw later revisions have to list again, and never mistake old state for new.
+/// Returns the revision at which a restored or recovered store continues. It is above all that the cluster
+/// has used, so clients that saw later revisions have to list again, and never mistake old state for new.
 ///
-/// The revision is the time in microseconds, which no store's writes overtake. A fixed jump would repeat its revisions
-/// when one snapshot is restored twice.
+/// The revision is the time in microseconds, which no store's writes overtake. A fixed jump would repeat its
+/// revisions when one snapshot is restored twice.
 fn revision_after(stored: Revision, now: SystemTime) -> Revision {
     let since_epoch = now.duration_since(UNIX_EPOCH).unwrap_or_default();
     match Revision::try_from(since_epoch.as_micros()) {
@@ -130,7 +132,8 @@ fn read(path: &Path) -> Result<Image, OpenError> {
 /// Reads a whole snapshot, verifies its checksums, and summarizes it. Blocks.
 ///
 /// # Errors
-/// `Io` with the reason when the snapshot is corrupt, truncated, or of a format that this version does not know.
+/// `Io` with the reason when the snapshot is corrupt, truncated, or of a format that this version does not
+/// know.
 pub fn inspect(path: &Path) -> Result<Summary, OpenError> {
     let image = read(path)?;
     Ok(Summary::of(image.revision(), image.entries()))
@@ -221,8 +224,8 @@ impl Offline {
         &self.replayed.members
     }
 
-    /// Returns the number of entries on this disk that are not known to be committed: writes that were in flight, or whose commit
-    /// had not reached this member yet.
+    /// Returns the number of entries on this disk that are not known to be committed: writes that were in
+    /// flight, or whose commit had not reached this member yet.
     pub fn undecided(&self) -> u64 {
         self.replayed.at.index.saturating_sub(self.replayed.committed)
     }
@@ -233,8 +236,8 @@ impl Offline {
     }
 
     /// Turns the store into a group of one that keeps everything on this disk. The revision jumps ahead. The
-    /// change is one atomic, durable step. The [lost](Self::lost) records are given up after it; if interrupted between the two,
-    /// call this again. Blocks.
+    /// change is one atomic, durable step. The [lost](Self::lost) records are given up after it; if
+    /// interrupted between the two, call this again. Blocks.
     ///
     /// # Errors
     /// The checkpoint can't be written.

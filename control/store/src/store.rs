@@ -58,8 +58,9 @@ impl Store {
         Self::open_with(config, Alone).await
     }
 
-    /// Opens the store like [`Store::open`], with a transport to the other members. In a larger group a member shows the state of its last
-    /// checkpoint until it has heard from the leader, so reads need a barrier.
+    /// Opens the store like [`Store::open`], with a transport to the other members. In a larger group a
+    /// member shows the state of its last checkpoint until it has heard from the leader, so reads need a
+    /// barrier.
     ///
     /// # Errors
     /// As [`Store::open`].
@@ -87,9 +88,9 @@ impl Store {
             Ok::<_, OpenError>(Self::new(&config, watched, group))
         });
         let store = opened.await.map_err(|_| OpenError::Failed)??;
-        // The log's tail is applied once this member leads, which a sole member does at once. Wait for that: an open store must
-        // not show less than was acknowledged. But the tail may add other members; then reads go through them, and there is
-        // nothing to wait for here.
+        // The log's tail is applied once this member leads, which a sole member does at once. Wait for that:
+        // an open store must not show less than was acknowledged. But the tail may add other members; then
+        // reads go through them, and there is nothing to wait for here.
         let mut members = store.members();
         let replayed = tokio::select! {
             replayed = store.inner.group.read_index() => replayed,
@@ -143,8 +144,8 @@ impl Store {
     /// Cancelling the future does not undo the write.
     ///
     /// # Errors
-    /// `Conflict`: a condition did not hold, nothing was written. `TooLarge`, `Full`: the same. `Unavailable` and `Closed`:
-    /// unknown, the write may or may not have happened.
+    /// `Conflict`: a condition did not hold, nothing was written. `TooLarge`, `Full`: the same. `Unavailable`
+    /// and `Closed`: unknown, the write may or may not have happened.
     pub async fn commit(&self, txn: Txn) -> Result<Committed, Error> {
         let data = encode_txn(&txn);
         if data.len() > self.inner.max_txn_bytes {
@@ -161,8 +162,8 @@ impl Store {
         self.inner.group.propose(data.into()).await?
     }
 
-    /// Checks the size limits. The check happens before proposing, not on apply: the limits may differ between members and versions, and
-    /// the applied state must not.
+    /// Checks the size limits. The check happens before proposing, not on apply: the limits may differ
+    /// between members and versions, and the applied state must not.
     fn check_room(&self, txn: &Txn) -> Result<(), Error> {
         let state = self.inner.watched.state.read();
         let Inner {
@@ -193,8 +194,8 @@ impl Store {
         })
     }
 
-    /// Waits until everything acknowledged by the group before this call is applied here, and returns the revision
-    /// (ReadIndex; on one member at once). After it, `get` and `range` are linearizable.
+    /// Waits until everything acknowledged by the group before this call is applied here, and returns the
+    /// revision (ReadIndex; on one member at once). After it, `get` and `range` are linearizable.
     ///
     /// # Errors
     /// `Unavailable` without a leader or quorum.
@@ -237,8 +238,8 @@ impl Store {
         Ok(self.stored_range(range)?.map(StoredEntry::into_entry))
     }
 
-    /// Reads a range as [`range`](Self::range) does, but leaves compressed values as they are. A reader of many Events can then expand
-    /// them one at a time.
+    /// Reads a range as [`range`](Self::range) does, but leaves compressed values as they are. A reader of
+    /// many Events can then expand them one at a time.
     ///
     /// # Errors
     /// As [`range`](Self::range).
@@ -251,8 +252,8 @@ impl Store {
             if range.revision.is_some_and(|revision| revision != state.revision) {
                 return state.range(range);
             }
-            // A clone of the map is read without the lock, but makes a concurrent write copy the list of all leaves. Every write reads
-            // several short ranges: webhooks, policies, quotas.
+            // A clone of the map is read without the lock, but makes a concurrent write copy the list of all
+            // leaves. Every write reads several short ranges: webhooks, policies, quotas.
             let found = state.map.from(&range.prefix).take(SHORT_RANGE);
             match found
                 .take_while(|entry| entry.key.starts_with(&range.prefix))
@@ -273,7 +274,8 @@ impl Store {
         Ok(crate::state::page(&map, range, revision))
     }
 
-    /// Builds the secondary index and keeps it current. Call it before any indexed read or watch; a store has one index.
+    /// Builds the secondary index and keeps it current. Call it before any indexed read or watch; a store has
+    /// one index.
     pub fn set_index(&self, definition: IndexDefinition) {
         let mut state = self.inner.watched.state.write();
         state.index = Some(Index::build(definition, &state.map));
@@ -292,8 +294,8 @@ impl Store {
         }
     }
 
-    /// Yields the entries of [`indexed`](Self::indexed) lazily, for a search that may stop early. Each entry is read when it is asked for,
-    /// so together they show no single revision.
+    /// Yields the entries of [`indexed`](Self::indexed) lazily, for a search that may stop early. Each entry
+    /// is read when it is asked for, so together they show no single revision.
     pub fn scan_indexed<'a>(&'a self, prefix: Bytes, term: &'a [u8]) -> impl Iterator<Item = Entry> + 'a {
         let mut start = Bound::Included(prefix.clone());
         std::iter::from_fn(move || {
@@ -308,7 +310,8 @@ impl Store {
         })
     }
 
-    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes before or after which a key has this term of the index.
+    /// Like [`watch_in_rounds`](Self::watch_in_rounds), for the changes before or after which a key has this
+    /// term of the index.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
@@ -326,8 +329,8 @@ impl Store {
         Watch::of_topic(&self.inner.watched, topic, key, after, Delivery::InRounds)
     }
 
-    /// Watches the changes that a filter selects, like [`watch_in_rounds`](Self::watch_in_rounds). The rounds are throttled: with thousands
-    /// of watchers, a lasting flow of changes is delayed by up to two seconds.
+    /// Watches the changes that a filter selects, like [`watch_in_rounds`](Self::watch_in_rounds). The rounds
+    /// are throttled: with thousands of watchers, a lasting flow of changes is delayed by up to two seconds.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
@@ -346,13 +349,15 @@ impl Store {
     /// All changes with a revision greater than `after` to keys with `prefix`, in order, without gaps.
     ///
     /// # Errors
-    /// `Compacted` when a change since `after` may have left the history, `Future` when it lies ahead, `Closed`.
+    /// `Compacted` when a change since `after` may have left the history, `Future` when it lies ahead,
+    /// `Closed`.
     pub fn watch(&self, prefix: &[u8], after: Revision) -> Result<Watch, Error> {
         Watch::begin(&self.inner.watched, prefix, after, Delivery::AtOnce)
     }
 
-    /// Starts a [`watch`](Self::watch) that is woken together with the other watchers of this prefix. With many watchers and frequent
-    /// changes, that adds a delay of up to tens of milliseconds. Use it for watchers that write to a connection.
+    /// Starts a [`watch`](Self::watch) that is woken together with the other watchers of this prefix. With
+    /// many watchers and frequent changes, that adds a delay of up to tens of milliseconds. Use it for
+    /// watchers that write to a connection.
     ///
     /// # Errors
     /// As [`watch`](Self::watch).
@@ -365,15 +370,16 @@ impl Store {
         self.inner.watched.state.read().history.can_pack()
     }
 
-    /// Compresses the history, which stays readable. Returns an upper bound on the bytes freed. The call may compute for a fraction of a
-    /// second, without the lock on the state.
+    /// Compresses the history, which stays readable. Returns an upper bound on the bytes freed. The call may
+    /// compute for a fraction of a second, without the lock on the state.
     pub fn pack_history(&self) -> usize {
         crate::history::pack(|| {
             RwLockWriteGuard::map(self.inner.watched.state.write(), |state| &mut state.history)
         })
     }
 
-    /// Takes a snapshot of the state as applied here. It is cheap to take, and writing it blocks no other operation.
+    /// Takes a snapshot of the state as applied here. It is cheap to take, and writing it blocks no other
+    /// operation.
     pub fn snapshot(&self) -> Snapshot {
         Snapshot::of(&self.inner.watched.state.read())
     }
@@ -421,7 +427,8 @@ impl Store {
         }
     }
 
-    /// Writes a checkpoint and stops. Later writes and watches fail with `Closed`; reads return the last state.
+    /// Writes a checkpoint and stops. Later writes and watches fail with `Closed`; reads return the last
+    /// state.
     ///
     /// # Errors
     /// `Closed` when it was closed already, or when the checkpoint failed (nothing is lost: the log is kept).
@@ -457,7 +464,8 @@ pub struct StoreStats {
     pub term: u64,
 }
 
-/// The memory that a key takes in addition to its bytes: its entry, its slot in a leaf, and allocator overhead.
+/// The memory that a key takes in addition to its bytes: its entry, its slot in a leaf, and allocator
+/// overhead.
 const OBJECT_OVERHEAD: usize = 250;
 
 impl StoreStats {

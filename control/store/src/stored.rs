@@ -1,8 +1,9 @@
 //! An entry as the map holds it. The values of Events are compressed there.
 //!
-//! A pod leaves five Events, which together are as large as the pod and are rarely read. Three quarters of each are the same field names, so
-//! each is compressed alone against a dictionary. The compressed form exists only in memory: the log and checkpoints have the plain values,
-//! so the dictionary may change with any release.
+//! A pod leaves five Events, which together are as large as the pod and are rarely read. Three quarters of
+//! each are the same field names, so each is compressed alone against a dictionary. The compressed form
+//! exists only in memory: the log and checkpoints have the plain values, so the dictionary may change with
+//! any release.
 
 use std::{num::NonZeroU16, sync::LazyLock};
 

@@ -1,5 +1,5 @@
-//! A token bucket for the rounds of a topic that every node watches. In a large cluster, their deliveries would otherwise take all
-//! of the CPU.
+//! A token bucket for the rounds of a topic that every node watches. In a large cluster, their deliveries
+//! would otherwise take all of the CPU.
 
 use std::time::Duration;
 

@@ -1,10 +1,12 @@
 //! Topics: the sets of keys by which watchers are woken.
 //!
-//! A topic is a prefix that ends in `/`, or a term of the secondary index. A change to `/registry/core/pods/ns/a` wakes the
-//! topics that are such a prefix of it, at most six look-ups, and those of its terms before and after. A single key and a [`Filter`]
-//! are topics too, because each node watches its own Node and a few fields of all others.
+//! A topic is a prefix that ends in `/`, or a term of the secondary index. A change to
+//! `/registry/core/pods/ns/a` wakes the topics that are such a prefix of it, at most six look-ups, and those
+//! of its terms before and after. A single key and a [`Filter`] are topics too, because each node watches its
+//! own Node and a few fields of all others.
 //!
-//! A topic lists where its changes are in the history, so that its watchers do not read through the changes of other topics.
+//! A topic lists where its changes are in the history, so that its watchers do not read through the changes
+//! of other topics.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -20,8 +22,9 @@ use tokio::sync::watch;
 
 use crate::{Event, Revision, history::weight, rounds::Rounds, state::Note};
 
-/// The weight of changes that a filter's topic keeps for each watcher after they have left the history, which a busy server turns over in
-/// seconds. The more watchers there are, the further they lag, and the more it would cost if all of them listed again.
+/// The weight of changes that a filter's topic keeps for each watcher after they have left the history, which
+/// a busy server turns over in seconds. The more watchers there are, the further they lag, and the more it
+/// would cost if all of them listed again.
 const KEPT_BYTES_PER_WATCHER: usize = 4 << 10;
 
 /// Selects the changes that matter to many watchers, so that other changes wake none of them.
@@ -31,7 +34,8 @@ pub struct Filter {
     pub name: Bytes,
     /// The prefix of the keys that the filter looks at.
     pub prefix: Bytes,
-    /// Selects an event. The function runs under the store's write lock, so it must be quick, and it must depend only on the event.
+    /// Selects an event. The function runs under the store's write lock, so it must be quick, and it must
+    /// depend only on the event.
     pub passes: fn(&Event) -> bool,
 }
 
@@ -55,7 +59,8 @@ pub(crate) struct Topic {
     filter: Option<Arc<Filter>>,
     /// The newest revision that changed a key of the topic.
     last: AtomicU64,
-    /// The newest revision that changed a key of the topic and can no longer be read: a watcher that has not seen it never will.
+    /// The newest revision that changed a key of the topic and can no longer be read: a watcher that has not
+    /// seen it never will.
     forgotten: AtomicU64,
     /// Whether it is in the list of topics to wake.
     is_due: AtomicBool,
@@ -85,7 +90,8 @@ impl Changes {
         }
     }
 
-    /// Keeps a change that leaves the history, within `limit` bytes. Returns the newest revision that is dropped to make room.
+    /// Keeps a change that leaves the history, within `limit` bytes. Returns the newest revision that is
+    /// dropped to make room.
     fn keep(&mut self, event: &Event, limit: usize) -> Option<Revision> {
         self.kept_bytes += weight(event);
         self.kept.push_back(event.clone());
@@ -177,7 +183,8 @@ impl Tables {
 pub(crate) struct Topics(Mutex<Tables>);
 
 impl Topics {
-    /// Adds a watcher. `last` and `forgotten` of a new topic begin at the ends of the history, which is right for every start within it.
+    /// Adds a watcher. `last` and `forgotten` of a new topic begin at the ends of the history, which is right
+    /// for every start within it.
     pub fn join(&self, name: &Name, floor: Revision, now: Revision) -> Arc<Topic> {
         let mut tables = self.0.lock();
         let (table, key) = tables.of(name);
@@ -248,7 +255,8 @@ impl Topics {
         self.0.lock().all().map(|(topic, _)| topic.clone()).collect()
     }
 
-    /// Records that the whole state was replaced by one whose history spans `floor` to `revision`. Returns the topics to wake.
+    /// Records that the whole state was replaced by one whose history spans `floor` to `revision`. Returns
+    /// the topics to wake.
     pub fn replaced(&self, floor: Revision, revision: Revision) -> Vec<Arc<Topic>> {
         let topics = self.all();
         for topic in &topics {
@@ -269,7 +277,8 @@ pub(crate) fn wake(topics: &mut Vec<Arc<Topic>>) {
     }
 }
 
-/// Wakes the watchers of topics at once, including those in rounds, for the final notification when the store closes.
+/// Wakes the watchers of topics at once, including those in rounds, for the final notification when the store
+/// closes.
 pub(crate) fn wake_all(topics: &[Arc<Topic>]) {
     for topic in topics {
         topic.signal.send_replace(());

@@ -1,22 +1,26 @@
 //! Watches: positions in the shared history, woken by topic.
 //!
-//! A watcher owns no queue. It keeps the revision up to which it has seen everything, and continues from there in the shared
-//! history. So a slow watcher costs nothing, and one that falls off the history gets `Compacted`.
+//! A watcher owns no queue. It keeps the revision up to which it has seen everything, and continues from
+//! there in the shared history. So a slow watcher costs nothing, and one that falls off the history gets
+//! `Compacted`.
 //!
-//! Watchers are woken by **topic** (`topic.rs`): their index term, key or filter, or else their prefix up to its last `/`.
+//! Watchers are woken by **topic** (`topic.rs`): their index term, key or filter, or else their prefix up to
+//! its last `/`.
 //!
-//! A quiet watcher is not woken by other topics, so its position stays where it was while the history moves on. The watcher is left behind
-//! only if a change *of its topic* was forgotten: `Topic::forgotten > position`. By the same rule a watch may start before the history, if
-//! other watchers have kept its topic.
+//! A quiet watcher is not woken by other topics, so its position stays where it was while the history moves
+//! on. The watcher is left behind only if a change *of its topic* was forgotten:
+//! `Topic::forgotten > position`. By the same rule a watch may start before the history, if other watchers
+//! have kept its topic.
 //!
-//! A watcher **in rounds** is woken together with the others of its topic, and reads up to the same revision as they do, so that
-//! they can share the work on those events. The pause between rounds grows with their number (see `rounds.rs`).
+//! A watcher **in rounds** is woken together with the others of its topic, and reads up to the same revision
+//! as they do, so that they can share the work on those events. The pause between rounds grows with their
+//! number (see `rounds.rs`).
 //!
 //! Why no change is missed:
-//! 1. A topic is registered under the state's read lock, changes are made and noted in `Topic::last` under its write
-//!    lock: a change is either in the history when the watcher first reads, or it finds the topic.
-//! 2. A watcher marks the topic's signal as seen *before* it reads the history, and the signal is sent after the
-//!    change is in the history: a change that its reading missed wakes it again.
+//! 1. A topic is registered under the state's read lock, changes are made and noted in `Topic::last` under
+//!    its write lock: a change is either in the history when the watcher first reads, or it finds the topic.
+//! 2. A watcher marks the topic's signal as seen *before* it reads the history, and the signal is sent after
+//!    the change is in the history: a change that its reading missed wakes it again.
 
 use std::sync::Arc;
 
@@ -30,7 +34,8 @@ use crate::{
     topic::{Name, Topic, Topics},
 };
 
-/// The most events in a batch, except to complete a transaction. A watcher with a slow client holds one batch in memory.
+/// The most events in a batch, except to complete a transaction. A watcher with a slow client holds one batch
+/// in memory.
 const BATCH_EVENTS: usize = 128;
 /// The most bytes of values in a batch, except to complete a transaction.
 const BATCH_BYTES: usize = 1 << 20;
@@ -43,7 +48,8 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    /// Unpacks the changes after `revision` under `prefix` ahead of reading them, and lets writes in between the blocks.
+    /// Unpacks the changes after `revision` under `prefix` ahead of reading them, and lets writes in between
+    /// the blocks.
     pub fn unpack(&self, mut revision: Revision, prefix: &[u8]) {
         loop {
             let history = &self.state.read().history;
@@ -172,8 +178,8 @@ impl Watch {
         })
     }
 
-    /// The next batch of changes (never empty), in order. Cancel safe. The changes of one transaction are never
-    /// split over two batches.
+    /// The next batch of changes (never empty), in order. Cancel safe. The changes of one transaction are
+    /// never split over two batches.
     ///
     /// # Errors
     /// `Compacted` when this watcher is so slow that the history left it behind; `Closed` at shutdown.
@@ -251,8 +257,8 @@ impl Watch {
         }
     }
 
-    /// Returns the next changes like [`next`](Self::next), without waiting; empty when there are none. Stops after the change that
-    /// exceeds `bytes` of values.
+    /// Returns the next changes like [`next`](Self::next), without waiting; empty when there are none. Stops
+    /// after the change that exceeds `bytes` of values.
     ///
     /// # Errors
     /// As [`next`](Self::next).

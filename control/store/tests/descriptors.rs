@@ -1,5 +1,5 @@
-//! Tests the store without free file descriptors. It is a separate binary because the limit applies to the whole
-//! process.
+//! Tests the store without free file descriptors. It is a separate binary because the limit applies to the
+//! whole process.
 
 use std::fs::File;
 

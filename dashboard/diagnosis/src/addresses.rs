@@ -17,7 +17,8 @@ const MAX_SETTING_BYTES: usize = 2048;
 /// The most addresses of one pod that are looked up.
 const MAX_ADDRESSES: usize = 16;
 
-/// Checks the addresses in the pods' commands and variables. The findings are notes, because a pod need not use what it is given.
+/// Checks the addresses in the pods' commands and variables. The findings are notes, because a pod need not
+/// use what it is given.
 pub fn check(case: &Case, report: &mut Report) {
     let mut notes = BTreeSet::new();
     let mut owners = HashSet::new();
@@ -52,7 +53,8 @@ fn settings(pod: &Value) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns each `HOST:PORT` in a text whose host can name a Service of `namespace`, as that name and the port.
+/// Returns each `HOST:PORT` in a text whose host can name a Service of `namespace`, as that name and the
+/// port.
 fn addresses<'t>(text: &'t str, namespace: &'t str) -> impl Iterator<Item = (&'t str, u16)> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"-.:".contains(c));
     words.filter_map(move |word| {
@@ -65,7 +67,8 @@ fn addresses<'t>(text: &'t str, namespace: &'t str) -> impl Iterator<Item = (&'t
     })
 }
 
-/// Returns what to do, if a Service does not forward a port. The clients of a headless Service connect to the pods' own ports.
+/// Returns what to do, if a Service does not forward a port. The clients of a headless Service connect to the
+/// pods' own ports.
 fn advise(service: &Value, port: u16) -> Option<String> {
     let ports = service.items("spec.ports");
     let is_proxied = !matches!(service.text("spec.clusterIP"), "" | "None");

@@ -1,4 +1,5 @@
-//! Checks nodes, volume claims, stuck deletions and the backups and the manifests folder of the control plane.
+//! Checks nodes, volume claims, stuck deletions and the backups and the manifests folder of the control
+//! plane.
 
 use std::time::Duration;
 
@@ -47,7 +48,8 @@ pub fn nodes(case: &Case, report: &mut Report) {
     }
 }
 
-/// Notes a condition that limits a node. That of missing cgroups is left to the pods' events, unless the user has asked about the node.
+/// Notes a condition that limits a node. That of missing cgroups is left to the pods' events, unless the user
+/// has asked about the node.
 fn note_limit(case: &Case, node: &Subject, condition: &Value, report: &mut Report) {
     let is_root = case.root.is_some_and(|root| root.resource == NODES);
     let advice = match condition.text("type") {
@@ -142,7 +144,8 @@ pub fn deletion(subject: &Subject, report: &mut Report) {
     report.add(subject, Tone::Warn, "Terminating", why);
 }
 
-/// Checks the metrics of the server that answers. A server has those of backups and manifests only if it uses them.
+/// Checks the metrics of the server that answers. A server has those of backups and manifests only if it uses
+/// them.
 pub fn control_plane(case: &Case, report: &mut Report) {
     if case.root.is_some() {
         return;

@@ -14,7 +14,8 @@ fn owner(object: &Value) -> &str {
     object.controller().map_or("", |owner| owner.text("uid"))
 }
 
-/// Removes the failed Jobs and pods that a success has replaced. The object that the user asked about always stays.
+/// Removes the failed Jobs and pods that a success has replaced. The object that the user asked about always
+/// stays.
 pub fn forget(case: &mut Case) {
     let is_root = |object: &Value| case.root.is_some_and(|root| root.object.uid() == object.uid());
     let last_success = |job: &Value| {

@@ -1,12 +1,13 @@
-//! Finds and explains problems, for the dashboard ([`of_namespace`], [`of_object`]) and for `skiff why` ([`diagnose`]).
+//! Finds and explains problems, for the dashboard ([`of_namespace`], [`of_object`]) and for `skiff why`
+//! ([`diagnose`]).
 //!
-//! `scope` chooses the objects, and the other modules check them. `warnings` then adds the Warning events that still hold, and
-//! `remedies` has the remedy for each reason. The checks read the cache through `evidence`, which starts the fetches
-//! that are missing, so a caller repeats the diagnosis until nothing is loading. The dashboard's pages read the cluster through the same
-//! [`api`], [`cache`] and [`object`].
+//! `scope` chooses the objects, and the other modules check them. `warnings` then adds the Warning events
+//! that still hold, and `remedies` has the remedy for each reason. The checks read the cache through
+//! `evidence`, which starts the fetches that are missing, so a caller repeats the diagnosis until nothing is
+//! loading. The dashboard's pages read the cluster through the same [`api`], [`cache`] and [`object`].
 //!
-//! A *subject* is an object under examination, and the *root* is the one that the user asked about. A *feed* is a cached value that a watch
-//! or poll keeps current while it is read.
+//! A *subject* is an object under examination, and the *root* is the one that the user asked about. A *feed*
+//! is a cached value that a watch or poll keeps current while it is read.
 
 mod addresses;
 pub mod api;
@@ -179,7 +180,8 @@ impl Case<'_> {
     }
 }
 
-/// Returns the UID of a pod's controller, or its own if it has none. The pods of one controller usually have the same faults.
+/// Returns the UID of a pod's controller, or its own if it has none. The pods of one controller usually have
+/// the same faults.
 fn group_of(pod: &Value) -> &str {
     pod.controller().map_or(pod.uid(), |owner| owner.text("uid"))
 }
@@ -201,7 +203,8 @@ fn is_starting(pod: &Value, since: Option<Timestamp>) -> bool {
     })
 }
 
-/// Diagnoses the nodes and one namespace, or all for an empty one. The worst problems come first, and causes before symptoms.
+/// Diagnoses the nodes and one namespace, or all for an empty one. The worst problems come first, and causes
+/// before symptoms.
 pub fn of_namespace(cache: &Cache, namespace: &str) -> Report {
     let evidence = match namespace {
         "" => Evidence::new(cache, Listing::ClusterWide),

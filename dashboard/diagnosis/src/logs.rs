@@ -1,4 +1,5 @@
-//! Reads the end of containers' logs, and finds the lines in them that point to a fault of the cluster's objects.
+//! Reads the end of containers' logs, and finds the lines in them that point to a fault of the cluster's
+//! objects.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -23,7 +24,8 @@ const LOG_POLL: Duration = Duration::from_secs(30);
 const UNRESOLVED: &str = "A name did not resolve. Check that a Service of that name exists, and write SERVICE.NAMESPACE for one of another namespace.";
 const REFUSED: &str = "A connection was refused. Check the port, and that the Service has ready pods. In a pod, localhost is the pod itself.";
 
-/// Each row has the texts, in lower case, with which common programs and libraries report a fault, and the advice for it.
+/// Each row has the texts, in lower case, with which common programs and libraries report a fault, and the
+/// advice for it.
 #[rustfmt::skip]
 const CLUES: [(&[&str], &str); 8] = [
     (
@@ -69,8 +71,8 @@ impl<'a> Logs<'a> {
         Self { case, count: 0 }
     }
 
-    /// Adds the last line of a container's log to its problem, and the latest clue. A container that runs again after a crash has its
-    /// cause in the `previous` log.
+    /// Adds the last line of a container's log to its problem, and the latest clue. A container that runs
+    /// again after a crash has its cause in the `previous` log.
     pub fn quote(&mut self, problem: &mut Problem, status: &Value, previous: bool) {
         self.count += 1;
         let evidence = &self.case.evidence;
@@ -93,8 +95,9 @@ impl<'a> Logs<'a> {
     }
 }
 
-/// Notes the clues that ready pods have logged within the last minute. A ready pod may well survive its errors, so these are no problems,
-/// and a log that cannot be read is not missed. The logs of a whole cluster would be too many.
+/// Notes the clues that ready pods have logged within the last minute. A ready pod may well survive its
+/// errors, so these are no problems, and a log that cannot be read is not missed. The logs of a whole cluster
+/// would be too many.
 pub fn check_ready(case: &Case, report: &mut Report) {
     if case.namespace == Some("") {
         return;

@@ -12,7 +12,8 @@ use crate::{
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a diagnosis waits for evidence that could only add a note, such as a log on a node that has just failed.
+/// How long a diagnosis waits for evidence that could only add a note, such as a log on a node that has just
+/// failed.
 const NOTES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of [`diagnose`].
@@ -39,7 +40,8 @@ pub enum DiagnosisError {
     NotUnique(String, usize),
 }
 
-/// Diagnoses an object, given by kind and name, or else the whole namespace. An empty namespace stands for all.
+/// Diagnoses an object, given by kind and name, or else the whole namespace. An empty namespace stands for
+/// all.
 ///
 /// # Errors
 /// Fails if the cluster cannot be reached or the object cannot be read.
@@ -103,7 +105,8 @@ fn is_unfinished(report: &Report, waited: Duration) -> bool {
     report.is_loading() || report.awaits_notes && waited < NOTES_TIMEOUT
 }
 
-/// Calls `read` until its result is complete or [`TIMEOUT`] has passed. `is_loading` also gets the time that has passed.
+/// Calls `read` until its result is complete or [`TIMEOUT`] has passed. `is_loading` also gets the time that
+/// has passed.
 async fn settle<T>(cache: &Cache, read: impl Fn() -> T, is_loading: impl Fn(&T, Duration) -> bool) -> T {
     let mut changes = cache.changes();
     let started = Instant::now();

@@ -134,7 +134,8 @@ fn explain_exit(case: &Case, pod: &Value, status: &Value, exit: &Value) -> (&'st
     )
 }
 
-/// Explains why a pod is not ready. Also returns a reason, if its remedy fits better than that of the pod's state.
+/// Explains why a pod is not ready. Also returns a reason, if its remedy fits better than that of the pod's
+/// state.
 fn explain_wait(case: &Case, pod: &Value) -> (Option<String>, String) {
     let is_cause = |event: &Value| {
         matches!(

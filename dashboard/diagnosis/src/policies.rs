@@ -16,7 +16,8 @@ const NAMESPACE: (&str, &str) = ("", "Namespace");
 const MAX_NAMED: usize = 5;
 
 pub fn check(case: &Case, report: &mut Report) {
-    // The built-in Ingress reaches the pods of its node whatever the policies say, so a closed backend may be meant.
+    // The built-in Ingress reaches the pods of its node whatever the policies say, so a closed backend may be
+    // meant.
     let routes = case.subjects.iter().filter(|subject| routes::is_route(subject));
     let routed: HashSet<_> = routes.flat_map(|route| routes::backends(&route.object)).collect();
     for service in case.of(&SERVICES) {

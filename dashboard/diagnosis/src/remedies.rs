@@ -1,5 +1,5 @@
-//! The reasons of all warnings and problems, each with its remedy and the rule for how long it lasts. A test checks that the table has
-//! every reason which skiff can emit.
+//! The reasons of all warnings and problems, each with its remedy and the rule for how long it lasts. A test
+//! checks that the table has every reason which skiff can emit.
 
 use self::Lasts::{Followed, Limit, Once, Restated, Retried, Unchanged, Unhealthy};
 use crate::object::Tone::{self, Bad, Warn};
@@ -26,8 +26,8 @@ pub enum Lasts {
 /// The remedy for a reason that is not skiff's.
 const GENERAL: &str = "Read the object's events with `kubectl describe`, and the log of its controller.";
 
-/// Each row has reasons, how long their events last, and the remedy. A reason that ends in `*` is a prefix. Reasons that only the checks
-/// use count as [`Restated`].
+/// Each row has reasons, how long their events last, and the remedy. A reason that ends in `*` is a prefix.
+/// Reasons that only the checks use count as [`Restated`].
 #[rustfmt::skip]
 pub(crate) const TABLE: &[(&str, Lasts, &str)] = &[
     // Images
@@ -147,7 +147,8 @@ pub(crate) const TABLE: &[(&str, Lasts, &str)] = &[
     ("APIUnavailable", Restated, "Start the Service behind this API, or delete the APIService."),
 ];
 
-/// Returns how long a warning with this reason lasts, and its remedy. A warning of another program counts as something that has happened.
+/// Returns how long a warning with this reason lasts, and its remedy. A warning of another program counts as
+/// something that has happened.
 pub fn look_up(reason: &str) -> (Lasts, &'static str) {
     let find =
         |matches: &dyn Fn(&str) -> bool| TABLE.iter().find(|(reasons, ..)| reasons.split(' ').any(matches));

@@ -38,7 +38,8 @@ pub fn backends(route: &Value) -> impl Iterator<Item = (&str, &str)> {
     of_route.chain(ingress_rules(route).map(|rule| (route.namespace(), rule.service)))
 }
 
-/// Whether a rule that leads to `service` is relevant. The diagnosis of a Service ignores rules that lead to other Services.
+/// Whether a rule that leads to `service` is relevant. The diagnosis of a Service ignores rules that lead to
+/// other Services.
 fn concerns(case: &Case, service: &str) -> bool {
     case.root
         .is_none_or(|root| root.resource != SERVICES || root.object.key() == service)

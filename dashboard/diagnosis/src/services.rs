@@ -1,4 +1,5 @@
-//! Checks for Services that have no endpoints, cannot sleep or wake, or cannot be reached at their address of the pool.
+//! Checks for Services that have no endpoints, cannot sleep or wake, or cannot be reached at their address of
+//! the pool.
 
 use serde_json::Value;
 use skiff_protocol::{

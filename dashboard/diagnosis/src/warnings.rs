@@ -106,7 +106,8 @@ fn describe(event: &Value) -> String {
     format!("{reason:.64}: {message:.1000}. {}", look_up(reason).1)
 }
 
-/// Keeps the latest event of each reason among those that have not ended. Those that their writers follow come first.
+/// Keeps the latest event of each reason among those that have not ended. Those that their writers follow
+/// come first.
 fn latest_by_reason(mut events: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
     events.retain(|event| is_open(event) != Some(false));
     events.sort_by_key(|event| std::cmp::Reverse((is_open(event), event_time(event))));
@@ -179,7 +180,8 @@ fn missing_address(case: &Case, subject: &Subject, report: &mut Report) {
     report.add(subject, Tone::Warn, "NoAddress", why);
 }
 
-/// Fetches the objects of the diagnosed namespace that have a warning, and whose kinds the diagnosis does not list.
+/// Fetches the objects of the diagnosed namespace that have a warning, and whose kinds the diagnosis does not
+/// list.
 fn fetch_others(case: &Case) -> Vec<Subject> {
     let Some(events) = case
         .namespace

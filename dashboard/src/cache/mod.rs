@@ -1,4 +1,5 @@
-//! Cluster state for the pages: the feeds that the diagnosis shares, and those for search, usage, traffic and Helm.
+//! Cluster state for the pages: the feeds that the diagnosis shares, and those for search, usage, traffic and
+//! Helm.
 
 mod index;
 pub mod traffic;
@@ -21,7 +22,8 @@ use crate::{
 const INDEX_POLL: Duration = Duration::from_secs(30);
 const RELEASE_POLL: Duration = Duration::from_secs(300);
 
-/// The addresses of this machine that forward to nodes which it cannot reach directly, as under `skiff up --nodes`.
+/// The addresses of this machine that forward to nodes which it cannot reach directly, as under
+/// `skiff up --nodes`.
 #[derive(Clone, Copy)]
 pub struct Forwarded {
     /// The address for Ingresses and Gateways.

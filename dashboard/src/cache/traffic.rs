@@ -19,7 +19,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Flow {
     Route {
-        /// The Ingress, or empty for the sum over all Ingresses. Nodes report a canary under the Ingress whose requests it shares.
+        /// The Ingress, or empty for the sum over all Ingresses. Nodes report a canary under the Ingress
+        /// whose requests it shares.
         ingress: String,
         service: String,
         host: String,

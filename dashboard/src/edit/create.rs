@@ -1,4 +1,5 @@
-//! Creates objects as `kubectl create` does, in the order of the text, and only when all have passed a dry run.
+//! Creates objects as `kubectl create` does, in the order of the text, and only when all have passed a dry
+//! run.
 
 use std::time::Duration;
 
@@ -43,7 +44,8 @@ impl Creation {
                 skiff_formats::json::set(object, "metadata.namespace", &*self.namespace);
             }
         }
-        // Documents with `generateName` can be equal, so a receipt also counts the earlier copies of its document.
+        // Documents with `generateName` can be equal, so a receipt also counts the earlier copies of its
+        // document.
         let receipt = |index: usize| {
             let copies = objects[..index]
                 .iter()

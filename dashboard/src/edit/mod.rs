@@ -1,4 +1,5 @@
-//! Editing and creating objects as YAML. The browser holds all state of an edit, so its text outlives any failure here.
+//! Editing and creating objects as YAML. The browser holds all state of an edit, so its text outlives any
+//! failure here.
 
 pub mod create;
 mod merge;
@@ -34,7 +35,8 @@ pub struct Change {
     pub conflicts: Vec<Conflict>,
     pub failure: Option<Failure>,
     pub is_saved: bool,
-    /// A digest of the conflicts that the user saw, or of a document that was created. The browser returns it with its next request.
+    /// A digest of the conflicts that the user saw, or of a document that was created. The browser returns it
+    /// with its next request.
     pub receipt: Option<String>,
 }
 

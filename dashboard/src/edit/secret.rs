@@ -21,7 +21,8 @@ fn entries<'a>(object: &'a mut Value, part: &str) -> impl Iterator<Item = (&'a S
         .flatten()
 }
 
-/// Replaces a Secret's values, and the annotations in which `kubectl apply` and similar tools keep a copy of them.
+/// Replaces a Secret's values, and the annotations in which `kubectl apply` and similar tools keep a copy of
+/// them.
 fn hide(secret: &mut Value, placeholder: impl Fn(&str, &Value) -> String) {
     for part in PARTS {
         for (key, value) in entries(secret, part) {
@@ -37,7 +38,8 @@ pub fn redact(secret: &mut Value) {
     hide(secret, |_, _| format!("{PLACEHOLDER})"));
 }
 
-/// Returns a placeholder that changes with the value, so that diffs and conflicts work. The salt prevents guessing the value from it.
+/// Returns a placeholder that changes with the value, so that diffs and conflicts work. The salt prevents
+/// guessing the value from it.
 fn placeholder(key: &str, value: &Value) -> String {
     static SALT: LazyLock<u128> = LazyLock::new(rand::random);
     format!(
@@ -82,7 +84,8 @@ fn is_placeholder(value: &Value) -> bool {
         .is_some_and(|text| text.trim_start().starts_with(PLACEHOLDER))
 }
 
-/// Copies `stringData` into `data` as the server would, so that it conflicts with another change of the same key.
+/// Copies `stringData` into `data` as the server would, so that it conflicts with another change of the same
+/// key.
 pub(super) fn encode_string_data(object: &mut Value) {
     if !is_secret(object) || !(object["data"].is_object() || object["data"].is_null()) {
         return;

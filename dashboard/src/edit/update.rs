@@ -1,4 +1,5 @@
-//! Edits one object. The edit is merged into the current version, and written on condition that this version is still current.
+//! Edits one object. The edit is merged into the current version, and written on condition that this version
+//! is still current.
 
 use http::{Method, StatusCode};
 use serde::Deserialize;
@@ -9,7 +10,8 @@ use crate::{
     object::Object as _,
 };
 
-/// The limit on attempts to save. An attempt fails if a controller writes the status between the read and the write.
+/// The limit on attempts to save. An attempt fails if a controller writes the status between the read and the
+/// write.
 const MAX_ATTEMPTS: usize = 10;
 
 #[derive(Deserialize)]

@@ -1,5 +1,5 @@
-//! Output that waits for the emulator. A flood loses its older part here, because if it queued in the sockets, it would go on long after
-//! Ctrl-C.
+//! Output that waits for the emulator. A flood loses its older part here, because if it queued in the
+//! sockets, it would go on long after Ctrl-C.
 
 use bytes::{Buf as _, BytesMut};
 

@@ -1,4 +1,5 @@
-//! A shell in a container: relays between the browser's WebSocket and an exec session, through an emulated screen.
+//! A shell in a container: relays between the browser's WebSocket and an exec session, through an emulated
+//! screen.
 //!
 //! The browser acknowledges each frame before it gets the next, so no frames pile up in a slow tab.
 

@@ -58,7 +58,8 @@ impl<'a> Claim<'a> {
         self.summary.node.as_deref().unwrap_or_default()
     }
 
-    /// Returns the used bytes as measured by the claim's node, which measures only while a pod uses the volume.
+    /// Returns the used bytes as measured by the claim's node, which measures only while a pod uses the
+    /// volume.
     fn used(&self, cx: &Context) -> Option<f64> {
         // A tenant can write any name into the status, so only a real node is asked.
         if !cx.nodes().data.get("", self.node())?.is_ready() {

@@ -1,4 +1,5 @@
-//! The terminal, the editor and the drain. Their dialogs are part of the shell, where no live update can disturb them.
+//! The terminal, the editor and the drain. Their dialogs are part of the shell, where no live update can
+//! disturb them.
 
 use std::time::Duration;
 

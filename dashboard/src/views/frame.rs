@@ -44,7 +44,8 @@ fn menu() -> [(&'static str, Vec<Entry>); 4] {
     ]
 }
 
-/// Returns the document that every page URL loads. It holds no cluster data, because it is served without the token.
+/// Returns the document that every page URL loads. It holds no cluster data, because it is served without the
+/// token.
 pub fn shell() -> Markup {
     html! {
         (DOCTYPE)

@@ -1,4 +1,5 @@
-//! The pages. Each is a function from the cache to HTML; maud escapes every value, and nothing here is `PreEscaped`.
+//! The pages. Each is a function from the cache to HTML; maud escapes every value, and nothing here is
+//! `PreEscaped`.
 
 mod actions;
 mod autoscaler;

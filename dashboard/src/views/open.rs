@@ -123,7 +123,8 @@ pub fn of_rule(cx: &Context, ingress: &Value, rule: &IngressRule) -> Option<Url>
             .iter()
             .map(|port| port.int("port")),
     );
-    // The status does not say which port has TLS. The nodes' annotations do; without them, the higher port is assumed.
+    // The status does not say which port has TLS. The nodes' annotations do; without them, the higher port is
+    // assumed.
     let (scheme, guess) = match is_tls {
         true => ("https", ports.iter().max().unwrap_or(&443)),
         false => ("http", ports.iter().min().unwrap_or(&80)),

@@ -6,7 +6,8 @@ use skiff_diagnosis::{Problem, Report};
 use super::{Context, widgets::badge};
 use crate::object::Object as _;
 
-/// The most problems on an object's page. They are not paged, because the `page` parameter belongs to the page's table.
+/// The most problems on an object's page. They are not paged, because the `page` parameter belongs to the
+/// page's table.
 const MAX_PROBLEMS: usize = 20;
 
 /// Returns the card for an object's page, or only the remarks if nothing is wrong.

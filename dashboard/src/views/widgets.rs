@@ -85,7 +85,8 @@ pub fn fact(name: &str, value: impl Render) -> Markup {
     html! { @if !value.0.is_empty() { dt { (name) } dd { (value) } } }
 }
 
-/// Renders the `dd` of a value that the browser fetches only on request. The value is hidden again when its Secret changes.
+/// Renders the `dd` of a value that the browser fetches only on request. The value is hidden again when its
+/// Secret changes.
 pub fn secret(secret: &Value, key: &str) -> Markup {
     html! { dd.secret data-key={ (key) " " (secret.text("metadata.resourceVersion")) } data-keep {
         button data-secret=(key) aria-pressed="false" { "Reveal" } pre {}

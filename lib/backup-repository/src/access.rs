@@ -4,13 +4,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClaimKey, Location, MARKER, Marker, catalog::Shape};
 
-/// The path to which a node posts an [`AccessRequest`]. The answer is a [`Grant`], or for an operation a permit: a signed URL, or an empty
-/// string for a directory.
+/// The path to which a node posts an [`AccessRequest`]. The answer is a [`Grant`], or for an operation a
+/// permit: a signed URL, or an empty string for a directory.
 pub const ACCESS_PATH: &str = "/skiff/v1/volume-backups/access";
-/// The path to which a node posts an [`AccessRequest`], to learn the names of the repositories that the volume's
-/// namespace may use. Servers up to release 0.4.0 lack it.
+/// The path to which a node posts an [`AccessRequest`], to learn the names of the repositories that the
+/// volume's namespace may use. Servers up to release 0.4.0 lack it.
 pub const REPOSITORIES_PATH: &str = "/skiff/v1/volume-backups/repositories";
-/// The path that serves a [`crate::catalog::Listing`]. The parameters `repository`, `namespace` and `claim` narrow it.
+/// The path that serves a [`crate::catalog::Listing`]. The parameters `repository`, `namespace` and `claim`
+/// narrow it.
 pub const LIST_PATH: &str = "/skiff/v1/volume-backups";
 
 /// A request of a volume's owner.
@@ -19,10 +20,11 @@ pub const LIST_PATH: &str = "/skiff/v1/volume-backups";
 pub struct AccessRequest {
     /// The name of the PersistentVolume.
     pub volume: String,
-    /// Whether the access is for the volume's backup order. Otherwise it only reads: the source of the volume's fill, or else the claim's
-    /// own backups.
+    /// Whether the access is for the volume's backup order. Otherwise it only reads: the source of the
+    /// volume's fill, or else the claim's own backups.
     pub is_backup: bool,
-    /// The repository in which to read the claim's own backups; that of the volume's order or settings if `None`.
+    /// The repository in which to read the claim's own backups; that of the volume's order or settings if
+    /// `None`.
     #[serde(default)]
     pub repository: Option<String>,
     /// [`Grant::scope`], and the operation to permit.
@@ -35,9 +37,11 @@ pub struct AccessRequest {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Grant {
-    /// An identifier that changes with the owner and the location, so that no job continues in another repository.
+    /// An identifier that changes with the owner and the location, so that no job continues in another
+    /// repository.
     pub scope: String,
-    /// The name of the repository. A server of release 0.4.0 names none, and grants only that of the volume's settings.
+    /// The name of the repository. A server of release 0.4.0 names none, and grants only that of the volume's
+    /// settings.
     #[serde(default)]
     pub repository: Option<String>,
     /// The base of the repository.
@@ -98,7 +102,8 @@ impl Operation {
     }
 }
 
-/// Whether `text` is safe as one segment of a path or URL, as the names of namespaces, claims and restic's files are.
+/// Whether `text` is safe as one segment of a path or URL, as the names of namespaces, claims and restic's
+/// files are.
 pub fn is_name(text: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     text.len() <= 253

@@ -49,7 +49,8 @@ pub struct Backup {
     /// The settings of the claim. Release 0.3.0 recorded none.
     #[serde(flatten)]
     pub shape: Shape,
-    /// The history of the backup's files. A [`Listing`] of several claims leaves it out for a superseded backup.
+    /// The history of the backup's files. A [`Listing`] of several claims leaves it out for a superseded
+    /// backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
     /// Whether another backup of the same volume continues this one.
@@ -83,7 +84,8 @@ pub struct Shape {
 pub struct Description {
     /// See [`Backup::lineage`].
     pub lineage: Lineage,
-    /// The generations of earlier backups that this one continues, and that are further back than its lineage reaches.
+    /// The generations of earlier backups that this one continues, and that are further back than its lineage
+    /// reaches.
     pub earlier: Vec<Generation>,
     /// See [`Backup::shape`].
     pub shape: Shape,

@@ -152,7 +152,8 @@ impl Definition {
         if !definition.namespaces.iter().flatten().all(|name| is_name(name)) {
             return Err(invalid(key::NAMESPACES, "namespaces, separated by commas"));
         }
-        // An unknown key is an error, because a misspelt limit on namespaces must not open the repository to all.
+        // An unknown key is an error, because a misspelt limit on namespaces must not open the repository to
+        // all.
         match data.pop_first() {
             Some((key, _)) => Err(Error::UnknownKey(key.into())),
             None => Ok(definition),
@@ -180,8 +181,8 @@ impl Definition {
         )
     }
 
-    /// Checks the location and the password. A definition without an ID takes the marker's, or writes a marker to an empty location.
-    /// Returns whether it wrote one.
+    /// Checks the location and the password. A definition without an ID takes the marker's, or writes a
+    /// marker to an empty location. Returns whether it wrote one.
     pub fn initialize(&mut self) -> Result<bool, Error> {
         let store = self.store()?;
         let is_new = match store.marker() {

@@ -6,8 +6,8 @@
 //! key file   = the master key, encrypted with the root key
 //! ```
 //!
-//! The root key equals the key that restic derives from the password and the key file's salt, so that one password opens every claim.
-//! Source: restic's `doc/design.rst`.
+//! The root key equals the key that restic derives from the password and the key file's salt, so that one
+//! password opens every claim. Source: restic's `doc/design.rst`.
 
 use std::{collections::BTreeMap, io::Read as _};
 
@@ -21,7 +21,8 @@ use sha2::{Digest as _, Sha256, Sha512};
 
 use crate::{Error, key};
 
-/// The name of the marker: a file in the base that identifies the repository, and so shows that the right storage is there.
+/// The name of the marker: a file in the base that identifies the repository, and so shows that the right
+/// storage is there.
 pub const MARKER: &str = "skiff-backups.json";
 pub(crate) const MARKER_VERSION: u32 = 1;
 /// The most bytes of a marker, snapshot or lock.
@@ -86,7 +87,8 @@ impl RootKey {
             file: String::new(),
         };
         let plain = key.master().to_string();
-        // The nonce is derived from the text, so that the file is the same each time and a repeated set-up adds no second one.
+        // The nonce is derived from the text, so that the file is the same each time and a repeated set-up
+        // adds no second one.
         let nonce = &mac(&self.key, &format!("nonce {plain}"))[..NONCE_BYTES];
         let sealed = Cipher::new(&self.key.into())
             .encrypt(nonce.into(), plain.as_bytes())

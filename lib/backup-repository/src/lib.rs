@@ -1,4 +1,5 @@
-//! Repositories for volume backups: their definition, keys and storage. Functions that derive keys or do I/O block.
+//! Repositories for volume backups: their definition, keys and storage. Functions that derive keys or do I/O
+//! block.
 //!
 //! ```text
 //! BASE/skiff-backups.json    the marker: the repository's ID, and a check of its password
@@ -6,8 +7,9 @@
 //!     rejected/              the backups that recoveries have given up, which restic does not read
 //! ```
 //!
-//! Only servers and administrators see a [`Definition`]. A node gets a [`Grant`] for one claim, and a permit for each [`Operation`]. The
-//! *base* is the directory or bucket prefix that holds a repository, and a *permit* is a signed URL, or an empty string for a directory.
+//! Only servers and administrators see a [`Definition`]. A node gets a [`Grant`] for one claim, and a permit
+//! for each [`Operation`]. The *base* is the directory or bucket prefix that holds a repository, and a
+//! *permit* is a signed URL, or an empty string for a directory.
 
 mod access;
 pub mod catalog;

@@ -36,7 +36,8 @@ pub struct Locks<'a> {
     pub claim_dir: &'a str,
     /// The claim's key.
     pub key: &'a ClaimKey,
-    /// The name of the PersistentVolume. It runs one job at a time, so a lock with its name is from a job that was killed.
+    /// The name of the PersistentVolume. It runs one job at a time, so a lock with its name is from a job
+    /// that was killed.
     pub volume: &'a str,
 }
 
@@ -48,7 +49,8 @@ pub struct Lock<'a> {
 }
 
 impl<'a> Locks<'a> {
-    /// Fails if another program holds an exclusive lock, as during `restic prune`. Removes the locks of killed jobs.
+    /// Fails if another program holds an exclusive lock, as during `restic prune`. Removes the locks of
+    /// killed jobs.
     pub fn check(&self) -> Result<(), Error> {
         self.check_others(None, |other| other.exclusive)
     }
@@ -123,7 +125,8 @@ impl Lock<'_> {
     /// Renews the lock when that is due.
     ///
     /// # Errors
-    /// Fails if other programs may have taken the lock for stale, as after the machine has slept. The work must end then.
+    /// Fails if other programs may have taken the lock for stale, as after the machine has slept. The work
+    /// must end then.
     pub fn refresh(&mut self) -> Result<(), Error> {
         match Timestamp::now().duration_since(self.time).abs() {
             age if age > LIFETIME - REFRESH_PERIOD => return Err(Error::Locked),

@@ -1,7 +1,8 @@
 //! The backups that a user has given up in a recovery.
 //!
-//! The volume's placement has that choice too, but ends with the claim, and a restore of the cluster can undo it. So
-//! each volume keeps one file in `rejected/`, which is named by the hash of the volume's name, and encrypted as a lock is.
+//! The volume's placement has that choice too, but ends with the claim, and a restore of the cluster can undo
+//! it. So each volume keeps one file in `rejected/`, which is named by the hash of the volume's name, and
+//! encrypted as a lock is.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,8 +48,8 @@ pub fn record(
     store.write(&path(claim_dir, volume), key.seal(&Record { backups }).into())
 }
 
-/// Sets [`Backup::rejected`] for the backups that the record of their own volume names. Returns the error of a corrupt
-/// record.
+/// Sets [`Backup::rejected`] for the backups that the record of their own volume names. Returns the error of
+/// a corrupt record.
 pub(crate) fn mark(
     store: &Store,
     claim_dir: &str,

@@ -1,7 +1,7 @@
 //! Reads and writes the fields of a `serde_json::Value` by dotted path. Every reader starts at [`get`].
 //!
-//! A JSON `null` counts as absent, as it does when Kubernetes decodes an object. A path has no escapes and no array indices, so look up
-//! a key that may contain a dot, such as a label's, in the map itself.
+//! A JSON `null` counts as absent, as it does when Kubernetes decodes an object. A path has no escapes and no
+//! array indices, so look up a key that may contain a dot, such as a label's, in the map itself.
 //!
 //! ```
 //! let pod = serde_json::json!({"metadata": {"name": "web", "labels": {"example.com/tier": "front"}}});
@@ -22,8 +22,9 @@ fn keys(path: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns the value at a dotted path such as `spec.nodeName`; `None` when absent or null. Path segments are plain field
-/// names: label keys and list indexes are not reachable this way. The empty path is the value itself.
+/// Returns the value at a dotted path such as `spec.nodeName`; `None` when absent or null. Path segments are
+/// plain field names: label keys and list indexes are not reachable this way. The empty path is the value
+/// itself.
 pub fn get<'a>(value: &'a Value, path: &str) -> Option<&'a Value> {
     let mut at = value;
     for key in keys(path) {
@@ -84,8 +85,8 @@ pub fn list_mut<'a>(value: &'a mut Value, path: &str) -> &'a mut [Value] {
         .map_or(&mut [], Vec::as_mut_slice)
 }
 
-/// Returns the object at a path mutably, creating it if absent. If the path crosses a value of another type, returns
-/// `None` and leaves that value for validation to report.
+/// Returns the object at a path mutably, creating it if absent. If the path crosses a value of another type,
+/// returns `None` and leaves that value for validation to report.
 pub fn make_object<'a>(value: &'a mut Value, path: &str) -> Option<&'a mut Map<String, Value>> {
     let mut at = value;
     for key in keys(path) {
@@ -115,8 +116,8 @@ pub fn set_default(value: &mut Value, key: &str, to: impl Into<Value>) {
     }
 }
 
-/// Sets `key` of an object when it is absent, null or the empty string: for string fields whose Go type has no
-/// pointer, where empty means unset.
+/// Sets `key` of an object when it is absent, null or the empty string: for string fields whose Go type has
+/// no pointer, where empty means unset.
 pub fn set_default_text(value: &mut Value, key: &str, to: &str) {
     if let Some(map) = value.as_object_mut()
         && map.get(key).is_none_or(|v| v.is_null() || v.as_str() == Some(""))

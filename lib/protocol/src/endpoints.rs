@@ -1,7 +1,8 @@
 //! The stream of the EndpointSlices that a node has asked for.
 //!
-//! A node posts a [`Subscription`] to [`PATH`], and reads one [`Message`] per line. To change its keys it opens a new stream, on any
-//! server. The first batch is the difference between the slices that it holds and a consistent read.
+//! A node posts a [`Subscription`] to [`PATH`], and reads one [`Message`] per line. To change its keys it
+//! opens a new stream, on any server. The first batch is the difference between the slices that it holds and
+//! a consistent read.
 
 use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
@@ -19,11 +20,13 @@ pub type SliceId = u64;
 /// The body of the request that opens a stream.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Subscription {
-    /// The keys that select slices. Each is the `namespace/name` of a Service, a [`node_key`] or an [`address_key`].
+    /// The keys that select slices. Each is the `namespace/name` of a Service, a [`node_key`] or an
+    /// [`address_key`].
     pub keys: Arc<BTreeSet<String>>,
     /// The slices that the node has.
     pub held: Vec<SliceId>,
-    /// The revision of the last [`Message::Commit`] that the node has received. A server that has reached it may answer without a quorum.
+    /// The revision of the last [`Message::Commit`] that the node has received. A server that has reached it
+    /// may answer without a quorum.
     pub revision: Option<u64>,
 }
 

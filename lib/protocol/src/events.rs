@@ -1,20 +1,21 @@
-//! Decides which Events a recorder writes, for the agent and the controllers. It does no I/O. The main path is
-//! [`Correlator::observe`].
+//! Decides which Events a recorder writes, for the agent and the controllers. It does no I/O. The main path
+//! is [`Correlator::observe`].
 //!
 //! The rules and numbers are those of client-go's `tools/record`:
 //! - A repeated event raises the count of its Event object.
 //! - From the tenth message on, events of one object, type and reason share one Event object.
 //! - An object gets 25 writes of each type, and then one every five minutes.
 //!
-//! Unlike in client-go, the first event of a reason is always written, so that a failing probe cannot hide an eviction.
+//! Unlike in client-go, the first event of a reason is always written, so that a failing probe cannot hide an
+//! eviction.
 
 use std::hash::{BuildHasher as _, Hash, RandomState};
 
 use jiff::{SignedDuration, Timestamp};
 use skiff_tasks::shares::Cache;
 
-/// Annotation of a Warning whose writer follows the fault: the time until which the fault is taken to last unless the Event is renewed,
-/// or [`ENDED`].
+/// Annotation of a Warning whose writer follows the fault: the time until which the fault is taken to last
+/// unless the Event is renewed, or [`ENDED`].
 pub const LASTS_UNTIL: &str = "skiff.dev/lasts-until";
 /// The value of [`LASTS_UNTIL`] once the fault is gone.
 pub const ENDED: &str = "ended";
@@ -31,7 +32,8 @@ const COMBINED_PREFIX: &str = "(combined from similar events): ";
 const BURST: i32 = 25;
 const REFILL_PERIOD: SignedDuration = SignedDuration::from_mins(5);
 const MAX_MESSAGE_CHARS: usize = 1024;
-/// The longest start of an Event's name. It leaves room for a dot and 16 hexadecimal digits in a name of 253 characters.
+/// The longest start of an Event's name. It leaves room for a dot and 16 hexadecimal digits in a name of 253
+/// characters.
 const MAX_NAME_PREFIX: usize = 236;
 
 /// The `type` of an Event. The API uses the names of the variants.
@@ -64,7 +66,8 @@ pub struct Occurrence<'a, K> {
     pub at: Timestamp,
 }
 
-/// The desired state of an Event object. With a `count` above 1 the object probably exists, unless it has expired or was never written.
+/// The desired state of an Event object. With a `count` above 1 the object probably exists, unless it has
+/// expired or was never written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
     /// Name of the Event.
@@ -167,7 +170,8 @@ impl Correlator {
 }
 
 impl Series {
-    /// Adds the hash of a message. Returns whether the series is full, so that the message goes to the combined Event.
+    /// Adds the hash of a message. Returns whether the series is full, so that the message goes to the
+    /// combined Event.
     fn add(&mut self, message: u64) -> bool {
         if self.messages.contains(&message) {
             return false;

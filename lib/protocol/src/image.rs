@@ -1,4 +1,5 @@
-//! The messages about cluster images between servers, agents and commands. docs/internals/images.md lists the requests.
+//! The messages about cluster images between servers, agents and commands. docs/internals/images.md lists the
+//! requests.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -10,7 +11,8 @@ pub const GROUP: &str = "skiff.dev";
 pub const RESOURCE: &str = "images";
 /// The root of the servers' image API.
 pub const IMAGES: &str = "/skiff/v1/images";
-/// The root of the distribution API for commands. Unlike under `/v2`, the name of a repository starts with its registry.
+/// The root of the distribution API for commands. Unlike under `/v2`, the name of a repository starts with
+/// its registry.
 pub const REGISTRY: &str = "/skiff/v1/registry";
 /// The response header of a manifest push that lists the nodes with a copy, separated by commas.
 pub const NODES_HEADER: &str = "skiff-nodes";
@@ -27,7 +29,8 @@ pub fn is_digest(text: &str) -> bool {
     hex.len() == 64 && hex.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// The header in which a server tells a node which tenant's share an upload uses. Releases up to 0.3.0 neither send nor read it.
+/// The header in which a server tells a node which tenant's share an upload uses. Releases up to 0.3.0
+/// neither send nor read it.
 pub const TENANT_HEADER: &str = "skiff-tenant";
 
 /// Whether the text may name an upload, a pin or a cached blob. Such a name is safe in a path and in a URL.
@@ -91,7 +94,8 @@ pub enum Turn {
 /// The most fingerprints of credentials in one list.
 pub const MAX_FINGERPRINTS: usize = 64;
 
-/// The answers of a registry and its mirrors to one pull. Credentials are given by their fingerprints, which look like digests.
+/// The answers of a registry and its mirrors to one pull. Credentials are given by their fingerprints, which
+/// look like digests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Access {

@@ -1,7 +1,7 @@
 //! The names, rules and messages on which servers and nodes must agree, one module per subject.
 //!
-//! The crate does no I/O and knows no Kubernetes types. A server and a node may run different releases, so everything that is
-//! serialized here must stay readable in both directions.
+//! The crate does no I/O and knows no Kubernetes types. A server and a node may run different releases, so
+//! everything that is serialized here must stay readable in both directions.
 
 pub mod endpoints;
 pub mod events;

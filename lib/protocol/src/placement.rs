@@ -1,13 +1,15 @@
-//! The placement rules that the scheduler and the agent must apply alike: [`requirement_matches`] for node affinity, and
-//! [`Toleration::tolerates`] for taints.
+//! The placement rules that the scheduler and the agent must apply alike: [`requirement_matches`] for node
+//! affinity, and [`Toleration::tolerates`] for taints.
 //!
 //! Source: Kubernetes, "Assigning Pods to Nodes" and "Taints and Tolerations".
 
 use crate::selector::Operator;
 
-/// Whether a node satisfies a NodeSelectorRequirement. `actual` is the node's value of the requirement's label or field, if it has one.
+/// Whether a node satisfies a NodeSelectorRequirement. `actual` is the node's value of the requirement's
+/// label or field, if it has one.
 ///
-/// `Gt` and `Lt` compare `actual` with the first of `values` as integers. An unknown operator matches nothing.
+/// `Gt` and `Lt` compare `actual` with the first of `values` as integers. An unknown operator matches
+/// nothing.
 pub fn requirement_matches(operator: &str, values: &[String], actual: Option<&str>) -> bool {
     Operator::of_node_selector(operator).is_some_and(|operator| operator.holds(values, actual))
 }
@@ -64,7 +66,8 @@ mod tests {
 
     #[test]
     fn requirements_match_as_documented() {
-        // Each case says whether three nodes match: one whose label is `8`, one whose label is `ssd`, and one without the label.
+        // Each case says whether three nodes match: one whose label is `8`, one whose label is `ssd`, and one
+        // without the label.
         let cases: [(&str, &[&str], [bool; 3]); 10] = [
             ("In", &["hdd", "ssd"], [false, true, false]),
             ("In", &[""], [false; 3]),

@@ -18,8 +18,8 @@ use super::dead_peer::DeadPeerDetector;
 /// The size of one read from the socket.
 const AHEAD_BYTES: usize = 64 * 1024;
 
-/// A buffered socket for TLS, which reads 4 KiB at a time and so would need five system calls per record. The buffer is allocated only
-/// while data flows.
+/// A buffered socket for TLS, which reads 4 KiB at a time and so would need five system calls per record. The
+/// buffer is allocated only while data flows.
 #[derive(Debug)]
 pub struct BufferedSocket {
     socket: TcpStream,

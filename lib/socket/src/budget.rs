@@ -1,15 +1,18 @@
 //! The file descriptors that clients and tenants can make the process open.
 //!
-//! Part of the open file limit is reserved for the process's own work, which takes no [`Permit`]. The rest is the budget. Nothing is
-//! set aside within it: the limits tighten as it fills, so a lone client can use most of it and a latecomer still finds room.
+//! Part of the open file limit is reserved for the process's own work, which takes no [`Permit`]. The rest is
+//! the budget. Nothing is set aside within it: the limits tighten as it fills, so a lone client can use most
+//! of it and a latecomer still finds room.
 //!
 //! ```text
 //! 0                                    5/8              7/8          1
 //! ├─ any client ────────────────────────┼─ light clients ─┼─ others ──┤ reserve
 //! ```
-//! - A [`Pool`] grows until an eighth of the budget is left. Beyond that it holds no more than it leaves free.
+//! - A [`Pool`] grows until an eighth of the budget is left. Beyond that it holds no more than it leaves
+//!   free.
 //! - Of the last quarter that is open to a pool, a [`Holder`] holds no more than a quarter of what it leaves.
-//! - Of the last sixteenth, the same goes for all pods of a namespace together, because a tenant can have many.
+//! - Of the last sixteenth, the same goes for all pods of a namespace together, because a tenant can have
+//!   many.
 
 use std::{
     collections::HashMap,
@@ -26,11 +29,12 @@ use parking_lot::{Mutex, RwLock};
 const MIN_RESERVE: usize = 256;
 const MAX_RESERVE: usize = 16_384;
 
-/// The descriptors that a holder may always have while its pool has room: enough for one or two proxied connections.
+/// The descriptors that a holder may always have while its pool has room: enough for one or two proxied
+/// connections.
 const MIN_SHARE: usize = 4;
 
-/// The cap on listening sockets. It keeps the listeners of one namespace below the number of ephemeral ports, which they would take from
-/// outbound connections.
+/// The cap on listening sockets. It keeps the listeners of one namespace below the number of ephemeral ports,
+/// which they would take from outbound connections.
 const MAX_LISTENERS: usize = 32_768;
 
 /// The number of requests between two readings of the limit, which prlimit(1) may change.
@@ -42,7 +46,8 @@ pub static DESCRIPTORS: LazyLock<Budget> = LazyLock::new(|| Budget::new(usize::M
 /// The namespace of the last pod at each address of this node. The node's pod ranges bound its size.
 static POD_NAMESPACES: LazyLock<RwLock<HashMap<IpAddr, Holder>>> = LazyLock::new(RwLock::default);
 
-/// Records that a local pod of `namespace` has this address, so that the pod's descriptors also count against the namespace.
+/// Records that a local pod of `namespace` has this address, so that the pod's descriptors also count against
+/// the namespace.
 pub fn note_pod(address: IpAddr, namespace: &str) {
     POD_NAMESPACES
         .write()
@@ -58,7 +63,8 @@ pub enum Pool {
     ClusterIp,
     /// Connections to node ports, host ports and external addresses.
     HostTcp,
-    /// UDP flows to node ports, host ports and external addresses. They have a pool of their own, because their source can be forged.
+    /// UDP flows to node ports, host ports and external addresses. They have a pool of their own, because
+    /// their source can be forged.
     HostUdp,
     /// Outbound connections and flows of pods.
     Egress,
@@ -68,9 +74,11 @@ pub enum Pool {
     Relay,
     /// Connections to the kubelet endpoint and to health-check node ports.
     Monitoring,
-    /// Connections of local clients to the API forwarder: an eighth of the budget is always granted, and half at most.
+    /// Connections of local clients to the API forwarder: an eighth of the budget is always granted, and half
+    /// at most.
     Forwarder,
-    /// Logs, exec, attach, and the API server's connections to pods: a sixteenth of the budget is always granted, and half at most.
+    /// Logs, exec, attach, and the API server's connections to pods: a sixteenth of the budget is always
+    /// granted, and half at most.
     Streams,
     /// Listening sockets of Services and host ports: half of the budget at most.
     Listeners,
@@ -111,7 +119,8 @@ impl Holder {
         Self::Address(address.to_canonical())
     }
 
-    /// Returns the holder for a client outside the cluster. An IPv6 host can use any address of its /64, so the /64 counts as one.
+    /// Returns the holder for a client outside the cluster. An IPv6 host can use any address of its /64, so
+    /// the /64 counts as one.
     pub fn outside(address: IpAddr) -> Self {
         Self::Address(match address.to_canonical() {
             IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
@@ -170,7 +179,8 @@ impl Ledger {
         self.age = Some(0);
     }
 
-    /// Returns how many more descriptors a pool may take, and the size of which the last quarter is for light holders.
+    /// Returns how many more descriptors a pool may take, and the size of which the last quarter is for light
+    /// holders.
     fn room(&self, pool: Pool) -> (usize, usize) {
         let size = self.size;
         let held = self.held[pool as usize];
@@ -317,8 +327,8 @@ pub struct Permit {
     budget: &'static Budget,
     pool: Pool,
     holder: Holder,
-    /// The holder's namespace, if the holder is a pod. It is stored because the address may pass to another pod before the permit is
-    /// dropped.
+    /// The holder's namespace, if the holder is a pod. It is stored because the address may pass to another
+    /// pod before the permit is dropped.
     namespace: Option<Holder>,
     count: usize,
 }

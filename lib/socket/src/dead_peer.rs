@@ -1,8 +1,9 @@
 //! Detects a dead peer while data is in flight. Keepalive covers idle connections.
 //!
-//! TCP_USER_TIMEOUT also counts the time in which a live peer's window is zero (tcp(7)), so it would disconnect a peer that pauses
-//! reading. Instead, the kernel is polled for whether an ACK is due and whether any segment has arrived: a live peer acknowledges what it
-//! receives. Zero-window probes back off to two minutes, and no ACK is due between them.
+//! TCP_USER_TIMEOUT also counts the time in which a live peer's window is zero (tcp(7)), so it would
+//! disconnect a peer that pauses reading. Instead, the kernel is polled for whether an ACK is due and whether
+//! any segment has arrived: a live peer acknowledges what it receives. Zero-window probes back off to two
+//! minutes, and no ACK is due between them.
 
 use std::{
     os::fd::AsFd as _,
@@ -25,8 +26,9 @@ pub struct DeadPeerDetector {
 }
 
 impl DeadPeerDetector {
-    /// Creates a detector for which the peer is dead when it owes an ACK and has sent nothing for `limit`. The limit must be two seconds or
-    /// more: a peer with a zero window responds at most twice a second (tcp_invalid_ratelimit).
+    /// Creates a detector for which the peer is dead when it owes an ACK and has sent nothing for `limit`.
+    /// The limit must be two seconds or more: a peer with a zero window responds at most twice a second
+    /// (tcp_invalid_ratelimit).
     pub fn new(limit: Duration) -> Self {
         let period = limit / 4;
         let mut checks = interval_at(Instant::now() + period, period);
@@ -38,7 +40,8 @@ impl DeadPeerDetector {
         }
     }
 
-    /// Returns `Ready` when the peer is dead. Poll only while a read is pending: a peer cannot send while our receive buffer is full.
+    /// Returns `Ready` when the peer is dead. Poll only while a read is pending: a peer cannot send while our
+    /// receive buffer is full.
     pub fn poll_gone(&mut self, cx: &mut Context<'_>, stream: &TcpStream) -> Poll<()> {
         loop {
             ready!(self.checks.poll_tick(cx));
@@ -48,7 +51,8 @@ impl DeadPeerDetector {
                         return Poll::Ready(());
                     }
                 }
-                // An error counts as activity: a kernel that does not report activity closes the connection itself, after 15 minutes.
+                // An error counts as activity: a kernel that does not report activity closes the connection
+                // itself, after 15 minutes.
                 result => {
                     self.last_activity = (result.map_or(0, |activity| activity.segments), Instant::now())
                 }

@@ -1,5 +1,5 @@
-//! Sockets for servers and agents. [`settle`] makes a TCP connection to another host detect a dead peer, and [`budget`] limits how
-//! many sockets clients and tenants can make a process open. [`tls`] verifies servers.
+//! Sockets for servers and agents. [`settle`] makes a TCP connection to another host detect a dead peer, and
+//! [`budget`] limits how many sockets clients and tenants can make a process open. [`tls`] verifies servers.
 
 mod ahead;
 pub mod budget;
@@ -21,8 +21,8 @@ pub fn ip_address(address: &SockaddrStorage) -> Option<SocketAddr> {
     v4.or_else(|| Some(SocketAddr::V6((*address.as_sockaddr_in6()?).into())))
 }
 
-/// Configures a connection to a host that may vanish without closing it. Keepalive or missing ACKs detect that after `gone_after`, which
-/// must be at least four seconds.
+/// Configures a connection to a host that may vanish without closing it. Keepalive or missing ACKs detect
+/// that after `gone_after`, which must be at least four seconds.
 pub fn settle(stream: TcpStream, gone_after: Duration) -> io::Result<BufferedSocket> {
     stream.set_nodelay(true)?;
     socket2::SockRef::from(&stream).set_tcp_keepalive(

@@ -12,7 +12,8 @@ pub(crate) async fn pair() -> (TcpStream, TcpStream) {
     (one.unwrap(), accepted.unwrap().0)
 }
 
-/// Drops all packets to a socket, with a BPF_RET of zero bytes. Reports a skip and returns false where the kernel lets only root do that.
+/// Drops all packets to a socket, with a BPF_RET of zero bytes. Reports a skip and returns false where the
+/// kernel lets only root do that.
 pub(crate) fn cut_off(socket: &Socket) -> bool {
     match socket.attach_filter(&[SockFilter::new(6, 0, 0, 0)]) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {

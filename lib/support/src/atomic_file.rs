@@ -17,7 +17,8 @@ use std::{
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-/// A pending replacement of one file. By default the file is durable, has the mode that the umask allows, and has one writer at a time.
+/// A pending replacement of one file. By default the file is durable, has the mode that the umask allows, and
+/// has one writer at a time.
 #[derive(Clone, Copy, Debug)]
 #[must_use]
 pub struct AtomicFile<'a> {
@@ -53,8 +54,9 @@ impl<'a> AtomicFile<'a> {
         }
     }
 
-    /// Skips both fsyncs like [`Self::unsynced`], for a file that changes often. The write swaps the two files and removes the old one,
-    /// because ext4 and btrfs write a file to disk when it is renamed over another. A power loss is likely to leave the file empty.
+    /// Skips both fsyncs like [`Self::unsynced`], for a file that changes often. The write swaps the two
+    /// files and removes the old one, because ext4 and btrfs write a file to disk when it is renamed over
+    /// another. A power loss is likely to leave the file empty.
     pub fn volatile(self) -> Self {
         Self {
             is_volatile: true,
@@ -62,8 +64,9 @@ impl<'a> AtomicFile<'a> {
         }
     }
 
-    /// Allows several processes to write at once, by naming the temporary file `NAME.PID.tmp`. A temporary file that a killed process
-    /// leaves is not reused by the next write. Each process may still have only one writer.
+    /// Allows several processes to write at once, by naming the temporary file `NAME.PID.tmp`. A temporary
+    /// file that a killed process leaves is not reused by the next write. Each process may still have only
+    /// one writer.
     pub fn shared(self) -> Self {
         Self {
             is_shared: true,
@@ -82,10 +85,12 @@ impl<'a> AtomicFile<'a> {
     /// Replaces the file's content with the output of `fill`. Blocks.
     ///
     /// # Errors
-    /// Fails if `fill` or the file system does. The old content stays, unless only the fsync of the directory failed.
+    /// Fails if `fill` or the file system does. The old content stays, unless only the fsync of the directory
+    /// failed.
     pub fn write_with(self, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
         let temporary = self.temporary();
-        // A leftover temporary file may have another mode, or be a link. If its removal fails, so does the exclusive creation.
+        // A leftover temporary file may have another mode, or be a link. If its removal fails, so does the
+        // exclusive creation.
         let _ = fs::remove_file(&temporary);
         let mut options = OpenOptions::new();
         let mut file = options
@@ -112,7 +117,8 @@ impl<'a> AtomicFile<'a> {
         replaced
     }
 
-    /// Exchanges the temporary file with the old one. Returns false if there is no old file, or the file system cannot swap.
+    /// Exchanges the temporary file with the old one. Returns false if there is no old file, or the file
+    /// system cannot swap.
     fn swap(&self, temporary: &Path) -> bool {
         self.path.is_file() && renameat_with(CWD, temporary, CWD, self.path, RenameFlags::EXCHANGE).is_ok()
     }

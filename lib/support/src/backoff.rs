@@ -22,7 +22,8 @@ pub fn doubled(previous: Duration, max: Duration) -> Duration {
     delay(previous, max, 1)
 }
 
-/// Returns a random duration between half of `delay` and all of it, so that clients that failed together retry apart.
+/// Returns a random duration between half of `delay` and all of it, so that clients that failed together
+/// retry apart.
 pub fn jittered(delay: Duration) -> Duration {
     delay.mul_f64(rand::random_range(0.5..=1.0))
 }

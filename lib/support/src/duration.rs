@@ -13,7 +13,8 @@ pub fn parse_nanos(text: &str) -> Option<i64> {
     (nanos.abs() < i64::MAX as f64).then_some(nanos as i64)
 }
 
-/// Parses a duration of a dialect with other units into nanoseconds. `unit_nanos` returns the length of each unit that is valid.
+/// Parses a duration of a dialect with other units into nanoseconds. `unit_nanos` returns the length of each
+/// unit that is valid.
 pub fn parse_with_units(text: &str, unit_nanos: impl Fn(&str) -> Option<f64>) -> Option<f64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);

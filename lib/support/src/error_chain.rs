@@ -1,4 +1,5 @@
-//! Prints and inspects the causes of an error. Our errors do not repeat their source, so the code that handles one calls [`chain`].
+//! Prints and inspects the causes of an error. Our errors do not repeat their source, so the code that
+//! handles one calls [`chain`].
 
 use std::{error::Error, io};
 
@@ -7,7 +8,8 @@ pub fn chain(error: &dyn Error) -> String {
     let causes = std::iter::successors(Some(error), |&error| error.source());
     let texts = causes.filter_map(|error| {
         let text = error.to_string();
-        // kube's API error, and each of its wrappers, ends with a debug dump of the `Status` that is its root cause.
+        // kube's API error, and each of its wrappers, ends with a debug dump of the `Status` that is its root
+        // cause.
         let root = std::iter::successors(error.source(), |&error| error.source()).last();
         root.is_none_or(|root| !text.ends_with(&format!(" ({root:?})")))
             .then_some(text)

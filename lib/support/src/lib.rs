@@ -19,7 +19,8 @@ use std::{fs::File, io, os::unix::fs::OpenOptionsExt as _, path::Path};
 
 pub use self::{atomic_file::AtomicFile, backoff::Backoff, error_chain::chain, remedy::Remedy};
 
-/// Opens a file for reading and writing, and keeps its content. A missing file is created with access for its owner only.
+/// Opens a file for reading and writing, and keeps its content. A missing file is created with access for its
+/// owner only.
 ///
 /// # Errors
 /// As open(2).

@@ -1,7 +1,8 @@
 //! JSON state files with a top-level `version`.
 //!
-//! Release 0.1.0 wrote no `version`, which means 1, and ignores the field when it reads. Raise a file's version when an older
-//! release would misread the file; a field that it can safely ignore needs no new version.
+//! Release 0.1.0 wrote no `version`, which means 1, and ignores the field when it reads. Raise a file's
+//! version when an older release would misread the file; a field that it can safely ignore needs no new
+//! version.
 
 use std::{
     io::{self, ErrorKind},
@@ -68,8 +69,8 @@ struct Tag {
 }
 
 impl Format {
-    /// Describes an error of [`read`](Self::read) with its cause, and always with the remedy. Use this for a file that the user may
-    /// give up even if it is intact.
+    /// Describes an error of [`read`](Self::read) with its cause, and always with the remedy. Use this for a
+    /// file that the user may give up even if it is intact.
     pub fn explain(self, error: &FormatError) -> String {
         match error {
             FormatError::Corrupt { .. } => error.to_string(),

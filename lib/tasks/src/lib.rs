@@ -1,7 +1,8 @@
 //! The supervised tasks and threads of the agent and the server.
 //!
-//! Each part of a process spawns its long-running tasks into a [`Tasks`], and the process waits in [`Tasks::essential_ended`] or
-//! [`Tasks::failure`]. Calls that can block go through [`offload`]. [`shares`] divides slots, queues and caches among tenants.
+//! Each part of a process spawns its long-running tasks into a [`Tasks`], and the process waits in
+//! [`Tasks::essential_ended`] or [`Tasks::failure`]. Calls that can block go through [`offload`]. [`shares`]
+//! divides slots, queues and caches among tenants.
 
 pub mod offload;
 pub mod shares;
@@ -65,8 +66,8 @@ impl Tasks {
         self.add(async { task.await.and(None) });
     }
 
-    /// Spawns a task that the process cannot work without. The task goes on after [`Self::stop`]: pods may need it to terminate, or it
-    /// cleans up by itself.
+    /// Spawns a task that the process cannot work without. The task goes on after [`Self::stop`]: pods may
+    /// need it to terminate, or it cleans up by itself.
     pub fn spawn_essential(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         self.add(async move {
             task.await;
@@ -84,7 +85,8 @@ impl Tasks {
         self.add(async move { task.await.map(|()| name) });
     }
 
-    /// Starts a thread that the process cannot work without. [`Self::stop`] stops watching it, and nothing waits for it.
+    /// Starts a thread that the process cannot work without. [`Self::stop`] stops watching it, and nothing
+    /// waits for it.
     ///
     /// # Errors
     /// The thread cannot be created.
@@ -108,7 +110,8 @@ impl Tasks {
         handle
     }
 
-    /// Cancels the tasks that run until the stop. In the agent, these tasks publish the node's lease, status, endpoints and announcements.
+    /// Cancels the tasks that run until the stop. In the agent, these tasks publish the node's lease, status,
+    /// endpoints and announcements.
     pub fn stop(&self) {
         self.stop.cancel();
     }
@@ -118,7 +121,8 @@ impl Tasks {
         self.stop.child_token()
     }
 
-    /// Waits until an essential task returns, and gives its name. Cancel-safe; only one caller may wait at a time.
+    /// Waits until an essential task returns, and gives its name. Cancel-safe; only one caller may wait at a
+    /// time.
     ///
     /// # Panics
     /// Resumes the panic of any task.
@@ -129,7 +133,8 @@ impl Tasks {
         }
     }
 
-    /// Waits until an essential task returns or any task panics. Cancel-safe; only one caller may wait at a time.
+    /// Waits until an essential task returns or any task panics. Cancel-safe; only one caller may wait at a
+    /// time.
     pub async fn failure(&self) -> Failure {
         loop {
             match self.join_next().await {
@@ -141,7 +146,8 @@ impl Tasks {
         }
     }
 
-    /// Waits until all tasks have ended, after [`Self::stop`]. No caller may wait for a [`Self::failure`] meanwhile.
+    /// Waits until all tasks have ended, after [`Self::stop`]. No caller may wait for a [`Self::failure`]
+    /// meanwhile.
     pub async fn join(&self) {
         while self.join_next().await.is_some() {}
     }

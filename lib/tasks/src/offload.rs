@@ -1,7 +1,8 @@
 //! Keeps calls that can block off the runtime's two threads, which renew the lease and run probes and DNS.
 //!
-//! A call on a hung filesystem cannot be cancelled, and keeps its thread. So a caller either awaits [`blocking`] to its end, or, if it
-//! gives up and comes back, uses a [`Lane`] or [`on_path`]: later calls then wait as tasks, not as threads.
+//! A call on a hung filesystem cannot be cancelled, and keeps its thread. So a caller either awaits
+//! [`blocking`] to its end, or, if it gives up and comes back, uses a [`Lane`] or [`on_path`]: later calls
+//! then wait as tasks, not as threads.
 
 use std::{
     collections::BTreeMap,
@@ -19,7 +20,8 @@ use tokio::{
     time::timeout,
 };
 
-/// The size of the blocking pool, whose threads exist only while they are used. It leaves room for several hung calls of every pod.
+/// The size of the blocking pool, whose threads exist only while they are used. It leaves room for several
+/// hung calls of every pod.
 pub const MAX_THREADS: usize = 4096;
 
 /// Limits the calls that run at once, and so the threads and memory of a burst of pod starts.
@@ -36,8 +38,8 @@ static LANES: Mutex<BTreeMap<PathBuf, Lane>> = Mutex::new(BTreeMap::new());
 
 /// Runs `work` on a blocking thread.
 ///
-/// During shutdown the runtime cancels such work, and this function then never returns: an error would be recorded as a failure, which the
-/// next agent would trust.
+/// During shutdown the runtime cancels such work, and this function then never returns: an error would be
+/// recorded as a failure, which the next agent would trust.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
@@ -66,7 +68,8 @@ async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T 
 pub struct Lane(Arc<tokio::sync::Mutex<()>>);
 
 impl Lane {
-    /// Runs `work` on a blocking thread once all earlier work has ended, including work whose caller was cancelled.
+    /// Runs `work` on a blocking thread once all earlier work has ended, including work whose caller was
+    /// cancelled.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let turn = Arc::clone(&self.0).lock_owned().await;
         run(move || {
@@ -93,8 +96,9 @@ pub async fn on_path<T: Send + 'static>(path: &Path, work: impl FnOnce() -> T + 
 #[error("the filesystem of {0:?} has not responded for {HOST_PATH_TIMEOUT:?}")]
 pub struct Unresponsive(PathBuf);
 
-/// Runs `work` like [`on_path`] but with a timeout, for a path that a user has named. `work` may go on after its pod is gone, so it must
-/// not touch the pod's directories. Its thread counts against `namespace`, which is empty for the node's own work.
+/// Runs `work` like [`on_path`] but with a timeout, for a path that a user has named. `work` may go on after
+/// its pod is gone, so it must not touch the pod's directories. Its thread counts against `namespace`, which
+/// is empty for the node's own work.
 pub async fn on_host_path<T: Send + 'static>(
     namespace: &str,
     path: &Path,
@@ -112,7 +116,8 @@ pub async fn on_host_path<T: Send + 'static>(
     done.await.map_err(|_| Unresponsive(path.to_owned()))
 }
 
-/// Runs `work` in synchronous code, after handing this thread's other tasks to another thread. The calling task does block.
+/// Runs `work` in synchronous code, after handing this thread's other tasks to another thread. The calling
+/// task does block.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

@@ -10,8 +10,8 @@ use crate::inventory::{Inventory, Remedy, Sight, State};
 /// No move starts and no standby copy is added while this many retired copies wait for their nodes.
 const MAX_RETIRED: usize = 16;
 
-/// The most copies that rollbacks may set aside on a node. A report can list them all, and the placement can record that
-/// they were given up.
+/// The most copies that rollbacks may set aside on a node. A report can list them all, and the placement can
+/// record that they were given up.
 const MAX_SET_ASIDE: usize = 48;
 
 /// The reason why a transition is not possible.
@@ -83,7 +83,8 @@ pub fn start_move(
     Ok(())
 }
 
-/// Begins a failover to the newest standby copy, which may lose the later writes on the owner and nothing else.
+/// Begins a failover to the newest standby copy, which may lose the later writes on the owner and nothing
+/// else.
 pub fn start_failover(status: &mut Status, id: Id, request: Option<Id>) -> Result<(), Refusal> {
     check_unfinished_move(status)?;
     let inventory = Inventory::of(status, Sight::Records);
@@ -98,8 +99,8 @@ pub fn start_failover(status: &mut Status, id: Id, request: Option<Id>) -> Resul
     start_takeover(status, id, (&standby.node, standby.id), request, &[])
 }
 
-/// Begins to make a node's copy the volume. Cancels a move in progress. A move whose target has all the data needs the owner no more, and
-/// makes this fail instead.
+/// Begins to make a node's copy the volume. Cancels a move in progress. A move whose target has all the data
+/// needs the owner no more, and makes this fail instead.
 pub fn start_takeover(
     status: &mut Status,
     id: Id,
@@ -155,7 +156,8 @@ fn check_unfinished_move(status: &Status) -> Result<(), Refusal> {
     }
 }
 
-/// Refuses to replace a healthy volume while its node keeps too many earlier ones. A real recovery is never refused.
+/// Refuses to replace a healthy volume while its node keeps too many earlier ones. A real recovery is never
+/// refused.
 fn check_room_for_rollback(status: &Status) -> Result<(), Refusal> {
     let copies = status.owner_report().and_then(|report| report.copies.as_ref());
     let set_aside = copies
@@ -183,7 +185,8 @@ pub fn start_recovery(status: &mut Status, to: &str, fill: Fill, abandons: &[Id]
     Ok(())
 }
 
-/// Refuses a recovery from the latest backup if a reachable node has a copy that this backup is not known to continue.
+/// Refuses a recovery from the latest backup if a reachable node has a copy that this backup is not known to
+/// continue.
 pub fn check_backup_is_newest(status: &Status) -> Result<(), Refusal> {
     let inventory = Inventory::of(status, Sight::Records);
     let mut copies = inventory.copies.iter();
@@ -248,10 +251,11 @@ fn end_failed_rollback(status: &mut Status) {
     }
 }
 
-/// Records what a failover or recovery that begins gives up: the later writes on the owner, and the IDs in `abandons`, which the user has
-/// named.
+/// Records what a failover or recovery that begins gives up: the later writes on the owner, and the IDs in
+/// `abandons`, which the user has named.
 fn abandon(status: &mut Status, abandons: &[Id]) {
-    // An unfinished recovery has given up the earlier owner's writes. Its own node may have a directory that no user was shown.
+    // An unfinished recovery has given up the earlier owner's writes. Its own node may have a directory that
+    // no user was shown.
     let own = status
         .lineage()
         .filter(|_| status.placement.fill.is_none())
@@ -284,7 +288,8 @@ fn confirm_abandonment(placement: &mut Placement) {
     abandoned.drain(..abandoned.len().saturating_sub(MAX_ABANDONED));
 }
 
-/// Withdraws the orders of a restored placement that may have been revoked since, and makes all reports stale. `id` must be new.
+/// Withdraws the orders of a restored placement that may have been revoked since, and makes all reports
+/// stale. `id` must be new.
 pub fn restore(status: &mut Status, id: Id) -> Option<Handover> {
     status.placement.survey = Some(id);
     // A node may read the placement before the controller has seen that the claim's retention is paused.
@@ -298,8 +303,8 @@ pub fn restore(status: &mut Status, id: Id) -> Option<Handover> {
         .placement
         .handover
         .take_if(|handover| handover.phase < Phase::Install);
-    // A handover in the phase `Install` has most likely been completed. Its target's report is dropped, so it goes on only if the target
-    // confirms that again.
+    // A handover in the phase `Install` has most likely been completed. Its target's report is dropped, so it
+    // goes on only if the target confirms that again.
     if let Some(handover) = &status.placement.handover {
         status.reports.remove(&handover.to);
     }
@@ -328,7 +333,8 @@ pub fn cancel(status: &mut Status, reason: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Makes `node` the place of the standby copy, or ends all standby copies. `id` must be new. Does nothing during a handover.
+/// Makes `node` the place of the standby copy, or ends all standby copies. `id` must be new. Does nothing
+/// during a handover.
 pub fn set_standby(status: &mut Status, node: Option<&str>, id: Id) {
     let placement = &status.placement;
     let current = placement.standbys.last().map(|standby| standby.node.as_str());
@@ -360,7 +366,8 @@ pub enum Step {
     Switch,
 }
 
-/// Returns the furthest step that the reports allow. Volumes that move together advance only to the least of their reachable steps.
+/// Returns the furthest step that the reports allow. Volumes that move together advance only to the least of
+/// their reachable steps.
 pub fn reachable_step(status: &Status) -> Option<Step> {
     let handover = status.placement.handover.as_ref()?;
     let source = status.owner_report();
@@ -375,7 +382,8 @@ pub fn reachable_step(status: &Status) -> Option<Step> {
     })
 }
 
-/// Acts on the nodes' reports, and takes a handover no further than `limit`. Drops the reports of nodes that have no part left.
+/// Acts on the nodes' reports, and takes a handover no further than `limit`. Drops the reports of nodes that
+/// have no part left.
 pub fn advance(status: &mut Status, limit: Step) {
     if let Some(fill) = &status.placement.fill
         && installed(status, &status.owner, fill.id).is_some()
@@ -422,8 +430,8 @@ pub fn advance(status: &mut Status, limit: Step) {
     status.reports.retain(|node, _| nodes.contains(node));
 }
 
-/// Retires the incoming and standby copies that the placement does not list, as after a restore. Their nodes keep any copy that is newer
-/// than the volume.
+/// Retires the incoming and standby copies that the placement does not list, as after a restore. Their nodes
+/// keep any copy that is newer than the volume.
 fn retire_unassigned(status: &mut Status) {
     if !is_intact(status) || !status.is_owner_current() || status.placement.handover.is_some() {
         return;
@@ -436,8 +444,8 @@ fn retire_unassigned(status: &mut Status) {
                     .retired
                     .iter()
                     .any(|retired| retired.id == copy.id && retired.node == *node);
-            // Release 0.3.0 left a standby copy unassigned if it might be the last copy. Only the time of such a copy is known, so it is
-            // not retired.
+            // Release 0.3.0 left a standby copy unassigned if it might be the last copy. Only the time of
+            // such a copy is known, so it is not retired.
             let is_comparable = copy
                 .content
                 .as_ref()
@@ -489,7 +497,8 @@ pub fn add_holder(status: &mut Status, node: &str, id: Id) {
     }
 }
 
-/// Returns the members that have not reported since the control plane was restored, or whose pods still write to an unassigned volume.
+/// Returns the members that have not reported since the control plane was restored, or whose pods still write
+/// to an unassigned volume.
 pub fn unsurveyed(status: &Status) -> impl Iterator<Item = &str> {
     status.nodes().into_iter().filter(|node| {
         let is_in_use = |report: &Report| *node != status.owner && !report.pods_to_stop.is_empty();
@@ -554,7 +563,8 @@ fn switch(status: &mut Status) {
 }
 
 fn change_owner(status: &mut Status, to: String, id: Id, cause: Cause) {
-    // Only an owner inspects the backups, and one of release 0.4.0 lets its pods wait for that only in a survey.
+    // Only an owner inspects the backups, and one of release 0.4.0 lets its pods wait for that only in a
+    // survey.
     let mut found = status
         .owner_report()
         .into_iter()

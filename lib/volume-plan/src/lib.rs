@@ -7,16 +7,18 @@
 //!   └──────────────────────────── failover ─────────────────────► Install
 //! ```
 //!
-//! [`controller`] changes the placement, in writes that are conditional on the version that it read. [`node`] decides what a node does to
-//! its disk. No pod runs from `Stop` until the handover ends, so a handover can be abandoned at any step without a loss. A failover can
-//! install any copy that a node reports, and so is also how a user chooses among copies that have diverged.
+//! [`controller`] changes the placement, in writes that are conditional on the version that it read. [`node`]
+//! decides what a node does to its disk. No pod runs from `Stop` until the handover ends, so a handover can
+//! be abandoned at any step without a loss. A failover can install any copy that a node reports, and so is
+//! also how a user chooses among copies that have diverged.
 //!
-//! [`inventory`] has the only comparison of a claim's copies, and [`recovery`] turns its verdict into a request.
-//! [`summary`] derives from the same records what the commands and the dashboard show.
+//! [`inventory`] has the only comparison of a claim's copies, and [`recovery`] turns its verdict into a
+//! request. [`summary`] derives from the same records what the commands and the dashboard show.
 //!
-//! [`skiff_protocol::volume`] defines the records and their terms: owner, epoch, placement, report, handover, seal, lineage and others.
-//! Here, an owner *closes* its volume to bar pods from it before the final copy of a move, and the target *installs* a copy by making it
-//! the volume. A *member* is a node that has a part in the volume, and a *holder* is a member that only stores a copy.
+//! [`skiff_protocol::volume`] defines the records and their terms: owner, epoch, placement, report, handover,
+//! seal, lineage and others. Here, an owner *closes* its volume to bar pods from it before the final copy of
+//! a move, and the target *installs* a copy by making it the volume. A *member* is a node that has a part in
+//! the volume, and a *holder* is a member that only stores a copy.
 
 pub mod controller;
 pub mod inventory;

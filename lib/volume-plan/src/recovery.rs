@@ -1,4 +1,5 @@
-//! The decision of `skiff volume recover`: the request that carries out a verdict's remedy, or a user's own choice.
+//! The decision of `skiff volume recover`: the request that carries out a verdict's remedy, or a user's own
+//! choice.
 
 use skiff_protocol::volume::{Action, Choice, CopyKind};
 
@@ -11,7 +12,8 @@ pub enum Plan<'a> {
     Nothing,
     /// The request starts an unfinished restore again.
     Resume(Action),
-    /// The owner has not reported its copies. The request restores the latest backup only if the volume is missing.
+    /// The owner has not reported its copies. The request restores the latest backup only if the volume is
+    /// missing.
     KeepOrRestore(Action),
     /// The request makes this copy the volume.
     Use(&'a Candidate, Action),
@@ -30,7 +32,8 @@ pub enum Refusal {
     Unreachable(String),
 }
 
-/// Plans the recovery of a claim. `from` names a copy, and `on` the node for a backup whose owner is not ready.
+/// Plans the recovery of a claim. `from` names a copy, and `on` the node for a backup whose owner is not
+/// ready.
 pub fn plan<'a>(
     inventory: &'a Inventory<'a>,
     from: Option<&str>,
@@ -71,8 +74,8 @@ pub fn plan<'a>(
 
 /// Returns the request that fills a volume which no pod has used from its own newest backup, if it has one.
 ///
-/// That happens when a restore takes a claim back to before its first pod. There is no volume to replace and nothing to
-/// choose, so nobody is asked.
+/// That happens when a restore takes a claim back to before its first pod. There is no volume to replace and
+/// nothing to choose, so nobody is asked.
 pub fn unprompted(inventory: &Inventory<'_>) -> Option<Action> {
     let status = inventory.status;
     let is_clear = status.is_unused && inventory.unknown.is_empty() && inventory.volume().is_none();

@@ -45,7 +45,8 @@ fn status(volume: &str, standby: &str) -> Status {
 fn a_retired_standby_copy_is_deleted_only_if_the_volume_had_all_its_writes() {
     let discard = Some(Change::Discard(STANDBY));
     let aside = Some(Change::SetCopyAside(STANDBY));
-    // Each case has the owner's volume, its state, and the expected changes while the claim lives and after its deletion.
+    // Each case has the owner's volume, its state, and the expected changes while the claim lives and after
+    // its deletion.
     for (volume, state, expected) in [
         ("7 0 7:9", "", [discard, discard]),
         ("7 0 7:9", "unreadable", [None, aside]),

@@ -1,4 +1,5 @@
-//! The access log: one line of JSON for each request. A thread writes the lines, so a slow disk loses lines instead of delaying requests.
+//! The access log: one line of JSON for each request. A thread writes the lines, so a slow disk loses lines
+//! instead of delaying requests.
 
 use std::{
     fs,
@@ -48,7 +49,8 @@ impl AccessLog {
                         .into_iter()
                         .chain(queue.try_iter().take(MAX_QUEUED))
                         .collect();
-                    // Another agent or logrotate may have renamed the log. A draining agent cannot open files, so it keeps the open one.
+                    // Another agent or logrotate may have renamed the log. A draining agent cannot open
+                    // files, so it keeps the open one.
                     file = open(&path).or_else(|error| file.ok().filter(has_room).ok_or(error));
                     let outcome = file
                         .as_mut()

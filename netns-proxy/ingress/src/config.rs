@@ -22,13 +22,16 @@ const MAX_DEFAULT_THREADS: usize = 8;
 pub trait Connector: Send + Sync + 'static {
     /// Connects to `backend`. The connection is pooled and carries the requests of many clients.
     ///
-    /// Runs on a proxy thread, whose runtime and tasks end with the [`Server`](crate::Server). Cancelled on timeout.
+    /// Runs on a proxy thread, whose runtime and tasks end with the [`Server`](crate::Server). Cancelled on
+    /// timeout.
     ///
     /// # Errors
-    /// After an error the request goes to another backend, and `backend` is ejected for a while, unless the error is a shortage on a node.
+    /// After an error the request goes to another backend, and `backend` is ejected for a while, unless the
+    /// error is a shortage on a node.
     async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection>;
 
-    /// Whether the source address of a client is forged. Its connection is then reset before any access rule sees that address.
+    /// Whether the source address of a client is forged. Its connection is then reset before any access rule
+    /// sees that address.
     fn is_forged(&self, _client: IpAddr) -> bool {
         false
     }
@@ -49,8 +52,8 @@ pub enum Reach {
 /// Answers pending ACME HTTP-01 challenges.
 #[async_trait::async_trait]
 pub trait Challenges: Send + Sync + 'static {
-    /// Returns the key authorization, or `None` to leave the request to the routes. Any client can cause calls.
-    /// `site_address` is set if the request came to an address that one site has for itself.
+    /// Returns the key authorization, or `None` to leave the request to the routes. Any client can cause
+    /// calls. `site_address` is set if the request came to an address that one site has for itself.
     async fn answer(&self, host: &str, token: &str, site_address: Option<std::net::IpAddr>)
     -> Option<String>;
 }
@@ -82,9 +85,11 @@ impl DiskFloor for DiskSpace {
 pub struct Config {
     /// Peers whose `Forwarded` and `X-Forwarded-*` headers are kept. Default: none.
     pub trusted_proxies: Vec<IpNet>,
-    /// Whether each connection from a trusted proxy begins with a PROXY protocol header, which names its client. Default: no.
+    /// Whether each connection from a trusted proxy begins with a PROXY protocol header, which names its
+    /// client. Default: no.
     pub proxy_protocol: bool,
-    /// An address that hides those of many clients. It passes address rules only if they allow exactly it, or all. Default: none.
+    /// An address that hides those of many clients. It passes address rules only if they allow exactly it, or
+    /// all. Default: none.
     pub shared_address: Option<IpAddr>,
     /// Worker threads. Default: one per core, up to eight.
     pub threads: usize,
@@ -92,8 +97,8 @@ pub struct Config {
     pub timeouts: Timeouts,
     /// The budget that connections draw their descriptors from. Default: the process's.
     pub budget: &'static Budget,
-    /// The bytes that the requests in progress of all clients may hold. Unread responses may hold as much again, and the buffers of HTTP/1
-    /// connections a quarter. Default: 256 MiB.
+    /// The bytes that the requests in progress of all clients may hold. Unread responses may hold as much
+    /// again, and the buffers of HTTP/1 connections a quarter. Default: 256 MiB.
     pub memory: usize,
     /// The directory on whose file system request bodies are buffered. Default: that for temporary files.
     pub buffer_dir: PathBuf,
@@ -137,7 +142,8 @@ pub struct Timeouts {
     pub idle: Duration,
     /// For one attempt to connect to a backend. Default: 3 s.
     pub connect: Duration,
-    /// The wait for response headers, from the last progress of the request body, except for gRPC. Zero disables it. Default: 60 s.
+    /// The wait for response headers, from the last progress of the request body, except for gRPC. Zero
+    /// disables it. Default: 60 s.
     pub response_header: Duration,
     /// For an unused pooled connection. Default: 30 s.
     pub backend_idle: Duration,

@@ -1,4 +1,5 @@
-//! The reasons for the status 502. The proxy has no other way to produce that status than [`Refusal::BadGateway`], which takes one.
+//! The reasons for the status 502. The proxy has no other way to produce that status than
+//! [`Refusal::BadGateway`], which takes one.
 //!
 //! [`Refusal::BadGateway`]: crate::refusal::Refusal::BadGateway
 
@@ -17,7 +18,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
 /// Why a backend gave no usable response. Events use the names of the variants.
 ///
-/// A fault carries no data, so that its message tells the owner of a route nothing that a client or a backend has sent.
+/// A fault carries no data, so that its message tells the owner of a route nothing that a client or a backend
+/// has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Fault {
@@ -67,8 +69,8 @@ pub enum Fault {
 
 /// Receives the reasons for 502 responses.
 pub trait FaultSink: Send + Sync + 'static {
-    /// Reports that `route` failed to use `service`, which is `namespace/name`. Runs on a proxy thread, and must not block.
-    /// Each fault of a route and Service is reported once in five minutes.
+    /// Reports that `route` failed to use `service`, which is `namespace/name`. Runs on a proxy thread, and
+    /// must not block. Each fault of a route and Service is reported once in five minutes.
     fn report(&self, route: &Route, service: &str, fault: Fault);
 }
 
@@ -87,7 +89,8 @@ impl Fault {
         tls_error(error).map_or(Self::HandshakeFailed, Self::of_tls)
     }
 
-    /// Classifies the error of a request. `lost` is the fault for a connection that ended for no known reason.
+    /// Classifies the error of a request. `lost` is the fault for a connection that ended for no known
+    /// reason.
     pub(crate) fn of_request(error: &hyper::Error, lost: Self) -> Self {
         if error.is_parse_too_large() {
             return Self::HeadersTooLarge;

@@ -24,8 +24,8 @@ const MAX_HOST_BYTES: usize = 254;
 /// The most digits of a port, with leading zeros. The proxy copies the authority into several headers.
 const MAX_PORT_DIGITS: usize = 16;
 
-/// The names of the request headers that the proxy sets, whose letter case a client does not choose. As an extension of a request, it
-/// holds those that the request's rule has set.
+/// The names of the request headers that the proxy sets, whose letter case a client does not choose. As an
+/// extension of a request, it holds those that the request's rule has set.
 #[derive(Clone, Default)]
 pub(crate) struct OwnNames(Vec<HeaderName>);
 
@@ -109,7 +109,8 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, also: impl Fn(&HeaderNa
             TE | TRANSFER_ENCODING | UPGRADE | PROXY_AUTHENTICATE | PROXY_AUTHORIZATION
         ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
     };
-    // One scan, which allocates nothing for the usual `Connection: keep-alive`, is cheaper than a lookup per name.
+    // One scan, which allocates nothing for the usual `Connection: keep-alive`, is cheaper than a lookup per
+    // name.
     let mut unwanted = Vec::new();
     let mut has_connection = false;
     for name in headers.keys() {

@@ -13,7 +13,8 @@ use sha2::{Digest as _, Sha256};
 use skiff_tasks::shares::{Limiter, Limits};
 use subtle::ConstantTimeEq as _;
 
-/// The highest bcrypt cost, which takes about a second of CPU. A tenant chooses the cost, and strangers can make the node pay it.
+/// The highest bcrypt cost, which takes about a second of CPU. A tenant chooses the cost, and strangers can
+/// make the node pay it.
 const MAX_BCRYPT_COST: u32 = 14;
 
 /// The longest password, as in the program `htpasswd`.
@@ -34,7 +35,8 @@ struct File {
     unusable: usize,
     /// A digest of each user's last right password, so that only the first request pays for the hash.
     verified: Mutex<HashMap<Vec<u8>, [u8; 32]>>,
-    /// Gives the file one place in its namespace's queue, so that guessing at one site does not lock out the others.
+    /// Gives the file one place in its namespace's queue, so that guessing at one site does not lock out the
+    /// others.
     turn: tokio::sync::Mutex<()>,
 }
 
@@ -52,7 +54,8 @@ enum Hash {
 }
 
 impl Passwords {
-    /// Parses lines of `user:hash`, with bcrypt, Apache MD5, `$1$`, `{SHA}`, `{SSHA}` or `{PLAIN}`. The first line of a user counts.
+    /// Parses lines of `user:hash`, with bcrypt, Apache MD5, `$1$`, `{SHA}`, `{SSHA}` or `{PLAIN}`. The first
+    /// line of a user counts.
     pub fn parse(text: &[u8]) -> Self {
         let mut file = File::default();
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
@@ -172,7 +175,8 @@ impl Hash {
 
 /// Returns the checksum of md5crypt, the default of `htpasswd`. Apache's form differs only in `magic`.
 ///
-/// The crates for this algorithm either lack one of the two forms, or refuse salts such as `a+b_c`, which nginx accepts.
+/// The crates for this algorithm either lack one of the two forms, or refuse salts such as `a+b_c`, which
+/// nginx accepts.
 fn md5_crypt(password: &[u8], magic: &[u8], salt: &[u8]) -> Vec<u8> {
     const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     /// The positions in the digest of the bytes of the number that is written, most significant first.

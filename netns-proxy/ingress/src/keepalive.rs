@@ -4,8 +4,8 @@ use std::{io, os::fd::AsFd, time::Duration};
 
 use socket2::{SockRef, TcpKeepalive};
 
-/// Disables Nagle's algorithm, and enables the keepalive probes that end quiet streams whose peer has vanished.
-/// Accepted sockets inherit both from their listener.
+/// Disables Nagle's algorithm, and enables the keepalive probes that end quiet streams whose peer has
+/// vanished. Accepted sockets inherit both from their listener.
 pub(crate) fn configure(socket: &impl AsFd) -> io::Result<()> {
     let socket = SockRef::from(socket);
     let probes = TcpKeepalive::new()

@@ -1,6 +1,8 @@
-//! A reverse proxy for HTTP, TLS and TCP, configured with plain values (`model/`) and independent of Kubernetes types.
+//! A reverse proxy for HTTP, TLS and TCP, configured with plain values (`model/`) and independent of
+//! Kubernetes types.
 //!
-//! A [`Proxy`] holds routes, backends and counters, and a [`Server`] runs it on listeners. The path of a request is in `request/mod.rs`:
+//! A [`Proxy`] holds routes, backends and counters, and a [`Server`] runs it on listeners. The path of a
+//! request is in `request/mod.rs`:
 //!
 //! ```text
 //! front ───────► routing ────► request ─────────► backend ─────────► Connector
@@ -73,7 +75,8 @@ pub use self::{
     },
 };
 
-/// The configuration and counters of a reverse proxy. Clones share them. Only a [`Server`] or an access log gives it threads.
+/// The configuration and counters of a reverse proxy. Clones share them. Only a [`Server`] or an access log
+/// gives it threads.
 ///
 /// Updates apply to the next request, also on open connections, and never disturb a request in flight.
 #[derive(Clone)]
@@ -148,7 +151,8 @@ impl Proxy {
         self.0.ports.set_sites(sites);
     }
 
-    /// Adds or replaces a backend group, and touches no table. Backends that stay keep their pooled connections.
+    /// Adds or replaces a backend group, and touches no table. Backends that stay keep their pooled
+    /// connections.
     pub fn set_backends(&self, name: &str, backends: BackendGroup) {
         self.0.registry.lock().set_backends(name, &backends, Reach::Own);
     }
@@ -176,7 +180,8 @@ impl Proxy {
         self.0.faults.get_or_init(|| sink);
     }
 
-    /// Accepts connections on `listeners`. All servers share one set of threads, which ends with the last of them.
+    /// Accepts connections on `listeners`. All servers share one set of threads, which ends with the last of
+    /// them.
     ///
     /// # Errors
     /// If threads or file descriptors have run out.
@@ -189,7 +194,8 @@ impl Proxy {
         self.0.servers.detach();
     }
 
-    /// Leaves the listeners to another process, moves clients there between requests, and returns when no connection is left.
+    /// Leaves the listeners to another process, moves clients there between requests, and returns when no
+    /// connection is left.
     pub async fn drain(&self) {
         self.0.servers.drain().await;
     }

@@ -1,7 +1,8 @@
 //! Path normalization, so that the proxy and a backend agree on which route a path is under.
 //!
-//! Routes are matched against the normalized path. Backends differ on whether `%2F` and `\` separate segments and whether `;parameters`
-//! belong to one, so a path has a strict and a lenient [`Reading`]. `routing/view.rs` decides from them what a backend gets.
+//! Routes are matched against the normalized path. Backends differ on whether `%2F` and `\` separate segments
+//! and whether `;parameters` belong to one, so a path has a strict and a lenient [`Reading`].
+//! `routing/view.rs` decides from them what a backend gets.
 
 use std::borrow::Cow;
 
@@ -12,7 +13,8 @@ pub(crate) enum Reading {
     Strict,
     /// `%2F`, `\` and `%5C` do too, and `;parameters` are ignored.
     Lenient,
-    /// The lenient reading with case ignored, as in Express and ASP.NET. It only keeps requests from evading an access rule.
+    /// The lenient reading with case ignored, as in Express and ASP.NET. It only keeps requests from evading
+    /// an access rule.
     Folded,
 }
 
@@ -28,7 +30,8 @@ pub(crate) fn is_plain(path: &str) -> bool {
 
 /// Decodes unreserved characters, merges slashes and resolves dot segments (RFC 3986, section 6.2.2).
 ///
-/// Returns `None` for a relative path, an invalid escape, a NUL, or a `..` that only the lenient reading sees.
+/// Returns `None` for a relative path, an invalid escape, a NUL, or a `..` that only the lenient reading
+/// sees.
 pub(crate) fn normalize(path: &str) -> Option<String> {
     let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
     let decoded = String::from_utf8(decode(path.strip_prefix('/')?, is_unreserved)?).ok()?;
@@ -63,7 +66,8 @@ pub(crate) fn has_parent(path: &str) -> bool {
         .any(|segment| segment == b"..")
 }
 
-/// Whether nginx would take `path`: it is absolute, has only valid escapes and no NUL, and never climbs above the root.
+/// Whether nginx would take `path`: it is absolute, has only valid escapes and no NUL, and never climbs above
+/// the root.
 pub(crate) fn is_valid(path: &str) -> bool {
     let stays_inside = |decoded: Vec<u8>| {
         let step = |depth: usize, segment: &[u8]| match segment {
@@ -104,7 +108,8 @@ pub(crate) fn read(path: &str, reading: Reading) -> Cow<'_, [u8]> {
     decoded.map_or(Cow::Borrowed(path.as_bytes()), Cow::Owned)
 }
 
-/// Decodes the escapes of `wanted` bytes and keeps the others as they are. `None`: an invalid escape or a NUL.
+/// Decodes the escapes of `wanted` bytes and keeps the others as they are. `None`: an invalid escape or a
+/// NUL.
 fn decode(text: &str, wanted: impl Fn(u8) -> bool) -> Option<Vec<u8>> {
     let mut parts = text.as_bytes().split(|byte| *byte == b'%');
     let mut decoded = parts.next()?.to_vec();

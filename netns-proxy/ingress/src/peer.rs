@@ -59,13 +59,15 @@ pub(crate) fn is_in(ranges: &[IpNet], ip: IpAddr) -> bool {
 }
 
 impl Origin {
-    /// Returns the port that the client connected to. The listener's port differs from it behind a router that forwards ports.
+    /// Returns the port that the client connected to. The listener's port differs from it behind a router
+    /// that forwards ports.
     pub fn port(self, authority: &HeaderValue) -> u16 {
         let named = split_authority(authority).and_then(|(_, port)| port);
         named.unwrap_or(default_port(self.is_https))
     }
 
-    /// Adds the headers that ingress-nginx sends besides the usual ones. A client may choose the ID of its request, but not the scheme.
+    /// Adds the headers that ingress-nginx sends besides the usual ones. A client may choose the ID of its
+    /// request, but not the scheme.
     pub fn add_nginx_headers(self, headers: &mut HeaderMap) {
         remove_spellings(headers, &X_SCHEME);
         for name in [X_SCHEME, X_FORWARDED_SCHEME] {
@@ -99,7 +101,8 @@ impl Peer {
         }
     }
 
-    /// Returns the authority that a request is for. The request target overrides `Host` (RFC 9112, section 3.2.2).
+    /// Returns the authority that a request is for. The request target overrides `Host` (RFC 9112, section
+    /// 3.2.2).
     pub fn authority(&self, request: &Parts) -> Result<HeaderValue, Refusal> {
         let mut hosts = request.headers.get_all(HOST).iter();
         match (request.uri.authority(), hosts.next(), hosts.next()) {
@@ -154,8 +157,9 @@ impl Peer {
         origin
     }
 
-    /// Completes the headers of a trusted proxy so that they agree. Most proxies write only `X-Forwarded-*`, and pass on a forged
-    /// `Forwarded` or `X-Real-IP`, so these two count only if `X-Forwarded-For` is absent.
+    /// Completes the headers of a trusted proxy so that they agree. Most proxies write only `X-Forwarded-*`,
+    /// and pass on a forged `Forwarded` or `X-Real-IP`, so these two count only if `X-Forwarded-For` is
+    /// absent.
     fn extend(&self, headers: &mut HeaderMap, authority: &HeaderValue, trusted: &[IpNet]) -> Origin {
         if !headers.contains_key(X_FORWARDED_FOR) {
             match headers.get(X_REAL_IP).cloned() {

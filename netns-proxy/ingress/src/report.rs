@@ -15,7 +15,8 @@ use crate::{
 const MAX_PATH_LABEL_BYTES: usize = 200;
 /// The memory that a scrape may spend on the series of one namespace, enough for about 8,000 usual routes.
 const NAMESPACE_BYTES: usize = 64 << 20;
-/// How often a scrape holds the labels of a route: in 30 lines of text, and in the 9 samples that wait to become text.
+/// How often a scrape holds the labels of a route: in 30 lines of text, and in the 9 samples that wait to
+/// become text.
 const LABEL_COPIES: usize = 39;
 /// The bytes of one copy of the labels, besides their values.
 const COPY_BYTES: usize = 120;
@@ -129,7 +130,8 @@ impl RouteLabels {
     }
 }
 
-/// Returns the series of a scrape. The routes that exceed the share of their namespace are added up in one series for it.
+/// Returns the series of a scrape. The routes that exceed the share of their namespace are added up in one
+/// series for it.
 pub(crate) fn bounded_series(routes: Vec<(RouteLabels, Counters)>) -> Vec<(Labels, Counters)> {
     let mut series = Vec::new();
     let mut namespaces = BTreeMap::<String, (usize, Option<Counters>)>::new();

@@ -5,8 +5,8 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
 };
 
-/// The number of consecutive connections that a backend may reset without answering before it is paused. A server that refuses one client,
-/// or that is restarting, resets fewer.
+/// The number of consecutive connections that a backend may reset without answering before it is paused. A
+/// server that refuses one client, or that is restarting, resets fewer.
 pub(super) const MAX_RESETS: u32 = 3;
 
 /// The lock-free connection counters of one backend.
@@ -69,8 +69,8 @@ impl Load {
         }
     }
 
-    /// Records a reset at a point when the kernel had assigned the backend `given` connections. If more than `between` were assigned since
-    /// the last reset, the backend has answered some.
+    /// Records a reset at a point when the kernel had assigned the backend `given` connections. If more than
+    /// `between` were assigned since the last reset, the backend has answered some.
     pub fn reset_after(&self, given: u64, between: u64) {
         let before = self.given_at_reset.swap(given, Relaxed);
         if given.saturating_sub(before) > between {

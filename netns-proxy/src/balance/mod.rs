@@ -1,5 +1,5 @@
-//! Backend selection: power of two choices on connections in flight, client affinity, and a pause for backends that just failed. No
-//! I/O: time and randomness are arguments.
+//! Backend selection: power of two choices on connections in flight, client affinity, and a pause for
+//! backends that just failed. No I/O: time and randomness are arguments.
 
 mod load;
 #[cfg(test)]
@@ -27,7 +27,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 /// Affinity entries are swept when their number has doubled since the last sweep, beginning here.
 const FIRST_SWEEP: usize = 1024;
 
-/// The random draws of two backends of the best class before a full scan: enough when few are paused or terminating.
+/// The random draws of two backends of the best class before a full scan: enough when few are paused or
+/// terminating.
 const MAX_DRAWS: u32 = 4;
 
 #[derive(Debug)]
@@ -35,7 +36,8 @@ struct Candidate {
     load: Arc<Load>,
     terminating: bool,
     paused_until: Option<Instant>,
-    /// Whether the backend gets its share of the connections to cluster addresses from the kernel's round robin.
+    /// Whether the backend gets its share of the connections to cluster addresses from the kernel's round
+    /// robin.
     has_turns: bool,
 }
 
@@ -65,7 +67,8 @@ struct Preference {
 pub(crate) struct Requester {
     /// Address of the client.
     pub client: IpAddr,
-    /// Whether the client connects to a cluster address, where backends with turns get connections without being picked.
+    /// Whether the client connects to a cluster address, where backends with turns get connections without
+    /// being picked.
     pub inside: bool,
 }
 
@@ -85,8 +88,8 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    /// Replaces the backends; those that stay keep their counts. A new one starts with the lowest assigned count of any backend, so
-    /// that it isn't flooded to catch up.
+    /// Replaces the backends; those that stay keep their counts. A new one starts with the lowest assigned
+    /// count of any backend, so that it isn't flooded to catch up.
     pub fn set(&mut self, backends: &[Backend], affinity: Option<Duration>) {
         let given = |candidate: &Candidate| candidate.load.given.load(Relaxed);
         let start = self.candidates.iter().map(given).min().unwrap_or(0);
@@ -137,8 +140,8 @@ impl Balancer {
             .is_none_or(|clients| clients.iter().any(|range| range.contains(&client)))
     }
 
-    /// Picks a backend for `asking` that is not among `tried`, and counts the connection on it. Returns `None` if all were tried, or
-    /// none is available to this client.
+    /// Picks a backend for `asking` that is not among `tried`, and counts the connection on it. Returns
+    /// `None` if all were tried, or none is available to this client.
     pub fn pick(
         &mut self,
         asking: Requester,
@@ -185,8 +188,9 @@ impl Balancer {
             .position(|known| known.load.address == preference.backend)
     }
 
-    /// Takes the best non-empty class of backends (ready, then those with turns, paused, terminating), and returns the less busy of
-    /// two random members. Turns only matter for clients of a cluster address (`inside`).
+    /// Takes the best non-empty class of backends (ready, then those with turns, paused, terminating), and
+    /// returns the less busy of two random members. Turns only matter for clients of a cluster address
+    /// (`inside`).
     fn choose(
         &self,
         inside: bool,
@@ -245,7 +249,8 @@ impl Balancer {
         }
     }
 
-    /// Records that the backend accepted the connection. The call may be skipped if the backend [is proven](Load::is_proven).
+    /// Records that the backend accepted the connection. The call may be skipped if the backend
+    /// [is proven](Load::is_proven).
     pub fn succeeded(&mut self, backend: &Load) {
         backend.failures.store(0, Relaxed);
         backend.is_starting.store(false, Relaxed);
@@ -254,7 +259,8 @@ impl Balancer {
         }
     }
 
-    /// Records that the backend did not accept a connection, and pauses it. [`Load::finished`] decrements its in-flight count.
+    /// Records that the backend did not accept a connection, and pauses it. [`Load::finished`] decrements its
+    /// in-flight count.
     pub fn failed(&mut self, backend: SocketAddr, now: Instant) {
         if let Some(candidate) = self.candidate(backend) {
             let failures = candidate.load.failures.fetch_add(1, Relaxed);
@@ -263,8 +269,9 @@ impl Balancer {
         self.forget_preferences(backend);
     }
 
-    /// Records that the backend accepted a connection and reset it without answering. Several consecutive resets pause the backend. A
-    /// successful connect does not end the streak; an [answer](Load::answered) does.
+    /// Records that the backend accepted a connection and reset it without answering. Several consecutive
+    /// resets pause the backend. A successful connect does not end the streak; an [answer](Load::answered)
+    /// does.
     pub fn reset(&mut self, backend: SocketAddr, now: Instant) {
         let Some(candidate) = self.candidate(backend) else {
             return;

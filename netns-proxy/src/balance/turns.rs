@@ -11,13 +11,14 @@ use super::{Balancer, MAX_PAUSE};
 use crate::{Protocol, kernel::Turns};
 
 impl Balancer {
-    /// Returns the backends for the kernel's round robin: ready ones that the kernel reaches and that have not failed since their last
-    /// successful connection. Backends with fewer connections get more turns (`carried` counts those that the kernel forwards). The second
-    /// result is when to call again, if a pause will end. With client affinity no backend gets turns.
+    /// Returns the backends for the kernel's round robin: ready ones that the kernel reaches and that have
+    /// not failed since their last successful connection. Backends with fewer connections get more turns
+    /// (`carried` counts those that the kernel forwards). The second result is when to call again, if a pause
+    /// will end. With client affinity no backend gets turns.
     ///
-    /// For UDP the proxy cannot substitute for the kernel: another node's policy knows the client's address, not the proxy's. So a
-    /// backend regains its turns after its pause, or at once if all are paused, and is healthy after a further [`MAX_PAUSE`] without
-    /// a failure.
+    /// For UDP the proxy cannot substitute for the kernel: another node's policy knows the client's address,
+    /// not the proxy's. So a backend regains its turns after its pause, or at once if all are paused, and is
+    /// healthy after a further [`MAX_PAUSE`] without a failure.
     pub fn turns(
         &mut self,
         protocol: Protocol,
@@ -78,8 +79,8 @@ impl Balancer {
     }
 }
 
-/// Computes turns from the backends' in-flight counts: one each if the counts are alike, up to four times as many for a backend below
-/// the mean. Each of `others` gets the mean share.
+/// Computes turns from the backends' in-flight counts: one each if the counts are alike, up to four times as
+/// many for a backend below the mean. Each of `others` gets the mean share.
 pub(super) fn shares(in_flight: &[u64], others: &mut u32) -> Vec<usize> {
     /// The count below which differences are noise.
     const FEW: u64 = 8;

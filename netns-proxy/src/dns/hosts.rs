@@ -6,7 +6,8 @@ use hickory_proto::rr::{Name, RData, Record, RecordType, rdata::PTR};
 
 use super::zone::{Answer, reverse_address};
 
-/// The limit on the addresses of one name, and on the names of one address. A block list has thousands of names for `0.0.0.0`.
+/// The limit on the addresses of one name, and on the names of one address. A block list has thousands of
+/// names for `0.0.0.0`.
 const MAX_RECORDS: usize = 64;
 
 #[derive(Default)]
@@ -35,7 +36,8 @@ impl Hosts {
         add(self.addresses.entry(name).or_default(), address);
     }
 
-    /// Looks up a name. Returns `None` for an unknown name, and no records for a known one that lacks this type.
+    /// Looks up a name. Returns `None` for an unknown name, and no records for a known one that lacks this
+    /// type.
     pub fn answer(&self, name: &Name, kind: RecordType) -> Option<Answer> {
         let data: Vec<RData> = if kind == RecordType::PTR {
             let names = self.names.get(&reverse_address(name)?)?;

@@ -1,7 +1,7 @@
 //! Cluster DNS: answers for the cluster domain from records given as plain values, forwards the rest.
 //!
-//! `zone` maps names to records without I/O, following the Kubernetes DNS specification. `server` owns the sockets, and `upstream`
-//! forwards queries that leave the node. `custom` has the administrator's rules.
+//! `zone` maps names to records without I/O, following the Kubernetes DNS specification. `server` owns the
+//! sockets, and `upstream` forwards queries that leave the node. `custom` has the administrator's rules.
 
 pub mod custom;
 mod hosts;
@@ -44,11 +44,13 @@ pub struct ServiceRecord {
     pub endpoints: Vec<Endpoint>,
     /// Ports of the cluster addresses.
     pub ports: Vec<NamedPort>,
-    /// The request for the endpoints, while `endpoints` is incomplete. Queries for the service's names wait for it.
+    /// The request for the endpoints, while `endpoints` is incomplete. Queries for the service's names wait
+    /// for it.
     pub fetch: Option<Arc<Fetch>>,
 }
 
-/// Returns the request for the headless services that have an address, unless they are known. The flag says that the address is a node's.
+/// Returns the request for the headless services that have an address, unless they are known. The flag says
+/// that the address is a node's.
 pub type AddressFetcher = Box<dyn Fn(IpAddr, bool) -> Option<Arc<Fetch>> + Send + Sync>;
 
 /// A port for SRV: name, protocol, port.
@@ -92,8 +94,8 @@ pub struct Config {
     pub resolv_conf: std::path::PathBuf,
 }
 
-/// The DNS server. Stops when dropped. Until services are first set, queries for the cluster domain fail so that clients retry; an
-/// NXDOMAIN would be cached.
+/// The DNS server. Stops when dropped. Until services are first set, queries for the cluster domain fail so
+/// that clients retry; an NXDOMAIN would be cached.
 pub struct Dns {
     zone: Arc<RwLock<zone::Zone>>,
     listen: SocketAddr,
@@ -170,8 +172,8 @@ impl Dns {
         *self.server.custom.write() = custom;
     }
 
-    /// Replaces the names of the nodes, and the addresses of `host.skiff.internal`. Each name gets the first address of either family,
-    /// except loopback, which would lead a pod to itself.
+    /// Replaces the names of the nodes, and the addresses of `host.skiff.internal`. Each name gets the first
+    /// address of either family, except loopback, which would lead a pod to itself.
     pub fn set_nodes<'a>(&self, machine: &[IpAddr], nodes: impl Iterator<Item = (&'a str, &'a [IpAddr])>) {
         fn records(name: &str, addresses: &[IpAddr]) -> impl Iterator<Item = (Name, IpAddr)> {
             let first = |v4: bool| {

@@ -40,7 +40,8 @@ const MAX_PAYLOAD: u16 = 1232;
 /// Longest chain of aliases inside the cluster.
 const MAX_ALIASES: usize = 8;
 
-/// Limits on TCP connections, in total and per client, and their idle timeout. Further ones are closed at once.
+/// Limits on TCP connections, in total and per client, and their idle timeout. Further ones are closed at
+/// once.
 const MAX_CONNECTIONS: usize = 256;
 const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 const IDLE: Duration = Duration::from_secs(10);
@@ -310,13 +311,14 @@ impl Server {
     }
 }
 
-/// Parses the query in `bytes`, or builds the response to a malformed one. Returns `None` for a message that must not be
-/// answered.
+/// Parses the query in `bytes`, or builds the response to a malformed one. Returns `None` for a message that
+/// must not be answered.
 fn parse(bytes: &[u8]) -> Option<Result<Message, Message>> {
     match Message::from_vec(bytes) {
         Ok(message) if message.metadata.message_type == MessageType::Query => Some(Ok(message)),
         Ok(_) => None,
-        // FORMERR is sent only for a whole header that is not a response's: two such servers would otherwise loop forever.
+        // FORMERR is sent only for a whole header that is not a response's: two such servers would otherwise
+        // loop forever.
         Err(_) if bytes.len() >= 12 && bytes[2] & 0x80 == 0 => {
             let id = u16::from_be_bytes([bytes[0], bytes[1]]);
             Some(Err(Message::error_msg(id, OpCode::Query, ResponseCode::FormErr)))
@@ -354,8 +356,9 @@ fn payload(question: Option<&Message>) -> u16 {
     asked.unwrap_or(PLAIN_PAYLOAD).clamp(PLAIN_PAYLOAD, MAX_PAYLOAD)
 }
 
-/// Encodes the answer in at most `limit` bytes. Additional records are dropped first, then as many answers as needed, which sets the
-/// truncation bit (RFC 2181, section 9). Dropping DNSSEC proofs, or the records needed to cache a negative answer, sets it too.
+/// Encodes the answer in at most `limit` bytes. Additional records are dropped first, then as many answers as
+/// needed, which sets the truncation bit (RFC 2181, section 9). Dropping DNSSEC proofs, or the records needed
+/// to cache a negative answer, sets it too.
 fn encode(answer: &Message, limit: u16) -> Vec<u8> {
     let bytes = answer.to_vec().unwrap_or_else(|error| {
         debug!(%error, "DNS answer cannot be encoded");

@@ -1,5 +1,5 @@
-//! Forwards queries that the cluster cannot answer to the host's name servers or to those of a stub domain, and caches the
-//! answers briefly.
+//! Forwards queries that the cluster cannot answer to the host's name servers or to those of a stub domain,
+//! and caches the answers briefly.
 
 use std::{
     collections::HashMap,
@@ -43,8 +43,8 @@ const TOTAL_TIMEOUT: Duration = Duration::from_millis(4500);
 
 /// The number of servers that one query has time for.
 const SERVERS_PER_QUERY: usize = (TOTAL_TIMEOUT.as_millis() / SERVER_TIMEOUT.as_millis()) as usize;
-/// How long a server that has timed out is asked last, in a list longer than [`SERVERS_PER_QUERY`]. A shorter list keeps its order: one
-/// slow name must not send all others to a fallback that does not know them.
+/// How long a server that has timed out is asked last, in a list longer than [`SERVERS_PER_QUERY`]. A shorter
+/// list keeps its order: one slow name must not send all others to a fallback that does not know them.
 const SILENT_PENALTY: Duration = Duration::from_secs(30);
 
 /// Limits on a cached answer. An answer over TCP can have 4,000 records, which take a megabyte once parsed.
@@ -58,14 +58,16 @@ const MAX_CACHE_TTL: Duration = Duration::from_secs(30);
 /// The payload that fits into one unfragmented datagram on any path (DNS flag day 2020).
 const PAYLOAD: u16 = 1232;
 
-/// How long the failure of a stub domain's query is cached, so that the retries of a forwarding loop do not start it again.
+/// How long the failure of a stub domain's query is cached, so that the retries of a forwarding loop do not
+/// start it again.
 const FAILURE_TTL: Duration = Duration::from_secs(2);
 
 /// A name server.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Target {
     pub address: SocketAddr,
-    /// The address in the node namespace from which a pod or Service is queried; with `None` the query is sent from the host's namespace.
+    /// The address in the node namespace from which a pod or Service is queried; with `None` the query is
+    /// sent from the host's namespace.
     pub source: Option<IpAddr>,
 }
 
@@ -123,7 +125,8 @@ pub(crate) struct Upstream {
     /// The queries that wait for stub domains. Each holds a slot.
     pending: Mutex<HashMap<Key, Pending>>,
     slots: Arc<SlotLimiter>,
-    /// The slots for stub domains. They get only half of all slots, so that a silent stub domain leaves room for other names.
+    /// The slots for stub domains. They get only half of all slots, so that a silent stub domain leaves room
+    /// for other names.
     stub_slots: Arc<SlotLimiter>,
     /// The last timeout of each server that has not answered since.
     timed_out: Mutex<HashMap<Target, Instant>>,
@@ -146,8 +149,8 @@ impl Upstream {
         }
     }
 
-    /// Resolves `query` from the cache or a server. Returns `None` if no server gave a usable answer in time, or `client` has no
-    /// slot left. The answer's ID is arbitrary.
+    /// Resolves `query` from the cache or a server. Returns `None` if no server gave a usable answer in time,
+    /// or `client` has no slot left. The answer's ID is arbitrary.
     pub async fn resolve(
         &self,
         client: IpAddr,
@@ -180,8 +183,8 @@ impl Upstream {
         Some(message)
     }
 
-    /// Queries a stub domain, sharing one exchange among equal queries. A query that a server sends back here therefore waits, and does not
-    /// go round again.
+    /// Queries a stub domain, sharing one exchange among equal queries. A query that a server sends back here
+    /// therefore waits, and does not go round again.
     async fn ask_stub(&self, client: IpAddr, stub: &Stub, key: &Key, query: &Query) -> Option<Message> {
         let pending = Arc::clone(self.pending.lock().entry(key.clone()).or_default());
         let exchange = || async move {
@@ -262,8 +265,8 @@ impl Upstream {
         Arc::clone(&servers.addresses)
     }
 
-    /// Queries the servers in turn, and retries silent ones for as long as the caller waits: a datagram may be lost, and a server that
-    /// had to recurse has the answer by the second query.
+    /// Queries the servers in turn, and retries silent ones for as long as the caller waits: a datagram may
+    /// be lost, and a server that had to recurse has the answer by the second query.
     async fn ask_all(
         &self,
         servers: &[Target],
@@ -402,8 +405,8 @@ fn keep_for(message: &Message) -> Option<Duration> {
         .map(|seconds| Duration::from_secs(seconds.into()).min(MAX_CACHE_TTL))
 }
 
-/// Returns the name servers that the C library would ask, given this file. Zones are looked up in the calling thread's network
-/// namespace. Source: resolv.conf(5).
+/// Returns the name servers that the C library would ask, given this file. Zones are looked up in the calling
+/// thread's network namespace. Source: resolv.conf(5).
 pub fn name_servers(resolv_conf: &Path) -> Vec<SocketAddr> {
     parse_servers(&String::from_utf8_lossy(
         &std::fs::read(resolv_conf).unwrap_or_default(),

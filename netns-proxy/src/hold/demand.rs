@@ -17,7 +17,8 @@ const FIRST_REPEAT: Duration = Duration::from_millis(50);
 /// The delay before a denied client's next demand, which limits the load that the client puts on the servers.
 const DELAY_AFTER_DENIAL: Duration = Duration::from_millis(250);
 
-/// A request to wake a Service. It is repeated while its clients wait, also if it is dropped without an answer.
+/// A request to wake a Service. It is repeated while its clients wait, also if it is dropped without an
+/// answer.
 #[derive(Debug)]
 pub struct Demand {
     /// `namespace/name`.
@@ -58,7 +59,8 @@ struct Asker {
     _task: AbortOnDropHandle<()>,
 }
 
-/// The tasks that repeat a Service's demands: one per distinct demand, shared by all clients with that demand.
+/// The tasks that repeat a Service's demands: one per distinct demand, shared by all clients with that
+/// demand.
 #[derive(Default)]
 pub(super) struct Askers(HashMap<Key, Asker>);
 

@@ -15,8 +15,8 @@ use tokio::{sync::watch, time::Instant};
 use super::{Gates, demand::Askers, pace::Pacer};
 use crate::Fetch;
 
-/// How long the attempts of a denied client are not counted, and for how many clients. A stream of attempts, each of which waits for
-/// another node's denial, would otherwise look like an open connection.
+/// How long the attempts of a denied client are not counted, and for how many clients. A stream of attempts,
+/// each of which waits for another node's denial, would otherwise look like an open connection.
 const DENIAL_TTL: Duration = Duration::from_secs(2);
 const MAX_DENIALS: usize = 256;
 
@@ -29,8 +29,8 @@ pub struct Settings {
     pub excluded: Vec<IpNet>,
 }
 
-/// Counts the clients of a Service, and holds them if the Service has [`Settings`]. Every Service has a gate, so that connections which are
-/// older than the settings count too.
+/// Counts the clients of a Service, and holds them if the Service has [`Settings`]. Every Service has a gate,
+/// so that connections which are older than the settings count too.
 pub struct Gate {
     pub(crate) service: String,
     pub(super) gates: Arc<Gates>,
@@ -97,8 +97,8 @@ impl Gate {
         }
     }
 
-    /// Replaces the settings. Listeners and the kernel follow at the next [`Proxy::set`](crate::Proxy::set). Held clients keep their
-    /// deadlines.
+    /// Replaces the settings. Listeners and the kernel follow at the next [`Proxy::set`](crate::Proxy::set).
+    /// Held clients keep their deadlines.
     pub fn configure(&self, settings: Option<Settings>) {
         let mut state = self.state.lock();
         // The idle time starts with the first settings, because the kernel has recorded nothing so far.
@@ -107,8 +107,8 @@ impl Gate {
         }
     }
 
-    /// Makes clients wait for the Service's endpoints. From the next [`Proxy::set`](crate::Proxy::set) on, the Service's cluster addresses
-    /// and node ports listen without backends.
+    /// Makes clients wait for the Service's endpoints. From the next [`Proxy::set`](crate::Proxy::set) on,
+    /// the Service's cluster addresses and node ports listen without backends.
     pub fn defer(&self, fetch: Arc<Fetch>) {
         self.state.lock().fetch = Some(fetch);
     }

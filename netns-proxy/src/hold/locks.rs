@@ -1,7 +1,8 @@
 //! Tells an agent which Services its draining predecessors still use.
 //!
-//! A predecessor holds a read lock on one byte of an empty file for each Service that it uses. The kernel releases the locks however a
-//! process ends, and they outlast a successor that crashes. The offsets are part of the protocol between releases.
+//! A predecessor holds a read lock on one byte of an empty file for each Service that it uses. The kernel
+//! releases the locks however a process ends, and they outlast a successor that crashes. The offsets are part
+//! of the protocol between releases.
 
 use std::{
     collections::HashSet,

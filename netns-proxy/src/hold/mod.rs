@@ -5,8 +5,8 @@
 //!                             ▲          └─ no backend, or all refused ─► Visit::wait ─► Demand
 //!                             └─ the backends changed, or a short backoff ◄─┘
 //! ```
-//! A client is counted before it picks a backend. So once the backends are withdrawn and [`Proxy::idle_times`] has found no client,
-//! none can reach an old backend.
+//! A client is counted before it picks a backend. So once the backends are withdrawn and
+//! [`Proxy::idle_times`] has found no client, none can reach an old backend.
 
 mod demand;
 mod gate;
@@ -121,7 +121,8 @@ impl Gates {
 }
 
 impl Proxy {
-    /// Returns the gate of the Service `namespace/name`. The gate keeps its settings while a port or a caller has it.
+    /// Returns the gate of the Service `namespace/name`. The gate keeps its settings while a port or a caller
+    /// has it.
     pub fn gate(&self, service: &str) -> Arc<Gate> {
         self.environment.gates.get(service)
     }
@@ -137,11 +138,12 @@ impl Proxy {
         }
     }
 
-    /// Returns the time since each gate's last client left, on any path. `None` means that the gate has a client, may have one, or has no
-    /// [`Settings`].
+    /// Returns the time since each gate's last client left, on any path. `None` means that the gate has a
+    /// client, may have one, or has no [`Settings`].
     pub async fn idle_times(&self, gates: &[Arc<Gate>]) -> Vec<Option<Duration>> {
         let is_serving = crate::succession::phase() == Phase::Serving;
-        // This process's own count is read last, because clients move from a predecessor and from the kernel to this process.
+        // This process's own count is read last, because clients move from a predecessor and from the kernel
+        // to this process.
         let predecessors = locks::Reader::open(self.environment.gates.lock_file.get());
         let may_be_idle =
             |gate: &Gate| is_serving && gate.idle_time().is_some() && !predecessors.uses(&gate.service);

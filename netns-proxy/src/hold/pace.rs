@@ -1,7 +1,7 @@
 //! Paces the dials of released clients.
 //!
-//! A burst that overflows a server's listen backlog is answered with SYN cookies. Those connections look established, but wait for
-//! retransmissions, some for minutes.
+//! A burst that overflows a server's listen backlog is answered with SYN cookies. Those connections look
+//! established, but wait for retransmissions, some for minutes.
 
 use std::{sync::Arc, time::Duration};
 

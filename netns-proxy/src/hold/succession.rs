@@ -1,6 +1,7 @@
 //! Passes held clients to the successor of a draining process, which would never see their backends.
 //!
-//! Both ends of one datagram socket pair go from process to process. Any draining process writes, and the one that serves reads:
+//! Both ends of one datagram socket pair go from process to process. Any draining process writes, and the one
+//! that serves reads:
 //!
 //! | message | meaning |
 //! | --- | --- |
@@ -36,7 +37,8 @@ use crate::{
 
 const ENDS: [&str; 2] = ["held/any/writer", "held/any/reader"];
 const USED: &str = "used ";
-/// The name of each [`Via`] in messages. It is indexed by the variant, so the order is that of the declaration.
+/// The name of each [`Via`] in messages. It is indexed by the variant, so the order is that of the
+/// declaration.
 const PATHS: [(Via, &str); 4] = [
     (Via::ClusterAddress, "cluster"),
     (Via::HostAddress, "host"),
@@ -60,7 +62,8 @@ impl Proxy {
         let _ = self.environment.gates.lock_file.set(path);
     }
 
-    /// Prepares to pass held clients on, and to report the Services in use. Call it before a successor can fetch the sockets.
+    /// Prepares to pass held clients on, and to report the Services in use. Call it before a successor can
+    /// fetch the sockets.
     ///
     /// # Errors
     /// The lock file or the sockets cannot be created.
@@ -117,7 +120,8 @@ impl Visit {
         Ok(())
     }
 
-    /// Hands over one end of a new connection, and returns the other. The connection is TCP, so that resets pass.
+    /// Hands over one end of a new connection, and returns the other. The connection is TCP, so that resets
+    /// pass.
     pub(super) async fn connect_to_successor(&mut self) -> io::Result<TcpStream> {
         let gate = Arc::clone(&self.gate);
         // The pair is made in the host namespace, because the node namespace drops packets for its loopback.

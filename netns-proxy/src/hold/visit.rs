@@ -28,7 +28,8 @@ pub const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCA
 /// The client that a [`Dialer`](crate::Dialer) sees for [`Via::ForeignRoute`].
 pub const FOREIGN_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
-/// Bounds of the pause between dials, which is an eighth of the time for which the client has tried these backends.
+/// Bounds of the pause between dials, which is an eighth of the time for which the client has tried these
+/// backends.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
@@ -133,7 +134,8 @@ impl Gate {
 }
 
 impl Visit {
-    /// Holds the client until another dial is worthwhile. `has_backends` says that there were backends, and all refused. Cancel-safe.
+    /// Holds the client until another dial is worthwhile. `has_backends` says that there were backends, and
+    /// all refused. Cancel-safe.
     ///
     /// # Errors
     /// The client is to be refused.
@@ -236,8 +238,8 @@ impl Visit {
         *state.outcomes.entry(outcome).or_default() += 1;
     }
 
-    /// Moves a held client that has sent its FIN to separate slots. The client has probably left, but may have half-closed, and only
-    /// sending it data would tell.
+    /// Moves a held client that has sent its FIN to separate slots. The client has probably left, but may
+    /// have half-closed, and only sending it data would tell.
     pub(crate) fn half_closed(&mut self) -> Result<(), HoldError> {
         let holder = self.holder();
         if let Some(hold) = &mut self.hold
@@ -267,8 +269,9 @@ impl Visit {
         }
     }
 
-    /// Records that policies deny the client every backend. Returns whether to wait nevertheless, because a node may not know a new
-    /// client or backend yet. The verdict ends the wait of a client that is really denied.
+    /// Records that policies deny the client every backend. Returns whether to wait nevertheless, because a
+    /// node may not know a new client or backend yet. The verdict ends the wait of a client that is really
+    /// denied.
     pub fn outlasts_denial(&mut self) -> bool {
         let is_recent =
             |hold: &Hold| self.gate.state.lock().backends_changed.max(hold.begun).elapsed() < POLICY_LAG;

@@ -5,8 +5,9 @@
 //!                              │ sockets        ▲ loaded    │ stopped
 //! new process:                 └──► Loading ────┘           └──► Serving
 //! ```
-//! Both processes have the same [`sockets`], and one at a time reads them. The phase is global, like the signal that changes it. A process
-//! that never changes it is [`Phase::Serving`], and uses the caller's runtime.
+//! Both processes have the same [`sockets`], and one at a time reads them. The phase is global, like the
+//! signal that changes it. A process that never changes it is [`Phase::Serving`], and uses the caller's
+//! runtime.
 
 pub mod sockets;
 
@@ -51,7 +52,8 @@ pub fn set_runtime(runtime: Handle) {
     let _ = RUNTIME.set(runtime);
 }
 
-/// Returns the runtime for the tasks and sockets that carry traffic. The other runtime of a process ends when it retires.
+/// Returns the runtime for the tasks and sockets that carry traffic. The other runtime of a process ends when
+/// it retires.
 pub fn runtime() -> Handle {
     RUNTIME.get().cloned().unwrap_or_else(Handle::current)
 }
@@ -89,7 +91,8 @@ pub fn loading_parts() -> watch::Receiver<Vec<&'static str>> {
     LOADING.subscribe()
 }
 
-/// A task on [`runtime`]. Dropping it cancels the task, unless the process has retired, which drops the owners of most tasks.
+/// A task on [`runtime`]. Dropping it cancels the task, unless the process has retired, which drops the
+/// owners of most tasks.
 #[derive(Debug)]
 #[must_use = "dropping a Task cancels it"]
 pub struct Task(JoinHandle<()>);

@@ -1,7 +1,8 @@
 //! The sockets that a process passes to its successor, and those that it got from its predecessor.
 //!
-//! The names are part of the protocol between releases: `NAMESPACE` for a listener of the [`Handover`](crate::Handover), and
-//! `KIND/NAMESPACE/ADDRESS` for the others, where `NAMESPACE` is a [`Namespace::id`].
+//! The names are part of the protocol between releases: `NAMESPACE` for a listener of the
+//! [`Handover`](crate::Handover), and `KIND/NAMESPACE/ADDRESS` for the others, where `NAMESPACE` is a
+//! [`Namespace::id`].
 
 use std::{
     collections::BTreeMap,
@@ -25,8 +26,8 @@ use crate::netns::{Locality, Namespace};
 /// Device and inode.
 pub(crate) type FileId = (u64, u64);
 
-/// The offered descriptors. They are kept by number, because a duplicate would keep a port open after its owner has closed it. An entry is
-/// stale if the number's file differs.
+/// The offered descriptors. They are kept by number, because a duplicate would keep a port open after its
+/// owner has closed it. An entry is stale if the number's file differs.
 static OFFERED: Mutex<BTreeMap<RawFd, (String, FileId)>> = Mutex::new(BTreeMap::new());
 static INHERITED: Mutex<BTreeMap<String, OwnedFd>> = Mutex::new(BTreeMap::new());
 
@@ -73,7 +74,8 @@ pub fn send(to: impl AsFd, text: &str, file: impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Receives a message of up to 256 bytes, and its descriptor if it has one. The text is empty at the end of a connection.
+/// Receives a message of up to 256 bytes, and its descriptor if it has one. The text is empty at the end of a
+/// connection.
 ///
 /// # Errors
 /// As recvmsg(2).

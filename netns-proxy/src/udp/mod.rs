@@ -1,8 +1,8 @@
 //! UDP: a flow per client, each with a socket connected to its backend.
 //!
-//! Flows end after `IDLE` without a datagram in either direction, earlier if others need their slot, when their backend leaves the service,
-//! or when the backend's host reports the port unreachable; the client's next datagram then begins a new one. A flow to a pod of
-//! another node may go through that node's [`relay`].
+//! Flows end after `IDLE` without a datagram in either direction, earlier if others need their slot, when
+//! their backend leaves the service, or when the backend's host reports the port unreachable; the client's
+//! next datagram then begins a new one. A flow to a pod of another node may go through that node's [`relay`].
 
 pub mod relay;
 
@@ -48,13 +48,15 @@ pub(crate) const IDLE: Duration = Duration::from_secs(60);
 /// Flows per listener: each costs a descriptor.
 const MAX_FLOWS: usize = 8192;
 
-/// The limit on the flows of one client address, so that a flood from many ports of one pod leaves room for the others.
+/// The limit on the flows of one client address, so that a flood from many ports of one pod leaves room for
+/// the others.
 const MAX_FLOWS_PER_CLIENT: usize = 2048;
 
 /// The number of flows from which a client evicts only its own.
 const HEAVY_CLIENT: usize = 64;
 
-/// The idle time after which a flow may be evicted when no slot is free. It is short, because resolvers start a flow per query.
+/// The idle time after which a flow may be evicted when no slot is free. It is short, because resolvers start
+/// a flow per query.
 const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// Interval between eviction scans, so that a flood does not cause a scan of all flows per datagram.
@@ -137,9 +139,11 @@ impl ServiceSocket {
         Ok(())
     }
 
-    /// Sends `data` to the client. A datagram that does not fit into the socket's buffer is lost, as on any wire.
+    /// Sends `data` to the client. A datagram that does not fit into the socket's buffer is lost, as on any
+    /// wire.
     ///
-    /// Straight to the kernel: tokio's own `try_send` also says "would block" before the socket's first event came.
+    /// Straight to the kernel: tokio's own `try_send` also says "would block" before the socket's first event
+    /// came.
     fn answer(&self, key: &Key, data: &[u8]) -> io::Result<()> {
         match (key.asked, key.client) {
             (Some(IpAddr::V4(asked)), SocketAddr::V4(client)) => {
@@ -363,7 +367,8 @@ fn receive(port: &Arc<Shared>, socket: &ServiceSocket, flows: &Flows) -> Receive
         if let Some(flow) = table.get(&key) {
             *flow.used.lock() = Instant::now();
             match flow.send(&scratch[..length]) {
-                // The previous datagram was refused (ICMP); this one was not sent yet, and goes to another backend.
+                // The previous datagram was refused (ICMP); this one was not sent yet, and goes to another
+                // backend.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     port.failed(flow.backend);
                     table.remove(&key);
@@ -394,7 +399,8 @@ async fn begin(
     } else {
         Via::HostAddress
     };
-    // The IPv6 sockets take no IPv4, so a mapped address was written into an IPv6 header. The kernel refuses that only for TCP.
+    // The IPv6 sockets take no IPv4, so a mapped address was written into an IPv6 header. The kernel refuses
+    // that only for TCP.
     let is_mapped = key.client.ip() != key.client.ip().to_canonical();
     let Some(known_as) = port.identify(key.client, via).filter(|_| !is_mapped) else {
         add(&port.metrics.failures, 1);
@@ -482,8 +488,8 @@ async fn connect(
     UdpSocket::from_std(socket)
 }
 
-/// Whether a flow's error says that it is prohibited. In IPv4 that is `EHOSTUNREACH`, because a UDP socket does not get the error of a host
-/// that is merely unreachable.
+/// Whether a flow's error says that it is prohibited. In IPv4 that is `EHOSTUNREACH`, because a UDP socket
+/// does not get the error of a host that is merely unreachable.
 fn is_prohibited(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -503,11 +509,13 @@ struct Answers {
 }
 
 impl Answers {
-    /// Forwards the backend's datagrams to the client until the flow ends; then removes the flow from the table.
+    /// Forwards the backend's datagrams to the client until the flow ends; then removes the flow from the
+    /// table.
     async fn forward(self, flows: Arc<Flows>) {
         while let Some(ready) = readable_until_idle(&self.from_backend, &self.used).await {
             if let Err(error) = ready.and_then(|()| with_scratch(|scratch| self.forward_one(scratch))) {
-                // An ICMP error, or the relay, says that a policy denies the flow, or that nothing listens at the backend's address.
+                // An ICMP error, or the relay, says that a policy denies the flow, or that nothing listens at
+                // the backend's address.
                 let backend = self.held.load.address;
                 debug!(service = %self.port.service, %backend, %error, "UDP backend refused");
                 if is_prohibited(&error) && self.port.dialer.remote(backend.ip()).is_some() {

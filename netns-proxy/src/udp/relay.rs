@@ -4,12 +4,13 @@
 //! client ─► proxy ═ header and payload, through the tunnel ═► [`start`] on the backend's node ─► socket with the client's address ─► pod
 //! ```
 //!
-//! The tunnel carries only addresses of the cluster, so each datagram to the backend has a header that names the client and the backend.
-//! Each datagram back begins with one byte, which says whether it is a reply, a refusal or a denial. A flow is one socket of the sending proxy.
+//! The tunnel carries only addresses of the cluster, so each datagram to the backend has a header that names
+//! the client and the backend. Each datagram back begins with one byte, which says whether it is a reply, a
+//! refusal or a denial. A flow is one socket of the sending proxy.
 //!
-//! A tenant must not be able to write a header. Yet its endpoints can make a proxy of any release send its payload here, from the node's
-//! address. So a relayed datagram must also arrive with the highest TTL, which no other socket of a node sets and every forwarding lowers,
-//! as in RFC 5082.
+//! A tenant must not be able to write a header. Yet its endpoints can make a proxy of any release send its
+//! payload here, from the node's address. So a relayed datagram must also arrive with the highest TTL, which
+//! no other socket of a node sets and every forwarding lowers, as in RFC 5082.
 
 use std::{
     collections::HashMap,
@@ -46,8 +47,8 @@ pub const PORT: u16 = 790;
 /// The TTL that marks a datagram as relayed.
 pub(super) const TTL: u8 = 255;
 
-/// The first byte of a datagram from the backend's node: the backend's reply follows, the backend's port is closed, or the flow is
-/// not admitted. Releases up to 0.4.0 take the last for a closed port.
+/// The first byte of a datagram from the backend's node: the backend's reply follows, the backend's port is
+/// closed, or the flow is not admitted. Releases up to 0.4.0 take the last for a closed port.
 const REPLY: u8 = 0;
 const REFUSED: u8 = 1;
 const DENIED: u8 = 2;
@@ -103,8 +104,8 @@ pub(super) fn reply_in(datagram: &[u8]) -> io::Result<&[u8]> {
     }
 }
 
-/// Serves other nodes' relayed datagrams at `address` of the node namespace. `admits` decides about each new flow, given the address
-/// of the sending proxy.
+/// Serves other nodes' relayed datagrams at `address` of the node namespace. `admits` decides about each new
+/// flow, given the address of the sending proxy.
 ///
 /// # Errors
 /// As bind(2).
@@ -128,7 +129,8 @@ async fn open(node: &Namespace, address: SocketAddr) -> io::Result<ServiceSocket
     Ok(socket)
 }
 
-/// Reads one datagram, and returns its length and sender. Fails with `PermissionDenied` if the datagram lacks the [`TTL`].
+/// Reads one datagram, and returns its length and sender. Fails with `PermissionDenied` if the datagram lacks
+/// the [`TTL`].
 fn try_recv_relayed(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, SocketAddr)> {
     socket.try_io(Interest::READABLE, || {
         let mut slices = [IoSliceMut::new(buffer)];
@@ -154,7 +156,8 @@ struct Relay {
     dialer: Arc<dyn Dialer>,
 }
 
-/// Returns the key of a flow. The key has the client's address, so that the limits for each client apply to it and not to its proxy.
+/// Returns the key of a flow. The key has the client's address, so that the limits for each client apply to
+/// it and not to its proxy.
 fn key(proxy: SocketAddr, ends: Ends) -> Key {
     Key {
         client: SocketAddr::new(ends.client, proxy.port()),

@@ -105,7 +105,8 @@ impl Attempt {
         }
     }
 
-    /// Claims the client's pre-dialled connection, which has its descriptors already, or else draws two from the budget.
+    /// Claims the client's pre-dialled connection, which has its descriptors already, or else draws two from
+    /// the budget.
     pub fn admit(&mut self) -> Result<Option<BackendConnection>, OverBudget> {
         if let Client::Accepted(_) = self.client
             && let Some(parked) = self.port.parked.claim(ClientKey::new(self.from, self.inside))
@@ -140,8 +141,8 @@ impl Attempt {
         let Some(held) = self.held.take() else { return };
         let backend = held.load.address;
         debug!(service = %self.port.service, %backend, %error, "backend did not take the connection");
-        // Neither a policy, which the backend's node knows, nor a shortage on either node is the backend's fault.
-        // A held client's many dials would eject a starting backend for seconds.
+        // Neither a policy, which the backend's node knows, nor a shortage on either node is the backend's
+        // fault. A held client's many dials would eject a starting backend for seconds.
         if error.kind() == io::ErrorKind::PermissionDenied {
             self.denials += 1;
             add(&held.load.denials, 1);
@@ -167,8 +168,8 @@ impl Attempt {
         self.begun = Instant::now();
     }
 
-    /// Whether to give up on the backend being tried, whose connect timeout has passed. With no other backend left, failing early would not
-    /// help the client.
+    /// Whether to give up on the backend being tried, whose connect timeout has passed. With no other backend
+    /// left, failing early would not help the client.
     pub fn is_late(&self) -> bool {
         let backend = self.held.as_ref().map(|held| held.load.address);
         let balancer = self.port.balancer.lock();

@@ -24,8 +24,8 @@ use crate::{
     source::bind_as,
 };
 
-/// How long one backend may take to accept before the next one is tried. Without a next one, this is the interval for checking that the
-/// client still waits.
+/// How long one backend may take to accept before the next one is tried. Without a next one, this is the
+/// interval for checking that the client still waits.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct PendingConnect {
@@ -42,7 +42,8 @@ fn is_own(ip: IpAddr) -> bool {
     from.is_ok_and(|from| from.ip() == ip)
 }
 
-/// Creates a socket for connecting to `to` in the calling thread's namespace, with the address of `client` if there is one.
+/// Creates a socket for connecting to `to` in the calling thread's namespace, with the address of `client` if
+/// there is one.
 fn make_socket(port: &Shared, to: SocketAddr, client: Option<IpAddr>) -> io::Result<OwnedFd> {
     // A client's address is kept only towards pods, which are never the proxy itself.
     if client.is_none() && port.listened.leads_back(port.protocol, to, || is_own(to.ip())) {

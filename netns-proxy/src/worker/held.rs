@@ -1,4 +1,5 @@
-//! Clients that wait for a backend ([`crate::hold`]): a tokio task has the attempt between two rounds of dials.
+//! Clients that wait for a backend ([`crate::hold`]): a tokio task has the attempt between two rounds of
+//! dials.
 
 use std::{
     io,
@@ -80,7 +81,8 @@ async fn wait(mut attempt: Box<Attempt>, worker: Arc<Mailbox>) {
     }
 }
 
-/// Waits like [`Visit::pause`], but fails when the client resets the connection. The client's data stays in the socket.
+/// Waits like [`Visit::pause`], but fails when the client resets the connection. The client's data stays in
+/// the socket.
 async fn pause_while_connected(
     visit: &mut Visit,
     socket: BorrowedFd<'_>,

@@ -1,15 +1,16 @@
-//! The threads that proxy TCP: each has its own epoll and handles a connection from accept(2) to close(2) without handing
-//! it on.
+//! The threads that proxy TCP: each has its own epoll and handles a connection from accept(2) to close(2)
+//! without handing it on.
 //!
 //! ```text
 //! listener ready ─► accept ─► pick a backend ─► socket(2) ─► connect(2) ─► Pair: bytes both ways
 //!                               ▲      │ refused, or no answer in time       (`pair`, `pump`)
 //!                               └──────┘ (`dial`)
 //! ```
-//! A connect within the machine is complete when connect(2) returns, so the common path does not wait before the first
-//! bytes. A worker lives in the node namespace, from which it dials pods.
+//! A connect within the machine is complete when connect(2) returns, so the common path does not wait before
+//! the first bytes. A worker lives in the node namespace, from which it dials pods.
 //!
-//! A pre-dial (`crate::predial`) takes the same steps from "pick a backend" on, and ends with a connection to be parked.
+//! A pre-dial (`crate::predial`) takes the same steps from "pick a backend" on, and ends with a connection to
+//! be parked.
 
 mod attempt;
 mod dial;
@@ -79,7 +80,8 @@ enum Command {
         id: u32,
         _done: mpsc::Sender<()>,
     },
-    /// Serve a connection from a busier worker with what was pre-dialled for it, a pre-dial, or a held client.
+    /// Serve a connection from a busier worker with what was pre-dialled for it, a pre-dial, or a held
+    /// client.
     Serve(Box<Attempt>, Option<BackendConnection>),
     /// Admit and serve a connection that another process has accepted.
     Take(Box<Attempt>),
@@ -199,7 +201,8 @@ impl Workers {
         self.post_and_wait(Command::StopAccepting).await;
     }
 
-    /// Connects to a backend of `port` for a client that has not been accepted yet. The sender is dropped if none takes it.
+    /// Connects to a backend of `port` for a client that has not been accepted yet. The sender is dropped if
+    /// none takes it.
     pub fn predial(
         &self,
         port: &Arc<Shared>,
@@ -244,7 +247,8 @@ impl Drop for Workers {
 enum Token {
     Mailbox,
     Listener(u32),
-    /// A socket of a connection. The generation identifies stale events of an earlier connection in the same slot.
+    /// A socket of a connection. The generation identifies stale events of an earlier connection in the same
+    /// slot.
     Socket {
         index: u32,
         side: Side,
@@ -527,8 +531,8 @@ impl Worker {
         }
     }
 
-    /// Serves a new connection here, or on a clearly less loaded worker: whichever worker is awake accepts, and long-lived
-    /// connections would pile up there.
+    /// Serves a new connection here, or on a clearly less loaded worker: whichever worker is awake accepts,
+    /// and long-lived connections would pile up there.
     fn take(&mut self, mut attempt: Box<Attempt>) {
         add(&attempt.port.metrics.connections, 1);
         let Ok(parked) = attempt.admit() else {

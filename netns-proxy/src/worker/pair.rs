@@ -94,7 +94,8 @@ impl Pair {
         add(&metrics.sent, sent);
         Ok(match (forward?, back?) {
             (Progress::Closed, Progress::Closed) => Progress::Closed,
-            // A socket is not read after its end of file, so no call would return its error while the other side is silent.
+            // A socket is not read after its end of file, so no call would return its error while the other
+            // side is silent.
             (Progress::Closed, _) if self.has_failed[Side::Client as usize] => Progress::Closed,
             (_, Progress::Closed) if self.has_failed[Side::Backend as usize] => Progress::Closed,
             (Progress::Again, _) | (_, Progress::Again) => Progress::Again,
@@ -102,8 +103,8 @@ impl Pair {
         })
     }
 
-    /// Tells the balancer if the backend has reset the connection without answering. The backend's socket is checked to find which side
-    /// failed: the error may have come from either, and before any event.
+    /// Tells the balancer if the backend has reset the connection without answering. The backend's socket is
+    /// checked to find which side failed: the error may have come from either, and before any event.
     fn blame(&self) {
         if !self.answered && has_hung_up(&self.backend) {
             self.held.port.reset(self.held.load.address);

@@ -20,8 +20,8 @@ use crate::{
 /// How often the byte counters of a long-lived connection are updated.
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Asks another node for a connection to the backend being tried. A stream is relayed to its end here; a socket, and an
-/// attempt that failed, go back to the worker.
+/// Asks another node for a connection to the backend being tried. A stream is relayed to its end here; a
+/// socket, and an attempt that failed, go back to the worker.
 pub(super) async fn carry(mut attempt: Box<Attempt>, opener: Arc<dyn Opener>, worker: Arc<Mailbox>) {
     let Some(backend) = attempt.held.as_ref().map(|held| held.load.address) else {
         return;

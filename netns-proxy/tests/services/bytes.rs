@@ -93,7 +93,8 @@ async fn transfers_to_a_backend_that_is_killed_are_reset_and_the_others_go_on() 
     let transfers: Vec<_> = transfers.collect();
     let mut buffer = vec![0; 64 * 1024];
     for stream in &mut served {
-        // Under way, and with unread bytes: closed like this the kernel sends resets, as it does for a killed process.
+        // Under way, and with unread bytes: closed like this the kernel sends resets, as it does for a killed
+        // process.
         timeout(SOON, stream.read_exact(&mut buffer)).await??;
     }
     drop((served, doomed));

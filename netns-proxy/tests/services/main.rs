@@ -1,5 +1,5 @@
-//! Services over real sockets in the test's own network namespace: every address is one of 127.0.0.0/8, so the tests need
-//! neither setup nor root.
+//! Services over real sockets in the test's own network namespace: every address is one of 127.0.0.0/8, so
+//! the tests need neither setup nor root.
 
 mod bytes;
 mod choice;
@@ -201,7 +201,8 @@ fn in_proc(address: SocketAddr) -> String {
     format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port())
 }
 
-/// Returns a listener with a full accept queue: the kernel lets further connections hang until the queued one is accepted.
+/// Returns a listener with a full accept queue: the kernel lets further connections hang until the queued one
+/// is accepted.
 async fn hanging() -> Result<(TcpListener, SocketAddr, TcpStream)> {
     let listener = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None)?;
     listener.bind(&SocketAddr::from((address(), 0)).into())?;

@@ -190,7 +190,8 @@ async fn a_client_that_never_completes_its_question_is_disconnected() -> Result<
         client.write_all(sent).await?;
         clients.push(client);
     }
-    // The clock now jumps to the next timer whenever everything waits; ticks keep it from jumping to the limit at once.
+    // The clock now jumps to the next timer whenever everything waits; ticks keep it from jumping to the
+    // limit at once.
     tokio::time::pause();
     let mut ticks = tokio::time::interval(Duration::from_millis(100));
     let start = tokio::time::Instant::now();

@@ -140,7 +140,8 @@ pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
         checksum: None,
     };
     let mut names = match post(subject.node, REPOSITORIES_PATH, &request).await {
-        // A server of an earlier release lacks the path. It and any other server explain a refusal at the next request.
+        // A server of an earlier release lacks the path. It and any other server explain a refusal at the
+        // next request.
         Err(Error::Failed { .. }) => Vec::new(),
         names => names?,
     };
@@ -149,8 +150,8 @@ pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
     Ok(names)
 }
 
-/// Returns the latest backups of a volume's claim in one repository. Also records there which of them a user has given
-/// up; if that fails, the next inspection tries again.
+/// Returns the latest backups of a volume's claim in one repository. Also records there which of them a user
+/// has given up; if that fails, the next inspection tries again.
 ///
 /// # Errors
 /// Fails if the repository cannot be read. Before a backup, also fails if that would have to wait for a lock.
@@ -187,8 +188,9 @@ pub async fn inspect(subject: Subject<'_>, inspected: Inspected) -> Result<Backu
     Ok(backups)
 }
 
-/// Backs up `tree`, which must not change meanwhile, as a state of a volume. Then expires the backups that this one
-/// continues, as the volume's settings say; if that fails, the claim only gets an event. `rate` is in bytes per second.
+/// Backs up `tree`, which must not change meanwhile, as a state of a volume. Then expires the backups that
+/// this one continues, as the volume's settings say; if that fails, the claim only gets an event. `rate` is
+/// in bytes per second.
 pub async fn back_up(
     subject: Subject<'_>,
     tree: &Path,
@@ -225,8 +227,9 @@ pub async fn back_up(
     Ok(saved)
 }
 
-/// Creates the directory `into` from a backup, or completes it if an earlier attempt has begun the same backup. The caller syncs the
-/// directory, or removes its parent. `progress` gets the bytes so far, and the total.
+/// Creates the directory `into` from a backup, or completes it if an earlier attempt has begun the same
+/// backup. The caller syncs the directory, or removes its parent. `progress` gets the bytes so far, and the
+/// total.
 pub async fn restore(
     subject: Subject<'_>,
     backup: Selection,
@@ -282,7 +285,8 @@ impl<'a> Worker<'a> {
         })
     }
 
-    /// Serves the worker's requests for permits until it has finished its next step, and returns that step's result.
+    /// Serves the worker's requests for permits until it has finished its next step, and returns that step's
+    /// result.
     async fn result<T: DeserializeOwned>(
         &mut self,
         progress: &(dyn Fn(u64, u64) + Sync),

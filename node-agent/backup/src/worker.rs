@@ -1,4 +1,5 @@
-//! The process that runs one job. It reads the [`Job`] and then its permits from standard input, and exits when that closes.
+//! The process that runs one job. It reads the [`Job`] and then its permits from standard input, and exits
+//! when that closes.
 
 use std::{
     collections::BTreeMap,
@@ -59,7 +60,8 @@ pub(crate) enum Task {
         keep: BTreeMap<String, u16>,
     },
     Restore(Selection),
-    /// An inspection, which has three steps: reaching the repository, listing it, and recording the rejected backups.
+    /// An inspection, which has three steps: reaching the repository, listing it, and recording the rejected
+    /// backups.
     Inspect(Inspected),
 }
 
@@ -94,13 +96,15 @@ pub(crate) fn command() -> Command {
     command
 }
 
-/// Runs the job and exits, if the agent started this process as a worker; otherwise returns at once. Call it early in `main`.
+/// Runs the job and exits, if the agent started this process as a worker; otherwise returns at once. Call it
+/// early in `main`.
 pub fn serve_if_launched() {
     if !env::args_os().eq([TITLE]) {
         return;
     }
     limit_resources();
-    // A panic ends the process, or rustic's other threads could take the end of a channel for the end of the input.
+    // A panic ends the process, or rustic's other threads could take the end of a channel for the end of the
+    // input.
     std::panic::set_hook(Box::new(|panic| fail(panic.to_string(), false)));
     let (sender, lines) = mpsc::channel();
     std::thread::spawn(move || {
@@ -135,7 +139,8 @@ fn run(job: Job, permits: Permits) -> Result<(), Error> {
         }
     });
     let engine = Engine::open(job.grant, job.volume, job.status, job.rate, permits, progress)?;
-    // With relative paths, a restore takes paths as long as the backup did, and a dying worker cannot write to its successor's tree.
+    // With relative paths, a restore takes paths as long as the backup did, and a dying worker cannot write
+    // to its successor's tree.
     let tree = Path::new(&job.tree);
     let here = Path::new(".");
     match job.task {
@@ -168,8 +173,8 @@ fn run(job: Job, permits: Permits) -> Result<(), Error> {
     Ok(())
 }
 
-/// Lowers this process's priority below pods and the agent, and limits its resources. If the kernel refuses a setting, the backup still
-/// runs.
+/// Lowers this process's priority below pods and the agent, and limits its resources. If the kernel refuses a
+/// setting, the backup still runs.
 fn limit_resources() {
     let _ = thread::set_name(c"skiff-backup");
     let _ = process::nice(10);

@@ -1,7 +1,8 @@
-//! Finds the node's addresses: the local ones, at which pods and probes reach it, and the one that it publishes.
+//! Finds the node's addresses: the local ones, at which pods and probes reach it, and the one that it
+//! publishes.
 //!
-//! The published address is the configured one. It is also the first local address if the machine has it. Behind a provider's NAT the
-//! machine does not, and no packet that arrives there carries it.
+//! The published address is the configured one. It is also the first local address if the machine has it.
+//! Behind a provider's NAT the machine does not, and no packet that arrives there carries it.
 
 use std::{
     io,
@@ -13,7 +14,8 @@ use anyhow::{Context as _, ensure};
 
 use crate::Config;
 
-/// The lookups of this machine's addresses. The pod network implements them, and this crate is built without it.
+/// The lookups of this machine's addresses. The pod network implements them, and this crate is built without
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub struct AddressLookups {
     /// Whether the machine has an address, other than as the API's virtual IP.
@@ -31,7 +33,8 @@ pub(crate) struct AddressFinder {
     configured: Option<IpAddr>,
     is_dual_stack: bool,
     lookups: AddressLookups,
-    /// Whether the machine has had the configured address. That address then stays, so that a VPN that reconnects does not move the node.
+    /// Whether the machine has had the configured address. That address then stays, so that a VPN that
+    /// reconnects does not move the node.
     is_configured_local: AtomicBool,
 }
 
@@ -45,7 +48,8 @@ impl AddressFinder {
         }
     }
 
-    /// Returns the addresses at the agent's start. The configured address stands in until the machine has a network.
+    /// Returns the addresses at the agent's start. The configured address stands in until the machine has a
+    /// network.
     pub fn at_start(&self, server: &http::Uri) -> anyhow::Result<Vec<IpAddr>> {
         let first = self
             .primary(server)
@@ -83,8 +87,8 @@ impl AddressFinder {
         Ok(local)
     }
 
-    /// Returns the source address of the route to the API server. For a server on this machine that is a loopback address, which
-    /// pods cannot use, so the machine's default address is returned if it has one.
+    /// Returns the source address of the route to the API server. For a server on this machine that is a
+    /// loopback address, which pods cannot use, so the machine's default address is returned if it has one.
     fn route_to(&self, url: &http::Uri) -> anyhow::Result<IpAddr> {
         let (host, port) = host_and_port(url);
         let server = (host, port)

@@ -1,5 +1,5 @@
-//! Follows EndpointSlices: all of them through a watch, or a selection through the stream of `skiff_protocol::endpoints`. The watch is also
-//! the fallback where a server has no such stream.
+//! Follows EndpointSlices: all of them through a watch, or a selection through the stream of
+//! `skiff_protocol::endpoints`. The watch is also the fallback where a server has no such stream.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -35,7 +35,8 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The interval between attempts to replace the fallback watch with a stream.
 const PROBE_INTERVAL: Duration = Duration::from_secs(120);
-/// The minimum lifetime of a stream per key and slice in its request. It bounds the load that a node's clients can cause.
+/// The minimum lifetime of a stream per key and slice in its request. It bounds the load that a node's
+/// clients can cause.
 const PACE: Duration = Duration::from_micros(50);
 
 type Keys = Arc<BTreeSet<String>>;
@@ -174,7 +175,8 @@ impl<S: Slice> Follower<S> {
                     Some(event) = events.next() => match event {
                         Event::Apply(slice) => (watched(&slice), Some(slice.into())),
                         Event::Delete(slice) => (watched(&slice), None),
-                        // The event is `Init`, and `list` reads the `InitApply` and `InitDone` events that follow.
+                        // The event is `Init`, and `list` reads the `InitApply` and `InitDone` events that
+                        // follow.
                         _ => {
                             let batch = list(events).await;
                             return Ok(Some(self.apply(batch, Some(|_| true))));
@@ -192,7 +194,8 @@ impl<S: Slice> Follower<S> {
         }
     }
 
-    /// Opens the source that suits the interest, and reads its first batch. A watch stays until a stream works.
+    /// Opens the source that suits the interest, and reads its first batch. A watch stays until a stream
+    /// works.
     async fn open(&mut self) -> io::Result<Option<Update<S>>> {
         let interest = self.interest.borrow().clone();
         if let Interest::Only(keys) = interest {

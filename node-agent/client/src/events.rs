@@ -1,5 +1,5 @@
-//! Events, as shown by `kubectl describe`. A [`Correlator`] counts, combines and limits them. Best effort: an event that
-//! can't be written is dropped.
+//! Events, as shown by `kubectl describe`. A [`Correlator`] counts, combines and limits them. Best effort: an
+//! event that can't be written is dropped.
 
 use std::sync::Arc;
 
@@ -24,7 +24,8 @@ const COMPONENT: &str = "kubelet";
 
 /// The limit on queued events. Beyond it, the namespace with the most events loses one.
 ///
-/// The kubelet's limit is 1,000. This one is higher, because short pods can start faster than their three events are written.
+/// The kubelet's limit is 1,000. This one is higher, because short pods can start faster than their three
+/// events are written.
 const QUEUE: usize = 4096;
 /// The events of a namespace are written one at a time, so that their counts arrive in order.
 const WRITERS: Limits = Limits {

@@ -1,6 +1,8 @@
-//! The node agent's connection to the API servers: the node's identity, failover between servers, retries and events.
+//! The node agent's connection to the API servers: the node's identity, failover between servers, retries and
+//! events.
 //!
-//! [`NodeContext::connect`] is the main path. The other parts of the agent share the [`NodeContext`] that it returns.
+//! [`NodeContext::connect`] is the main path. The other parts of the agent share the [`NodeContext`] that it
+//! returns.
 
 mod address;
 pub mod connection;
@@ -38,11 +40,13 @@ use self::{
 pub struct Config {
     /// The node's name, in lower case.
     pub node_name: String,
-    /// The kubeconfig with the node's client certificate. The list of servers and the forwarder's port are saved beside it.
+    /// The kubeconfig with the node's client certificate. The list of servers and the forwarder's port are
+    /// saved beside it.
     pub kubeconfig: PathBuf,
     /// The fingerprint of the client certificate's key, by which the server knows this node.
     pub key: String,
-    /// The address that the node publishes, which the machine need not have; `None`: the source address of the route to the API server.
+    /// The address that the node publishes, which the machine need not have; `None`: the source address of
+    /// the route to the API server.
     pub node_ip: Option<IpAddr>,
     /// Whether the node also needs an IPv6 address.
     pub is_dual_stack: bool,
@@ -87,7 +91,8 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
-    /// Reads the kubeconfig, and starts the forwarder, the event writer and certificate renewal. Does not wait for a server.
+    /// Reads the kubeconfig, and starts the forwarder, the event writer and certificate renewal. Does not
+    /// wait for a server.
     ///
     /// # Errors
     /// The kubeconfig is unusable, there is no route to its server, or the forwarder cannot listen.
@@ -155,8 +160,8 @@ impl NodeContext {
         &self.config.key
     }
 
-    /// Returns the address at which other machines reach the node. It is [`Self::host_ip`], except behind NAT: the machine then does
-    /// not have it, so it must be neither bound nor dialled here.
+    /// Returns the address at which other machines reach the node. It is [`Self::host_ip`], except behind
+    /// NAT: the machine then does not have it, so it must be neither bound nor dialled here.
     pub fn published_ip(&self) -> IpAddr {
         self.config.node_ip.unwrap_or_else(|| self.host_ip())
     }
@@ -166,7 +171,8 @@ impl NodeContext {
         self.host_ips()[0]
     }
 
-    /// Returns the primary address and, in a dual-stack cluster, that of the other family if the node has one.
+    /// Returns the primary address and, in a dual-stack cluster, that of the other family if the node has
+    /// one.
     pub fn host_ips(&self) -> Vec<IpAddr> {
         self.host_ips.borrow().clone()
     }
@@ -176,7 +182,8 @@ impl NodeContext {
         self.host_ips.subscribe()
     }
 
-    /// Refreshes the host's addresses, and returns whether they changed. A configured address that the machine has had stays.
+    /// Refreshes the host's addresses, and returns whether they changed. A configured address that the
+    /// machine has had stays.
     pub fn refresh_addresses(&self) -> bool {
         // Having no route to the server for the moment is not an address change.
         let Ok(now) = self.address_finder.current(&self.server) else {
@@ -196,7 +203,8 @@ impl NodeContext {
         found.next().map(|address| address.ip())
     }
 
-    /// Returns the API server's address if it runs on this machine, in which case the kubeconfig names a loopback address.
+    /// Returns the API server's address if it runs on this machine, in which case the kubeconfig names a
+    /// loopback address.
     pub fn local_server(&self) -> Option<SocketAddr> {
         let (host, port) = host_and_port(&self.server);
         let ip: IpAddr = host.parse().ok()?;

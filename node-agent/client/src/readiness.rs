@@ -6,17 +6,20 @@ use tokio::sync::watch;
 
 type Reasons = BTreeSet<String>;
 
-/// The reasons why the node cannot do its work. The node is not Ready while there are any. Clones share the reasons.
+/// The reasons why the node cannot do its work. The node is not Ready while there are any. Clones share the
+/// reasons.
 #[derive(Clone, Debug, Default)]
 pub struct Readiness(watch::Sender<Reasons>);
 
 impl Readiness {
-    /// Keeps the node from being Ready until the first list of a resource is complete. Call it before the node reports its status.
+    /// Keeps the node from being Ready until the first list of a resource is complete. Call it before the
+    /// node reports its status.
     pub fn require(&self, resource: &str) -> Obstacle {
         self.withhold(format!("the node has not yet listed {resource}"))
     }
 
-    /// Keeps the node from being Ready until the result is dropped. No two obstacles may have the same reason.
+    /// Keeps the node from being Ready until the result is dropped. No two obstacles may have the same
+    /// reason.
     pub(crate) fn withhold(&self, reason: String) -> Obstacle {
         self.0.send_modify(|reasons| _ = reasons.insert(reason.clone()));
         Obstacle {

@@ -1,4 +1,5 @@
-//! Retries of API requests and watches. Delays are random, so that nodes that lost a server together do not return together.
+//! Retries of API requests and watches. Delays are random, so that nodes that lost a server together do not
+//! return together.
 //!
 //! A 429 rarely gets this far: the client itself waits for its `Retry-After` and repeats the request.
 
@@ -36,15 +37,17 @@ pub fn backoff(max: Duration) -> Backoff {
     Backoff::new(FIRST_DELAY, max)
 }
 
-/// Lists and then watches for ever. After a failure it resumes at the last resource version, and lists again only if that has
-/// expired. The delay is part of the stream, so a `select!` around it keeps serving its other branches.
+/// Lists and then watches for ever. After a failure it resumes at the last resource version, and lists again
+/// only if that has expired. The delay is part of the stream, so a `select!` around it keeps serving its
+/// other branches.
 ///
 /// [`items`] describes what becomes of an object that cannot be decoded.
 pub fn watch<K: Watched>(api: Api<K>, config: watcher::Config) -> BoxStream<'static, Event<K>> {
     watch_needed(api, config, Readiness::default())
 }
 
-/// Watches like [`watch`], for a kind that the node cannot work without. The node is not Ready while the server refuses the watch.
+/// Watches like [`watch`], for a kind that the node cannot work without. The node is not Ready while the
+/// server refuses the watch.
 pub fn watch_needed<K: Watched>(
     api: Api<K>,
     config: watcher::Config,
@@ -124,8 +127,8 @@ impl Failures {
     }
 }
 
-/// Whether a working server has refused a request, or sent an illegible answer. An outage or an overload does not count: it would take
-/// the pods of all nodes out of their Services when it ends.
+/// Whether a working server has refused a request, or sent an illegible answer. An outage or an overload does
+/// not count: it would take the pods of all nodes out of their Services when it ends.
 fn is_refusal(error: &watcher::Error) -> bool {
     use watcher::Error::{InitialListFailed, NoResourceVersion, WatchError, WatchFailed, WatchStartFailed};
     let code = match error {

@@ -68,7 +68,8 @@ pub(crate) async fn keep(context: Arc<Context>) {
     }
 }
 
-/// Adds, updates or removes one driver. The entries of others stay, because they may be about to register with a new agent.
+/// Adds, updates or removes one driver. The entries of others stay, because they may be about to register
+/// with a new agent.
 pub(crate) async fn sync(context: &Context, driver: &str) -> Result<(), Error> {
     let _turn = context.announcing.lock().await;
     let instance = context.instance(driver);
@@ -102,7 +103,8 @@ fn topology(info: Option<&NodeInfo>) -> Map {
         .unwrap_or_default()
 }
 
-/// Returns the change to the Node, if any. Labels stay after a deregistration, because PersistentVolumes refer to them.
+/// Returns the change to the Node, if any. Labels stay after a deregistration, because PersistentVolumes
+/// refer to them.
 fn node_patch(metadata: &Value, driver: &str, info: Option<&NodeInfo>) -> Result<Option<Value>, Error> {
     let mut labels = Map::new();
     for (key, value) in topology(info) {
@@ -147,7 +149,8 @@ async fn write_csi_node(
     let collection = format!("{STORAGE}/csinodes");
     let path = format!("{collection}/{name}");
     let mut object = api.get_or_null(&path).await?;
-    // A CSINode that an earlier Node owns is replaced, because the garbage collector may be about to delete it.
+    // A CSINode that an earlier Node owns is replaced, because the garbage collector may be about to delete
+    // it.
     if !object.is_null() && object["metadata"]["ownerReferences"][0]["uid"] != *node_uid {
         api.send(Method::DELETE, &path, Value::Null).await?;
         context.announce.notify_one();

@@ -1,4 +1,5 @@
-//! Requests to the API server. They are untyped, because a typed client for each of six kinds adds much code to the binary.
+//! Requests to the API server. They are untyped, because a typed client for each of six kinds adds much code
+//! to the binary.
 
 use std::{sync::LazyLock, time::Duration};
 

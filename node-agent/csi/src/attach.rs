@@ -1,7 +1,8 @@
 //! The node's part in attaching a volume.
 //!
-//! The controller detaches only a volume that is not in the Node's `volumesInUse`, and first takes it out of `volumesAttached`. The
-//! node writes the former and then reads the latter, so it never stages a volume that is being detached.
+//! The controller detaches only a volume that is not in the Node's `volumesInUse`, and first takes it out of
+//! `volumesAttached`. The node writes the former and then reads the latter, so it never stages a volume that
+//! is being detached.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -74,7 +75,8 @@ pub(crate) async fn report_in_use(context: Arc<Context>) {
     }
 }
 
-/// Reports the volume with the unique `name` as in use, waits until it is attached, and returns its publish context.
+/// Reports the volume with the unique `name` as in use, waits until it is attached, and returns its publish
+/// context.
 pub(crate) async fn wait(context: &Context, name: &str, request: &Request) -> Result<Map, Error> {
     context.in_use.send_modify(|names| {
         names.entry(name.to_owned()).or_default();

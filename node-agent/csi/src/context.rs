@@ -38,7 +38,8 @@ pub(crate) struct Context {
     pub data_dir: PathBuf,
     pub node: Arc<NodeContext>,
     pub api: Api,
-    /// The instances of each driver by its name, the newest last. A driver without instances is yet to be removed from the CSINode.
+    /// The instances of each driver by its name, the newest last. A driver without instances is yet to be
+    /// removed from the CSINode.
     pub drivers: watch::Sender<BTreeMap<String, Vec<Arc<Instance>>>>,
     /// Held while the CSINode is written.
     pub announcing: tokio::sync::Mutex<()>,
@@ -68,9 +69,11 @@ pub(crate) struct Volume {
 #[derive(Default)]
 pub(crate) struct State {
     pub record: Record,
-    /// Whether this agent has seen the staging succeed. A staging path need not be a mount point, so a new agent cannot tell.
+    /// Whether this agent has seen the staging succeed. A staging path need not be a mount point, so a new
+    /// agent cannot tell.
     pub is_staged: bool,
-    /// The followers of the published targets. They are dropped under the volume's lock, so never during a call that changes the volume.
+    /// The followers of the published targets. They are dropped under the volume's lock, so never during a
+    /// call that changes the volume.
     pub followers: BTreeMap<Target, AbortOnDropHandle<()>>,
     /// The number of consecutive set-ups that failed in the driver, by pod.
     pub failures: BTreeMap<String, u32>,
@@ -148,7 +151,8 @@ impl Context {
         Arc::clone(volume)
     }
 
-    /// Forgets an unstaged volume and so allows its detachment, unless a pod has joined meanwhile. The caller holds its lock.
+    /// Forgets an unstaged volume and so allows its detachment, unless a pod has joined meanwhile. The caller
+    /// holds its lock.
     pub fn forget(&self, volume: &Arc<Volume>) {
         let mut volumes = self.volumes.lock();
         let is_current = volumes
@@ -176,7 +180,8 @@ impl Context {
         Ok(instance.plugin.client.clone())
     }
 
-    /// Waits before a retry: 0.5 s after the first failure, doubling up to a minute, or until the drivers change.
+    /// Waits before a retry: 0.5 s after the first failure, doubling up to a minute, or until the drivers
+    /// change.
     pub async fn back_off(&self, failures: u32) {
         if let Some(doublings) = failures.checked_sub(1) {
             let delay =

@@ -23,7 +23,8 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Asks for the capabilities, which may change without a new registration when the driver's container is replaced.
+    /// Asks for the capabilities, which may change without a new registration when the driver's container is
+    /// replaced.
     pub async fn query(client: Client) -> Result<Self, Error> {
         let response: Capabilities =
             call(&client, "/csi.v1.Node/NodeGetCapabilities", &(), QUERY_TIMEOUT).await?;
@@ -53,8 +54,8 @@ pub(crate) async fn call<R: Message + Default>(
     response.map_err(|source| Error::Call { method, source })
 }
 
-/// Unpublishes or unstages a volume. `NotFound` counts as success: a driver forgets an inline volume in a call whose response may
-/// have been lost. The caller's removal of the path proves that no mount is left.
+/// Unpublishes or unstages a volume. `NotFound` counts as success: a driver forgets an inline volume in a
+/// call whose response may have been lost. The caller's removal of the path proves that no mount is left.
 pub(crate) async fn undo(
     client: &Client,
     method: &'static str,

@@ -78,7 +78,8 @@ impl Error {
         }
     }
 
-    /// Returns whether the driver has refused a call. After any other failure, the call may have succeeded or still run.
+    /// Returns whether the driver has refused a call. After any other failure, the call may have succeeded or
+    /// still run.
     pub(crate) fn is_final(&self) -> bool {
         use Code::{Aborted, Cancelled, DeadlineExceeded, ResourceExhausted, Unavailable};
         !matches!(

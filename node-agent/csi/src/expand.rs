@@ -67,7 +67,8 @@ fn plan(claim: &Value, volume: &Value, size_here: Option<i64>) -> Option<(Reason
     }
 }
 
-/// Expands a published volume if its claim asks for that. Returns the version of the claim that it read, unless the volume cannot grow.
+/// Expands a published volume if its claim asks for that. Returns the version of the claim that it read,
+/// unless the volume cannot grow.
 pub(crate) async fn expand(operation: &Operation<'_>, state: &mut State) -> Result<Option<Value>, Error> {
     let Operation {
         context,
@@ -167,8 +168,8 @@ fn finished(claim: &Value, size: &Value) -> Value {
     json!({"capacity": {"storage": size}, "conditions": conditions, "allocatedResourceStatuses": statuses})
 }
 
-/// Returns the patch of the claim's status after the driver has refused. An infeasible size goes back to the resizer, and so does a size
-/// that the user has since changed.
+/// Returns the patch of the claim's status after the driver has refused. An infeasible size goes back to the
+/// resizer, and so does a size that the user has since changed.
 fn failed(claim: &Value, size: &Value, error: &Error) -> Value {
     let mut conditions = conditions_except(claim, &[ERROR]);
     conditions.push(json!({

@@ -97,8 +97,9 @@ impl Follower {
         }
     }
 
-    /// Republishes, expands and measures the volume once. Returns the version of the claim, if the claim is to be watched. The volume's
-    /// lock is released between the calls, so that a waiting teardown can take it.
+    /// Republishes, expands and measures the volume once. Returns the version of the claim, if the claim is
+    /// to be watched. The volume's lock is released between the calls, so that a waiting teardown can take
+    /// it.
     async fn round(&mut self) -> Result<Option<Value>, Error> {
         let mut operation = Operation::new(&self.context, &self.request).await?;
         let republished = self.republish(&mut operation).await;

@@ -1,4 +1,5 @@
-//! The staging and publish paths below the kubelet's directory. Drivers and backup tools depend on this layout.
+//! The staging and publish paths below the kubelet's directory. Drivers and backup tools depend on this
+//! layout.
 //!
 //! Nothing here deletes recursively or enters a mount, which may hang. All file operations block.
 

@@ -6,12 +6,12 @@
 //! release.rs:  NodeUnpublish ─► NodeUnstage after the last pod ─► volumesInUse
 //! ```
 //!
-//! A step is in the volume's record (`record.rs`) before its call, and stays there until the driver has undone it. Records outlive pod
-//! directories, so a later agent finishes what a shutdown or a crash left. Each volume has a lock (`context.rs`) that is held during its
-//! calls; no node-wide lock is held then.
+//! A step is in the volume's record (`record.rs`) before its call, and stays there until the driver has
+//! undone it. Records outlive pod directories, so a later agent finishes what a shutdown or a crash left.
+//! Each volume has a lock (`context.rs`) that is held during its calls; no node-wide lock is held then.
 //!
-//! A *target* is one publication of a volume for a pod, a *place* is a staging or publish path with its accompanying files, and a
-//! *follower* is the task that looks after a published target.
+//! A *target* is one publication of a volume for a pod, a *place* is a staging or publish path with its
+//! accompanying files, and a *follower* is the task that looks after a published target.
 
 mod announce;
 mod api;
@@ -54,7 +54,8 @@ pub use self::{
 pub struct Csi(Arc<Context>);
 
 impl Csi {
-    /// Reads the records in the agent's data directory, and resumes their teardown where no pod is left. Blocks.
+    /// Reads the records in the agent's data directory, and resumes their teardown where no pod is left.
+    /// Blocks.
     pub fn start(data_dir: &Path, node: Arc<NodeContext>, tasks: &Tasks) -> Self {
         let context = Arc::new(Context::load(data_dir, node));
         tasks.spawn_until_stop(attach::report_in_use(Arc::clone(&context)));
@@ -71,8 +72,8 @@ impl Csi {
         self.0.clone()
     }
 
-    /// Publishes a volume for a pod, and returns its directory or device. Needs no driver if it is published already.
-    /// `leaving` ends the waits, but not a call to the driver.
+    /// Publishes a volume for a pod, and returns its directory or device. Needs no driver if it is published
+    /// already. `leaving` ends the waits, but not a call to the driver.
     ///
     /// # Errors
     /// After an error, the caller must retry or call [`Self::release`].
@@ -84,7 +85,8 @@ impl Csi {
     /// Unpublishes the volumes of a stopped pod, and unstages those that no other pod uses. Idempotent.
     ///
     /// # Errors
-    /// Returns the first error, after trying all volumes. Never fails after [`Self::begin_shutdown`], because the next agent does the rest.
+    /// Returns the first error, after trying all volumes. Never fails after [`Self::begin_shutdown`], because
+    /// the next agent does the rest.
     pub async fn release(&self, pod_uid: &str) -> Result<(), Error> {
         let released = Box::pin(release::release(&self.0, pod_uid));
         match self.0.until_shutdown(released).await {

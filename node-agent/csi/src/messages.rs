@@ -1,4 +1,5 @@
-//! The messages of the service `csi.v1.Node`, without the fields that the node does not use. Source: the CSI specification.
+//! The messages of the service `csi.v1.Node`, without the fields that the node does not use. Source: the CSI
+//! specification.
 
 pub(crate) type Map = std::collections::BTreeMap<String, String>;
 

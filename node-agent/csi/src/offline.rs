@@ -1,4 +1,5 @@
-//! The teardown by `skiff down`, without an agent or the API. Steps that cannot be undone stay in the records, for the next agent.
+//! The teardown by `skiff down`, without an agent or the API. Steps that cannot be undone stay in the
+//! records, for the next agent.
 //!
 //! Each function takes the agent's data directory, and must run in the agent's mount namespace.
 
@@ -30,7 +31,8 @@ pub fn pods(data_dir: &Path) -> BTreeSet<String> {
     targets.map(|target| target.pod).collect()
 }
 
-/// Has the drivers unpublish the volumes of the `stopped` pods, and unstage those without a pod. Takes at most ten seconds.
+/// Has the drivers unpublish the volumes of the `stopped` pods, and unstage those without a pod. Takes at
+/// most ten seconds.
 pub async fn release(data_dir: &Path, stopped: &BTreeSet<String>) {
     let release = async |mut record: Record| {
         let client = record.client();
@@ -55,7 +57,8 @@ pub async fn release(data_dir: &Path, stopped: &BTreeSet<String>) {
     }
 }
 
-/// Detaches the mounts that drivers have left. Takes at most ten seconds, but a hung filesystem keeps a blocking thread.
+/// Detaches the mounts that drivers have left. Takes at most ten seconds, but a hung filesystem keeps a
+/// blocking thread.
 pub async fn unmount_all(data_dir: &Path) {
     let unmount = async |path: PathBuf| {
         if let Err(error) = on_host_path("", &path.clone(), move || detach(&path, 2)).await {

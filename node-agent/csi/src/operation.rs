@@ -32,7 +32,8 @@ pub(crate) struct Operation<'a> {
 impl<'a> Operation<'a> {
     /// Queries the driver and its CSIDriver. The publish context is left empty.
     pub async fn new(context: &'a Context, request: &'a Request) -> Result<Self, Error> {
-        // The client is looked up first, because only the name of a registered driver is known to be safe in paths.
+        // The client is looked up first, because only the name of a registered driver is known to be safe in
+        // paths.
         let client = context.client(&request.source.driver).await?;
         let spec = context.api.driver_spec(&request.source.driver).await?;
         request.check_lifecycle(&spec)?;
@@ -99,7 +100,8 @@ impl<'a> Operation<'a> {
         record.update(begin).await?;
         self.create(place.clone()).await?;
         let staged = self.driver.call("/csi.v1.Node/NodeStageVolume", &message).await;
-        // A refusal says nothing about an earlier call. If the path cannot be removed, the step stays to be undone.
+        // A refusal says nothing about an earlier call. If the path cannot be removed, the step stays to be
+        // undone.
         if is_first && staged.as_ref().is_err_and(Error::is_final) {
             let _ = record.remove_staging(place).await;
         }
@@ -126,12 +128,14 @@ impl<'a> Operation<'a> {
         published
     }
 
-    /// Publishes a published target again, with the current Secret and tokens. A failure leaves the target published.
+    /// Publishes a published target again, with the current Secret and tokens. A failure leaves the target
+    /// published.
     pub async fn republish(&self, record: &Record) -> Result<(), Error> {
         self.driver.call(PUBLISH, &self.message(record).await?).await
     }
 
-    /// Applies `fsGroup`. The caller must not hold the volume's lock: on a hung filesystem, only unpublishing ends the walk.
+    /// Applies `fsGroup`. The caller must not hold the volume's lock: on a hung filesystem, only unpublishing
+    /// ends the walk.
     pub async fn apply_fs_group(&self, path: &Path) {
         if self.request.takes_fs_group(&self.driver, &self.spec) {
             self.request.hooks.apply_fs_group(path.to_owned()).await;

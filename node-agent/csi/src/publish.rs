@@ -73,7 +73,8 @@ pub(crate) async fn publish(
 
 async fn set_up(operation: &Operation<'_>, state: &mut State) -> Result<(), Error> {
     operation.set_up(state).await?;
-    // If the driver has mounted in the host's namespace, the pod would write to an empty directory on the node's disk.
+    // If the driver has mounted in the host's namespace, the pod would write to an empty directory on the
+    // node's disk.
     let target = state.record.place(&operation.request.target);
     for place in state.record.staging_place().into_iter().chain([target]) {
         let ours = place.for_agent();

@@ -1,6 +1,7 @@
 //! The steps that a driver may have taken for one volume: `<data>/csi/<SHA-256 of the unique name>.json`.
 //!
-//! The record is synced, holds no secret, and is all that the teardown needs. `vol_data.json` is written only for other programs.
+//! The record is synced, holds no secret, and is all that the teardown needs. `vol_data.json` is written only
+//! for other programs.
 
 use std::{
     fs::{self, File},
@@ -42,7 +43,8 @@ pub(crate) struct Record {
     pub is_attached: bool,
     pub staging: Option<Staging>,
     pub targets: Vec<Target>,
-    /// The targets whose set-up has finished, `fsGroup` included. An entry counts only while its target is mounted.
+    /// The targets whose set-up has finished, `fsGroup` included. An entry counts only while its target is
+    /// mounted.
     pub ready: Vec<Target>,
 }
 

@@ -51,7 +51,8 @@ impl Handler for Context {
     }
 }
 
-/// Checks the versions, and the name, which becomes part of paths. Source: the CSI specification, `GetPluginInfo`.
+/// Checks the versions, and the name, which becomes part of paths. Source: the CSI specification,
+/// `GetPluginInfo`.
 fn validate(name: &str, versions: &[String]) -> Result<(), Error> {
     let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();
     let is_valid = name.len() <= 63

@@ -135,7 +135,8 @@ impl Request {
         }
     }
 
-    /// Checks that the driver accepts this kind of volume. Inline volumes need its consent, because tenants write their attributes.
+    /// Checks that the driver accepts this kind of volume. Inline volumes need its consent, because tenants
+    /// write their attributes.
     pub(crate) fn check_lifecycle(&self, spec: &Value) -> Result<(), Error> {
         let mode = self.lifecycle();
         let modes = items(&spec["volumeLifecycleModes"]);

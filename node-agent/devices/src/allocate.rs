@@ -19,7 +19,8 @@ use crate::{
     state::Request,
 };
 
-/// How long an allocation waits for devices. The scheduler reuses those of a finished pod a moment before they are released.
+/// How long an allocation waits for devices. The scheduler reuses those of a finished pod a moment before
+/// they are released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The reason that a container has to wait for its devices.
@@ -54,8 +55,9 @@ pub(crate) enum Cause {
 }
 
 impl Devices {
-    /// Gives a container the devices in its limits: the same ones again, if it had some. They stay with the pod until
-    /// [`Self::release`], and are on disk when this returns. Resources that this node never offered are ignored.
+    /// Gives a container the devices in its limits: the same ones again, if it had some. They stay with the
+    /// pod until [`Self::release`], and are on disk when this returns. Resources that this node never offered
+    /// are ignored.
     pub async fn allocate(&self, pod: &Pod, container: &Container) -> Result<Edits, AllocateError> {
         let mut edits = Edits::default();
         let limits = container

@@ -15,7 +15,8 @@ use crate::edits::{Edits, Node};
 /// The default timeout of a hook, which blocks its pod's supervisor while it runs.
 const HOOK_TIMEOUT_S: u32 = 120;
 const HOOK_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// The OCI annotation with which a container keeps the supplementary groups of the node's user, in place of its own.
+/// The OCI annotation with which a container keeps the supplementary groups of the node's user, in place of
+/// its own.
 pub const KEEP_GROUPS: &str = "run.oci.keep_original_groups";
 
 /// The user namespace of a container.
@@ -90,7 +91,8 @@ impl Edits {
             if users == Users::Pod && hook.hook_name == "createContainer" {
                 return Err(ApplyError::HookWithoutBundle(hook.path.clone()));
             }
-            // A hook without an environment would get the container's, whose LD_PRELOAD would then run on the host.
+            // A hook without an environment would get the container's, whose LD_PRELOAD would then run on the
+            // host.
             let env: Vec<_> = [HOOK_PATH]
                 .into_iter()
                 .chain(hook.env.iter().map(String::as_str))
@@ -110,8 +112,8 @@ impl Edits {
         Ok(warnings)
     }
 
-    /// Returns whether the container can do without access to a device node, and so without the host's groups. NVIDIA's files list DRM
-    /// nodes, which CUDA does not use.
+    /// Returns whether the container can do without access to a device node, and so without the host's
+    /// groups. NVIDIA's files list DRM nodes, which CUDA does not use.
     fn is_dispensable(&self, node: &Node, spec: &Value) -> bool {
         let is = |node: &Node, prefix| node.path.to_string_lossy().starts_with(prefix);
         is(node, "/dev/dri/")
@@ -121,8 +123,8 @@ impl Edits {
                 || access(node.on_host(), Access::READ_OK).is_err())
     }
 
-    /// Returns the `config.json` in which hooks look up the container's `root`, if there are hooks. It lacks the pod's arguments and
-    /// variables, which hold Secrets and must not select devices.
+    /// Returns the `config.json` in which hooks look up the container's `root`, if there are hooks. It lacks
+    /// the pod's arguments and variables, which hold Secrets and must not select devices.
     pub fn hook_config(&self, spec: &Value, root: &Path) -> Option<String> {
         if self.hooks.is_empty() {
             return None;
@@ -179,7 +181,8 @@ fn allow(spec: &mut Value, kind: &str, major: u32, minor: Option<u32>, permissio
     }
 }
 
-/// Adds a device node to `spec`. Returns the metadata of the host's node if that is bind-mounted instead of creating a node.
+/// Adds a device node to `spec`. Returns the metadata of the host's node if that is bind-mounted instead of
+/// creating a node.
 fn add_node(spec: &mut Value, node: &Node, users: Users) -> Result<Option<Metadata>, ApplyError> {
     let path = node.on_host();
     let declared = if node.r#type == "u" { "c" } else { &node.r#type };
@@ -235,7 +238,8 @@ fn type_of(file: &Metadata) -> Option<&'static str> {
     }
 }
 
-/// Gives the container the group through which the node's user opens a bound device, whose owner and mode are the host's.
+/// Gives the container the group through which the node's user opens a bound device, whose owner and mode are
+/// the host's.
 fn grant_access(spec: &mut Value, node: &Node, host: &Metadata, users: Users, warnings: &mut Vec<String>) {
     let path = node.on_host();
     let may = |what| users == Users::Rootless && access(path, what).is_ok();

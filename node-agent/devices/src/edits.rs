@@ -130,7 +130,8 @@ impl Node {
 }
 
 impl Edits {
-    /// Adds the host's device at `path` in the container. `permissions` has the letters of a device cgroup rule.
+    /// Adds the host's device at `path` in the container. `permissions` has the letters of a device cgroup
+    /// rule.
     pub fn add_node(&mut self, host_path: PathBuf, path: impl AsRef<Path>, permissions: &str) {
         self.device_nodes.push(Node {
             path: Path::new("/").join(path),

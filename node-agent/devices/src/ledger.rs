@@ -53,7 +53,8 @@ pub(crate) struct Prepared {
     pub needs_pre_start: bool,
 }
 
-/// Canonical paths of device nodes. They identify a device under all its names, also after its CDI file has changed.
+/// Canonical paths of device nodes. They identify a device under all its names, also after its CDI file has
+/// changed.
 pub(crate) type Nodes = BTreeSet<PathBuf>;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,10 +1,11 @@
-//! Offers the devices of CDI files and of device plugins as extended resources, and allocates them to containers.
+//! Offers the devices of CDI files and of device plugins as extended resources, and allocates them to
+//! containers.
 //!
-//! `cdi` and `plugin` fill the `state`. [`Devices::allocate`] chooses from it when a container is created, records the choice in the
-//! `ledger`, and returns the [`Edits`] to the container's OCI configuration.
+//! `cdi` and `plugin` fill the `state`. [`Devices::allocate`] chooses from it when a container is created,
+//! records the choice in the `ledger`, and returns the [`Edits`] to the container's OCI configuration.
 //!
-//! The *catalog* is the content of the CDI files, the *ledger* is the allocations on disk, and a *holding* is the devices of one resource
-//! that one container has.
+//! The *catalog* is the content of the CDI files, the *ledger* is the allocations on disk, and a *holding* is
+//! the devices of one resource that one container has.
 
 mod allocate;
 mod apply;
@@ -72,8 +73,8 @@ struct Inner {
 }
 
 impl Devices {
-    /// Loads the allocations of earlier agents, and follows CDI files and plugins. Without `owns_machine`, another node on this
-    /// machine has the devices, and this one reports none.
+    /// Loads the allocations of earlier agents, and follows CDI files and plugins. Without `owns_machine`,
+    /// another node on this machine has the devices, and this one reports none.
     pub async fn start(
         config: DeviceConfig,
         ledger_file: PathBuf,
@@ -110,12 +111,14 @@ impl Devices {
         self.0.report.subscribe()
     }
 
-    /// Notes that the Node shows `report`, after which the kinds with a share of 0 are left to the administrator.
+    /// Notes that the Node shows `report`, after which the kinds with a share of 0 are left to the
+    /// administrator.
     pub fn note_reported(&self, report: &Report) {
         self.update(|state| state.forget_withdrawn(report));
     }
 
-    /// Looks for changes that no watch reports: new CDI directories, device nodes, and plugins that stay away. Call it periodically.
+    /// Looks for changes that no watch reports: new CDI directories, device nodes, and plugins that stay
+    /// away. Call it periodically.
     pub fn recheck(&self) {
         self.0.recheck.notify_one();
     }
@@ -157,7 +160,8 @@ impl Devices {
                 () = self.0.recheck.notified() => {}
             }
             if is_watching {
-                // The watch is dropped on a blocking thread, because closing an inotify instance takes milliseconds.
+                // The watch is dropped on a blocking thread, because closing an inotify instance takes
+                // milliseconds.
                 self.0.files.run(move || drop(changed)).await;
             }
             watch = self.read_cdi(Watching::Yes).await;

@@ -1,5 +1,5 @@
-//! Reads cluster images from the nodes that hold them: to run them, or to hold them too. While a registry is down, its images
-//! are read in the same way from the caches of the nodes that have pulled them.
+//! Reads cluster images from the nodes that hold them: to run them, or to hold them too. While a registry is
+//! down, its images are read in the same way from the caches of the nodes that have pulled them.
 
 use std::{io, time::Duration};
 
@@ -44,8 +44,8 @@ impl ImageStore {
             .await
     }
 
-    /// Pulls the image `digest` of a registry from the caches of `nodes`, and gives it the name `reference`. The registry is not asked, so
-    /// the caller must have checked that the pod may read this digest.
+    /// Pulls the image `digest` of a registry from the caches of `nodes`, and gives it the name `reference`.
+    /// The registry is not asked, so the caller must have checked that the pod may read this digest.
     pub async fn pull_from_peers(
         &self,
         reference: &str,

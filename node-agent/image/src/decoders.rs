@@ -1,7 +1,8 @@
 //! Bounds the memory of the zstd decoders that pulls run.
 //!
-//! Any frame of a zstd layer may ask for a window of 128 MiB. So such a layer is first saved to a file, which takes no memory
-//! however slow its source is, and is then unpacked in a slot of its namespace. Other layers are unpacked while they arrive.
+//! Any frame of a zstd layer may ask for a window of 128 MiB. So such a layer is first saved to a file, which
+//! takes no memory however slow its source is, and is then unpacked in a slot of its namespace. Other layers
+//! are unpacked while they arrive.
 
 use std::io::{self, Read, Seek as _};
 
@@ -11,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{Error, ImageStore, layer::ZSTD_MAGIC};
 
-/// The limits on zstd decoders. At most five run, with 640 MiB of windows. The decoders of one namespace have 256 MiB.
+/// The limits on zstd decoders. At most five run, with 640 MiB of windows. The decoders of one namespace have
+/// 256 MiB.
 pub(crate) const DECODERS: Limits = Limits {
     total: 3,
     per_tenant: 2,

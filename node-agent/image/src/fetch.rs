@@ -46,8 +46,8 @@ pub struct CacheEntry {
 }
 
 impl CacheEntry {
-    /// Starts the copy of a blob of `size` bytes; blocks. It needs room for four times the blob, because the unpacked layer needs the disk
-    /// more.
+    /// Starts the copy of a blob of `size` bytes; blocks. It needs room for four times the blob, because the
+    /// unpacked layer needs the disk more.
     pub fn create(store: &ImageStore, key: BlobKey, digest: String, size: u64) -> Option<Self> {
         let writer = store.create_blob().ok()?;
         writer
@@ -179,8 +179,8 @@ impl ImageStore {
         source.layer(blob, diff_id).await
     }
 
-    /// Starts to unpack a layer from the chunks that are sent. The future resolves after the sender is dropped, and dropping
-    /// it ends the work.
+    /// Starts to unpack a layer from the chunks that are sent. The future resolves after the sender is
+    /// dropped, and dropping it ends the work.
     pub(crate) fn unpacker(
         &self,
         diff_id: &str,
@@ -197,7 +197,8 @@ impl ImageStore {
         let abandoned = CancellationToken::new();
         let wanted = abandoned.clone().drop_guard();
         let span = tracing::Span::current();
-        // Not in the blocking pool: downloads resolve host names there, and would wait behind the threads that wait for them.
+        // Not in the blocking pool: downloads resolve host names there, and would wait behind the threads
+        // that wait for them.
         let started = std::thread::Builder::new().name("unpack".into()).spawn(move || {
             let _entered = span.enter();
             let result = store.unpack_pulled(&diff_id, &mut reader, &runtime, &abandoned);

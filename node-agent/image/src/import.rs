@@ -1,4 +1,5 @@
-//! Imports the images of an [`Archive`] into the store, in two steps, so that a push to the cluster can come between them.
+//! Imports the images of an [`Archive`] into the store, in two steps, so that a push to the cluster can come
+//! between them.
 
 use std::{collections::BTreeSet, path::Path, time::SystemTime};
 
@@ -19,7 +20,8 @@ pub struct Import {
 }
 
 impl ImageStore {
-    /// Imports an OCI layout directory or tar, or a `docker save` archive, for this machine; `name` overrides its names.
+    /// Imports an OCI layout directory or tar, or a `docker save` archive, for this machine; `name` overrides
+    /// its names.
     pub async fn import(&self, source: &Path, name: Option<&str>) -> Result<Vec<Image>, Error> {
         let source = source.to_owned();
         let name = name.map(str::to_owned);
@@ -61,8 +63,8 @@ impl ImageStore {
 }
 
 impl Import {
-    /// Names the images; blocks. The names in `pushed` follow the cluster from now on. The returned images have only the names that
-    /// this import gave them.
+    /// Names the images; blocks. The names in `pushed` follow the cluster from now on. The returned images
+    /// have only the names that this import gave them.
     pub fn commit(self, pushed: &[Upload]) -> Result<Vec<Image>, Error> {
         let mut images = Vec::<Image>::new();
         let mut given = BTreeSet::new();

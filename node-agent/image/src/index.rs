@@ -1,4 +1,5 @@
-//! The store's index: one small file, replaced as a whole under a lock, so that several processes can use one store.
+//! The store's index: one small file, replaced as a whole under a lock, so that several processes can use one
+//! store.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +41,8 @@ pub struct Record {
     /// Bytes of the unpacked layers.
     #[serde(default)]
     pub size: u64,
-    /// The time at which the image was pulled or last seen in use. `None` if it was imported, perhaps from a source that is gone.
+    /// The time at which the image was pulled or last seen in use. `None` if it was imported, perhaps from a
+    /// source that is gone.
     #[serde(default)]
     pub used: Option<SystemTime>,
     /// Whether the image's last tag has moved to another image.
@@ -62,7 +64,8 @@ pub enum Origin {
 }
 
 impl Record {
-    /// Returns whether the image has lost all names that it was pulled or imported with. Its digests may still lead to it.
+    /// Returns whether the image has lost all names that it was pulled or imported with. Its digests may
+    /// still lead to it.
     pub fn is_dangling(&self) -> bool {
         self.tags.is_empty() && (self.replaced || self.digests.is_empty())
     }

@@ -1,13 +1,15 @@
-//! OCI images: pulled from any registry, imported from archives and layouts, kept in a content-addressed store, layers
-//! unpacked once into directories that overlay mounts use as lower layers. The main path starts at [`ImageStore::pull_with`]
-//! in `lib.rs` and continues with `pull` in `registry/mod.rs`.
+//! OCI images: pulled from any registry, imported from archives and layouts, kept in a content-addressed
+//! store, layers unpacked once into directories that overlay mounts use as lower layers. The main path starts
+//! at [`ImageStore::pull_with`] in `lib.rs` and continues with `pull` in `registry/mod.rs`.
 //!
-//! The store's directory has `index.json` (names and images; replaced under a lock), `layers/<hex of the diff id>` (unpacked, and complete
-//! as long as it has that name) and `tmp/` (layers being unpacked or removed; the next open removes a crash's leftovers).
-//! `layers/<hex>.dirs` is a layer that the store makes itself; see `stack.rs`. `blobs/` has the blobs that other nodes read.
+//! The store's directory has `index.json` (names and images; replaced under a lock),
+//! `layers/<hex of the diff id>` (unpacked, and complete as long as it has that name) and `tmp/` (layers
+//! being unpacked or removed; the next open removes a crash's leftovers). `layers/<hex>.dirs` is a layer that
+//! the store makes itself; see `stack.rs`. `blobs/` has the blobs that other nodes read.
 //!
-//! A *hold* protects layers from removal (`locks.rs`). A *pin* protects the blobs of a cluster image (`blobs/pins.rs`). A *turn* is the set
-//! of locks under which a pull does work that other pulls need too (`turns.rs`).
+//! A *hold* protects layers from removal (`locks.rs`). A *pin* protects the blobs of a cluster image
+//! (`blobs/pins.rs`). A *turn* is the set of locks under which a pull does work that other pulls need too
+//! (`turns.rs`).
 
 mod archive;
 mod blobs;
@@ -75,7 +77,8 @@ const DIRECTORIES_SUFFIX: &str = ".dirs";
 pub struct Config {
     /// Store directory.
     pub dir: PathBuf,
-    /// Registries (`host` or `host:port`) that may use plain HTTP or an unverified certificate. Loopback addresses always may.
+    /// Registries (`host` or `host:port`) that may use plain HTTP or an unverified certificate. Loopback
+    /// addresses always may.
     pub insecure_registries: Vec<String>,
     /// Mirrors by registry, as [`check_mirror`] accepts them: tried in order before the registry itself.
     pub mirrors: Vec<(String, String)>,
@@ -87,8 +90,8 @@ pub struct Config {
     pub user_files: UserFiles,
 }
 
-/// An image in the store, ready to run. While a value that was found, pulled or imported lives, no garbage collection
-/// removes its layers.
+/// An image in the store, ready to run. While a value that was found, pulled or imported lives, no garbage
+/// collection removes its layers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
     /// Digest of the config, `sha256:…`: the image id.
@@ -303,7 +306,8 @@ impl ImageStore {
         Ok(found.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
     }
 
-    /// Keeps the images with these names from garbage collection while the result lives. Skips absent and invalid names.
+    /// Keeps the images with these names from garbage collection while the result lives. Skips absent and
+    /// invalid names.
     pub fn hold_all(&self, references: &[String]) -> Result<Vec<Image>, Error> {
         let index = Index::read(&self.inner.config.dir)?;
         let found: BTreeMap<_, _> = references
@@ -316,7 +320,8 @@ impl ImageStore {
             .collect())
     }
 
-    /// Returns `localhost/REFERENCE` if that image is here. podman and buildah add this prefix to a name without a registry.
+    /// Returns `localhost/REFERENCE` if that image is here. podman and buildah add this prefix to a name
+    /// without a registry.
     pub fn find_with_local_prefix(&self, reference: &str) -> Option<String> {
         let name = format!("localhost/{reference}");
         self.find(&name).ok().flatten().map(|_| name)
@@ -329,8 +334,8 @@ impl ImageStore {
         self.pull_with(reference, &keyring, &Progress::default()).await
     }
 
-    /// Pulls an image, trying the matching credentials of `keyring`, then the node's logins, then none. Concurrent pulls of
-    /// one image or layer do the work once.
+    /// Pulls an image, trying the matching credentials of `keyring`, then the node's logins, then none.
+    /// Concurrent pulls of one image or layer do the work once.
     pub async fn pull_with(
         &self,
         reference: &str,
@@ -355,7 +360,8 @@ impl ImageStore {
             .await
     }
 
-    /// Asks the registry or its mirrors for the digest of a name, with the credentials of [`Self::pull_with`]. Stores nothing.
+    /// Asks the registry or its mirrors for the digest of a name, with the credentials of
+    /// [`Self::pull_with`]. Stores nothing.
     pub async fn resolve(&self, reference: &str, keyring: &Keyring) -> Result<String, Error> {
         registry::resolve(self, &parse(reference)?, keyring).await
     }
@@ -424,8 +430,8 @@ impl ImageStore {
         Scratch::create(tmp, prefix).map_err(|e| Error::store("create a directory in", tmp, e))
     }
 
-    /// Unpacks a layer whose diff id is known beforehand; blocks. The layer has its name only once it is complete and
-    /// its digest is right.
+    /// Unpacks a layer whose diff id is known beforehand; blocks. The layer has its name only once it is
+    /// complete and its digest is right.
     fn unpack_layer(&self, diff_id: &str, compressed: impl std::io::Read + Send) -> Result<(), Error> {
         let target = self.layer_dir(diff_id);
         let dir = self.scratch("layer-")?;
@@ -438,8 +444,8 @@ impl ImageStore {
         publish(dir, &target)
     }
 
-    /// Makes the layer of inherited directories for these layers, if they need one, and returns its name; blocks. An image
-    /// without layers gets an empty one, because an overlay needs a lower directory.
+    /// Makes the layer of inherited directories for these layers, if they need one, and returns its name;
+    /// blocks. An image without layers gets an empty one, because an overlay needs a lower directory.
     fn directory_layer(&self, diff_ids: &[String]) -> Result<Option<String>, Error> {
         let name = manifest::sha256(diff_ids.join(" ").as_bytes()) + DIRECTORIES_SUFFIX;
         let target = self.layer_dir(&name);

@@ -1,4 +1,5 @@
-//! Locks on single layers, between the processes that share a store: the agents of a local cluster, and commands.
+//! Locks on single layers, between the processes that share a store: the agents of a local cluster, and
+//! commands.
 //!
 //! Each is an open file description lock on one byte of `layers.lock`, so it ends with its process.
 
@@ -68,7 +69,8 @@ impl Locks {
         }))
     }
 
-    /// Protects layers from removal, including those not yet unpacked. Waits only for the renames of a removal under way.
+    /// Protects layers from removal, including those not yet unpacked. Waits only for the renames of a
+    /// removal under way.
     pub fn hold(self: &Arc<Self>, layers: Vec<PathBuf>) -> Hold {
         let mut holds = self.holds.lock();
         for layer in &layers {

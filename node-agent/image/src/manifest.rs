@@ -43,8 +43,8 @@ pub struct Document {
     schema1_layers: Option<IgnoredAny>,
 }
 
-/// A depth-first search through nested indexes for the best manifest. The caller does the I/O: it gives each document to
-/// [`Self::visit`] and reads the one that this asks for next.
+/// A depth-first search through nested indexes for the best manifest. The caller does the I/O: it gives each
+/// document to [`Self::visit`] and reads the one that this asks for next.
 pub struct Search {
     host: Host,
     /// Digests to try, best last.

@@ -18,7 +18,8 @@ use crate::{
 
 /// How long a peer that reads from the registry may send nothing before the read fails.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The time that is added to [`STALL_TIMEOUT`] for each peer in between, so that only the node next to a stalled one replaces its source.
+/// The time that is added to [`STALL_TIMEOUT`] for each peer in between, so that only the node next to a
+/// stalled one replaces its source.
 const STALL_TIMEOUT_PER_PEER: Duration = Duration::from_secs(5);
 /// The most peers that are tried for a blob before the registry.
 const MAX_PEERS: usize = 4;
@@ -29,7 +30,8 @@ const BUSY_DELAY: Duration = Duration::from_secs(1);
 /// The other nodes of the cluster.
 #[async_trait::async_trait]
 pub trait Peers: Send + Sync {
-    /// Announces that this node is getting a blob, and returns the source to read from. `failed` is the previous source.
+    /// Announces that this node is getting a blob, and returns the source to read from. `failed` is the
+    /// previous source.
     async fn enlist(&self, blob: &BlobKey, failed: Option<&str>) -> Turn;
     /// Reads a blob of `node` from `offset` on. `ResourceBusy` means that the node serves too many others.
     async fn read(&self, node: &str, blob: &BlobKey, offset: u64) -> io::Result<Chunks>;

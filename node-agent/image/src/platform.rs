@@ -1,4 +1,5 @@
-//! Chooses the entries of an index that this machine can run. Source: image-spec, image-index.md, "Platform Variants".
+//! Chooses the entries of an index that this machine can run. Source: image-spec, image-index.md, "Platform
+//! Variants".
 
 use std::fmt;
 
@@ -28,7 +29,8 @@ impl Host {
         Self(hosts.into_iter().flat_map(|host| host.0).collect())
     }
 
-    /// The baseline variant comes first, as in containerd, so that all nodes of an architecture run the same image.
+    /// The baseline variant comes first, as in containerd, so that all nodes of an architecture run the same
+    /// image.
     pub fn new(architecture: &'static str, x86_level: usize) -> Self {
         let variants = |architecture, variants: &[&'static str]| -> Vec<_> {
             variants.iter().map(|variant| (architecture, *variant)).collect()

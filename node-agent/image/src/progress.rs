@@ -12,7 +12,8 @@ use parking_lot::Mutex;
 pub struct Progress(Arc<Mutex<(u64, u64)>>);
 
 impl Progress {
-    /// Bytes read and bytes expected. Both are 0 until the layers are known, and start again for each phase or image.
+    /// Bytes read and bytes expected. Both are 0 until the layers are known, and start again for each phase
+    /// or image.
     pub fn bytes(&self) -> (u64, u64) {
         *self.0.lock()
     }

@@ -1,7 +1,7 @@
 //! Parses image references into oci-spec's type.
 //!
-//! oci-spec's own parser is a regular expression with Unicode classes, which takes 6 MiB for each thread that uses it. A test keeps
-//! the two in agreement.
+//! oci-spec's own parser is a regular expression with Unicode classes, which takes 6 MiB for each thread that
+//! uses it. A test keeps the two in agreement.
 
 use oci_spec::distribution::{ParseError, Reference};
 

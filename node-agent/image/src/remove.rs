@@ -26,7 +26,8 @@ const SHORT_NAME: usize = 12;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holders {
     All,
-    /// Only this process, for a removal by name, because an agent also holds the images of pods that have ended.
+    /// Only this process, for a removal by name, because an agent also holds the images of pods that have
+    /// ended.
     ThisProcess,
 }
 
@@ -57,7 +58,8 @@ impl ImageStore {
         index.write(dir)
     }
 
-    /// Takes a tag that the cluster has moved or removed from the image `id`, unless it was imported again; blocks.
+    /// Takes a tag that the cluster has moved or removed from the image `id`, unless it was imported again;
+    /// blocks.
     pub fn forget_cluster_tag(&self, id: &str, tag: &str) -> Result<(), Error> {
         Index::update(&self.inner.config.dir, |index| {
             if index.images.get(id).and_then(|record| record.origins.get(tag)) == Some(&Origin::Cluster) {
@@ -77,8 +79,8 @@ impl ImageStore {
             .count())
     }
 
-    /// Removes the images whose tags have all moved to other images and, with `pulled`, all that came from a registry; blocks. Those
-    /// that `keep` names stay, and so do those in use.
+    /// Removes the images whose tags have all moved to other images and, with `pulled`, all that came from a
+    /// registry; blocks. Those that `keep` names stay, and so do those in use.
     pub fn prune(&self, pulled: bool, keep: &[String]) -> Result<Pruned, Error> {
         let dir = &self.inner.config.dir;
         let cached = if pulled { Cached::All } else { Cached::Stale };
@@ -130,8 +132,9 @@ impl ImageStore {
         })
     }
 
-    /// Removes images unused since `before`, least recently used first, until `bytes` are freed or no such image is left; blocks. The
-    /// blob cache and the layers of unfinished pulls are removed first. Returns the bytes freed. Imported images stay, and so do those in use.
+    /// Removes images unused since `before`, least recently used first, until `bytes` are freed or no such
+    /// image is left; blocks. The blob cache and the layers of unfinished pulls are removed first. Returns
+    /// the bytes freed. Imported images stay, and so do those in use.
     pub fn free(&self, bytes: u64, before: SystemTime) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let mut freed = if bytes > 0 {
@@ -161,7 +164,8 @@ impl ImageStore {
         Ok(freed)
     }
 
-    /// Removes abandoned uploads and the selected cached blobs, and returns their bytes. A failure must not stop the removal of images.
+    /// Removes abandoned uploads and the selected cached blobs, and returns their bytes. A failure must not
+    /// stop the removal of images.
     fn remove_blobs(&self, cached: Cached) -> u64 {
         let warn = |error: &std::io::Error| tracing::warn!(%error, "failed to remove unused blobs");
         let results = [self.evict_blobs(cached), self.remove_abandoned(None)];
@@ -260,8 +264,8 @@ fn delete(layers: Vec<PathBuf>) -> Result<u64, Error> {
     Ok(bytes)
 }
 
-/// A process in whose mount namespace one of these directories is mounted as a layer. Containers with many layers show no more of each than
-/// [`SHORT_NAME`].
+/// A process in whose mount namespace one of these directories is mounted as a layer. Containers with many
+/// layers show no more of each than [`SHORT_NAME`].
 fn user_of(layers: &[PathBuf]) -> Result<Option<i32>, Error> {
     let names: Vec<_> = layers
         .iter()

@@ -5,7 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A temporary directory that is removed on drop. Unlike `tempfile::TempDir`, it never deletes across a mount point.
+/// A temporary directory that is removed on drop. Unlike `tempfile::TempDir`, it never deletes across a mount
+/// point.
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
 

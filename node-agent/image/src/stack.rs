@@ -1,8 +1,9 @@
 //! The merged view of an image's layers, as an overlay mount would show it, without mounting.
 //!
-//! A layer is unpacked once and shared between images, so a directory that it only implies cannot take owner and mode from
-//! the layers below it. The overlay shows a directory as its topmost layer has it. Where that is wrong for an image, the
-//! store adds one more layer that holds just those directories ([`inherited_directories`]).
+//! A layer is unpacked once and shared between images, so a directory that it only implies cannot take owner
+//! and mode from the layers below it. The overlay shows a directory as its topmost layer has it. Where that
+//! is wrong for an image, the store adds one more layer that holds just those directories
+//! ([`inherited_directories`]).
 //! Source: Linux, Documentation/filesystems/overlayfs.rst.
 
 use std::{
@@ -86,9 +87,11 @@ fn copy_attributes(source: &Path, target: &Path) -> io::Result<()> {
 /// A directory of the merged view.
 #[derive(Clone)]
 struct Directory {
-    /// Its path in each layer that contributes to it, topmost first. Never empty, except for an image without layers.
+    /// Its path in each layer that contributes to it, topmost first. Never empty, except for an image without
+    /// layers.
     parts: Vec<PathBuf>,
-    /// The directory whose content the lowest part hides. An implied opaque directory still inherits its attributes.
+    /// The directory whose content the lowest part hides. An implied opaque directory still inherits its
+    /// attributes.
     hidden: Vec<PathBuf>,
 }
 
@@ -162,8 +165,9 @@ fn is_opaque(directory: &Path) -> bool {
 
 /// Returns the layers to mount, lowest first.
 ///
-/// An overlay refuses a directory that comes twice, so a repeated layer keeps only its topmost place, which hides all that
-/// the lower ones would add. An overlay also ignores the opaque mark on a layer's root, so the layers below one are left out.
+/// An overlay refuses a directory that comes twice, so a repeated layer keeps only its topmost place, which
+/// hides all that the lower ones would add. An overlay also ignores the opaque mark on a layer's root, so the
+/// layers below one are left out.
 pub fn mountable(layers: &[PathBuf]) -> Vec<PathBuf> {
     let mut seen = HashSet::new();
     let mut visible = Directory::root(layers).parts;
@@ -172,8 +176,9 @@ pub fn mountable(layers: &[PathBuf]) -> Vec<PathBuf> {
     visible
 }
 
-/// Finds the directories that an overlay of `layers` would show with wrong attributes, because their topmost layer only
-/// implies them. Returns them and their ancestors by relative path, each with the directory that has the right attributes.
+/// Finds the directories that an overlay of `layers` would show with wrong attributes, because their topmost
+/// layer only implies them. Returns them and their ancestors by relative path, each with the directory that
+/// has the right attributes.
 pub fn inherited_directories(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, PathBuf>> {
     let mut sources = BTreeMap::new();
     let mut wrong = HashSet::new();
@@ -253,13 +258,14 @@ fn resolve(layers: &[PathBuf], path: &Path) -> io::Result<(PathBuf, Option<Node>
 }
 
 impl Image {
-    /// Returns the absolute path that `path` leads to in the image, following symlinks. It need not exist. Blocks.
+    /// Returns the absolute path that `path` leads to in the image, following symlinks. It need not exist.
+    /// Blocks.
     pub fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(resolve(&self.layers, path)?.0)
     }
 
-    /// Creates `target` as a copy of the image's directory `path`, with owners, modes, times, links and extended attributes.
-    /// It is empty if the image has no such path. Blocks.
+    /// Creates `target` as a copy of the image's directory `path`, with owners, modes, times, links and
+    /// extended attributes. It is empty if the image has no such path. Blocks.
     ///
     /// # Errors
     /// `NotADirectory` if `path` is a file; `AlreadyExists` if `target` exists.

@@ -121,7 +121,8 @@ impl Blobs {
     }
 }
 
-/// Opens a store in a new directory; in memory if possible, because a store syncs its filesystem for each layer.
+/// Opens a store in a new directory; in memory if possible, because a store syncs its filesystem for each
+/// layer.
 pub fn store(config: Config) -> (tempfile::TempDir, ImageStore) {
     let dir = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())

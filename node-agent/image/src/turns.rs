@@ -1,7 +1,9 @@
-//! Lets concurrent pulls do their common work once, without letting one namespace's source hold up another namespace.
+//! Lets concurrent pulls do their common work once, without letting one namespace's source hold up another
+//! namespace.
 //!
-//! A registry may send as slowly as its owner likes. So a pull waits without a limit only for its own namespace, or for a download
-//! from the very source that it would use itself. It waits briefly for any other pull, and then does the work too.
+//! A registry may send as slowly as its owner likes. So a pull waits without a limit only for its own
+//! namespace, or for a download from the very source that it would use itself. It waits briefly for any other
+//! pull, and then does the work too.
 
 use std::{fs::File, path::PathBuf, sync::Arc, time::Duration};
 
@@ -43,7 +45,8 @@ impl ImageStore {
         (own, slot, first.ok())
     }
 
-    /// Waits until a layer may be fetched from `source`. Downloads of other namespaces from other sources count until `deadline`.
+    /// Waits until a layer may be fetched from `source`. Downloads of other namespaces from other sources
+    /// count until `deadline`.
     pub(crate) async fn layer_turn(
         &self,
         diff_id: &str,
@@ -60,7 +63,8 @@ impl ImageStore {
         };
         // In this order, the holder of a source's lock never waits for the other pulls of its namespace.
         let own = trusted_lock(format!("{diff_id} for {}", self.namespace)).await;
-        // The holder of the source's lock may wait for a decoder, however, for as long as its namespace likes.
+        // The holder of the source's lock may wait for a decoder, however, for as long as its namespace
+        // likes.
         let holder_is_queued = async {
             sleep_until(deadline).await;
             self.inner.decoders.queued(diff_id).await;
@@ -84,7 +88,8 @@ impl ImageStore {
         lock.lock_owned().await
     }
 
-    /// Takes a lock of all processes that share the store. Returns `None` if another still has it at `deadline`.
+    /// Takes a lock of all processes that share the store. Returns `None` if another still has it at
+    /// `deadline`.
     async fn lock_in_file(&self, name: PathBuf, deadline: Instant) -> Option<File> {
         loop {
             let names = [name.clone()];

@@ -66,8 +66,9 @@ impl Drop for Registry {
     }
 }
 
-/// Whether a test cannot run here, which it reports; under CI it must run. `unpacks`: the test unpacks layers with their files'
-/// owners, which an unprivileged user can set only in the agent's user namespace (as the end-to-end tests do).
+/// Whether a test cannot run here, which it reports; under CI it must run. `unpacks`: the test unpacks layers
+/// with their files' owners, which an unprivileged user can set only in the agent's user namespace (as the
+/// end-to-end tests do).
 fn is_skipped(unpacks: bool) -> bool {
     let is_missing = |tool: &&str| {
         !Command::new("sh")

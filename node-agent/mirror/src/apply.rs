@@ -1,4 +1,5 @@
-//! The sweeps through a plan that need no source. Each can be interrupted anywhere and repeated, even after a later one has begun.
+//! The sweeps through a plan that need no source. Each can be interrupted anywhere and repeated, even after a
+//! later one has begun.
 
 use rustix::fs::{OFlags, renameat};
 
@@ -30,7 +31,8 @@ pub fn remove_extra(work: &Workspace, control: &Control) -> Result<()> {
     }
 }
 
-/// Creates the hard links, and then sets the attributes of directories, because all other work changes their times.
+/// Creates the hard links, and then sets the attributes of directories, because all other work changes their
+/// times.
 pub fn finish_tree(work: &Workspace, control: &Control) -> Result<()> {
     for is_linking in [true, false] {
         let mut plan = work.reader(PLAN)?;

@@ -138,7 +138,8 @@ impl Blocks {
             .or_else(|_| self.file.write_all_at(&ZEROS[..length as usize], block * BLOCK))
     }
 
-    /// Punches a hole that ends at a page or at the end of the file. An existing hole is skipped, because punching flushes.
+    /// Punches a hole that ends at a page or at the end of the file. An existing hole is skipped, because
+    /// punching flushes.
     pub fn punch(&self, offset: u64, length: u64) -> io::Result<()> {
         match seek(&self.file, SeekFrom::Data(offset)) {
             Ok(data) if data >= offset + length => return Ok(()),

@@ -29,7 +29,8 @@ const CHECK_EVERY_BYTES: u64 = 1 << 20;
 /// Writeback starts after this much of a file. `MAX_BATCHES` such batches may be in flight.
 const BATCH_BYTES: u64 = 8 << 20;
 const MAX_BATCHES: usize = 8;
-/// Files with fewer changes are left to a sync of the filesystem, which follows after `MAX_DIRTY_BYTES` of them.
+/// Files with fewer changes are left to a sync of the filesystem, which follows after `MAX_DIRTY_BYTES` of
+/// them.
 const MIN_BATCH_BYTES: u64 = 256 << 10;
 const MAX_DIRTY_BYTES: u64 = 128 << 20;
 
@@ -41,8 +42,8 @@ pub fn filesystem(file: impl AsFd) -> u32 {
 /// The free space below which the node evicts pods.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Floor {
-    /// The size in bytes of the filesystem to which the floor applies. It identifies the filesystem, because a device number would miss the
-    /// subvolumes of Btrfs.
+    /// The size in bytes of the filesystem to which the floor applies. It identifies the filesystem, because
+    /// a device number would miss the subvolumes of Btrfs.
     pub capacity: u64,
     /// Free bytes.
     pub bytes: u64,

@@ -1,7 +1,7 @@
 //! Creates the inodes of a plan and writes their content: in the tree, or in the stage if the pass is atomic.
 //!
-//! The stage gets an inode for every entry that differs, so that an attribute which the filesystem refuses fails the pass before it
-//! is committed. For a file that exists, that inode has only the changed blocks.
+//! The stage gets an inode for every entry that differs, so that an attribute which the filesystem refuses
+//! fails the pass before it is committed. For a file that exists, that inode has only the changed blocks.
 
 use rustix::fs::OFlags;
 
@@ -49,7 +49,8 @@ impl<'a> Filler<'a> {
         })
     }
 
-    /// Carries out the plan, and calls `supply` for each regular file. Returns the summary, and the space that applying the journal needs.
+    /// Carries out the plan, and calls `supply` for each regular file. Returns the summary, and the space
+    /// that applying the journal needs.
     pub fn run(
         mut self,
         supply: &mut dyn FnMut(&mut Patch<'_, '_>) -> Result<Content>,
@@ -109,7 +110,8 @@ impl<'a> Filler<'a> {
     }
 }
 
-/// The update of one file. It computes the digest of the result from the blocks that it keeps and the bytes that it writes.
+/// The update of one file. It computes the digest of the result from the blocks that it keeps and the bytes
+/// that it writes.
 pub struct Patch<'a, 'b> {
     filler: &'a mut Filler<'b>,
     pub step: &'a Step,
@@ -126,7 +128,8 @@ pub struct Patch<'a, 'b> {
 impl<'a, 'b> Patch<'a, 'b> {
     fn new(filler: &'a mut Filler<'b>, step: &'a Step, file: Blocks) -> Result<Self> {
         let mut hashes = None;
-        // Only a large file is resized now. A small one mostly gets its size from its one write, and otherwise at the end.
+        // Only a large file is resized now. A small one mostly gets its size from its one write, and
+        // otherwise at the end.
         if file.size > SMALL_FILE_BLOCKS * BLOCK {
             file.resize().at("resize", &step.entry.path)?;
             hashes = Some(filler.work.writer(SCRATCH)?);
@@ -192,7 +195,8 @@ impl<'a, 'b> Patch<'a, 'b> {
         Ok(())
     }
 
-    /// Keeps the blocks before `first`, and forgets the next `count`. Returns whether any forgotten block had data.
+    /// Keeps the blocks before `first`, and forgets the next `count`. Returns whether any forgotten block had
+    /// data.
     fn replace(&mut self, first: u64, count: u64) -> Result<bool> {
         if first < self.next {
             return Err(Error::Malformed);

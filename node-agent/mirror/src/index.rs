@@ -1,4 +1,5 @@
-//! The index, a cache that saves reading the replica. It is never synced, and a row counts only while its inode is untouched.
+//! The index, a cache that saves reading the replica. It is never synced, and a row counts only while its
+//! inode is untouched.
 
 use std::{
     fs::{self, Metadata},
@@ -46,7 +47,8 @@ impl Index {
     }
 }
 
-/// Waits until the filesystem's clock has passed the index, so that every write from now on invalidates its row.
+/// Waits until the filesystem's clock has passed the index, so that every write from now on invalidates its
+/// row.
 pub fn await_tick(work: &Workspace) -> Result<()> {
     let ctime = |stat: Metadata| (stat.ctime(), stat.ctime_nsec());
     let Ok(written) = fs::metadata(work.path(INDEX)).map(ctime) else {
@@ -67,7 +69,8 @@ pub fn await_tick(work: &Workspace) -> Result<()> {
     work.remove(&[INDEX])
 }
 
-/// Checks that the tree has exactly the entries of the listing. Passes each to `visit`, with the content that the index had for it.
+/// Checks that the tree has exactly the entries of the listing. Passes each to `visit`, with the content that
+/// the index had for it.
 pub fn verify(work: &Workspace, visit: &mut dyn FnMut(&Entry, Row) -> Result<()>) -> Result<()> {
     let mut listing = Listing::open(work)?;
     let mut index = Index::open(work);

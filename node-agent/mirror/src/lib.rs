@@ -4,12 +4,14 @@
 //! source ── listing ──► plan ── hashes ──► diff ── blocks ──► fill ──► apply ──► verify ──► label
 //! ```
 //!
-//! The main paths are in `send.rs`, `receive.rs` and `local.rs`. `docs/internals/mirror.md` has the formats, and the argument that no
-//! change is missed. The crate's terms:
-//! - A *pass* is one update of a *replica*, the copy. It is *live* if the source may change meanwhile, and otherwise *still*.
+//! The main paths are in `send.rs`, `receive.rs` and `local.rs`. `docs/internals/mirror.md` has the formats,
+//! and the argument that no change is missed. The crate's terms:
+//! - A *pass* is one update of a *replica*, the copy. It is *live* if the source may change meanwhile, and
+//!   otherwise *still*.
 //! - A *label* is the caller's name for the exact and durable result of a still pass.
 //! - A *stamp* is a hash of an inode's identity, size and times, which changes with any write.
-//! - The *stage* holds the changes of an atomic pass until they are committed, and the *ballast* reserves the space to apply them.
+//! - The *stage* holds the changes of an atomic pass until they are committed, and the *ballast* reserves the
+//!   space to apply them.
 
 mod apply;
 mod blocks;
@@ -68,7 +70,8 @@ impl Control {
         }
     }
 
-    /// Fails the current pass and all later ones. A blocked stream, or an update that is committed, is not interrupted.
+    /// Fails the current pass and all later ones. A blocked stream, or an update that is committed, is not
+    /// interrupted.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Relaxed);
     }

@@ -1,5 +1,5 @@
-//! One end of the stream. The ends write in turns, so no buffer size can deadlock them. The sender's turns are short, so it soon learns of
-//! the receiver's progress or failure.
+//! One end of the stream. The ends write in turns, so no buffer size can deadlock them. The sender's turns
+//! are short, so it soon learns of the receiver's progress or failure.
 
 use std::{
     error::Error as _,

@@ -12,7 +12,8 @@ use crate::{
     xattr,
 };
 
-/// The most hard links to an inode. This is the limit of ext4, which an update must not hit after it is committed.
+/// The most hard links to an inode. This is the limit of ext4, which an update must not hit after it is
+/// committed.
 const MAX_LINKS: u32 = 65_000;
 const LINK_BYTES: usize = 40;
 

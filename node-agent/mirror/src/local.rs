@@ -20,8 +20,9 @@ use crate::{
 };
 
 impl Replica {
-    /// Updates the tree in place from `source`, with reflinks where the filesystem has them. Syncs nothing but the removal of the label. A
-    /// live pass just before a still one takes that sync and most other work out of the pause.
+    /// Updates the tree in place from `source`, with reflinks where the filesystem has them. Syncs nothing
+    /// but the removal of the label. A live pass just before a still one takes that sync and most other work
+    /// out of the pause.
     pub fn copy_from(&mut self, source: &Path, pass: Pass, control: &Control) -> Result<Summary, Error> {
         control.start(0);
         let summary = self.pass(Update::InPlace, |replica, work| {
@@ -101,8 +102,8 @@ fn reflinks(source: &Source<'_>, work: &Workspace) -> Result<Reflinks> {
     }
 }
 
-/// Clones a file, window by window. Returns `None` and leaves the copy untouched if the file cannot be cloned, as with `chattr +C` on
-/// Btrfs.
+/// Clones a file, window by window. Returns `None` and leaves the copy untouched if the file cannot be
+/// cloned, as with `chattr +C` on Btrfs.
 fn clone(
     source: &Source<'_>,
     patch: &mut Patch<'_, '_>,

@@ -6,7 +6,8 @@ use crate::{Error, error::Result};
 
 /// The budget in units, which is enough for one pass over the largest tree.
 const MAX_UNITS: usize = 144;
-/// The size of a unit. Only whole units count, so one tenant's huge tree does not fail the passes over ordinary ones.
+/// The size of a unit. Only whole units count, so one tenant's huge tree does not fail the passes over
+/// ordinary ones.
 const UNIT_BYTES: usize = 1 << 20;
 static UNITS: AtomicUsize = AtomicUsize::new(0);
 

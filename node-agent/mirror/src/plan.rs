@@ -206,8 +206,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// Writes the hashes of a file's present blocks, overlaid with the blocks that an interrupted pass has staged. Returns the staged
-    /// bytes.
+    /// Writes the hashes of a file's present blocks, overlaid with the blocks that an interrupted pass has
+    /// staged. Returns the staged bytes.
     fn write_hashes(
         &mut self,
         entry: &Entry,

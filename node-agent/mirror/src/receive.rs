@@ -18,8 +18,9 @@ use crate::{
 impl Replica {
     /// Receives one pass of [`crate::send()`], syncs it, and gives it `label`, which needs a still pass.
     ///
-    /// If the replica has a label, the update is atomic: whatever fails, it has the old tree and label or the new ones. Otherwise the
-    /// tree is updated in place. Either way, blocks that have arrived are not sent again after an interruption.
+    /// If the replica has a label, the update is atomic: whatever fails, it has the old tree and label or the
+    /// new ones. Otherwise the tree is updated in place. Either way, blocks that have arrived are not sent
+    /// again after an interruption.
     pub fn receive(
         &mut self,
         mut input: impl Read + Send,
@@ -85,7 +86,8 @@ impl Replica {
     }
 }
 
-/// Stores the listing, for which only pages that the previous one lacks are sent. Returns the sender's digest of it.
+/// Stores the listing, for which only pages that the previous one lacks are sent. Returns the sender's digest
+/// of it.
 fn receive_listing(work: &Workspace, link: &mut Link<'_>) -> Result<u128> {
     link.output.write(&Record::Seed(work.seed.0))?;
     for (hash, _) in stored_pages(work).take(MAX_KNOWN_PAGES) {

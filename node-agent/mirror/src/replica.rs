@@ -38,7 +38,8 @@ struct State {
     version: u64,
     seed: u64,
     label: Option<String>,
-    /// Whether an update is committed but not applied. The label then describes the tree only after the journal is redone.
+    /// Whether an update is committed but not applied. The label then describes the tree only after the
+    /// journal is redone.
     is_committed: bool,
 }
 
@@ -57,16 +58,18 @@ impl State {
     }
 }
 
-/// A copy of a tree in `DIR/data`, with its own state in `DIR/mirror`. Nothing else may write to either. Moving `data` away voids the
-/// label.
+/// A copy of a tree in `DIR/data`, with its own state in `DIR/mirror`. Nothing else may write to either.
+/// Moving `data` away voids the label.
 pub struct Replica {
     dir: PathBuf,
-    /// The locked directory. It is opened before any write, so that a sync through it reports every failed writeback.
+    /// The locked directory. It is opened before any write, so that a sync through it reports every failed
+    /// writeback.
     lock: File,
     state: State,
     /// Whether the latest pass was a still [`Self::copy_from`] that succeeded.
     pub(crate) can_seal: bool,
-    /// Whether the latest pass has left the check of the tree and the index to [`Self::seal`], which runs after the pause.
+    /// Whether the latest pass has left the check of the tree and the index to [`Self::seal`], which runs
+    /// after the pause.
     pub(crate) needs_index: bool,
     /// Whether nothing was written since the tree had a label.
     pub(crate) is_synced: bool,
@@ -165,8 +168,8 @@ impl Replica {
         work.remove(&[BALLAST])?;
         index::await_tick(&work)?;
         let result = run(self, &work);
-        // A failed write of the state may still have taken effect, so the state is recovered. If that fails, the next pass or open repeats
-        // it.
+        // A failed write of the state may still have taken effect, so the state is recovered. If that fails,
+        // the next pass or open repeats it.
         let is_settled = result.is_ok() || (work.remove(&[SCRATCH]).is_ok() && self.recover().is_ok());
         if is_settled && !self.needs_index {
             let _ = clean(&work, result.as_ref().err());
@@ -206,7 +209,8 @@ impl Replica {
     fn redo(&mut self, work: &Workspace, verify: impl FnOnce() -> Result<()>) -> Result<()> {
         let applied = apply::redo(work).and_then(|()| verify());
         if let Err(Error::Mismatch(_) | Error::Malformed) = applied {
-            // The tree or the journal is damaged. No repetition helps, but the next pass repairs an unlabelled replica.
+            // The tree or the journal is damaged. No repetition helps, but the next pass repairs an
+            // unlabelled replica.
             self.save(None)?;
         }
         applied?;
@@ -216,7 +220,8 @@ impl Replica {
 
     pub(crate) fn sync(&self) -> Result<()> {
         crash_point();
-        // The fsync flushes the disk's cache after the last write of `syncfs`, which ext4 without a journal does not.
+        // The fsync flushes the disk's cache after the last write of `syncfs`, which ext4 without a journal
+        // does not.
         let synced = syncfs(&self.lock).and_then(|()| rustix::fs::fsync(&self.lock));
         if synced.is_err() {
             let _ = fs::remove_file(self.dir.join(MIRROR).join(INDEX));

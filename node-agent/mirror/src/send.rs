@@ -15,8 +15,8 @@ use crate::{
     source::{Source, Target},
 };
 
-/// Sends `source` to a [`crate::Replica::receive`]. Succeeds once the receiver has verified, synced and labelled its copy. Either end
-/// can be silent for as long as it takes to read its tree.
+/// Sends `source` to a [`crate::Replica::receive`]. Succeeds once the receiver has verified, synced and
+/// labelled its copy. Either end can be silent for as long as it takes to read its tree.
 pub fn send(
     source: &Path,
     pass: Pass,

@@ -32,7 +32,8 @@ use crate::{
     xattr::Symlink,
 };
 
-/// The age from which a change time is trusted. It exceeds the tick of any filesystem, and the duration of a direct write.
+/// The age from which a change time is trusted. It exceeds the tick of any filesystem, and the duration of a
+/// direct write.
 pub const SETTLE_TIME: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 3000 });
 /// The blocks that are flushed and compared between two checks for cancellation.
 pub const WINDOW: u64 = 2048;
@@ -86,7 +87,8 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Emits the listing, and returns its digest. Paths decide where a page ends, so that a change alters only its own page.
+    /// Emits the listing, and returns its digest. Paths decide where a page ends, so that a change alters
+    /// only its own page.
     pub fn list(&mut self, emit: &mut dyn FnMut(Vec<u8>) -> Result<()>) -> Result<(u128, Summary)> {
         let seed = self.tree.seed;
         let mut walk = self.tree.walk();
@@ -145,8 +147,8 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Opens a regular file that was listed with `size`, unless it is gone. The stamp, if not 0, changes with any later write to a
-    /// range that the caller has flushed.
+    /// Opens a regular file that was listed with `size`, unless it is gone. The stamp, if not 0, changes with
+    /// any later write to a range that the caller has flushed.
     pub fn file(&self, path: &[u8], size: u64) -> Result<Option<(Blocks, u128)>> {
         let opened = self.open_regular(path)?;
         if self.pass == Pass::Still && opened.as_ref().is_none_or(|(_, stat)| stat.stx_size != size) {
@@ -161,8 +163,9 @@ impl<'a> Source<'a> {
             - i128::from(stat.stx_ctime.tv_nsec);
         let mut stamp = 0;
         if self.tracks_writes && stat.stx_size == size && age >= SETTLE_TIME.as_nanos() as i128 {
-            // This read waits for a write in progress, which sets the time first and holds the inode's lock until it ends. XFS waits for
-            // that lock in a read; ext4 and Btrfs do in the search for data, with which every caller starts.
+            // This read waits for a write in progress, which sets the time first and holds the inode's lock
+            // until it ends. XFS waits for that lock in a read; ext4 and Btrfs do in the search for data,
+            // with which every caller starts.
             file.read_at(&mut [0], 0).at("read", path)?;
             stamp = self.tree.stamp(&stat);
         }
@@ -289,7 +292,8 @@ fn runs(slots: &mut [Slot]) -> impl Iterator<Item = &mut [Slot]> {
     groups.flat_map(|group| group.chunks_mut(RUN))
 }
 
-/// Marks the unchanged blocks, on several cores. A failure only leaves slots unmarked, and the caller reads those itself.
+/// Marks the unchanged blocks, on several cores. A failure only leaves slots unmarked, and the caller reads
+/// those itself.
 fn mark_same(file: &Blocks, slots: &mut [Slot], seed: Seed) {
     let is_candidate = |slot: &Slot| slot.has_data && slot.old.is_some();
     if slots.iter().filter(|slot| is_candidate(slot)).count() < WINDOW as usize / 8 {
@@ -350,8 +354,9 @@ fn is_overflow((uid, gid): (u32, u32)) -> bool {
         .is_some_and(|ids| ids.0 == uid || ids.1 == gid)
 }
 
-/// Tells a file of the user `nobody` from one whose owner is unmapped. The kernel never stores a capability whose root is -1, but it
-/// first checks that both of the file's IDs are mapped. Source: `cap_convert_nscap` in security/commoncap.c.
+/// Tells a file of the user `nobody` from one whose owner is unmapped. The kernel never stores a capability
+/// whose root is -1, but it first checks that both of the file's IDs are mapped. Source: `cap_convert_nscap`
+/// in security/commoncap.c.
 pub fn has_unmapped_owner(path: &Path, owner: (u32, u32), symlink: Symlink) -> io::Result<bool> {
     if !is_overflow(owner) {
         return Ok(false);

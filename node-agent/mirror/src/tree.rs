@@ -1,4 +1,5 @@
-//! Access to a tree that a tenant may be changing. The kernel resolves each path below the root, through no symlink or mount.
+//! Access to a tree that a tenant may be changing. The kernel resolves each path below the root, through no
+//! symlink or mount.
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +23,8 @@ use crate::{
     xattr,
 };
 
-/// The memory limit of a walk, for the names in the directories that it is in, and the paths of inodes with further names.
+/// The memory limit of a walk, for the names in the directories that it is in, and the paths of inodes with
+/// further names.
 const MAX_WALK_BYTES: usize = if cfg!(test) { 256 << 10 } else { 96 << 20 };
 const LINK_OVERHEAD_BYTES: usize = 96;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -151,7 +153,8 @@ impl Cursor<'_> {
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 read => entry.attributes.xattrs = read.at("inspect", &entry.path)?,
             }
-            // The mode was read earlier. If the file has changed in between, no copy could have both that mode and this ACL.
+            // The mode was read earlier. If the file has changed in between, no copy could have both that
+            // mode and this ACL.
             if let Some(permissions) = xattr::acl_permissions(&entry.attributes.xattrs) {
                 entry.attributes.mode = entry.attributes.mode & !0o777 | permissions;
             }
@@ -160,7 +163,8 @@ impl Cursor<'_> {
     }
 }
 
-/// Visits a tree in [`crate::entry::order`] with two descriptors. It omits only entries that vanish meanwhile.
+/// Visits a tree in [`crate::entry::order`] with two descriptors. It omits only entries that vanish
+/// meanwhile.
 pub struct Walk<'a> {
     pub cursor: Cursor<'a>,
     path: Vec<u8>,

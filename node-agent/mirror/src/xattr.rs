@@ -1,4 +1,5 @@
-//! Extended attributes as the caller's user namespace sees them, in which the kernel translates the IDs of ACLs and file capabilities.
+//! Extended attributes as the caller's user namespace sees them, in which the kernel translates the IDs of
+//! ACLs and file capabilities.
 
 use std::{collections::BTreeMap, io, path::Path};
 

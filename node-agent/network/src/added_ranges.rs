@@ -1,5 +1,5 @@
-//! Pod ranges that were added to the cluster after its creation. They are treated like [`Config::cluster_cidr`]: routed within
-//! the cluster, and never sent out by egress.
+//! Pod ranges that were added to the cluster after its creation. They are treated
+//! like [`Config::cluster_cidr`]: routed within the cluster, and never sent out by egress.
 //!
 //! [`Config::cluster_cidr`]: crate::Config::cluster_cidr
 
@@ -58,7 +58,8 @@ impl PodNetwork {
     /// Replaces the added ranges. Established connections continue.
     ///
     /// # Errors
-    /// The kernel refused a change. [`PodNetwork::added_ranges`] is unchanged then, and the call can be repeated.
+    /// The kernel refused a change. [`PodNetwork::added_ranges`] is unchanged then, and the call can be
+    /// repeated.
     pub async fn set_added_ranges(&self, ranges: Vec<DualRange>) -> Result<(), Error> {
         let old = std::mem::replace(&mut *self.added.0.write(), ranges.clone());
         let applied = self.apply_ranges(&old, &ranges).await;

@@ -19,8 +19,8 @@ const FORMAT: Format = Format {
     remedy: "stop this node's pods and delete it",
 };
 
-/// The addresses of a pod, or of a node among the pods. Their text form is comma-separated, as in `status.podIPs` of the
-/// downward API.
+/// The addresses of a pod, or of a node among the pods. Their text form is comma-separated, as in
+/// `status.podIPs` of the downward API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PodAddress {
@@ -105,8 +105,8 @@ impl DualRange {
         self.all().any(|range| range.contains(&address))
     }
 
-    /// Returns the address pair for `v4`, which is in the IPv4 range. A pod has the same offset in both ranges of its node, so
-    /// one list tracks the addresses in use.
+    /// Returns the address pair for `v4`, which is in the IPv4 range. A pod has the same offset in both
+    /// ranges of its node, so one list tracks the addresses in use.
     pub(crate) fn pair(self, v4: Ipv4Addr) -> PodAddress {
         let number = v4.to_bits().wrapping_sub(self.v4.network().to_bits());
         let v6 = self.v6.map(|range| {
@@ -233,7 +233,8 @@ impl Addresses {
         self.pods.iter().map(|(pod, address)| (pod.as_str(), *address))
     }
 
-    /// Loads the allocations for this range from `file`. Starts empty if there is no file, or it is for another range.
+    /// Loads the allocations for this range from `file`. Starts empty if there is no file, or it is for
+    /// another range.
     ///
     /// A power loss can tear the file, so a corrupt one is an error only while its addresses may be `in_use`.
     pub fn load(file: &Path, range: Ipv4Net, in_use: bool) -> io::Result<Self> {

@@ -29,7 +29,8 @@ impl AddressChanges {
 
     /// Returns when the addresses may have changed. It is cancel-safe.
     pub async fn changed(&self) {
-        // The content of a message does not matter, and an error such as an overflow also means that there was news.
+        // The content of a message does not matter, and an error such as an overflow also means that there
+        // was news.
         let receive = |socket: &OwnedFd| Ok(rustix::io::read(socket, &mut [0_u8; 1])?);
         let _: io::Result<usize> = self
             .0

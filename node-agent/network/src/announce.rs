@@ -1,8 +1,8 @@
-//! Floating addresses that this host temporarily answers for: each is added to the interface whose subnet contains it, and
-//! announced to the neighbours.
+//! Floating addresses that this host temporarily answers for: each is added to the interface whose subnet
+//! contains it, and announced to the neighbours.
 //!
-//! Each address has a lifetime in the kernel and expires unless renewed, whatever happens to the agent. Two hosts must never answer for the
-//! same address.
+//! Each address has a lifetime in the kernel and expires unless renewed, whatever happens to the agent. Two
+//! hosts must never answer for the same address.
 
 use std::{fs::File, io, io::Write as _, net::Ipv4Addr, time::Duration};
 
@@ -26,10 +26,12 @@ use crate::{
 const ETHERNET_BYTES: usize = 14;
 const ARP_BYTES: usize = 28;
 
-/// The metric that marks an address as the API's virtual IP. A /32 has no prefix route, so the metric has no other effect.
+/// The metric that marks an address as the API's virtual IP. A /32 has no prefix route, so the metric has no
+/// other effect.
 pub(crate) const API_METRIC: u32 = 6443;
 
-/// The user of a floating address: the LoadBalancer pool or the API's virtual IP. Neither touches the addresses of the other.
+/// The user of a floating address: the LoadBalancer pool or the API's virtual IP. Neither touches the
+/// addresses of the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Pool,
@@ -46,8 +48,8 @@ impl PodNetwork {
         Ok(run_in_host(&self.host, find).await?.is_some())
     }
 
-    /// Answers for an address for `lifetime` (whole seconds), and announces it to the neighbours. Calling it again renews the
-    /// lifetime.
+    /// Answers for an address for `lifetime` (whole seconds), and announces it to the neighbours. Calling it
+    /// again renews the lifetime.
     ///
     /// # Errors
     /// As [`Self::is_beside`], and `NetworkUnreachable` where that returns false.
@@ -178,8 +180,8 @@ fn add(interface: u32, address: Ipv4Addr, owner: Owner, lifetime: Duration) -> R
     )
 }
 
-/// Sends gratuitous ARP to update the neighbours' caches: as a request and as a reply, because some heed only one of them (RFC
-/// 5227, 3). An interface without Ethernet needs none.
+/// Sends gratuitous ARP to update the neighbours' caches: as a request and as a reply, because some heed only
+/// one of them (RFC 5227, 3). An interface without Ethernet needs none.
 fn tell_neighbours(interface: &Interface, address: Ipv4Addr) -> io::Result<()> {
     let Some(hardware) = interface.hardware_address else {
         return Ok(());

@@ -23,7 +23,8 @@ pub enum NftablesFeature {
 }
 
 impl NftablesFeature {
-    /// Installs rules of this feature in the calling thread's network namespace, which must be a disposable one.
+    /// Installs rules of this feature in the calling thread's network namespace, which must be a disposable
+    /// one.
     ///
     /// # Errors
     /// The request that the kernel refused.

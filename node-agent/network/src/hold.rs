@@ -1,4 +1,5 @@
-//! Holds a pod's SYN until its real destination has accepted, so that connect(2) fails when a policy or the destination refuses.
+//! Holds a pod's SYN until its real destination has accepted, so that connect(2) fails when a policy or the
+//! destination refuses.
 //!
 //! ```text
 //! SYN ─► nftables: copy to nflog, drop ─► dial ─┬─ connected ─► park the connection, send the SYN on ─► listener claims it
@@ -12,9 +13,9 @@
 //! | the world, with egress by sockets | input | `egress::Outbound` |
 //! | an address at which some node's proxy may listen | input or forward | that node's proxy, before the egress does |
 //!
-//! The SYN is sent again through a raw socket at once, so a good connection waits for no retransmission. nfqueue would save the
-//! copy, but many kernels lack `nft_queue`, and the kernel drops all queued packets whenever a base chain is deleted, which each change of
-//! network policies does.
+//! The SYN is sent again through a raw socket at once, so a good connection waits for no retransmission.
+//! nfqueue would save the copy, but many kernels lack `nft_queue`, and the kernel drops all queued packets
+//! whenever a base chain is deleted, which each change of network policies does.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -202,7 +203,8 @@ impl Gate {
     }
 }
 
-/// Whether this process's proxy would get the connection. The proxy of another process could not claim a connection dialled here.
+/// Whether this process's proxy would get the connection. The proxy of another process could not claim a
+/// connection dialled here.
 fn is_accepting() -> bool {
     matches!(succession::phase(), Phase::Serving | Phase::Retired)
 }

@@ -5,7 +5,8 @@
 //! socket ◄─ routing rule: deliver locally ◄─ prerouting: mark the packet as its connection ◄─ veth ◄─ reply to the client's address
 //! ```
 //!
-//! All of this is in the node namespace. The pod sees an ordinary connection on its interface, and may filter or redirect it.
+//! All of this is in the node namespace. The pod sees an ordinary connection on its interface, and may filter
+//! or redirect it.
 
 use std::{
     fs, io,
@@ -34,7 +35,8 @@ const RULE_PRIORITY: u32 = 100;
 
 /// Installs the rules in the calling thread's namespace, the node's. Idempotent.
 pub(crate) fn set_up(families: &[Family]) -> Result<(), Refused> {
-    // With this setting, which a host with a VPN passes on, the reverse path filter would follow the mark too, and drop every reply.
+    // With this setting, which a host with a VPN passes on, the reverse path filter would follow the mark
+    // too, and drop every reply.
     let unset = || -> io::Result<()> {
         for interface in fs::read_dir("/proc/sys/net/ipv4/conf")? {
             match fs::write(interface?.path().join("src_valid_mark"), "0") {
@@ -81,7 +83,8 @@ fn table(family: Family) -> Table<'static> {
     }
 }
 
-/// Returns the rule that lets these replies pass the egress rules, to which they look like packets for the outside.
+/// Returns the rule that lets these replies pass the egress rules, to which they look like packets for the
+/// outside.
 pub(crate) fn pass_replies() -> Rule {
     Rule::new().marked(MARK).accept()
 }
@@ -96,7 +99,8 @@ impl PodRoutes {
         Ok(Self(Mutex::new(netlink)))
     }
 
-    /// Whether the pod at `pod` has moved its default route, as a VPN client does, so that its replies to `client` would not come back.
+    /// Whether the pod at `pod` has moved its default route, as a VPN client does, so that its replies to
+    /// `client` would not come back.
     ///
     /// A route that the pod has made for certain clients does not count: it may be meant to ban them.
     pub fn diverts(&self, pod: IpAddr, client: IpAddr) -> bool {

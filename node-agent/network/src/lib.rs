@@ -1,14 +1,15 @@
 //! Pod network of one node: the node namespace, routed veth pairs, addresses, egress.
 //!
-//! Every pod has one veth pair into the node namespace, a /32 and the gateway 169.254.1.1; with dual stack a /128 and the gateway
-//! fe80::1 beside them. Outbound traffic is intercepted by a transparent-proxy rule and sent on from host sockets (rootless), or
-//! masqueraded by the kernel (root).
+//! Every pod has one veth pair into the node namespace, a /32 and the gateway 169.254.1.1; with dual stack a
+//! /128 and the gateway fe80::1 beside them. Outbound traffic is intercepted by a transparent-proxy rule and
+//! sent on from host sockets (rootless), or masqueraded by the kernel (root).
 
 //!
 //! The main path starts in `lib.rs`: [`PodNetwork::start`] creates or finds the node namespace (`node`), and
-//! [`PodNetwork::attach`] connects a pod (`pod`, with an address from `address`). `egress` forwards traffic that leaves the
-//! cluster, `tunnel` traffic to other nodes. `hold` keeps a pod's connect(2) waiting until its real destination has accepted, and
-//! `kept_clients` lets the proxy dial pods with their clients' addresses.
+//! [`PodNetwork::attach`] connects a pod (`pod`, with an address from `address`). `egress` forwards traffic
+//! that leaves the cluster, `tunnel` traffic to other nodes. `hold` keeps a pod's connect(2) waiting until
+//! its real destination has accepted, and `kept_clients` lets the proxy dial pods with their clients'
+//! addresses.
 
 mod added_ranges;
 mod address;
@@ -103,8 +104,8 @@ pub fn metrics() -> Exposition {
 /// Pod network settings.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Directory for the state of addresses in use (survives the agent; `<run dir>/network`). The node namespace is
-    /// kept here as a bind mount, so that a new agent finds it.
+    /// Directory for the state of addresses in use (survives the agent; `<run dir>/network`). The node
+    /// namespace is kept here as a bind mount, so that a new agent finds it.
     pub dir: PathBuf,
     /// All pods of the cluster.
     pub cluster_cidr: DualRange,
@@ -238,8 +239,8 @@ impl PodNetwork {
     /// Builds the network, or takes over what an earlier agent left (same addresses, same node namespace).
     ///
     /// # Errors
-    /// `InvalidInput` for a pod range without room for a pod; `PermissionDenied` when the calling process is not root in its user
-    /// namespace; the request that the kernel refused.
+    /// `InvalidInput` for a pod range without room for a pod; `PermissionDenied` when the calling process is
+    /// not root in its user namespace; the request that the kernel refused.
     pub async fn start(config: Config) -> Result<Arc<Self>, Error> {
         if config.pod_cidr.v4.prefix_len() > 30 {
             let text = format!("pod range {} has no room for pods", config.pod_cidr);
@@ -353,8 +354,8 @@ impl PodNetwork {
         self.translation.clone()
     }
 
-    /// Names the proxy that dials backends for pods' held SYNs. Until this is called, SYNs to service addresses stay unanswered
-    /// unless the kernel translates them.
+    /// Names the proxy that dials backends for pods' held SYNs. Until this is called, SYNs to service
+    /// addresses stay unanswered unless the kernel translates them.
     pub fn set_predialer(&self, proxy: Predialer) {
         self.proxy.send_replace(Some(proxy));
     }
@@ -364,8 +365,8 @@ impl PodNetwork {
         self.proxy.borrow().clone()
     }
 
-    /// Replaces one list of the addresses at which a node's proxy may listen (node ports, host ports, external addresses). A pod's
-    /// SYN to one of them is held until that proxy has a backend.
+    /// Replaces one list of the addresses at which a node's proxy may listen (node ports, host ports,
+    /// external addresses). A pod's SYN to one of them is held until that proxy has a backend.
     pub async fn set_host_addresses(&self, origin: HostAddresses, addresses: BTreeSet<IpAddr>) {
         if let Some(hold) = &self.hold {
             hold.set_hosts(&self.node, origin, addresses).await;
@@ -397,8 +398,8 @@ impl PodNetwork {
     /// same ones (adoption).
     ///
     /// # Errors
-    /// `AddrNotAvailable` when the pod range is used up; the kernel's errors. The address stays reserved then, for the next try or
-    /// [`PodNetwork::detach`].
+    /// `AddrNotAvailable` when the pod range is used up; the kernel's errors. The address stays reserved
+    /// then, for the next try or [`PodNetwork::detach`].
     pub async fn attach(&self, pod_uid: &str, netns: OwnedFd) -> Result<PodAddress, Error> {
         self.attach_with(pod_uid, netns, OwnSysctls::default()).await
     }
@@ -415,7 +416,8 @@ impl PodNetwork {
     ) -> Result<PodAddress, Error> {
         let is_new = self.addresses.lock().await.get(pod_uid).is_none();
         if is_new {
-            // A new pod waits for the handover, because the previous agent's proxy would not know its policies.
+            // A new pod waits for the handover, because the previous agent's proxy would not know its
+            // policies.
             succession::reached(Phase::Serving).await;
         }
         let address = {
@@ -504,11 +506,12 @@ impl PodNetwork {
         self.pods.read().get(&address).cloned()
     }
 
-    /// Replaces the policy rules, for packets and for callers of [`PodNetwork::allows`]. Established connections continue. The
-    /// next agent starts with these rules.
+    /// Replaces the policy rules, for packets and for callers of [`PodNetwork::allows`]. Established
+    /// connections continue. The next agent starts with these rules.
     ///
     /// # Errors
-    /// The kernel refused the rules, and the previous ones stay in force; or the rules could not be saved for the next agent.
+    /// The kernel refused the rules, and the previous ones stay in force; or the rules could not be saved for
+    /// the next agent.
     pub async fn set_rules(&self, mut rules: policy::Rules) -> Result<(), Error> {
         // The host always reaches its pods, as the node itself does.
         let host = egress::host::address(&self.config).all().map(IpNet::from);
@@ -544,8 +547,8 @@ impl PodNetwork {
         .await
     }
 
-    /// Whether a connection is allowed by the rules of either end that is a pod of this node. This node itself may
-    /// always reach its pods.
+    /// Whether a connection is allowed by the rules of either end that is a pod of this node. This node
+    /// itself may always reach its pods.
     pub fn allows(&self, flow: policy::Flow) -> bool {
         self.node_address.all().any(|own| own == flow.from) || policy::allows(&self.rules.read(), flow)
     }
@@ -563,7 +566,8 @@ impl PodNetwork {
         self.namespace(to.ip()).tcp_connect(to, None).await
     }
 
-    /// Connects to a backend for `client`, whose address the backend sees where [`Dialer::source`] allows that.
+    /// Connects to a backend for `client`, whose address the backend sees where [`Dialer::source`] allows
+    /// that.
     ///
     /// # Errors
     /// As [`PodNetwork::connect`].
@@ -583,7 +587,8 @@ impl PodNetwork {
         if let Some(egress) = self.egress.lock().await.take() {
             outcome = egress.stop(&self.node, &self.host).await;
         }
-        // All interfaces are listed, to include those of untracked pods: a socket may keep the namespace alive after this process.
+        // All interfaces are listed, to include those of untracked pods: a socket may keep the namespace
+        // alive after this process.
         let removed = run_in_node(&self.node, || -> Result<(), Error> {
             let interfaces = link::list().map_err(Error::of("list interfaces"))?;
             for interface in interfaces
@@ -630,7 +635,8 @@ impl PodNetwork {
 const ADDRESSES: &str = "addresses.json";
 
 impl Dialer for PodNetwork {
-    /// Returns the node namespace for an address of the cluster, and the host's for all others, such as pods on the host's network.
+    /// Returns the node namespace for an address of the cluster, and the host's for all others, such as pods
+    /// on the host's network.
     fn namespace(&self, backend: IpAddr) -> Arc<Namespace> {
         if self.is_inside(backend) {
             self.node()

@@ -1,7 +1,7 @@
 //! Interfaces, addresses, routes and rules as netlink requests, and a namespace's sysctls.
 //!
-//! The messages are rtnetlink's; they are sent by `netlink`, many in one datagram from a thread inside the namespace,
-//! because connecting a pod one answered message at a time takes several times as long.
+//! The messages are rtnetlink's; they are sent by `netlink`, many in one datagram from a thread inside the
+//! namespace, because connecting a pod one answered message at a time takes several times as long.
 
 use std::{
     fs, io,
@@ -52,8 +52,8 @@ fn set_link(what: String, message: LinkMessage) -> Request {
     Request::route(what, 0, &RouteNetlinkMessage::SetLink(message))
 }
 
-/// A veth pair: `name` here and up, `peer` in the namespace behind `netns` (still down: the kernel makes that end first,
-/// and an end without the other can't be up).
+/// A veth pair: `name` here and up, `peer` in the namespace behind `netns` (still down: the kernel makes that
+/// end first, and an end without the other can't be up).
 pub(crate) fn add_veth(name: &str, peer: &str, netns: BorrowedFd<'_>) -> Request {
     add_veth_in_group(name, 0, peer, netns)
 }
@@ -70,7 +70,8 @@ pub(crate) fn add_veth_in_group(name: &str, group: u32, peer: &str, netns: Borro
     create_veth(name, message, other)
 }
 
-/// A veth pair with both ends here, the first without address resolution: whatever is routed to it comes out at the other.
+/// A veth pair with both ends here, the first without address resolution: whatever is routed to it comes out
+/// at the other.
 pub(crate) fn add_veth_without_arp(name: &str, peer: &str) -> Request {
     let other = LinkUnspec::new_with_name(peer).build();
     let message = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
@@ -80,7 +81,8 @@ pub(crate) fn add_veth_without_arp(name: &str, peer: &str) -> Request {
 }
 
 fn create_veth(name: &str, own: LinkMessageBuilder<LinkVeth>, mut other: LinkMessage) -> Request {
-    // By default the kernel registers two queues per CPU for each end, and then removes all but the first two.
+    // By default the kernel registers two queues per CPU for each end, and then removes all but the first
+    // two.
     let queues = [LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)];
     other.attributes.extend(queues.clone());
     let mut message = own.set_info_data(InfoData::Veth(InfoVeth::Peer(other))).build();
@@ -104,16 +106,17 @@ pub(crate) fn set_mtu(index: u32, mtu: u32) -> Request {
     set_link(format!("set MTU {mtu} of interface {index}"), message)
 }
 
-/// The largest segment size that sockets pass to an interface. Large segments suit traffic that stays on this machine, where each segment
-/// is one pass through the whole stack. Before a tunnel or a network card they would be split in software. The kernel's own limit is a
-/// little higher.
+/// The largest segment size that sockets pass to an interface. Large segments suit traffic that stays on this
+/// machine, where each segment is one pass through the whole stack. Before a tunnel or a network card they
+/// would be split in software. The kernel's own limit is a little higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Segments {
     Usual = 65_536,
     Large = 500_000,
 }
 
-/// Sets the size of segments that sockets of the calling thread's namespace hand to an interface. Kernels before 6.3 support only one.
+/// Sets the size of segments that sockets of the calling thread's namespace hand to an interface. Kernels
+/// before 6.3 support only one.
 pub(crate) fn set_segments(index: u32, segments: Segments) {
     let message = LinkUnspec::new_with_index(index)
         .append_extra_attribute(LinkAttribute::GsoIpv4MaxSize(segments as u32))
@@ -149,8 +152,8 @@ pub(crate) fn delete(name: &str) -> Result<(), Refused> {
     execute_ignoring(libc::ENODEV, &[request])
 }
 
-/// Deletes an interface like [`delete`], without blocking the namespace's thread. The kernel answers after two RCU grace periods, some 25
-/// ms, which concurrent deletions share.
+/// Deletes an interface like [`delete`], without blocking the namespace's thread. The kernel answers after
+/// two RCU grace periods, some 25 ms, which concurrent deletions share.
 pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> Result<(), Refused> {
     static THREADS: Semaphore = Semaphore::const_new(16);
     let _thread = THREADS.acquire().await;
@@ -212,8 +215,9 @@ pub(crate) fn index_of(name: &str) -> Result<u32, Refused> {
 
 /// Waits until the interface `name` of `namespace` can send.
 ///
-/// The kernel makes an interface ready in the background when its peer comes up. Packets sent before that are dropped, and the sender
-/// retries a whole second later. Querying the interface (Linux 6.8) speeds the kernel up.
+/// The kernel makes an interface ready in the background when its peer comes up. Packets sent before that are
+/// dropped, and the sender retries a whole second later. Querying the interface (Linux 6.8) speeds the kernel
+/// up.
 pub(crate) async fn wait_until_running(namespace: &Namespace, name: &str) -> Result<(), Refused> {
     const READY_TIMEOUT: Duration = Duration::from_secs(2);
     let refused = |source| Refused {
@@ -239,8 +243,8 @@ pub(crate) async fn wait_until_running(namespace: &Namespace, name: &str) -> Res
 
 /// Waits, for two seconds at most, until an IPv6 address of `namespace` is local.
 ///
-/// The kernel adds the local route in a work item, even without duplicate address detection. Until then a connection to the own
-/// address leaves by the interface, and fails after three seconds.
+/// The kernel adds the local route in a work item, even without duplicate address detection. Until then a
+/// connection to the own address leaves by the interface, and fails after three seconds.
 pub(crate) async fn wait_until_local(namespace: &Namespace, address: std::net::Ipv6Addr) {
     const RTF_LOCAL: u32 = 1 << 31;
     let has_route = move || {
@@ -270,7 +274,8 @@ pub(crate) fn list() -> io::Result<Vec<Interface>> {
 }
 
 fn interfaces(request: &Request) -> io::Result<Vec<Interface>> {
-    // After struct ifinfomsg; IFLA_ADDRESS, IFLA_IFNAME, IFLA_LINK and IFLA_IFALIAS. The rest is the driver's business and may be new to us.
+    // After struct ifinfomsg; IFLA_ADDRESS, IFLA_IFNAME, IFLA_LINK and IFLA_IFALIAS. The rest is the driver's
+    // business and may be new to us.
     const HEADER_BYTES: usize = 16;
     const RUNNING: u32 = 0x40;
     let replies = open()?.query(request)?;
@@ -414,7 +419,8 @@ pub(crate) fn remove_route(route: &Route) -> Result<(), Refused> {
     execute_ignoring(libc::ESRCH, &[request])
 }
 
-/// Whether the calling thread's namespace has a route for `address`, other than the default one, that leads to another interface than this.
+/// Whether the calling thread's namespace has a route for `address`, other than the default one, that leads
+/// to another interface than this.
 pub(crate) fn leads_elsewhere(address: IpAddr, interface: u32) -> Result<bool, Refused> {
     // After struct rtmsg, whose second byte is the length of the destination's prefix; RTA_OIF.
     const HEADER_BYTES: usize = 12;
@@ -432,8 +438,8 @@ pub(crate) fn leads_elsewhere(address: IpAddr, interface: u32) -> Result<bool, R
     }))
 }
 
-/// Returns the gateway to which the namespace of `netlink` sends packets from its address `from` to `to`; `None` if there is no route, or
-/// one without a gateway.
+/// Returns the gateway to which the namespace of `netlink` sends packets from its address `from` to `to`;
+/// `None` if there is no route, or one without a gateway.
 pub(crate) fn next_hop(netlink: &mut Netlink, from: IpAddr, to: IpAddr) -> Option<IpAddr> {
     // The attributes follow struct rtmsg.
     const HEADER_BYTES: usize = 12;
@@ -485,8 +491,8 @@ pub(crate) fn sysctl(name: &str, value: &str) -> io::Result<()> {
     written.map_err(|error| io::Error::new(error.kind(), format!("net/{name}={value}: {error}")))
 }
 
-/// Enables IPv6 on new interfaces of the calling thread's namespace, with only the addresses that we assign: none from router
-/// advertisements, and none derived from the hardware address.
+/// Enables IPv6 on new interfaces of the calling thread's namespace, with only the addresses that we assign:
+/// none from router advertisements, and none derived from the hardware address.
 pub(crate) fn use_given_ipv6() -> Result<(), Refused> {
     // `addr_gen_mode` 1 is IN6_ADDR_GEN_MODE_NONE, which turns link-local addresses off.
     let settings = [
@@ -504,8 +510,8 @@ pub(crate) fn use_given_ipv6() -> Result<(), Refused> {
     Ok(())
 }
 
-/// Gives the calling thread's namespace a congestion control made for short paths. A new namespace inherits the
-/// host's, and bbr, made for WANs, loses a third and more on veth.
+/// Gives the calling thread's namespace a congestion control made for short paths. A new namespace inherits
+/// the host's, and bbr, made for WANs, loses a third and more on veth.
 pub(crate) fn set_congestion_control() {
     const NAME: &str = "ipv4/tcp_congestion_control";
     let inherited = fs::read_to_string(format!("/proc/sys/net/{NAME}")).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The addresses of this machine, that is, of the calling thread's network namespace.
 //!
-//! A machine listens on its local addresses. Apart from those it publishes one, which it need not have: a provider's NAT may map the
-//! published address to a local one. Nothing in this module sends a packet.
+//! A machine listens on its local addresses. Apart from those it publishes one, which it need not have: a
+//! provider's NAT may map the published address to a local one. Nothing in this module sends a packet.
 
 use std::{
     io,
@@ -60,7 +60,8 @@ impl LocalAddresses {
         self.0.iter().map(|entry| entry.net.addr())
     }
 
-    /// Returns each address as a range. An IPv4 address of the loopback interface stands for its whole subnet, such as 127.0.0.0/8.
+    /// Returns each address as a range. An IPv4 address of the loopback interface stands for its whole
+    /// subnet, such as 127.0.0.0/8.
     pub fn ranges(&self) -> impl Iterator<Item = IpNet> {
         self.0.iter().map(|entry| {
             let has_subnet = entry.interface == LOOPBACK && entry.net.addr().is_ipv4();
@@ -77,14 +78,16 @@ impl LocalAddresses {
         self.ranges().any(|range| range.contains(&address.to_canonical()))
     }
 
-    /// Returns the [stable](Self::stable) addresses without the floating ones, which belong to the API or to a load balancer.
+    /// Returns the [stable](Self::stable) addresses without the floating ones, which belong to the API or to
+    /// a load balancer.
     pub fn lasting(&self) -> impl Iterator<Item = IpAddr> {
         let own = self.stable_entries().filter(|entry| entry.owner.is_none());
         own.map(|entry| entry.net.addr())
     }
 
-    /// Returns the addresses under which other machines may know this one, in the kernel's order. That leaves out loopback and
-    /// link-local addresses, IPv6 privacy addresses, and the addresses of skiff's own links to its pods.
+    /// Returns the addresses under which other machines may know this one, in the kernel's order. That leaves
+    /// out loopback and link-local addresses, IPv6 privacy addresses, and the addresses of skiff's own links
+    /// to its pods.
     pub fn stable(&self) -> impl Iterator<Item = IpAddr> {
         self.stable_entries().map(|entry| entry.net.addr())
     }
@@ -97,7 +100,8 @@ impl LocalAddresses {
         })
     }
 
-    /// Returns the IPv4 address that stands for a machine without a default route: the first on a link that has a carrier.
+    /// Returns the IPv4 address that stands for a machine without a default route: the first on a link that
+    /// has a carrier.
     fn first_connected(&self) -> io::Result<Option<IpAddr>> {
         let mut candidates = self
             .stable_entries()
@@ -158,7 +162,8 @@ pub fn has(address: IpAddr) -> io::Result<bool> {
     Ok(LocalAddresses::read()?.contains(address))
 }
 
-/// Whether the machine has `address` as its own, which the API's virtual IP never is, because that moves between machines.
+/// Whether the machine has `address` as its own, which the API's virtual IP never is, because that moves
+/// between machines.
 ///
 /// # Errors
 /// As [`LocalAddresses::read`].
@@ -168,10 +173,12 @@ pub fn has_own(address: IpAddr) -> io::Result<bool> {
     Ok(local.contains(address))
 }
 
-/// Returns the source address of the route to `to`, at which peers there reach this machine. It is never the API's virtual IP.
+/// Returns the source address of the route to `to`, at which peers there reach this machine. It is never the
+/// API's virtual IP.
 ///
 /// # Errors
-/// `NetworkUnreachable` without a route, and `AddrNotAvailable` if the route has no source that stays on this machine.
+/// `NetworkUnreachable` without a route, and `AddrNotAvailable` if the route has no source that stays on this
+/// machine.
 pub fn towards(to: IpAddr) -> io::Result<IpAddr> {
     // Connecting a datagram socket only looks up the route.
     let socket = UdpSocket::bind((Family::of(to).unspecified(), 0))?;
@@ -223,7 +230,8 @@ mod tests {
 
     use super::*;
 
-    /// Parses the message that the kernel would send for an address. `peer` is the other end of a point-to-point link.
+    /// Parses the message that the kernel would send for an address. `peer` is the other end of a
+    /// point-to-point link.
     fn entry(net: &str, flags: u8, scope: AddressScope, peer: Option<&str>) -> Entry {
         let net: IpNet = net.parse().unwrap();
         let mut message = AddressMessage::default();

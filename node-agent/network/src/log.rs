@@ -1,7 +1,8 @@
-//! Receives the packets that rules log (nfnetlink_log). Source of the numbers: linux/netfilter/nfnetlink_log.h.
+//! Receives the packets that rules log (nfnetlink_log). Source of the numbers:
+//! linux/netfilter/nfnetlink_log.h.
 //!
-//! The node namespace is ours, and so are the numbers of its groups: `translate` has the first ones, echo requests to the world those from
-//! [`ECHO_REQUESTS`] on, held SYNs those from [`HELD_SYNS`] on.
+//! The node namespace is ours, and so are the numbers of its groups: `translate` has the first ones, echo
+//! requests to the world those from [`ECHO_REQUESTS`] on, held SYNs those from [`HELD_SYNS`] on.
 
 use std::{
     collections::VecDeque,
@@ -66,7 +67,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Listens to these groups of the calling thread's namespace. At most `copied_bytes` of each packet are copied.
+    /// Listens to these groups of the calling thread's namespace. At most `copied_bytes` of each packet are
+    /// copied.
     pub fn open(groups: &[u16], copied_bytes: u32) -> Result<LogSocket, Refused> {
         const BIND: u8 = 1;
         const COPY_PACKET: u8 = 2;
@@ -87,7 +89,8 @@ impl Log {
             };
             let requests = [
                 ask(Attributes::default().bytes(1, &[BIND])),
-                // A queue threshold of 1 delivers each packet at once; by default the kernel batches a hundred.
+                // A queue threshold of 1 delivers each packet at once; by default the kernel batches a
+                // hundred.
                 ask(Attributes::default().bytes(2, &copied).number(5, 1)),
             ];
             socket.execute(&requests, |_| false)?;

@@ -1,6 +1,8 @@
-//! A netlink socket for requests that are answered at once: it operates on the namespace of the thread that created it.
+//! A netlink socket for requests that are answered at once: it operates on the namespace of the thread that
+//! created it.
 //!
-//! Blocking on purpose: the kernel answers inside send(2), so a batch of requests costs two system calls and no task.
+//! Blocking on purpose: the kernel answers inside send(2), so a batch of requests costs two system calls and
+//! no task.
 
 use std::{
     io,
@@ -20,8 +22,8 @@ use nix::sys::socket::{
 use parking_lot::Mutex;
 
 const HEADER_BYTES: usize = 16;
-/// The size of the receive buffer. It exceeds any reply to our requests (dumps come in pieces of at most 32 KiB), and the longest IP packet
-/// that a rule logs.
+/// The size of the receive buffer. It exceeds any reply to our requests (dumps come in pieces of at most 32
+/// KiB), and the longest IP packet that a rule logs.
 const RECEIVE_BYTES: usize = 68 * 1024;
 /// The rules of a node with many pods are one message, larger than a socket takes by default.
 const SEND_BYTES: usize = 8 << 20;
@@ -128,8 +130,9 @@ struct IdleSocket {
     sequence: u32,
 }
 
-/// The netfilter sockets that wait for reuse. While the kernel frees replaced packet rules, closing any netfilter socket blocks for some 10
-/// ms, and so does any rule change meanwhile. Sockets are therefore reused, and a thread closes them when the changes are over.
+/// The netfilter sockets that wait for reuse. While the kernel frees replaced packet rules, closing any
+/// netfilter socket blocks for some 10 ms, and so does any rule change meanwhile. Sockets are therefore
+/// reused, and a thread closes them when the changes are over.
 static IDLE: Mutex<Vec<IdleSocket>> = Mutex::new(Vec::new());
 
 static CLOSER: LazyLock<mpsc::Sender<()>> = LazyLock::new(|| {
@@ -172,7 +175,8 @@ impl Drop for Netlink {
 }
 
 impl Netlink {
-    /// A socket in the calling thread's network namespace. `protocol` is `NETLINK_ROUTE` or `NETLINK_NETFILTER`.
+    /// A socket in the calling thread's network namespace. `protocol` is `NETLINK_ROUTE` or
+    /// `NETLINK_NETFILTER`.
     pub fn open(protocol: isize) -> io::Result<Self> {
         let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
@@ -224,8 +228,8 @@ impl Netlink {
         self.socket.set_non_blocking(yes)
     }
 
-    /// Sends all requests at once and waits for the answers to those that want one. All are executed; the first error that is not
-    /// `harmless` is returned.
+    /// Sends all requests at once and waits for the answers to those that want one. All are executed; the
+    /// first error that is not `harmless` is returned.
     pub fn execute(
         &mut self,
         requests: &[Request],
@@ -278,8 +282,8 @@ impl Netlink {
         outcome
     }
 
-    /// Sends one request that asks for data and collects what comes, until the end mark, the acknowledgement or an
-    /// error.
+    /// Sends one request that asks for data and collects what comes, until the end mark, the acknowledgement
+    /// or an error.
     pub fn query(&mut self, request: &Request) -> io::Result<Vec<Reply>> {
         let mut replies = Vec::new();
         self.query_each(request, |reply| replies.push(reply))?;
@@ -310,7 +314,8 @@ impl Netlink {
         }
     }
 
-    /// Receives the kernel's next unsolicited messages. `WouldBlock` if there are none and the socket is non-blocking.
+    /// Receives the kernel's next unsolicited messages. `WouldBlock` if there are none and the socket is
+    /// non-blocking.
     pub fn receive(&self) -> io::Result<Vec<Reply>> {
         let mut buffer = Vec::with_capacity(RECEIVE_BYTES);
         self.socket.recv(&mut buffer, 0)?;

@@ -1,4 +1,5 @@
-//! The node namespace: made once, kept as a bind mount so that the next agent finds it, and set up for routing.
+//! The node namespace: made once, kept as a bind mount so that the next agent finds it, and set up for
+//! routing.
 
 use std::{
     fs::{self, File},
@@ -89,12 +90,12 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
     let pod_ports = format!("{}-{}", POD_PORTS.start(), POD_PORTS.end());
     let settings = [
         ("ipv4/ip_forward", "1"),
-        // A packet whose source is not reached by the interface it came in on is dropped: with one /32 route per pod, no
-        // pod can send from an address that is not its own.
+        // A packet whose source is not reached by the interface it came in on is dropped: with one /32 route
+        // per pod, no pod can send from an address that is not its own.
         ("ipv4/conf/all/rp_filter", "1"),
         ("ipv4/conf/default/rp_filter", "1"),
-        // The gateway's address is on loopback; it must be answered for on every veth. Hosts may have set these
-        // differently, and a new namespace inherits the host's values.
+        // The gateway's address is on loopback; it must be answered for on every veth. Hosts may have set
+        // these differently, and a new namespace inherits the host's values.
         ("ipv4/conf/all/arp_ignore", "0"),
         ("ipv4/conf/default/arp_ignore", "0"),
         ("ipv4/conf/all/arp_filter", "0"),
@@ -105,7 +106,8 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
         ("ipv4/ip_early_demux", "0"),
         ("ipv4/conf/all/send_redirects", "0"),
         ("ipv4/conf/default/send_redirects", "0"),
-        // The proxy dials with the addresses of client pods, so it avoids the ports that those choose for their own connections.
+        // The proxy dials with the addresses of client pods, so it avoids the ports that those choose for
+        // their own connections.
         ("ipv4/ip_local_port_range", "1024 65535"),
         ("ipv4/ip_local_reserved_ports", &pod_ports),
         // The ports of the proxy's ended connections are free again after a second.
@@ -144,7 +146,8 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
     link::ensure(&requests)
 }
 
-/// The route of pods that are gone, or on nodes without a tunnel: refused at once instead of going out to the world.
+/// The route of pods that are gone, or on nodes without a tunnel: refused at once instead of going out to the
+/// world.
 pub(crate) fn unreachable(range: IpNet) -> Route {
     Route {
         kind: RouteType::Unreachable,
@@ -175,8 +178,8 @@ fn set_up_ipv6() -> Result<(), Refused> {
     for (name, value) in settings {
         link::sysctl(name, value).map_err(Refused::of("set up IPv6 in the node namespace"))?;
     }
-    // Neighbour discovery uses link-local addresses. Any other packet from such an address is dropped: it would pass for an outsider's, to
-    // which no policy applies.
+    // Neighbour discovery uses link-local addresses. Any other packet from such an address is dropped: it
+    // would pass for an outsider's, to which no policy applies.
     let guard = vec![
         Rule::new().from(LINK_LOCAL).to(LINK_LOCAL).accept(),
         Rule::new().from(LINK_LOCAL).to(MULTICAST).accept(),

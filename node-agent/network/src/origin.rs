@@ -1,7 +1,8 @@
 //! Decides what the source address of a client on the host's network means.
 //!
-//! Pods and nodes reach a host's listeners with the addresses of hosts, never with those of the cluster's ranges. Such an address is
-//! therefore forged, unless the host really is on a network that overlaps those ranges.
+//! Pods and nodes reach a host's listeners with the addresses of hosts, never with those of the cluster's
+//! ranges. Such an address is therefore forged, unless the host really is on a network that overlaps those
+//! ranges.
 
 use std::{
     io,
@@ -52,7 +53,8 @@ impl HostNeighbours {
 }
 
 impl PodNetwork {
-    /// Classifies a client of a listener in the host namespace. Only an address of the cluster's ranges costs a system call.
+    /// Classifies a client of a listener in the host namespace. Only an address of the cluster's ranges costs
+    /// a system call.
     pub fn origin(&self, client: IpAddr) -> Origin {
         let client = client.to_canonical();
         if !self.is_inside(client) {

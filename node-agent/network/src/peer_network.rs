@@ -1,5 +1,5 @@
-//! The pod network's paths to other nodes: the tunnel, which is opened once there is a peer, and the MTU that it leaves to
-//! pods.
+//! The pod network's paths to other nodes: the tunnel, which is opened once there is a peer, and the MTU that
+//! it leaves to pods.
 
 use std::{
     net::{IpAddr, Ipv4Addr, UdpSocket},
@@ -23,7 +23,8 @@ use crate::{
     tunnel::{self, OVERHEAD_BYTES, Peer, Tunnel},
 };
 
-/// The smallest MTU that pods get, which is the packet size that IPv4 guarantees. No path is assumed to be smaller.
+/// The smallest MTU that pods get, which is the packet size that IPv4 guarantees. No path is assumed to be
+/// smaller.
 const MIN_MTU: u32 = 576;
 /// The minimum MTU of IPv6; an interface with less has no IPv6.
 const MIN_MTU_V6: u32 = 1280;
@@ -37,13 +38,15 @@ pub(crate) struct PeerNetwork {
     tunnel: Mutex<Option<Arc<Tunnel>>>,
     /// The MTU of pods' interfaces; 0 for the kernel's default.
     mtu: AtomicU32,
-    /// Whether packets to the world leave by an interface of the host, instead of through sockets of the agent.
+    /// Whether packets to the world leave by an interface of the host, instead of through sockets of the
+    /// agent.
     is_world_routed: bool,
     has_peers: AtomicBool,
 }
 
 impl PeerNetwork {
-    /// `is_world_routed`: packets to the world leave by an interface of the host, not through sockets of this node.
+    /// `is_world_routed`: packets to the world leave by an interface of the host, not through sockets of this
+    /// node.
     pub fn new(is_world_routed: bool) -> Self {
         Self {
             tunnel: Mutex::new(None),
@@ -80,8 +83,9 @@ impl PeerNetwork {
 }
 
 impl PodNetwork {
-    /// Opens the tunnel to other nodes, unless it is open: from now on [`PodNetwork::set_peers`] can be called. `socket`
-    /// must be of the host namespace, `towards` an address of the network the other nodes are on.
+    /// Opens the tunnel to other nodes, unless it is open: from now on [`PodNetwork::set_peers`] can be
+    /// called. `socket` must be of the host namespace, `towards` an address of the network the other nodes
+    /// are on.
     ///
     /// # Errors
     /// The kernel refused a request; the call can be repeated.
@@ -120,11 +124,13 @@ impl PodNetwork {
         let has_peers = !peers.is_empty();
         let had_peers = self.peer_network.has_peers.swap(has_peers, Ordering::Relaxed);
         if has_peers != had_peers {
-            // The segment size depends on whether there are peers, and must change before routes to them exist.
+            // The segment size depends on whether there are peers, and must change before routes to them
+            // exist.
             self.rewire().await;
         }
         tunnel.set_peers(peers).await?;
-        // The MTU is measured to the endpoints in use. The peers' announced addresses may be behind a router and unreachable.
+        // The MTU is measured to the endpoints in use. The peers' announced addresses may be behind a router
+        // and unreachable.
         let ends: Vec<Ipv4Addr> = tunnel
             .endpoints()
             .into_iter()
@@ -179,7 +185,8 @@ impl PodNetwork {
             .unwrap_or_default()
     }
 
-    /// Has `stream`, whose other end does the same, carry the packets of a peer, which stay encrypted. `until` says when this returns.
+    /// Has `stream`, whose other end does the same, carry the packets of a peer, which stay encrypted.
+    /// `until` says when this returns.
     ///
     /// # Errors
     /// `NotFound` for a peer that is not known; those of the stream.

@@ -1,7 +1,8 @@
 //! One pod's end of the network: its veth pair, address and routes.
 //!
-//! A pod's namespace is set up once, and then belongs to the pod, which may change its routes, firewall, settings and interfaces. The
-//! alias of the node's end records that the set-up is complete, so that a later agent leaves the namespace alone.
+//! A pod's namespace is set up once, and then belongs to the pod, which may change its routes, firewall,
+//! settings and interfaces. The alias of the node's end records that the set-up is complete, so that a later
+//! agent leaves the namespace alone.
 
 use std::{
     net::{IpAddr, Ipv4Addr},
@@ -49,8 +50,8 @@ pub(crate) fn veth_name(address: Ipv4Addr) -> String {
     format!("veth{:08x}", u32::from(address))
 }
 
-/// Connects the namespace `pod` with `address` to the node namespace, unless it is connected already. Leftovers of an
-/// earlier pod or of a partial setup are removed.
+/// Connects the namespace `pod` with `address` to the node namespace, unless it is connected already.
+/// Leftovers of an earlier pod or of a partial setup are removed.
 pub(crate) async fn connect(
     node: &Namespace,
     node_address: PodAddress,
@@ -244,7 +245,8 @@ pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<()
     link::delete_concurrently(node, veth_name(address)).await
 }
 
-/// Prepares the calling thread's namespace, a pod's, for a new interface. The sysctls that the pod has set itself stay.
+/// Prepares the calling thread's namespace, a pod's, for a new interface. The sysctls that the pod has set
+/// itself stay.
 fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
     link::delete(INTERFACE)?;
     let is_own = |name: &str| own_sysctls.iter().any(|own| own == name);
@@ -266,7 +268,8 @@ fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
         // Only groups mapped into the user namespace may be named.
         default("ipv4/ping_group_range", "0 65535").or_else(|_| default("ipv4/ping_group_range", "0 0"))
     });
-    // Only the proxy of release 0.3.0 needs these three, for the pods that it finds after a rollback. It sets them only in new pods.
+    // Only the proxy of release 0.3.0 needs these three, for the pods that it finds after a rollback. It sets
+    // them only in new pods.
     for name in [
         "ipv4/tcp_fwmark_accept",
         "ipv4/fwmark_reflect",

@@ -1,5 +1,5 @@
-//! Network policy for this node's pods, as plain addresses and ports. The kernel enforces it for routed packets, and relays query
-//! it for their connections. Policy selectors are resolved elsewhere.
+//! Network policy for this node's pods, as plain addresses and ports. The kernel enforces it for routed
+//! packets, and relays query it for their connections. Policy selectors are resolved elsewhere.
 
 use std::{
     collections::BTreeMap,
@@ -80,8 +80,8 @@ pub struct PodRules {
 
 /// The rules of the pods of this node that have any, by address; by both where a pod has two.
 ///
-/// An entry with an address of the Service range stands for cluster DNS. Without it, as in the rules that 0.4.0 saved, no rule applies to
-/// queries.
+/// An entry with an address of the Service range stands for cluster DNS. Without it, as in the rules that
+/// 0.4.0 saved, no rule applies to queries.
 pub type Rules = BTreeMap<IpAddr, PodRules>;
 
 /// Rules that can be replaced while others read them.
@@ -226,8 +226,9 @@ struct Extras<'a> {
     counts: bool,
 }
 
-/// Replaces the rules in the calling thread's namespace, with a table for each family. Without rules there is no table, and no
-/// connection tracking for it. Returns whether the set [`DENIALS`] exists, which `counts` asks for.
+/// Replaces the rules in the calling thread's namespace, with a table for each family. Without rules there is
+/// no table, and no connection tracking for it. Returns whether the set [`DENIALS`] exists, which `counts`
+/// asks for.
 pub(crate) fn apply(rules: &Rules, config: &Config, counts: bool) -> Result<bool, crate::netlink::Refused> {
     let families = config.families();
     let (with, without): (Vec<Family>, Vec<Family>) = families
@@ -242,7 +243,8 @@ pub(crate) fn apply(rules: &Rules, config: &Config, counts: bool) -> Result<bool
         nftables::replace_tallying(&tables.collect::<Vec<_>>(), counts.then_some(DENIALS))
             .map(|()| counts && with.contains(&Family::V4))
     };
-    // Each family's `reject` expression is a kernel module that may be missing. The rules must be enforced without it too.
+    // Each family's `reject` expression is a kernel module that may be missing. The rules must be enforced
+    // without it too.
     replace(families, counts)
         .or_else(|_| replace(&[Family::V4], counts))
         .or_else(|_| replace(&[], false))
@@ -257,7 +259,8 @@ fn table(rules: &Rules, config: &Config, family: Family, extras: Extras<'_>) -> 
     };
     let mut chains = vec![chain(DENY.into(), denying(config, family, extras))];
     let mut sets = Vec::new();
-    // Pods with equal rules share a chain. Most pods have the same rules as others, and a starting pod waits for the whole table.
+    // Pods with equal rules share a chain. Most pods have the same rules as others, and a starting pod waits
+    // for the whole table.
     let mut shared: BTreeMap<(Direction, &[Allow]), String> = BTreeMap::new();
     let mut pods = Vec::new();
     let mut input = Vec::new();
@@ -267,7 +270,8 @@ fn table(rules: &Rules, config: &Config, family: Family, extras: Extras<'_>) -> 
         }
         let own = IpNet::from(*address);
         if config.service_cidr.contains(*address) {
-            // Queries are delivered here instead of forwarded. The node's own queries, and released SYNs, come by loopback.
+            // Queries are delivered here instead of forwarded. The node's own queries, and released SYNs,
+            // come by loopback.
             let query = Rule::new().to(own).not_in_by(LOOPBACK);
             input.extend([query.clone().answers().accept(), query.goto(PODS)]);
         }
@@ -295,7 +299,8 @@ fn table(rules: &Rules, config: &Config, family: Family, extras: Extras<'_>) -> 
             chains.push(chain(name, rules));
         }
     }
-    // These chains come last, since they refer to the others. Answers belong to connections that were allowed.
+    // These chains come last, since they refer to the others. Answers belong to connections that were
+    // allowed.
     chains.push(chain(PODS.into(), pods));
     let forward = vec![Rule::new().answers().accept(), Rule::new().goto(PODS)];
     chains.push(Chain::at(Hook::Forward, "forward", forward));
@@ -317,7 +322,8 @@ fn denying(config: &Config, family: Family, extras: Extras<'_>) -> Vec<Rule> {
         rules.push(Rule::new().tally_translated(DENIALS));
     }
     if extras.rejecting.contains(&family) {
-        // Only SYNs are reset: a stray packet of an allowed connection gets here too, if connection tracking finds it invalid.
+        // Only SYNs are reset: a stray packet of an allowed connection gets here too, if connection tracking
+        // finds it invalid.
         rules.push(Rule::new().opens_connection().reset());
         // Only another node needs an error to count a denied datagram.
         let local = config

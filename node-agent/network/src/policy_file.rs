@@ -1,7 +1,7 @@
 //! `rules.json`: the network policy rules in force, kept for the next agent.
 //!
-//! Version 1 is an object whose keys are pod addresses. It has no `version` key, because 0.1.0 would fail to read that and allow
-//! everything; later versions must have one.
+//! Version 1 is an object whose keys are pod addresses. It has no `version` key, because 0.1.0 would fail to
+//! read that and allow everything; later versions must have one.
 
 use std::{
     fs,
@@ -34,8 +34,9 @@ pub(crate) struct RulesFile {
 }
 
 impl RulesFile {
-    /// Reads the last agent's rules. If the file is corrupt or of a newer version, returns rules that deny everything to and from
-    /// `pods`. The file stays in place until it is saved, so that an agent which restarts meanwhile fails closed too.
+    /// Reads the last agent's rules. If the file is corrupt or of a newer version, returns rules that deny
+    /// everything to and from `pods`. The file stays in place until it is saved, so that an agent which
+    /// restarts meanwhile fails closed too.
     pub fn load(dir: &Path, pods: impl Iterator<Item = IpAddr>) -> (Self, Rules) {
         let path = dir.join(NAME);
         let read = FORMAT.read(&path);
@@ -55,11 +56,13 @@ impl RulesFile {
         (Self { path, is_unreadable }, rules)
     }
 
-    /// Replaces the file atomically. Not synced to disk: after a reboot there are no pods that rules could be for.
+    /// Replaces the file atomically. Not synced to disk: after a reboot there are no pods that rules could be
+    /// for.
     pub fn save(&self, rules: &Rules) -> io::Result<()> {
         AtomicFile::new(&self.path).unsynced().write_with(|file| {
             file.write_all(&serde_json::to_vec(rules)?)?;
-            // The unreadable file is moved only after the write, so that after a failed write it still makes the next agent fail closed.
+            // The unreadable file is moved only after the write, so that after a failed write it still makes
+            // the next agent fail closed.
             if self.is_unreadable.load(Relaxed) {
                 match fs::rename(&self.path, self.path.with_file_name(UNREADABLE)) {
                     Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -18,12 +18,14 @@ impl PodNetwork {
         }
     }
 
-    /// Frees the resources that a successor needs to start. The runtime that started this network must have ended. Traffic goes on.
+    /// Frees the resources that a successor needs to start. The runtime that started this network must have
+    /// ended. Traffic goes on.
     pub async fn retire(&self) {
         if let Some(translation) = &self.translation {
             translation.release();
         }
-        // The sockets are closed on the namespace's thread, so that changes which were already queued there have ended too.
+        // The sockets are closed on the namespace's thread, so that changes which were already queued there
+        // have ended too.
         let _ = self.node.run(netlink::close_idle).await;
     }
 

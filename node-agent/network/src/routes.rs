@@ -1,4 +1,5 @@
-//! The networks that the host itself uses, read from its routing tables. Pods cannot reach those that overlap the cluster's ranges.
+//! The networks that the host itself uses, read from its routing tables. Pods cannot reach those that overlap
+//! the cluster's ranges.
 
 use std::{
     collections::HashMap,
@@ -24,8 +25,8 @@ const HEADER_BYTES: usize = 12;
 /// Shorter prefixes stand in for the default route, as the two /1 routes of a VPN do.
 const MIN_PREFIX_LEN: u8 = 8;
 
-/// Whether `address` is the host's own, or on a network to which it has a route. Default routes and skiff's routes do not count. `netlink`
-/// is a socket of the host namespace.
+/// Whether `address` is the host's own, or on a network to which it has a route. Default routes and skiff's
+/// routes do not count. `netlink` is a socket of the host namespace.
 pub(crate) fn is_on_host_network(netlink: &mut Netlink, address: IpAddr) -> io::Result<bool> {
     let mut message = link::Route::new(address).message();
     message.header.flags = RouteFlags::FibMatch;

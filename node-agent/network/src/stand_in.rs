@@ -1,7 +1,8 @@
-//! The namespace that stands in for a rootless host among the pods. `hostNetwork` pods get their sockets for cluster addresses there.
+//! The namespace that stands in for a rootless host among the pods. `hostNetwork` pods get their sockets for
+//! cluster addresses there.
 //!
-//! The namespace is connected like a pod, with the address that a root host has, so Services, policies and other nodes treat both alike.
-//! Sockets of the node namespace would let a pod bind Service addresses.
+//! The namespace is connected like a pod, with the address that a root host has, so Services, policies and
+//! other nodes treat both alike. Sockets of the node namespace would let a pod bind Service addresses.
 
 use std::{
     net::IpAddr,
@@ -17,11 +18,13 @@ use skiff_support::AtomicFile;
 
 use crate::{Error, HostRoutes, PodNetwork, added_ranges, egress::host, nftables, node, pod};
 
-/// The name of the routes file, which has lines of `host CIDR`, then of `cluster CIDR`. Pods that an earlier release started read it too.
+/// The name of the routes file, which has lines of `host CIDR`, then of `cluster CIDR`. Pods that an earlier
+/// release started read it too.
 pub(crate) const ROUTES: &str = "host-routes";
 pub(crate) const NAMESPACE: &str = "host-netns";
 
-/// Returns the bind mount and the file of routes that [`PodNetwork::attach_host`] creates in a network's directory.
+/// Returns the bind mount and the file of routes that [`PodNetwork::attach_host`] creates in a network's
+/// directory.
 pub fn stand_in_files(dir: &Path) -> (PathBuf, PathBuf) {
     (dir.join(NAMESPACE), dir.join(ROUTES))
 }
@@ -29,7 +32,8 @@ pub fn stand_in_files(dir: &Path) -> (PathBuf, PathBuf) {
 #[derive(Default)]
 pub(crate) struct StandIn {
     pub namespace: OnceLock<Arc<Namespace>>,
-    /// The host's own networks within the cluster's ranges. They take precedence, as their routes would on a root node.
+    /// The host's own networks within the cluster's ranges. They take precedence, as their routes would on a
+    /// root node.
     overlaps: RwLock<Vec<IpNet>>,
     /// Serializes changes of the stand-in, and holds the routes that were last written.
     changing: tokio::sync::Mutex<String>,

@@ -38,7 +38,8 @@ impl From<crate::Error> for Error {
     }
 }
 
-/// Checks that this process could announce `address`. It changes and sends nothing, and accepts a link that is down.
+/// Checks that this process could announce `address`. It changes and sends nothing, and accepts a link that
+/// is down.
 ///
 /// # Errors
 /// See [`Error`](enum@Error).
@@ -76,9 +77,11 @@ pub fn withdraw(address: Ipv4Addr) -> Result<(), Error> {
     Ok(announce::withdraw(address, Owner::Api)?)
 }
 
-/// Returns `source`, unless it is a virtual IP that this machine holds: then the machine's own address in that subnet.
+/// Returns `source`, unless it is a virtual IP that this machine holds: then the machine's own address in
+/// that subnet.
 ///
-/// The kernel picks the virtual IP as the source of the route to itself, and of all routes of an interface that has lost its address.
+/// The kernel picks the virtual IP as the source of the route to itself, and of all routes of an interface
+/// that has lost its address.
 ///
 /// # Errors
 /// `AddrNotAvailable` if the machine has no such address of its own, or the kernel's error.

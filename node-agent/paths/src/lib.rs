@@ -105,7 +105,8 @@ impl HostPaths {
         path.starts_with(&self.data)
     }
 
-    /// Returns the mount points in the directories that pods get as host paths, in the caller's mount namespace.
+    /// Returns the mount points in the directories that pods get as host paths, in the caller's mount
+    /// namespace.
     ///
     /// # Errors
     /// Fails if the mount table cannot be read.
@@ -126,13 +127,15 @@ impl HostPaths {
         }
     }
 
-    /// Splits a path at or below one of the kubelet's paths into the agent's directory for that path, and the rest. No I/O.
+    /// Splits a path at or below one of the kubelet's paths into the agent's directory for that path, and the
+    /// rest. No I/O.
     pub fn split_kubelet_path<'a>(&self, path: &'a Path) -> Option<(PathBuf, &'a Path)> {
         let split = |(named, own): &(&str, &str)| Some((self.data.join(own), path.strip_prefix(named).ok()?));
         KUBELET_PATHS.iter().find_map(split)
     }
 
-    /// Creates the kubelet's paths that a mount of `path` shows. Returns one at which the host has files of its own, if any.
+    /// Creates the kubelet's paths that a mount of `path` shows. Returns one at which the host has files of
+    /// its own, if any.
     fn create_kubelet_paths(&self, path: &Path) -> Result<Option<&'static str>, Error> {
         let create = |dir: PathBuf, mode| {
             fs::DirBuilder::new()

@@ -1,4 +1,5 @@
-//! The symlinks of `/var/log/containers`. The links are relative, so they resolve wherever a pod mounts `/var/log`.
+//! The symlinks of `/var/log/containers`. The links are relative, so they resolve wherever a pod mounts
+//! `/var/log`.
 //!
 //! Each function takes a pod's log directory, `<data>/logs/<namespace>_<name>_<uid>`.
 
@@ -16,7 +17,8 @@ pub const DIR: &str = "log-links";
 /// The longest name of a link, without `.log`. The kubelet truncates at the same length.
 const MAX_STEM: usize = 251;
 
-/// Links the log of a container instance with this hexadecimal ID. Creates the log first, because collectors skip a dangling link.
+/// Links the log of a container instance with this hexadecimal ID. Creates the log first, because collectors
+/// skip a dangling link.
 pub fn add(pod_logs: &Path, container: &str, log: &Path, id: &str) -> io::Result<()> {
     let (dir, prefix, target) = describe(pod_logs, log).ok_or(io::ErrorKind::InvalidInput)?;
     let stem = format!("{prefix}{container}-{id}");

@@ -1,4 +1,5 @@
-//! Finds or creates the host path of a volume. A path that a rootless user cannot create is redirected to the data directory.
+//! Finds or creates the host path of a volume. A path that a rootless user cannot create is redirected to the
+//! data directory.
 
 use std::{
     fmt, fs,
@@ -10,7 +11,8 @@ use skiff_sys::mount_table;
 
 use crate::{Error, HostPaths, REDIRECTED, entries, join, view::HOST};
 
-/// Docker's logs, which log collectors mount. Where Docker is installed, only root can search the parent. No pod's log is there.
+/// Docker's logs, which log collectors mount. Where Docker is installed, only root can search the parent. No
+/// pod's log is there.
 const DOCKER_LOGS: &str = "/var/lib/docker/containers";
 
 /// The kind of file to create at a missing path.
@@ -35,7 +37,8 @@ impl Create {
     }
 }
 
-/// A reason why a pod may not see the files that its author expects. The text follows the volume's path in an event.
+/// A reason why a pod may not see the files that its author expects. The text follows the volume's path in an
+/// event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
     /// The volume is at this place in the data directory.
@@ -102,10 +105,12 @@ impl HostPaths {
         Some(self.data.join(REDIRECTED)).filter(|dir| has_files(dir))
     }
 
-    /// Returns the place of a volume's path, which is created if it is missing. A path that the host has is never redirected.
+    /// Returns the place of a volume's path, which is created if it is missing. A path that the host has is
+    /// never redirected.
     ///
     /// # Errors
-    /// Fails with `Unmounted` instead of redirecting a path on a disk that is not mounted. Every error can clear, so the caller retries.
+    /// Fails with `Unmounted` instead of redirecting a path on a disk that is not mounted. Every error can
+    /// clear, so the caller retries.
     pub fn place(&self, path: &Path, create: Create, rootless: bool) -> Result<Placed, Error> {
         let placed = |path: &Path, notice| {
             Ok(Placed {
@@ -167,8 +172,8 @@ impl HostPaths {
         join(&self.data.join(REDIRECTED), &resolve(path))
     }
 
-    /// Marks the highest ancestor of `path` that the host lacks as redirected. That ancestor's parents are in the data directory too, but
-    /// were never redirected.
+    /// Marks the highest ancestor of `path` that the host lacks as redirected. That ancestor's parents are in
+    /// the data directory too, but were never redirected.
     fn record_redirection(&self, path: &Path) -> io::Result<()> {
         let top = path.ancestors().take_while(|dir| !dir.exists()).last();
         fs::create_dir_all(self.marker(&self.redirect(top.unwrap_or(path))))
@@ -191,7 +196,8 @@ fn is_denied(error: &io::Error) -> bool {
     )
 }
 
-/// Returns whether `path` names a device or an interface of the kernel, for which an empty directory cannot stand in.
+/// Returns whether `path` names a device or an interface of the kernel, for which an empty directory cannot
+/// stand in.
 fn is_kernel_path(path: &Path) -> bool {
     ["/dev", "/proc", "/sys"].iter().any(|dir| path.starts_with(dir))
 }

@@ -1,8 +1,10 @@
-//! Shows the kubelet's paths inside a mount of `/`, `/var`, `/var/lib` or `/var/log`, by further mounts in the container.
+//! Shows the kubelet's paths inside a mount of `/`, `/var`, `/var/lib` or `/var/log`, by further mounts in
+//! the container.
 //!
-//! A rootless user cannot create their mount points. The container then gets a *mirror* of the parent directory, which has the host's
-//! directory at `.host`, a mount of each subdirectory, and a symlink into `.host` for each file and each later entry. An overlay or
-//! mounts of single files would go stale when the host rotates a log. Files that pods create in a mirror are redirected paths.
+//! A rootless user cannot create their mount points. The container then gets a *mirror* of the parent
+//! directory, which has the host's directory at `.host`, a mount of each subdirectory, and a symlink into
+//! `.host` for each file and each later entry. An overlay or mounts of single files would go stale when the
+//! host rotates a log. Files that pods create in a mirror are redirected paths.
 
 use std::{
     fs, io,
@@ -46,8 +48,8 @@ pub(crate) enum Use {
 impl HostPaths {
     /// Returns the mounts that show `top`, outer ones first.
     ///
-    /// A mount that has others inside must not propagate, or those would cover the host's paths. With `split`, each directory that does not
-    /// lead to the kubelet's paths is therefore a part of its own.
+    /// A mount that has others inside must not propagate, or those would cover the host's paths. With
+    /// `split`, each directory that does not lead to the kubelet's paths is therefore a part of its own.
     pub fn view(&self, top: &Path, split: bool) -> Result<Vec<Part>, Error> {
         let same = |path: &Path| Part {
             source: path.to_owned(),
@@ -108,7 +110,8 @@ impl HostPaths {
     }
 }
 
-/// Creates or updates the mirror of `host`. The file `last_use` has the ID of the boot in which a container last got the mirror.
+/// Creates or updates the mirror of `host`. The file `last_use` has the ID of the boot in which a container
+/// last got the mirror.
 fn create_mirror(host: &Path, mirror: &Path, own: &[Part], last_use: &Path) -> io::Result<()> {
     let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
     for name in own
@@ -128,8 +131,8 @@ fn create_mirror(host: &Path, mirror: &Path, own: &[Part], last_use: &Path) -> i
     Ok(())
 }
 
-/// Updates the entries of a mirror. Mount points are made only while the mirror is unused, because a running container would see an empty
-/// directory.
+/// Updates the entries of a mirror. Mount points are made only while the mirror is unused, because a running
+/// container would see an empty directory.
 pub(crate) fn update(host: &Path, mirror: &Path, usage: Use) -> io::Result<()> {
     let is_unused = usage == Use::Unused;
     let present: Vec<_> = fs::read_dir(host)?.collect::<Result<_, _>>()?;

@@ -59,7 +59,8 @@ impl CallError {
 
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
-        // tonic reports a broken connection as `Unknown` or `Internal`, which callers would take for a refusal by the plugin.
+        // tonic reports a broken connection as `Unknown` or `Internal`, which callers would take for a
+        // refusal by the plugin.
         let (code, message) = match std::error::Error::source(&status) {
             Some(cause) => (Code::Unavailable, skiff_support::chain(cause)),
             None => (status.code(), status.message().to_owned()),
@@ -68,7 +69,8 @@ impl From<Status> for CallError {
     }
 }
 
-/// Calls one plugin. Each call has its own connection, so the plugin may restart in between. Responses are limited to 4 MiB.
+/// Calls one plugin. Each call has its own connection, so the plugin may restart in between. Responses are
+/// limited to 4 MiB.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Client {
     socket: PathBuf,

@@ -1,6 +1,7 @@
 //! Discovery of kubelet plugins, and gRPC over their Unix sockets.
 //!
-//! [`registry::run`] finds plugins and passes each to the [`Handler`] of its type, which calls it with a [`Client`].
+//! [`registry::run`] finds plugins and passes each to the [`Handler`] of its type, which calls it with a
+//! [`Client`].
 
 mod client;
 pub mod registry;

@@ -4,7 +4,8 @@ use std::{os::fd::OwnedFd, path::Path, time::Duration};
 
 use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
-/// The interval of rescans when the user's inotify instances or watches are used up, or a directory is missing.
+/// The interval of rescans when the user's inotify instances or watches are used up, or a directory is
+/// missing.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A watch for one change. Add each directory before reading it, so that no change is missed.
@@ -38,7 +39,8 @@ impl DirWatch {
         let fd = self.0.map(skiff_tasks::watch_readable);
         match fd {
             Some(Ok(fd)) if fd.readable().await.is_ok() => {
-                // The watch is dropped on a blocking thread, because closing an inotify instance takes the kernel several milliseconds.
+                // The watch is dropped on a blocking thread, because closing an inotify instance takes the
+                // kernel several milliseconds.
                 let _ = tokio::task::spawn_blocking(move || drop(fd)).await;
             }
             _ => tokio::time::sleep(POLL_INTERVAL).await,

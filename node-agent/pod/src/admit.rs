@@ -1,5 +1,5 @@
-//! Admission: refuses pods with demands that this node cannot meet and would otherwise silently ignore. Reasons and texts are those of
-//! the kubelet's admission handlers.
+//! Admission: refuses pods with demands that this node cannot meet and would otherwise silently ignore.
+//! Reasons and texts are those of the kubelet's admission handlers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,8 +26,8 @@ const SYSCTL: &str = "SysctlForbidden";
 const APPARMOR: &str = "AppArmor";
 const OS: &str = "PodOSNotSupported";
 
-/// The sysctls that any pod may set: they affect only that pod and cost other pods nothing. Source: Kubernetes, "Using sysctls in a
-/// Kubernetes Cluster", safe sysctls.
+/// The sysctls that any pod may set: they affect only that pod and cost other pods nothing. Source:
+/// Kubernetes, "Using sysctls in a Kubernetes Cluster", safe sysctls.
 const SAFE_SYSCTLS: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
@@ -46,8 +46,8 @@ const SAFE_SYSCTLS: [&str; 12] = [
 /// The reason and message of a refusal.
 pub(crate) type Refusal = (String, String);
 
-/// Decides on a pod that is new to this node, and allocates its requests if it is admitted. Returns `None` if the decision has to wait for
-/// the `lookup` of the Node.
+/// Decides on a pod that is new to this node, and allocates its requests if it is admitted. Returns `None` if
+/// the decision has to wait for the `lookup` of the Node.
 pub(super) fn admit(context: &Context, pod: &Pod, lookup: &Lookup) -> Option<Result<(), Refusal>> {
     if let Err(refusal) = check(context, pod) {
         return Some(Err(refusal));
@@ -56,7 +56,8 @@ pub(super) fn admit(context: &Context, pod: &Pod, lookup: &Lookup) -> Option<Res
     if cached.is_some() && fit(context, pod, cached.as_deref()).is_ok() {
         return Some(Ok(()));
     }
-    // The scheduler may have seen a label, taint or extended resource change before our watch did, and a refusal is final.
+    // The scheduler may have seen a label, taint or extended resource change before our watch did, and a
+    // refusal is final.
     let Lookup::Done(current) = lookup else {
         return None;
     };
@@ -132,7 +133,8 @@ pub(crate) fn reject(context: &Context, pod: &Pod, (reason, message): Refusal) -
     (reason, format!("{REJECTED}{message}"))
 }
 
-/// Returns the reason and message if this node cannot run the pod. `unsafe_sysctls` are allowed in addition to the safe ones.
+/// Returns the reason and message if this node cannot run the pod. `unsafe_sysctls` are allowed in addition
+/// to the safe ones.
 pub(crate) fn refusal(pod: &Pod, unsafe_sysctls: &[String]) -> Option<(&'static str, String)> {
     refusal_on(pod, unsafe_sysctls, skiff_runtime::apparmor::is_enabled)
 }
@@ -157,8 +159,8 @@ fn refusal_on(
     None
 }
 
-/// Returns whether admission refused the pod, in which case none of its containers ever existed. Reads the message, which may come from
-/// `pod.json` or the API.
+/// Returns whether admission refused the pod, in which case none of its containers ever existed. Reads the
+/// message, which may come from `pod.json` or the API.
 pub(crate) fn is_refused(pod: &Pod, view: &View) -> bool {
     let known = view.failure.as_ref().map(|(_, message)| message);
     let message = known.or_else(|| pod::ended(pod)?.message.as_ref());
@@ -187,7 +189,8 @@ fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<String> {
     })
 }
 
-/// Returns whether the sysctls that match a pattern, which may end in `*`, belong to a pod's namespaces and not to the host.
+/// Returns whether the sysctls that match a pattern, which may end in `*`, belong to a pod's namespaces and
+/// not to the host.
 pub fn is_namespaced(pattern: &str) -> bool {
     namespace(pattern.trim_end_matches('*')).is_some()
 }

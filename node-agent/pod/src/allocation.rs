@@ -1,7 +1,7 @@
 //! Accounts for the resources and host ports that the pods of this node hold, for admission and for resizing.
 //!
-//! The manager admits and releases pods in the order of its watch, and a worker resizes before it reports. So whatever the
-//! scheduler saw as free when it bound a pod is free here when that pod arrives.
+//! The manager admits and releases pods in the order of its watch, and a worker resizes before it reports. So
+//! whatever the scheduler saw as free when it bound a pod is free here when that pod arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -120,7 +120,8 @@ impl Allocations {
             .insert(pod::uid(pod).to_owned(), Allocation::of(pod));
     }
 
-    /// Records a new pod if it fits. Resources that `allocatable` lacks are not checked: they may belong to the whole cluster.
+    /// Records a new pod if it fits. Resources that `allocatable` lacks are not checked: they may belong to
+    /// the whole cluster.
     pub fn admit(&self, pod: &Pod, allocatable: &Amounts) -> Result<(), Conflict> {
         let mut pods = self.pods.lock();
         let wanted = Allocation::of(pod);
@@ -170,7 +171,8 @@ impl Allocations {
     }
 }
 
-/// Checks the requests that exceed those of `before`, which is one of `pods`. Shrinking works on an overcommitted node too.
+/// Checks the requests that exceed those of `before`, which is one of `pods`. Shrinking works on an
+/// overcommitted node too.
 fn check_growth(
     pods: &BTreeMap<String, Allocation>,
     before: Option<&Allocation>,

@@ -1,7 +1,8 @@
 //! The queue of new pods that wait for admission.
 //!
-//! Pods are decided strictly in their order, so the outcome does not depend on timing. A refusal is final, and needs a Node that was
-//! read after the pod arrived. One such lookup serves all pods that wait when it starts, and the manager goes on watching meanwhile.
+//! Pods are decided strictly in their order, so the outcome does not depend on timing. A refusal is final,
+//! and needs a Node that was read after the pod arrived. One such lookup serves all pods that wait when it
+//! starts, and the manager goes on watching meanwhile.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -45,7 +46,8 @@ impl Arrivals {
         self.0.pop_front().map(|(pod, _)| (pod, verdict))
     }
 
-    /// Returns whether the first pod needs a new lookup. The caller then starts one, in place of any that is running.
+    /// Returns whether the first pod needs a new lookup. The caller then starts one, in place of any that is
+    /// running.
     pub fn start_lookup(&mut self) -> bool {
         let is_needed = matches!(self.0.front(), Some((_, Lookup::NotStarted)));
         if is_needed {

@@ -12,8 +12,9 @@ use crate::{cgroup, context::Context, handle::Handle};
 #[error(transparent)]
 pub(crate) struct ResizeError(io::Error);
 
-/// Updates the cgroups of a running container and of its pod to their current resources. Does nothing without cgroups. With `pod_follows`,
-/// a refused update of the pod's cgroup is no error, because [`resize_pod`] sets that cgroup once all containers have shrunk.
+/// Updates the cgroups of a running container and of its pod to their current resources. Does nothing without
+/// cgroups. With `pod_follows`, a refused update of the pod's cgroup is no error, because [`resize_pod`] sets
+/// that cgroup once all containers have shrunk.
 pub(crate) async fn resize(
     context: &Context,
     pod: &Pod,
@@ -64,7 +65,8 @@ pub(crate) async fn resize_pod(
         .map_err(ResizeError)
 }
 
-/// Updates the pod's cgroup before a container starts, in case the pod was resized while that container was not running.
+/// Updates the pod's cgroup before a container starts, in case the pod was resized while that container was
+/// not running.
 pub(crate) async fn resize_sandbox(context: &Context, pod: &Pod, handle: &Arc<Handle>) {
     if pod.metadata.generation <= Some(1) {
         return;

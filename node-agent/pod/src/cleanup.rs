@@ -1,5 +1,5 @@
-//! Removes the files of pods. A failure, such as an unknown mount below a volume, is reported as an event and retried until it
-//! clears: the data behind a mount is never deleted, and nothing leaks silently.
+//! Removes the files of pods. A failure, such as an unknown mount below a volume, is reported as an event and
+//! retried until it clears: the data behind a mount is never deleted, and nothing leaks silently.
 
 use std::{
     collections::BTreeSet,
@@ -89,7 +89,8 @@ impl Leftovers {
         self.run.retain(is_orphan);
         self.data.retain(is_orphan);
         self.holders.retain(|uid| !known.contains(uid));
-        // Each pod with CSI volumes is removed on its own, so that another pod's failure cannot keep a volume attached.
+        // Each pod with CSI volumes is removed on its own, so that another pod's failure cannot keep a volume
+        // attached.
         let mut groups = Vec::new();
         for uid in std::mem::take(&mut self.published).difference(&known) {
             let is_own = |path: &mut PathBuf| uid_of(path) == Some(uid);

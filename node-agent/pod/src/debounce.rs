@@ -1,5 +1,6 @@
-//! Holds back the statuses of a starting pod that a newer one is about to replace. Pods that start together slow each other down, and
-//! writing all their intermediate statuses would slow them further. So the delays grow with the number of starting pods.
+//! Holds back the statuses of a starting pod that a newer one is about to replace. Pods that start together
+//! slow each other down, and writing all their intermediate statuses would slow them further. So the delays
+//! grow with the number of starting pods.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,7 +20,8 @@ pub(crate) const STARTING: Delay = Delay {
     longest: Duration::from_secs(2),
 };
 
-/// The delay for a pod that has just started, and may finish at once. The kubelet misses a run of up to a second.
+/// The delay for a pod that has just started, and may finish at once. The kubelet misses a run of up to a
+/// second.
 pub(crate) const SHORT_RUN: Delay = Delay {
     alone: Duration::ZERO,
     per_pod: Duration::from_millis(5),

@@ -1,5 +1,5 @@
-//! `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf` of a pod. Source: Kubernetes, "DNS for Services and Pods" and
-//! "Adding entries to Pod /etc/hosts".
+//! `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf` of a pod. Source: Kubernetes, "DNS for Services and
+//! Pods" and "Adding entries to Pod /etc/hosts".
 
 use std::{
     fs,
@@ -35,7 +35,8 @@ pub(crate) fn read_host_file(path: impl AsRef<Path>) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
-/// Returns a pod's hostname: its own, fully qualified with `setHostnameAsFQDN`, or the node's with `hostNetwork`.
+/// Returns a pod's hostname: its own, fully qualified with `setHostnameAsFQDN`, or the node's with
+/// `hostNetwork`.
 pub(crate) fn hostname(pod: &Pod, node_name: &str, cluster_domain: &str) -> String {
     if host_network(pod) {
         return node_name.to_owned();
@@ -86,8 +87,8 @@ pub(crate) fn write(dir: &Path, pod: &Pod, ip: Option<PodAddress>, cluster: &Clu
     write_if_changed(&dir.join("resolv.conf"), &resolv_conf(pod, cluster))
 }
 
-/// Writes a file in place, unless it already has this text. An adopted pod has the file bind-mounted, so the pod would miss a rename, and
-/// sees an empty file during a write.
+/// Writes a file in place, unless it already has this text. An adopted pod has the file bind-mounted, so the
+/// pod would miss a rename, and sees an empty file during a write.
 fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
     // The read is limited, because the pod can make the file any size.
     let limit = text.len() as u64 + 1;
@@ -166,8 +167,8 @@ impl Resolver {
         resolver
     }
 
-    /// Replaces loopback and link-local servers, which a pod cannot reach at those addresses, with the cluster DNS, which forwards to
-    /// them. No server means the loopback.
+    /// Replaces loopback and link-local servers, which a pod cannot reach at those addresses, with the
+    /// cluster DNS, which forwards to them. No server means the loopback.
     fn seen_from_a_pod(mut self, cluster_dns: std::net::Ipv4Addr) -> Self {
         let is_local = |ip: IpAddr| {
             ip.to_canonical().is_loopback() || matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())

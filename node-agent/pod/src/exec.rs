@@ -30,7 +30,8 @@ pub enum ExecError {
     ContainerExited,
 }
 
-/// Returns the OCI process of an exec: the container's own, from the `process.json` written at its creation, with another command.
+/// Returns the OCI process of an exec: the container's own, from the `process.json` written at its creation,
+/// with another command.
 pub async fn process(
     dirs: &PodDirs,
     id: &str,
@@ -69,8 +70,9 @@ pub async fn process(
     serde_json::from_value(process).map_err(malformed)
 }
 
-/// Runs a command in a container until it exits, and returns the exit code and the first `limit` bytes of output. Dropping the future
-/// kills the command and its children. Those of a command that exits are left running, because a hook may start a daemon.
+/// Runs a command in a container until it exits, and returns the exit code and the first `limit` bytes of
+/// output. Dropping the future kills the command and its children. Those of a command that exits are left
+/// running, because a hook may start a daemon.
 pub(crate) async fn run(
     dirs: &PodDirs,
     handle: &Arc<Handle>,
@@ -119,12 +121,14 @@ pub(crate) async fn run(
     Ok((exit.code, text))
 }
 
-/// Starts a command. A task makes the call, so that the command is killed even if the caller gives up while the supervisor starts it.
+/// Starts a command. A task makes the call, so that the command is killed even if the caller gives up while
+/// the supervisor starts it.
 async fn start(
     handle: &Arc<Handle>,
     exec: Exec,
 ) -> Result<(KillOnDrop, Streams, oneshot::Receiver<Exit>), ExecError> {
-    // A caller that gives up while the supervisor is busy leaves no task behind, so waiting commands cannot pile up.
+    // A caller that gives up while the supervisor is busy leaves no task behind, so waiting commands cannot
+    // pile up.
     let turn = handle.exec_turn().await;
     let handle = Arc::clone(handle);
     let started = tokio::spawn(async move {

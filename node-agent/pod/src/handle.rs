@@ -8,14 +8,16 @@ use skiff_tasks::offload::Lane;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tracing::{Instrument as _, warn};
 
-/// The number of later execs after which an exit without a caller, such as that of a quiesce hook, is forgotten.
+/// The number of later execs after which an exit without a caller, such as that of a quiesce hook, is
+/// forgotten.
 const UNCLAIMED_EXITS: u64 = 256;
 
 /// A connection to a pod's supervisor.
 #[derive(Debug)]
 pub struct Handle {
     pod: supervisor::Pod,
-    /// Queues the calls. A supervisor answers one at a time, and can hang in a mount while probes keep calling.
+    /// Queues the calls. A supervisor answers one at a time, and can hang in a mount while probes keep
+    /// calling.
     calls: Lane,
     /// Locked by each call, and by a pause: an exec in a frozen cgroup would hang the supervisor.
     gate: Arc<tokio::sync::Mutex<()>>,
@@ -59,7 +61,8 @@ impl Handle {
                 let Ok(mut ready) = events.readable().await else {
                     return;
                 };
-                // The readiness is cleared before reading, so that later events make the socket readable again.
+                // The readiness is cleared before reading, so that later events make the socket readable
+                // again.
                 ready.clear_ready();
                 let Some(handle) = weak.upgrade() else { return };
                 loop {
@@ -75,7 +78,8 @@ impl Handle {
                             if error.kind() != io::ErrorKind::UnexpectedEof {
                                 warn!(%error, "failed to read events of a supervisor");
                             }
-                            // The callers that wait for an exec are woken, because the supervisor will report no more exits.
+                            // The callers that wait for an exec are woken, because the supervisor will report
+                            // no more exits.
                             handle.execs.lock().clear();
                             listener(Notice::Gone(handle.pid()));
                             return;

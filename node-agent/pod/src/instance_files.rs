@@ -9,7 +9,8 @@ use tracing::{Instrument as _, debug, warn};
 
 use crate::{container::declared_volumes, handle::Handle, model};
 
-/// Removes an exited instance from the supervisor, with its writable layer and image volumes, which are never read again.
+/// Removes an exited instance from the supervisor, with its writable layer and image volumes, which are never
+/// read again.
 pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, attempt: u32) {
     let id = model::instance_id(name, attempt);
     let dirs = dirs.clone();
@@ -35,7 +36,8 @@ pub(crate) fn remove(handle: Option<Arc<Handle>>, dirs: &PodDirs, name: &str, at
     tokio::spawn(task.in_current_span());
 }
 
-/// Links the log of an instance in `/var/log/containers`. As with a kubelet, a failure does not stop the container. Blocks.
+/// Links the log of an instance in `/var/log/containers`. As with a kubelet, a failure does not stop the
+/// container. Blocks.
 pub(crate) fn link_log(dirs: &PodDirs, pod_uid: &str, name: &str, attempt: u32) {
     let id = model::container_id(pod_uid, name, attempt);
     let id = id.rsplit('/').next().unwrap_or_default();
@@ -55,7 +57,8 @@ pub fn discard_instance(dirs: &PodDirs, name: &str, attempt: u32) {
     discard(&dirs.instance(name, attempt));
 }
 
-/// Removes files of an instance that has ended. A failure is only logged: the pod's teardown tries again and reports it.
+/// Removes files of an instance that has ended. A failure is only logged: the pod's teardown tries again and
+/// reports it.
 pub fn discard(path: &Path) {
     if let Err(error) = skiff_sys::tree::remove(path) {
         warn!(%error, "failed to remove the files of a container");

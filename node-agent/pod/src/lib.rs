@@ -1,7 +1,8 @@
 //! Runs the pods of a node: sandboxes, containers, environment, probes and cgroups.
 //!
-//! The main path starts at [`Pods::start`] in `manager.rs`, and continues with `Worker::run` in `worker/mod.rs`. A pod's *view* is its
-//! state on this node (`model.rs`), a *plan* is the actions that follow from the view, and an *instance* is one run of a container.
+//! The main path starts at [`Pods::start`] in `manager.rs`, and continues with `Worker::run` in
+//! `worker/mod.rs`. A pod's *view* is its state on this node (`model.rs`), a *plan* is the actions that
+//! follow from the view, and an *instance* is one run of a container.
 //!
 //! ```text
 //! API server ──watch pods of this node──► manager ──► one worker per pod

@@ -22,8 +22,8 @@ use crate::{context::Context, exec, handle::Handle, probe, supervisors};
 /// How often a killed container that still counts as running is checked for a lost exit.
 const LOST_EXIT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The least time between the stop signal and SIGKILL, if a hook or other containers have delayed the signal. Source: the kubelet's
-/// `minimumGracePeriodInSeconds`.
+/// The least time between the stop signal and SIGKILL, if a hook or other containers have delayed the signal.
+/// Source: the kubelet's `minimumGracePeriodInSeconds`.
 const MIN_GRACE: Duration = Duration::from_secs(2);
 
 /// The failure of a lifecycle hook. The text may hold secrets from the hook's output.
@@ -56,13 +56,15 @@ pub(crate) struct Stop {
     pub exited: CancellationToken,
     /// The exits of other containers, which the stop signal waits for.
     pub after: Vec<CancellationToken>,
-    /// Whether the instance has had its stop signal. Many programs take a second one as a demand to quit at once.
+    /// Whether the instance has had its stop signal. Many programs take a second one as a demand to quit at
+    /// once.
     pub is_signalled: Arc<AtomicBool>,
     /// Address of the pod, for hooks.
     pub pod_ip: IpAddr,
 }
 
-/// Runs the preStop hook, waits for the container's turn, sends the stop signal, and sends SIGKILL at the end of the grace period.
+/// Runs the preStop hook, waits for the container's turn, sends the stop signal, and sends SIGKILL at the end
+/// of the grace period.
 pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handle>, stop: Stop) {
     if stop.grace_s == 0 {
         return kill(&handle, &stop.id, &stop.exited).await;
@@ -128,13 +130,14 @@ pub(crate) async fn stop(context: Arc<Context>, pod: Arc<Pod>, handle: Arc<Handl
     kill(&handle, &stop.id, &stop.exited).await;
 }
 
-/// Converts a number of seconds from a pod's spec, or returns `if_negative` seconds. The result is capped at 136 years, because adding more
-/// to an instant can panic.
+/// Converts a number of seconds from a pod's spec, or returns `if_negative` seconds. The result is capped at
+/// 136 years, because adding more to an instant can panic.
 fn seconds(count: i64, if_negative: u64) -> Duration {
     Duration::from_secs(u64::try_from(count.min(u32::MAX.into())).unwrap_or(if_negative))
 }
 
-/// Sends SIGKILL and waits for the exit. A supervisor that has lost the exit is killed, which the worker handles as any crash of a sandbox.
+/// Sends SIGKILL and waits for the exit. A supervisor that has lost the exit is killed, which the worker
+/// handles as any crash of a sandbox.
 async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
     let container = id.to_owned();
     if let Err(error) = handle
@@ -225,7 +228,8 @@ pub(crate) async fn hook(
         tokio::time::sleep(seconds(sleep.seconds, 0)).await;
         return Ok(());
     }
-    // Source: the API's documentation of `LifecycleHandler.tcpSocket`: accepted for compatibility, fails at run time.
+    // Source: the API's documentation of `LifecycleHandler.tcpSocket`: accepted for compatibility, fails at
+    // run time.
     Err(HookError::UnsupportedHandler)
 }
 

@@ -43,7 +43,8 @@ use crate::{
     supervisors, worker,
 };
 
-/// This long after the last change of a pod, freed memory goes back to the kernel. glibc would keep what a burst of starts used.
+/// This long after the last change of a pod, freed memory goes back to the kernel. glibc would keep what a
+/// burst of starts used.
 const TRIM_AFTER: Duration = Duration::from_secs(3);
 
 /// The pods of this node. Cheap to clone.
@@ -259,11 +260,13 @@ impl Pods {
         }
     }
 
-    /// Passes pods to their workers, starts workers for those that need no admission, and queues the others, oldest first.
+    /// Passes pods to their workers, starts workers for those that need no admission, and queues the others,
+    /// oldest first.
     fn take(&self, pods: Vec<Pod>, arrivals: &mut Arrivals, done: &mpsc::UnboundedSender<String>) {
         let context = &self.context;
         let mut unknown = Vec::new();
-        // A pod without a spec stands in for an undecodable one, whose worker goes on with the last version that it got.
+        // A pod without a spec stands in for an undecodable one, whose worker goes on with the last version
+        // that it got.
         for pod in pods.into_iter().filter(|pod| pod.spec.is_some()) {
             if pod::ended(&pod).is_some() {
                 context.allocations.release(uid(&pod));
@@ -324,7 +327,8 @@ impl Pods {
     }
 }
 
-/// Returns whether a pod without a worker needs admission. One that this node has ever started does not, even after a reboot.
+/// Returns whether a pod without a worker needs admission. One that this node has ever started does not, even
+/// after a reboot.
 fn is_new(context: &Context, pod: &Pod) -> bool {
     pod.status
         .as_ref()

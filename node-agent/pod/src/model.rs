@@ -1,5 +1,6 @@
-//! The state of a pod on this node: plain values from which the plan and the status are computed. It is saved in `<run
-//! dir>/pods/<uid>/pod.json`, so that an agent started after a crash resumes where the last one stopped.
+//! The state of a pod on this node: plain values from which the plan and the status are computed. It is saved
+//! in `<run dir>/pods/<uid>/pod.json`, so that an agent started after a crash resumes where the last one
+//! stopped.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use skiff_pod_spec::pod::{Kind, containers};
 /// The status reason of an evicted pod.
 pub(crate) const EVICTED: &str = "Evicted";
 
-/// The start of the status message of a pod that was evicted for its node's sake, not for exceeding a limit of its own.
+/// The start of the status message of a pod that was evicted for its node's sake, not for exceeding a limit
+/// of its own.
 pub const NODE_WAS_LOW: &str = "The node was low on resource: ";
 
 /// The status reason and message of a pod that a shutdown has terminated.
@@ -58,13 +60,15 @@ pub struct View {
     /// The `spec.resources` applied to the pod's cgroup; `None` in the file of an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_level: Option<ResourceRequirements>,
-    /// Whether the cgroup may have other limits than `pod_level`. It must then be updated even if the resize is taken back.
+    /// Whether the cgroup may have other limits than `pod_level`. It must then be updated even if the resize
+    /// is taken back.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pod_level_is_uncertain: bool,
     /// The state of the in-place resize of the pod-level resources.
     #[serde(skip)]
     pub resize: Step,
-    /// Whether a container of `spec.containers` has started in this sandbox, so that the init containers are done.
+    /// Whether a container of `spec.containers` has started in this sandbox, so that the init containers are
+    /// done.
     #[serde(default)]
     pub initialized: bool,
 }
@@ -75,7 +79,8 @@ impl View {
         self.failure.as_ref().is_some_and(|(reason, _)| reason == EVICTED)
     }
 
-    /// Applies a change of the pod's spec. A changed image is pulled at once, whatever the backoff of the previous one.
+    /// Applies a change of the pod's spec. A changed image is pulled at once, whatever the backoff of the
+    /// previous one.
     pub fn follow(&mut self, before: &Pod, now: &Pod) {
         let before = containers(before);
         for (_, container) in containers(now) {
@@ -89,8 +94,8 @@ impl View {
         }
     }
 
-    /// Adopts the running instances and returns their container names and attempts. The previous agent may have exited before it recorded
-    /// the effects of a start. The plan repeats a stop that was in progress.
+    /// Adopts the running instances and returns their container names and attempts. The previous agent may
+    /// have exited before it recorded the effects of a start. The plan repeats a stop that was in progress.
     pub fn adopt(&mut self, pod: &Pod) -> Vec<(String, u32)> {
         let mut found = Vec::new();
         for (kind, container) in containers(pod) {
@@ -101,7 +106,8 @@ impl View {
                 continue;
             };
             instance.state = State::Running { started_at };
-            // Unknown without `pod.json`. Left empty, it would count as a changed image and restart the container.
+            // Unknown without `pod.json`. Left empty, it would count as a changed image and restart the
+            // container.
             if instance.image_name.is_empty() {
                 instance.image_name = container.image.clone().unwrap_or_default();
             }
@@ -113,7 +119,8 @@ impl View {
         found
     }
 
-    /// Takes these pod-level resources as applied wherever none are recorded, so that an upgrade restarts no container.
+    /// Takes these pod-level resources as applied wherever none are recorded, so that an upgrade restarts no
+    /// container.
     pub(crate) fn assume_pod_level(&mut self, resources: &ResourceRequirements) {
         let instances = self
             .containers
@@ -124,7 +131,8 @@ impl View {
         }
     }
 
-    /// Marks all containers that have ended, except ephemeral ones, to run again, beginning with the init containers.
+    /// Marks all containers that have ended, except ephemeral ones, to run again, beginning with the init
+    /// containers.
     pub fn restart_all(&mut self, pod: &Pod) {
         self.initialized = false;
         for (kind, container) in containers(pod) {
@@ -253,7 +261,8 @@ pub struct Instance {
     /// The resources applied to the current instance; `None` if an older agent started it.
     #[serde(default)]
     pub given: Option<ResourceRequirements>,
-    /// The pod-level resources whose limits the current instance inherits; `None` in the file of an older agent.
+    /// The pod-level resources whose limits the current instance inherits; `None` in the file of an older
+    /// agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_level: Option<ResourceRequirements>,
     /// The state of the container's in-place resize.
@@ -291,7 +300,8 @@ pub enum Image {
         hold: Hold,
         /// Seconds of the back-off.
         backoff_s: u32,
-        /// Whether the reason has changed from `ErrImagePull`, which the status shows briefly, to `ImagePullBackOff`.
+        /// Whether the reason has changed from `ErrImagePull`, which the status shows briefly, to
+        /// `ImagePullBackOff`.
         backing_off: bool,
     },
 }
@@ -379,7 +389,8 @@ pub fn instance_id(container: &str, attempt: u32) -> String {
     format!("{container}-{attempt}")
 }
 
-/// Returns the ID in container statuses: 64 hexadecimal digits as with other runtimes, stable for an instance.
+/// Returns the ID in container statuses: 64 hexadecimal digits as with other runtimes, stable for an
+/// instance.
 pub fn container_id(pod_uid: &str, container: &str, attempt: u32) -> String {
     use sha2::Digest as _;
     let digest = sha2::Sha256::digest(format!("{pod_uid}/{container}/{attempt}"));

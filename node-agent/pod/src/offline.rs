@@ -1,4 +1,5 @@
-//! Lets the containers of a pod end by themselves while no agent runs, before `skiff down` kills what is left.
+//! Lets the containers of a pod end by themselves while no agent runs, before `skiff down` kills what is
+//! left.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -14,7 +15,8 @@ use tracing::debug;
 
 use crate::{exec, handle::Handle, lifecycle::signal_number, model, saved::Saved};
 
-/// The longest grace period in seconds. It is short, because a user waits, also for containers that ignore their signal.
+/// The longest grace period in seconds. It is short, because a user waits, also for containers that ignore
+/// their signal.
 const MAX_GRACE_SECONDS: i64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -27,8 +29,9 @@ struct Stop {
     signal: i32,
 }
 
-/// Runs the preStop commands of a pod and sends its stop signals, to sidecars last. Returns when its containers have exited, or at the
-/// end of its grace period. A blocking thread may outlive the call if the supervisor hangs.
+/// Runs the preStop commands of a pod and sends its stop signals, to sidecars last. Returns when its
+/// containers have exited, or at the end of its grace period. A blocking thread may outlive the call if the
+/// supervisor hangs.
 pub async fn terminate(dirs: &NodeDirs, saved: &Saved) {
     let spec = saved.pod.spec.as_ref();
     let seconds = spec.and_then(|spec| spec.termination_grace_period_seconds);

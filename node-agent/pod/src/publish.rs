@@ -1,7 +1,8 @@
 //! Publishes a pod's status to the API. The latest status wins, and failures are retried with backoff.
 //!
-//! A status is sent again if a later write changes its state. The node controller does that while the node is unreachable. So does a
-//! patch of our own that seemed to fail, when a slow server applies it after its successor.
+//! A status is sent again if a later write changes its state. The node controller does that while the node is
+//! unreachable. So does a patch of our own that seemed to fail, when a slow server applies it after its
+//! successor.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -89,8 +90,8 @@ impl Sent {
     }
 }
 
-/// Returns whether the API shows another phase, readiness, address, resize, allocation or container state than `status`. A pod that
-/// has ended in the API never differs, because its phase is final.
+/// Returns whether the API shows another phase, readiness, address, resize, allocation or container state
+/// than `status`. A pod that has ended in the API never differs, because its phase is final.
 pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
     fn pod_state(status: &PodStatus) -> impl PartialEq {
         let true_condition = |kind: &str| {
@@ -164,11 +165,14 @@ fn version_in(response: &str) -> Option<u64> {
     object.metadata.resource_version.parse().ok()
 }
 
-/// The shortest time that the status is held back after a container's image has changed. It is the kubelet's relist period.
+/// The shortest time that the status is held back after a container's image has changed. It is the kubelet's
+/// relist period.
 const REPLACEMENT_DEBOUNCE: Duration = Duration::from_secs(1);
-/// How much longer the status waits for the new container. The wait is bounded, because Services still send traffic to the pod.
+/// How much longer the status waits for the new container. The wait is bounded, because Services still send
+/// traffic to the pod.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after a correction, which limits the writes of a fight with a client that insists on another status.
+/// The pause after a correction, which limits the writes of a fight with a client that insists on another
+/// status.
 const CORRECTION_PAUSE: Duration = Duration::from_secs(1);
 
 impl DesiredStatus {
@@ -285,8 +289,9 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
     sender
 }
 
-/// Waits while a container with a changed image is replaced. The kubelet stops, pulls and starts within one sync, during which only probes
-/// change the status. So a pod without a readiness probe stays ready, and a conformance test relies on that.
+/// Waits while a container with a changed image is replaced. The kubelet stops, pulls and starts within one
+/// sync, during which only probes change the status. So a pod without a readiness probe stays ready, and a
+/// conformance test relies on that.
 async fn await_replacement(receiver: &mut watch::Receiver<DesiredStatus>) {
     tokio::time::sleep(REPLACEMENT_DEBOUNCE).await;
     let replaced = receiver.wait_for(|wanted| !wanted.is_replacing || wanted.has_readiness_probe());
@@ -385,7 +390,8 @@ fn stale_conditions(before: &Value, wanted: &Value) -> Vec<&'static str> {
     ours
 }
 
-/// Returns a status with everything that an earlier patch may have set. A patch from it removes whatever `wanted` lacks.
+/// Returns a status with everything that an earlier patch may have set. A patch from it removes whatever
+/// `wanted` lacks.
 fn fullest_status(wanted: &Value) -> Value {
     let conditions = wanted["conditions"].as_array().into_iter().flatten();
     let kinds = conditions
@@ -398,8 +404,8 @@ fn fullest_status(wanted: &Value) -> Value {
     status
 }
 
-/// Returns the strategic merge patch from one status to another; removed fields become null. The server merges conditions and addresses
-/// by key, so the conditions of other controllers stay.
+/// Returns the strategic merge patch from one status to another; removed fields become null. The server
+/// merges conditions and addresses by key, so the conditions of other controllers stay.
 fn patch(before: &Value, wanted: &Value) -> Value {
     let mut patch = wanted.clone();
     let Some(fields) = patch.as_object_mut() else {

@@ -1,5 +1,6 @@
-//! In-place resize: compares the CPU and memory applied to running containers with their pod's current spec. Source: Kubernetes, "Resize
-//! CPU and Memory Resources assigned to Containers". A container without a limit of its own follows the pod-level one.
+//! In-place resize: compares the CPU and memory applied to running containers with their pod's current spec.
+//! Source: Kubernetes, "Resize CPU and Memory Resources assigned to Containers". A container without a limit
+//! of its own follows the pod-level one.
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use skiff_pod_spec::{
@@ -22,8 +23,8 @@ pub(crate) struct Change {
 }
 
 impl Change {
-    /// Compares a running instance with its container's spec. An instance that does not run needs no change, because the next one starts
-    /// with the current spec.
+    /// Compares a running instance with its container's spec. An instance that does not run needs no change,
+    /// because the next one starts with the current spec.
     pub fn of(pod: &Pod, container: &Container, instance: &Instance) -> Self {
         let (State::Running { .. }, Some(given)) = (&instance.state, &instance.given) else {
             return Self::default();
@@ -63,7 +64,8 @@ impl Change {
     }
 }
 
-/// Returns whether the pod's cgroup has yet to get the pod-level resources. A failed update may have been applied in part.
+/// Returns whether the pod's cgroup has yet to get the pod-level resources. A failed update may have been
+/// applied in part.
 pub(crate) fn is_pod_changing(pod: &Pod, view: &View) -> bool {
     view.pod_level_is_uncertain
         || view
@@ -106,8 +108,9 @@ pub(crate) fn with_resources(pod: &Pod, resources: &Resources) -> Pod {
     pod
 }
 
-/// Returns the pod with the resources that it had under an earlier agent, if its spec asks for others: the resize was pending
-/// or in progress, or came while no agent ran. After a reboot the `view` is empty, and only the status tells.
+/// Returns the pod with the resources that it had under an earlier agent, if its spec asks for others: the
+/// resize was pending or in progress, or came while no agent ran. After a reboot the `view` is empty, and
+/// only the status tells.
 pub(crate) fn before_resize(pod: &Pod, view: &View) -> Option<Pod> {
     let status = pod.status.iter();
     let mut conditions = status

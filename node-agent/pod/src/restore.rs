@@ -75,8 +75,8 @@ pub(crate) async fn restore(dirs: &PodDirs, mut view: View, sender: &mpsc::Unbou
     }
 }
 
-/// Returns a pod's supervisor and its containers, or `None` if there is none. Retries for as long as the supervisor is alive: if it were
-/// taken for dead, its containers would be started a second time.
+/// Returns a pod's supervisor and its containers, or `None` if there is none. Retries for as long as the
+/// supervisor is alive: if it were taken for dead, its containers would be started a second time.
 async fn adopt(
     dirs: &PodDirs,
     sender: &mpsc::UnboundedSender<Msg>,
@@ -148,7 +148,8 @@ fn take_over(view: &mut View, state: &ContainerState, messages: &mut Vec<Msg>) {
     }
 }
 
-/// Recovers container states from the API status, when nothing of the pod is left on this node (after a reboot).
+/// Recovers container states from the API status, when nothing of the pod is left on this node (after a
+/// reboot).
 pub(crate) fn recover_from_status(view: &mut View, pod: &Pod) {
     let Some(status) = &pod.status else { return };
     let all = status

@@ -1,7 +1,7 @@
 //! The RuntimeClass handlers that this node has.
 //!
-//! All of them are skiff's own OCI runtime. A pod that asks for any other handler, such as gVisor or Kata, expects an isolation that the node
-//! cannot give, and is never started.
+//! All of them are skiff's own OCI runtime. A pod that asks for any other handler, such as gVisor or Kata,
+//! expects an isolation that the node cannot give, and is never started.
 
 use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
 use kube::{Api, Client};

@@ -40,8 +40,8 @@ pub(crate) enum SandboxError {
     WriteEtc { dir: PathBuf, source: io::Error },
 }
 
-/// Starts the supervisor and attaches the sandbox. The supervisor's notices go to `listener`. `leaving` is cancelled when the sandbox is
-/// no longer needed.
+/// Starts the supervisor and attaches the sandbox. The supervisor's notices go to `listener`. `leaving` is
+/// cancelled when the sandbox is no longer needed.
 pub(crate) async fn create(
     context: &Arc<Context>,
     pod: &Arc<Pod>,
@@ -51,7 +51,8 @@ pub(crate) async fn create(
     runtime_class::handler(&context.node.client, pod).await?;
     let dirs = context.config.dirs.pod(pod);
     let spec = pod.spec.clone().unwrap_or_default();
-    // skiff's scheduler leaves a pod with resource claims pending, but `nodeName` or another scheduler can place it.
+    // skiff's scheduler leaves a pod with resource claims pending, but `nodeName` or another scheduler can
+    // place it.
     if spec.resource_claims.iter().flatten().next().is_some() {
         return Err(SandboxError::ResourceClaims);
     }
@@ -120,7 +121,8 @@ pub(crate) async fn create(
     }
 }
 
-/// Attaches a sandbox to the pod network and writes its `/etc` files. `known` is the address that an adopted sandbox already has.
+/// Attaches a sandbox to the pod network and writes its `/etc` files. `known` is the address that an adopted
+/// sandbox already has.
 pub(crate) async fn attach(
     context: &Arc<Context>,
     pod: &Arc<Pod>,

@@ -1,6 +1,7 @@
 //! `pod.json`: the pod and its [`View`], kept in the pod's run directory for the next agent.
 //!
-//! Serde derives the format from the names in [`View`], so renaming one needs `#[serde(rename)]` or a new `VERSION`.
+//! Serde derives the format from the names in [`View`], so renaming one needs `#[serde(rename)]` or a new
+//! `VERSION`.
 
 use std::{
     fs,
@@ -79,7 +80,8 @@ pub enum Error {
 /// Loads every pod below the agent's run directory, and checks the state files of their supervisors.
 ///
 /// # Errors
-/// For the first file that cannot be read. The agent must not start then: it would take running pods for absent.
+/// For the first file that cannot be read. The agent must not start then: it would take running pods for
+/// absent.
 pub fn load_all(run_dir: &Path) -> Result<Vec<Saved>, Error> {
     let mut all = Vec::new();
     for (dir, _) in supervisors::all(run_dir) {
@@ -106,8 +108,9 @@ fn load(dir: &Path) -> Result<Option<Saved>, Error> {
     match serde_json::from_slice(&bytes) {
         Ok(Header { version: VERSION }) => {}
         Ok(Header { version: found }) => return Err(Error::Version { path, found }),
-        // The file is not synced, so where the run directory is on disk a power loss can leave it empty, truncated or zeroed.
-        // No container runs without a supervisor, and the pod comes back as after any reboot.
+        // The file is not synced, so where the run directory is on disk a power loss can leave it empty,
+        // truncated or zeroed. No container runs without a supervisor, and the pod comes back as after any
+        // reboot.
         Err(error) if !error.is_data() && !supervisor::is_listening(dir) => {
             warn!(?path, %error, "the state of a stopped pod is torn; recovering it from the API");
             return match fs::rename(&path, dir.join(TORN)) {
@@ -122,8 +125,8 @@ fn load(dir: &Path) -> Result<Option<Saved>, Error> {
         .map_err(|source| Error::Corrupt { path, source })
 }
 
-/// Returns whether the next agent needs the file. It can take a pod as new until the node has created a container of it, failed it, or
-/// reported on it.
+/// Returns whether the next agent needs the file. It can take a pod as new until the node has created a
+/// container of it, failed it, or reported on it.
 pub(crate) fn is_needed(pod: &Pod, view: &View) -> bool {
     view.containers
         .values()
@@ -135,8 +138,8 @@ pub(crate) fn is_needed(pod: &Pod, view: &View) -> bool {
             .is_some_and(|status| status.start_time.is_some())
 }
 
-/// Returns whether the `saved` version of a pod must be replaced with the `latest`. Of a pod that has ended, only the status and the
-/// deletion matter.
+/// Returns whether the `saved` version of a pod must be replaced with the `latest`. Of a pod that has ended,
+/// only the status and the deletion matter.
 pub(crate) fn is_outdated(saved: &Pod, latest: &Pod) -> bool {
     if skiff_pod_spec::pod::ended(saved).is_none() {
         return saved != latest;
@@ -144,8 +147,9 @@ pub(crate) fn is_outdated(saved: &Pod, latest: &Pod) -> bool {
     saved.status != latest.status || saved.metadata.deletion_timestamp != latest.metadata.deletion_timestamp
 }
 
-/// Writes the file in the pod's run directory unless the view's hash is `last`, which is `None` after a change of the pod. Returns
-/// the hash of the view that was written. There is no fsync: the processes that it describes do not survive the machine either.
+/// Writes the file in the pod's run directory unless the view's hash is `last`, which is `None` after a
+/// change of the pod. Returns the hash of the view that was written. There is no fsync: the processes that it
+/// describes do not survive the machine either.
 pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Option<u64> {
     let version = VERSION;
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(serde_json::to_vec(view).ok()?);
@@ -153,7 +157,8 @@ pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Opt
         return None;
     }
     let bytes = serde_json::to_vec(&SavedRef { version, pod, view }).ok()?;
-    // An exit that the API may not know yet should reach the disk soon, or a power loss would run the container again.
+    // An exit that the API may not know yet should reach the disk soon, or a power loss would run the
+    // container again.
     let has_result = skiff_pod_spec::pod::ended(pod).is_none()
         && view
             .containers

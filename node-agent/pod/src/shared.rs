@@ -79,7 +79,8 @@ impl PodWorker {
         let _ = self.sender.send(Msg::Evicted(message));
     }
 
-    /// Asks the worker to terminate the pod with its grace period, and to fail it because the node shuts down.
+    /// Asks the worker to terminate the pod with its grace period, and to fail it because the node shuts
+    /// down.
     pub fn terminate(&self) {
         let _ = self.sender.send(Msg::NodeShutdown);
     }

@@ -1,4 +1,5 @@
-//! Finds and stops the supervisors of a node's pods by their run directories, with or without a running agent.
+//! Finds and stops the supervisors of a node's pods by their run directories, with or without a running
+//! agent.
 
 use std::{
     fs, io,
@@ -16,8 +17,8 @@ use rustix::{
 use skiff_runtime::supervisor;
 use tracing::warn;
 
-/// The wait for a supervisor to stop. It is longer than the supervisor's own wait for an empty cgroup, so that the supervisor can report
-/// that failure.
+/// The wait for a supervisor to stop. It is longer than the supervisor's own wait for an empty cgroup, so
+/// that the supervisor can report that failure.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 const KILL_TIMEOUT: Timespec = Timespec {
@@ -25,7 +26,8 @@ const KILL_TIMEOUT: Timespec = Timespec {
     tv_nsec: 0,
 };
 
-/// Returns the PID of a live supervisor (one whose start time matches its state file), if any pod of this node is running.
+/// Returns the PID of a live supervisor (one whose start time matches its state file), if any pod of this
+/// node is running.
 pub fn any_running(run_dir: &Path) -> Option<u32> {
     all(run_dir).into_iter().find_map(|(_, pid)| pid)
 }
@@ -41,7 +43,8 @@ pub fn all(run_dir: &Path) -> Vec<(PathBuf, Option<u32>)> {
         .collect()
 }
 
-/// The fields of the supervisor's state file that identify its process. The rest is private to the supervisor.
+/// The fields of the supervisor's state file that identify its process. The rest is private to the
+/// supervisor.
 #[derive(serde::Deserialize)]
 struct SupervisorState {
     pid: u32,
@@ -55,7 +58,8 @@ pub fn pid(pod_dir: &Path) -> Option<u32> {
     (skiff_sys::process::alive_since(state.pid)? == state.start_time).then_some(state.pid)
 }
 
-/// Kills the supervisor with this run directory, and so its containers, and waits for its exit. Does nothing if it has exited.
+/// Kills the supervisor with this run directory, and so its containers, and waits for its exit. Does nothing
+/// if it has exited.
 pub(crate) fn kill(dir: &Path, supervisor: u32) -> io::Result<()> {
     let number = i32::try_from(supervisor).ok().and_then(Pid::from_raw);
     let pidfd = pidfd_open(number.ok_or(io::ErrorKind::InvalidInput)?, PidfdFlags::empty());
@@ -72,8 +76,9 @@ pub(crate) fn kill(dir: &Path, supervisor: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns whether the supervisor has reaped a container's process and still lists it as running. Supervisors of releases 0.1.0 and 0.2.0
-/// do so if the process exits while they remove another container. They never report the exit, and hang when asked to remove the container.
+/// Returns whether the supervisor has reaped a container's process and still lists it as running. Supervisors
+/// of releases 0.1.0 and 0.2.0 do so if the process exits while they remove another container. They never
+/// report the exit, and hang when asked to remove the container.
 pub(crate) fn has_lost_exit(pod: &supervisor::Pod, id: &str) -> io::Result<bool> {
     let listed = || -> io::Result<Option<Pid>> {
         let container = pod.list()?.into_iter().find(|container| container.id == id);
@@ -84,7 +89,8 @@ pub(crate) fn has_lost_exit(pod: &supervisor::Pod, id: &str) -> io::Result<bool>
     Ok(is_reaped && listed()?.is_some())
 }
 
-/// Asks a supervisor to stop, and kills it if it cannot be reached or does not answer within [`STOP_TIMEOUT`].
+/// Asks a supervisor to stop, and kills it if it cannot be reached or does not answer within
+/// [`STOP_TIMEOUT`].
 fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     let kill = || alive.map_or(Ok(()), |pid| kill(dir, pid));
     thread::scope(|scope| {
@@ -107,10 +113,12 @@ fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
     })
 }
 
-/// Removes the cgroups of a supervisor that was killed, and the containers that outlived it. A container that changes its user, as many
-/// databases do, loses its parent-death signal, and would run beside its successor on the same volumes.
+/// Removes the cgroups of a supervisor that was killed, and the containers that outlived it. A container that
+/// changes its user, as many databases do, loses its parent-death signal, and would run beside its successor
+/// on the same volumes.
 pub(crate) fn clean_after_crash(dir: &Path) -> io::Result<()> {
-    // A dying supervisor may close its clients' sockets before its listener, so only an answer shows that it runs.
+    // A dying supervisor may close its clients' sockets before its listener, so only an answer shows that it
+    // runs.
     if dir.join("state.json").exists()
         && supervisor::Pod::adopt(dir).is_err_and(|error| error.kind() != io::ErrorKind::Unsupported)
     {

@@ -11,13 +11,15 @@ const PING_GROUPS: &str = "net.ipv4.ping_group_range";
 /// The highest group that [`PING_GROUPS`] can name. Source: Linux, include/net/ping.h, GID_T_MAX.
 const MAX_PING_GROUP: u32 = u32::MAX - 1;
 
-/// Returns the sysctls to set in a new sandbox; the pod network sets those of interfaces. Reads `/proc` only for a pod that names groups.
+/// Returns the sysctls to set in a new sandbox; the pod network sets those of interfaces. Reads `/proc` only
+/// for a pod that names groups.
 pub(crate) fn of(pod: &Pod, config: &crate::Config) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for sysctl in sysctls::of(pod).filter(|sysctl| !sysctl.is_of_interfaces()) {
         let value = match parse_range(&sysctl.value) {
             Some(asked) if sysctl.name == PING_GROUPS => {
-                // A new network namespace has an empty range already, and its usual spelling `1 0` needs a group 1.
+                // A new network namespace has an empty range already, and its usual spelling `1 0` needs a
+                // group 1.
                 let Some(groups) = mapped_part(&asked, &group_map(pod, config)) else {
                     continue;
                 };
@@ -64,8 +66,9 @@ fn parse_map(text: &str) -> Vec<IdRange> {
 
 /// Returns the largest part of `asked` that the kernel can store, if any of its groups exists.
 ///
-/// The kernel refuses an end that is not mapped. It keeps the host IDs of both ends, and silently takes a range as empty if those
-/// descend, as they do when the user's own group is above the subordinate range. Source: Linux, ipv4_ping_group_range.
+/// The kernel refuses an end that is not mapped. It keeps the host IDs of both ends, and silently takes a
+/// range as empty if those descend, as they do when the user's own group is above the subordinate range.
+/// Source: Linux, ipv4_ping_group_range.
 fn mapped_part(asked: &RangeInclusive<u32>, map: &[IdRange]) -> Option<RangeInclusive<u32>> {
     let overlap = |range: &IdRange| {
         let last = range.inside + range.size.checked_sub(1)?;

@@ -7,18 +7,20 @@ use skiff_runtime::supervisor::{self, Sandbox, USERS};
 
 use crate::supervisors;
 
-/// IDs that neither host users nor other container managers use. Source: systemd, "Users, Groups, UIDs and GIDs on systemd Systems".
+/// IDs that neither host users nor other container managers use. Source: systemd, "Users, Groups, UIDs and
+/// GIDs on systemd Systems".
 const IDS: Range<u32> = 0x7000_0000..0x7ffe_0000;
 
-/// The warning for such a pod on a rootless node. Other IDs would need ID-mapped mounts of the pod's images and volumes, which only
-/// the host's root can create.
+/// The warning for such a pod on a rootless node. Other IDs would need ID-mapped mounts of the pod's images
+/// and volumes, which only the host's root can create.
 pub(super) const SHARED: &str = "hostUsers: false has no effect on a rootless node: the pod shares one user namespace with the \
                                  node's other pods, and its root is the user who runs skiff";
 
 /// Held until the pod's supervisor has saved the range; its state file is the authoritative record.
 static ALLOCATION_LOCK: Mutex<()> = Mutex::new(());
 
-/// Gives a sandbox a range that no other pod of this node has. Create the pod before dropping the returned guard.
+/// Gives a sandbox a range that no other pod of this node has. Create the pod before dropping the returned
+/// guard.
 pub(super) fn allocate(run_dir: &Path, sandbox: &mut Sandbox) -> io::Result<MutexGuard<'static, ()>> {
     let guard = ALLOCATION_LOCK.lock();
     let pods = supervisors::all(run_dir).into_iter();

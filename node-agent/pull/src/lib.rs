@@ -1,6 +1,8 @@
-//! Gets a container's root filesystem: an image under its pull policy, or a plain OCI bundle (`image: bundle:///path`).
+//! Gets a container's root filesystem: an image under its pull policy, or a plain OCI bundle
+//! (`image: bundle:///path`).
 //!
-//! The main path starts at [`Puller::ensure`]. The module [`share`] exchanges cluster images with other nodes.
+//! The main path starts at [`Puller::ensure`]. The module [`share`] exchanges cluster images with other
+//! nodes.
 
 mod plan;
 mod registry;
@@ -27,13 +29,15 @@ use self::{
     registry::{Failed, Pulled, RegistryPull},
 };
 
-/// Scheme of images that are directories on this node with a `config.json` and a root file system. Pod Security treats images
-/// that start with `bundle:` as hostPath, so no other spelling may lead to a path of the node.
+/// Scheme of images that are directories on this node with a `config.json` and a root file system. Pod
+/// Security treats images that start with `bundle:` as hostPath, so no other spelling may lead to a path of
+/// the node.
 const BUNDLE: &str = "bundle://";
 
 /// How long a container's first start waits for the cluster to resolve its image.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a restart waits for the cluster to resolve its image. A restart must not depend on the control plane.
+/// How long a restart waits for the cluster to resolve its image. A restart must not depend on the control
+/// plane.
 const RESTART_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The source of a container's root filesystem.
@@ -108,7 +112,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     let fail =
         |error: &skiff_image::Error, hint: &str| failed(puller, pod, field.clone(), &name, error, hint);
     let full_name = skiff_image::name(&name).map_err(|error| fail(&error, ""))?;
-    // The store is searched under any policy, so that while the disk hangs the pod waits in its lane, and retried pulls add no threads.
+    // The store is searched under any policy, so that while the disk hangs the pod waits in its lane, and
+    // retried pulls add no threads.
     let store = puller.images.clone();
     let reference = name.clone();
     let found = on_path(&puller.dirs.pod(pod).containers(), move || store.find(&reference)).await;

@@ -28,12 +28,13 @@ pub enum Plan {
     Registry,
     /// The policy forbids a pull.
     Missing,
-    /// Only a server can tell whether the cluster has the image. A registry may have a stranger's image of that name.
+    /// Only a server can tell whether the cluster has the image. A registry may have a stranger's image of
+    /// that name.
     Undecided,
 }
 
-/// Chooses the source of an image. `resolution` is `None` if no server answered. `is_current` says that the resolution names the node's
-/// image.
+/// Chooses the source of an image. `resolution` is `None` if no server answered. `is_current` says that the
+/// resolution names the node's image.
 pub fn plan(policy: &str, local: Local, resolution: Option<&Resolution>, is_current: bool) -> Plan {
     let without_cluster = |is_present| match policy {
         "Always" => Plan::Registry,

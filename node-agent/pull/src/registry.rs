@@ -91,7 +91,8 @@ impl RegistryPull<'_> {
     }
 }
 
-/// Whether an earlier answer of the registry may serve a pull. The policy `Always` asks for a tag's current image.
+/// Whether an earlier answer of the registry may serve a pull. The policy `Always` asks for a tag's current
+/// image.
 fn may_skip_registry(full_name: &str, policy: &str) -> bool {
     full_name.contains('@') || policy == "IfNotPresent"
 }

@@ -1,4 +1,5 @@
-//! Copies a volume on its own node, as it is at one instant: first while its pods run, then the rest while they are paused.
+//! Copies a volume on its own node, as it is at one instant: first while its pods run, then the rest while
+//! they are paused.
 
 use std::{
     path::PathBuf,
@@ -14,7 +15,8 @@ use tokio::time::timeout;
 
 use crate::{context::unblock, error::Error, jobs::Attempt};
 
-/// Decides how many passes run before the writers stop: until one is short, or no longer much shorter than the last.
+/// Decides how many passes run before the writers stop: until one is short, or no longer much shorter than
+/// the last.
 pub(crate) struct Convergence {
     began: Instant,
     last: Duration,
@@ -48,7 +50,8 @@ pub(crate) enum Capture {
 }
 
 impl Attempt {
-    /// Copies the volume `pinned` to the replica in `dir`, and seals it. A clone gets no lineage, because it is another volume.
+    /// Copies the volume `pinned` to the replica in `dir`, and seals it. A clone gets no lineage, because it
+    /// is another volume.
     pub async fn capture(
         &self,
         pinned: &Arc<Pinned>,

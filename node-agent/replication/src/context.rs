@@ -28,7 +28,8 @@ pub(crate) const API_TIMEOUT: Duration = Duration::from_secs(15);
 /// The default transfer rate, which leaves a tenth of a gigabit link free.
 const DEFAULT_RATE: u64 = 100 << 20;
 const MIN_RATE: i64 = 1024;
-/// The number of shares of the rate. A backup or restore takes one and paces itself, in its own process; transfers get the rest.
+/// The number of shares of the rate. A backup or restore takes one and paces itself, in its own process;
+/// transfers get the rest.
 const SHARES: u64 = Kind::Backup.limit() as u64 + 1;
 
 /// The lock of an incoming or standby copy, and the token that ends its holder's work.
@@ -40,7 +41,8 @@ pub(crate) struct Context {
     pub pods: Pods,
     pub store: Store,
     pub floor: Box<dyn Fn() -> Floor + Send + Sync>,
-    /// Tells each volume's worker whether this node is a member. A worker removes its own entry, so two never run at once.
+    /// Tells each volume's worker whether this node is a member. A worker removes its own entry, so two never
+    /// run at once.
     pub workers: Mutex<HashMap<String, watch::Sender<bool>>>,
     /// When each repository last failed to answer an inspection.
     pub silent_repositories: Mutex<HashMap<String, Instant>>,
@@ -109,7 +111,8 @@ impl Context {
         Ok(unblock(move || store.find(&name)?.map_or(Ok(None), |volume| volume.lineage())).await?)
     }
 
-    /// Cancels the running reception into a copy, and waits for its lock. The next caller cancels the returned token.
+    /// Cancels the running reception into a copy, and waits for its lock. The next caller cancels the
+    /// returned token.
     pub async fn preempt(&self, volume: &str, id: Id) -> (OwnedMutexGuard<()>, CancellationToken) {
         let (lock, token) = {
             let mut receptions = self.receptions.lock();

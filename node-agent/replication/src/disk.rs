@@ -30,7 +30,8 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    /// Finds the volume and its copies in the store. `is_new` says that this node is yet to create the volume.
+    /// Finds the volume and its copies in the store. `is_new` says that this node is yet to create the
+    /// volume.
     ///
     /// # Errors
     /// Fails if one of them is another node's, or if none is found while a disk is not mounted.
@@ -103,7 +104,8 @@ impl Copies {
             .as_ref()
             .and_then(|replica| Label::parse(replica.label()?));
         let is_move = copy.copy_of().is_some_and(|(.., copy)| copy == id);
-        // A move from an earlier release has brought the whole volume, whatever the clocks of its earlier owners said.
+        // A move from an earlier release has brought the whole volume, whatever the clocks of its earlier
+        // owners said.
         if is_move && label.as_ref().is_some_and(|label| label.lineage.is_none()) {
             content.lineage = Lineage::of_old_volume();
         }
@@ -126,7 +128,8 @@ impl Copies {
         Ok(())
     }
 
-    /// Frees the space of the checkpoint. It is renamed first, because a half-deleted one must not pass for complete.
+    /// Frees the space of the checkpoint. It is renamed first, because a half-deleted one must not pass for
+    /// complete.
     pub fn remove_checkpoint(&self) -> Result<(), StoreError> {
         let Some(dir) = self.volume.as_ref().map(checkpoint_dir) else {
             return Ok(());

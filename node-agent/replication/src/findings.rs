@@ -1,4 +1,5 @@
-//! The results of an owner's jobs, which are kept until its report has them. After a restart, the worker uses its previous report.
+//! The results of an owner's jobs, which are kept until its report has them. After a restart, the worker uses
+//! its previous report.
 
 use std::{cmp::Reverse, time::Duration};
 
@@ -28,7 +29,8 @@ impl Findings {
     /// Takes over the results of an attempt.
     pub fn add(&mut self, job: &Job, new: Results) {
         let known = &mut self.results;
-        // A standby's pause is reported only if it has halved or doubled, because each new value costs two writes to the store.
+        // A standby's pause is reported only if it has halved or doubled, because each new value costs two
+        // writes to the store.
         let is_news = |new: &Duration| {
             !matches!(job, Job::Standby(..))
                 || known.pause.is_none_or(|old| !(old / 2..=old * 2).contains(new))
@@ -68,8 +70,8 @@ impl Findings {
     }
 }
 
-/// Drops copies from a report until it fits the servers' limit: first those of earlier volumes, then the ones that a
-/// user has given up, and then the oldest.
+/// Drops copies from a report until it fits the servers' limit: first those of earlier volumes, then the ones
+/// that a user has given up, and then the oldest.
 pub(crate) fn shorten(report: &mut Report, status: &Status) {
     let Some(copies) = &mut report.copies else { return };
     copies.sort_by_cached_key(|copy| {

@@ -1,5 +1,5 @@
-//! Asks all repositories for the latest backups of a volume's claim. Pods wait for the answer, so this runs beside the
-//! volume's jobs, and waits for none of them.
+//! Asks all repositories for the latest backups of a volume's claim. Pods wait for the answer, so this runs
+//! beside the volume's jobs, and waits for none of them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,12 +20,13 @@ use crate::{
     slots::Kind,
 };
 
-/// How often the repositories are inspected while pods wait or one of them cannot be read. A user may remove a backup,
-/// or mount a directory.
+/// How often the repositories are inspected while pods wait or one of them cannot be read. A user may remove
+/// a backup, or mount a directory.
 const PERIOD: Duration = Duration::from_secs(60);
 /// The limit of the period, which doubles after each incomplete inspection of a volume that is in use.
 const LONGEST_PERIOD: Duration = Duration::from_secs(900);
-/// How long a repository that has not answered counts as down for all volumes, so that their pods do not wait in turn.
+/// How long a repository that has not answered counts as down for all volumes, so that their pods do not wait
+/// in turn.
 const SILENCE: Duration = Duration::from_secs(30);
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
@@ -122,7 +123,8 @@ impl Inspector {
     }
 }
 
-/// Inspects every repository. An outage of the servers says nothing about the repositories, so it is waited out.
+/// Inspects every repository. An outage of the servers says nothing about the repositories, so it is waited
+/// out.
 async fn inspect_all(context: Arc<Context>, name: String, status: Status, namespace: String) -> Backups {
     let subject = Subject {
         node: &context.node,

@@ -1,9 +1,10 @@
-//! Tells the controller about the volumes for which this node has something to report, although no placement makes it
-//! their member: it has a directory of another node's volume, or its own volume is missing or has a second directory.
+//! Tells the controller about the volumes for which this node has something to report, although no placement
+//! makes it their member: it has a directory of another node's volume, or its own volume is missing or has a
+//! second directory.
 //!
-//! The controller makes the node a member of each, and its worker then reports what the directories hold. The node takes
-//! its inventory at each start, when a restore asks for it, when it joins or leaves a volume, and when its directories
-//! change. An unchanged inventory is not written.
+//! The controller makes the node a member of each, and its worker then reports what the directories hold. The
+//! node takes its inventory at each start, when a restore asks for it, when it joins or leaves a volume, and
+//! when its directories change. An unchanged inventory is not written.
 
 use std::{
     cmp::Reverse,
@@ -35,7 +36,8 @@ use crate::{
 const MAX_BYTES: usize = 48 << 10;
 /// The shortest time between two looks at the directories. Only a node that has volumes looks.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
-/// A node with many volumes looks less often: the period is at least this multiple of the last look's duration.
+/// A node with many volumes looks less often: the period is at least this multiple of the last look's
+/// duration.
 const LOOK_BACKOFF: u32 = 200;
 /// The minimum time between two inventories, so that many changes share one.
 const SPACING: Duration = Duration::from_secs(1);
@@ -89,8 +91,8 @@ fn annotation(node: Option<&Node>) -> Option<&String> {
 }
 
 /// Takes the inventory, writes it to the Node if it has changed, and wakes the workers of the volumes whose
-/// directories differ from `seen`, which it updates. Returns the annotation's value, and whether the node has a part in
-/// any volume.
+/// directories differ from `seen`, which it updates. Returns the annotation's value, and whether the node has
+/// a part in any volume.
 async fn publish(
     context: &Context,
     seen: &mut BTreeMap<String, Presence>,
@@ -98,8 +100,8 @@ async fn publish(
     // The Node is read before the lists, so that no restore falls between them and the write.
     let node = &context.node.name;
     let known = context.node.object.borrow().clone();
-    // A directory is created after its PersistentVolume, and before that gets the annotation `CREATED`. So the strays are
-    // read before the objects, and the missing directories after them.
+    // A directory is created after its PersistentVolume, and before that gets the annotation `CREATED`. So
+    // the strays are read before the objects, and the missing directories after them.
     let store = context.store.clone();
     let mut strays = unblock(move || store.own_volumes())
         .await
@@ -107,8 +109,8 @@ async fn publish(
             tracing::warn!(error = chain(&error), "cannot list this node's volumes");
             BTreeMap::new()
         });
-    // The memberships are listed even without any directory: the cluster may still count on a copy that a reinstallation
-    // has removed.
+    // The memberships are listed even without any directory: the cluster may still count on a copy that a
+    // reinstallation has removed.
     let memberships = list(context, &format!("{MEMBER_PREFIX}{node}")).await?;
     let owned = list(context, &format!("{NODE_LABEL}={node}")).await?;
     let store = context.store.clone();
@@ -154,7 +156,8 @@ async fn publish(
     }));
     let value = (!words.is_empty()).then(|| words.join(" "));
     if annotation(known.as_deref()) != value.as_ref() {
-        // The patch also sets `NODE_LINEAGE`, because a restored Node may be from before this agent was upgraded.
+        // The patch also sets `NODE_LINEAGE`, because a restored Node may be from before this agent was
+        // upgraded.
         let version = known.and_then(|node| node.resource_version());
         let patch = Patch::Merge(
             json!({"metadata": {"resourceVersion": version, "annotations": {INVENTORY: value, NODE_LINEAGE: "1"}}}),

@@ -25,8 +25,8 @@ use crate::{
     slots::Slot,
 };
 
-/// How long a transfer may make no progress. A dead peer breaks the connection much sooner; this limit is for a peer whose disk hangs, and
-/// leaves time for a long scan or sync.
+/// How long a transfer may make no progress. A dead peer breaks the connection much sooner; this limit is for
+/// a peer whose disk hangs, and leaves time for a long scan or sync.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The stall timeout of a final copy, which is shorter because pods are down.
 const FINAL_STALL_TIMEOUT: Duration = Duration::from_secs(180);
@@ -46,7 +46,8 @@ pub(crate) struct Attempt {
     pub job: Job,
     pub _slot: Slot,
     pub control: Arc<Control>,
-    /// The findings so far, which also count if the attempt fails: for example the length of a pause that was too short.
+    /// The findings so far, which also count if the attempt fails: for example the length of a pause that was
+    /// too short.
     pub results: Mutex<Results>,
 }
 
@@ -180,7 +181,8 @@ impl Attempt {
         Ok(())
     }
 
-    /// Verifies the latest backup by restoring it to scratch space. A restore checks the hash of every piece that it writes.
+    /// Verifies the latest backup by restoring it to scratch space. A restore checks the hash of every piece
+    /// that it writes.
     async fn verify(&self, order: Id) -> Result<(), Error> {
         let staging = self.stage(Leftovers::Clear).await?;
         let restored = self.restore(Selection::LatestOwn, &staging).await;
@@ -247,7 +249,8 @@ impl Attempt {
             let sealed = filled.and_then(|(seal, content)| {
                 Ok(store.seal_staged(&staging, &info, Installed { id, seal }, content)?)
             });
-            // The next attempt at a restore resumes with the staged files, unless they may be filling the disk.
+            // The next attempt at a restore resumes with the staged files, unless they may be filling the
+            // disk.
             if sealed
                 .as_ref()
                 .is_err_and(|error| is_clone || error.is_permanent())

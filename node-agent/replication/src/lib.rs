@@ -1,12 +1,16 @@
 //! Moves, clones, replicates and backs up the volumes of a node.
 //!
-//! `skiff-volume-plan` decides, and this crate acts. The main path is in `worker.rs`, which runs one task for each volume of which this
-//! node is a member. A worker changes the disk (`disk.rs`), runs the owner's jobs (`jobs.rs`) and writes the node's report. Data leaves
-//! through `send.rs` and arrives through `receive.rs`. `inspection.rs` asks the repositories for backups, and `inventory.rs` finds
-//! the volumes about which the node has something to report without being a member. The crate's terms:
-//! - A *member* is a node that a volume's placement names, and the *owner* is the member that stores the volume.
-//! - An *offer* is the owner's request to send data, and a *reception* is the other node's side of that transfer.
-//! - A *checkpoint* is a local copy of a volume at one instant, which a standby copy or a backup is made from.
+//! `skiff-volume-plan` decides, and this crate acts. The main path is in `worker.rs`, which runs one task for
+//! each volume of which this node is a member. A worker changes the disk (`disk.rs`), runs the owner's jobs
+//! (`jobs.rs`) and writes the node's report. Data leaves through `send.rs` and arrives through `receive.rs`.
+//! `inspection.rs` asks the repositories for backups, and `inventory.rs` finds the volumes about which the
+//! node has something to report without being a member. The crate's terms:
+//! - A *member* is a node that a volume's placement names, and the *owner* is the member that stores the
+//!   volume.
+//! - An *offer* is the owner's request to send data, and a *reception* is the other node's side of that
+//!   transfer.
+//! - A *checkpoint* is a local copy of a volume at one instant, which a standby copy or a backup is made
+//!   from.
 
 mod checkpoint;
 mod context;
@@ -42,8 +46,8 @@ use tokio::sync::watch;
 
 use self::context::Context;
 
-/// Serves other nodes' offers, and watches this node's volumes once one of them is moved or copied. Copies leave more free space than
-/// `floor` returns.
+/// Serves other nodes' offers, and watches this node's volumes once one of them is moved or copied. Copies
+/// leave more free space than `floor` returns.
 pub fn start(
     node: Arc<NodeContext>,
     volumes: Volumes,

@@ -1,4 +1,5 @@
-//! The receiving end of a transfer. No request reads a volume: owners only send, to the nodes that the placement names.
+//! The receiving end of a transfer. No request reads a volume: owners only send, to the nodes that the
+//! placement names.
 
 use std::sync::Arc;
 
@@ -36,7 +37,8 @@ impl Handler for Receiver {
     }
 }
 
-/// Checks an offer against the placement. Returns the copy that it is for, or `None` if that copy is complete.
+/// Checks an offer against the placement. Returns the copy that it is for, or `None` if that copy is
+/// complete.
 async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(CopyKind, Info)>, Error> {
     let (object, status) = context.read(&offer.volume).await?;
     context.volumes.has_placement().cancel();
@@ -60,8 +62,8 @@ async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(C
     Ok(Some((kind, skiff_volume::info(&object))))
 }
 
-/// Parses the offer of a request. The volume's name is validated, because it becomes part of a URL that this node requests with its own
-/// rights.
+/// Parses the offer of a request. The volume's name is validated, because it becomes part of a URL that this
+/// node requests with its own rights.
 fn parse(request: &Request<Incoming>) -> Option<Offer> {
     let offer: Offer = serde_json::from_slice(request.headers().get(offer::HEADER)?.as_bytes()).ok()?;
     (request.uri().path() == offer::PATH && skiff_volume::local::check_name(&offer.volume).is_ok())
@@ -76,8 +78,8 @@ async fn receive(
     let (Caller::Node(from), Some(offer)) = (from, parse(&request)) else {
         return Err(Error::InvalidOffer);
     };
-    // The offer is checked twice: first so that only the owner can end a reception, and again because that reception may have completed the
-    // copy.
+    // The offer is checked twice: first so that only the owner can end a reception, and again because that
+    // reception may have completed the copy.
     judge(context, from, &offer).await?;
     let (turn, stop) = context.preempt(&offer.volume, offer.id).await;
     let Some((kind, info)) = judge(context, from, &offer).await? else {

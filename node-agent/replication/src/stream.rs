@@ -18,7 +18,8 @@ const MAX_CHUNK: usize = 256 << 10;
 const QUEUED_CHUNKS: usize = 4;
 /// The unused time that a stream may catch up on, so that oversleeping does not lower the rate.
 const BURST: Duration = Duration::from_millis(20);
-/// A chunk is at most this fraction of a second's bytes, so that a cancellation or a new rate soon takes effect.
+/// A chunk is at most this fraction of a second's bytes, so that a cancellation or a new rate soon takes
+/// effect.
 const CHUNKS_PER_SECOND: u64 = 20;
 
 /// Shares a rate among all streams of one direction.

@@ -11,12 +11,13 @@ use tokio::time::Instant;
 const REFRESH: Duration = Duration::from_secs(5);
 /// How long the final copy may fail before the move is given up, because pods are down meanwhile.
 const FINAL_COPY_TIMEOUT: Duration = Duration::from_secs(120);
-/// The delay after a permanent failure of a verification: a damaged backup stays damaged, and each attempt downloads it again. A new order
-/// is due at once.
+/// The delay after a permanent failure of a verification: a damaged backup stays damaged, and each attempt
+/// downloads it again. A new order is due at once.
 const VERIFY_RETRY: Duration = Duration::from_secs(24 * 3600);
 /// Pods run for at least this multiple of a pause before the same job pauses them again.
 const PAUSE_SPACING: u32 = 4;
-/// After this many failures in a row, a failure that has paused the pods counts as permanent, so that a command gives up.
+/// After this many failures in a row, a failure that has paused the pods counts as permanent, so that a
+/// command gives up.
 const MAX_FAILED_PAUSES: u32 = 5;
 
 struct Entry {

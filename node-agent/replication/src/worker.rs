@@ -1,4 +1,5 @@
-//! The task of one volume. Each round reads the object, changes the disk, starts or ends a job, and writes the report.
+//! The task of one volume. Each round reads the object, changes the disk, starts or ends a job, and writes
+//! the report.
 
 use std::{sync::Arc, time::Duration};
 
@@ -40,7 +41,8 @@ use crate::{
 
 /// The time between rounds when nothing happens.
 const IDLE_PERIOD: Duration = Duration::from_secs(60);
-/// How often the lineage of a disputed volume is read. An import can end the dispute, and a pod that has just started can have missed it.
+/// How often the lineage of a disputed volume is read. An import can end the dispute, and a pod that has just
+/// started can have missed it.
 const LINEAGE_POLL: Duration = Duration::from_millis(200);
 const MAX_PODS_TO_STOP: usize = 64;
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
@@ -186,7 +188,8 @@ impl Worker {
         let view = view.filter(|_| is_owner && !is_released);
         let mut jobs = view.map(|view| view.jobs()).unwrap_or_default();
         jobs.retain(|job| !self.findings.has_done(job));
-        // The repositories are closed to a volume without a claim, and the refusal must not count as its inspection.
+        // The repositories are closed to a volume without a claim, and the refusal must not count as its
+        // inspection.
         let claimed = view.filter(|_| phase != Some("Available"));
         self.inspector.follow(claimed, namespace_of(&object));
         // A scan is answered once the repositories have been asked again too.
@@ -226,8 +229,8 @@ impl Worker {
         Ok(next)
     }
 
-    /// Applies changes until none is left or one fails. Returns the disk, and a failure with its task. Without a readable disk, all tasks
-    /// fail.
+    /// Applies changes until none is left or one fails. Returns the disk, and a failure with its task.
+    /// Without a readable disk, all tasks fail.
     async fn change_disk(
         &mut self,
         object: &PersistentVolume,
@@ -235,8 +238,8 @@ impl Worker {
     ) -> (Option<Disk>, Option<(Option<Task>, Error)>) {
         let node = self.context.node.name.as_str();
         let placement = &status.placement;
-        // Receptions into retired copies and a failover's standby are ended. Later offers for them are refused, so they stay as they are
-        // found below.
+        // Receptions into retired copies and a failover's standby are ended. Later offers for them are
+        // refused, so they stay as they are found below.
         let retired = placement
             .retired
             .iter()
@@ -387,7 +390,8 @@ impl Worker {
         let (Task::Handover | Task::Fill | Task::Verify, id) = running.attempt.job.task() else {
             return now + IDLE_PERIOD;
         };
-        // Progress is sampled once per period, because each report causes a round, which must not cause another report.
+        // Progress is sampled once per period, because each report causes a round, which must not cause
+        // another report.
         if now >= running.progress_due {
             let control = &running.attempt.control;
             running.progress = Some(Progress {
@@ -446,8 +450,8 @@ impl Worker {
         self.findings.complete(report, earlier);
     }
 
-    /// Sends offers to the nodes with retired copies. A node that has no trace of a volume does not watch it, and would never clear its
-    /// retired entry; any offer makes it watch.
+    /// Sends offers to the nodes with retired copies. A node that has no trace of a volume does not watch it,
+    /// and would never clear its retired entry; any offer makes it watch.
     fn remind(&mut self, status: &Status) {
         let node = &self.context.node.name;
         let waiting = status

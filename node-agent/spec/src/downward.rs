@@ -107,8 +107,8 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     lines.join("\n")
 }
 
-/// Returns the value of a `resourceFieldRef` in its divisor's unit, rounded up. An unset limit defaults to the pod's limit, or else to
-/// the node's capacity.
+/// Returns the value of a `resourceFieldRef` in its divisor's unit, rounded up. An unset limit defaults to
+/// the pod's limit, or else to the node's capacity.
 pub fn resource(
     pod: &Pod,
     own: &Container,

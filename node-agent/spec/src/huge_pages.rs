@@ -28,7 +28,8 @@ impl Pool {
     }
 }
 
-/// Returns the huge page resources that a pod or any of its containers names. A request for huge pages always has a limit.
+/// Returns the huge page resources that a pod or any of its containers names. A request for huge pages always
+/// has a limit.
 pub fn named_by(pod: &Pod) -> BTreeSet<&str> {
     init_and_main(pod)
         .map(|container| &container.resources)
@@ -39,7 +40,8 @@ pub fn named_by(pod: &Pod) -> BTreeSet<&str> {
         .collect()
 }
 
-/// Returns the page size in bytes of an emptyDir with this `medium`, or `None` unless exactly one size that the pod requests fits it.
+/// Returns the page size in bytes of an emptyDir with this `medium`, or `None` unless exactly one size that
+/// the pod requests fits it.
 pub fn page_size(pod: &Pod, medium: &str) -> Option<i64> {
     let bytes = |size: &str| quantity::value(&Quantity(size.to_owned()));
     let mut sizes = named_by(pod)

@@ -1,6 +1,7 @@
 //! Facts that follow from a Pod object, for all parts of the node agent. No I/O.
 //!
-//! Start at [`pod`] for names and containers, [`resources`] for requests and limits, and [`NodeDirs::pod`] for a pod's files.
+//! Start at [`pod`] for names and containers, [`resources`] for requests and limits, and [`NodeDirs::pod`]
+//! for a pod's files.
 
 pub mod dirs;
 pub mod downward;

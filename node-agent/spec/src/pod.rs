@@ -80,7 +80,8 @@ pub fn uid(pod: &Pod) -> &str {
     pod.metadata.uid.as_deref().unwrap_or_default()
 }
 
-/// Returns the status of a pod whose phase in the API is terminal. That phase never changes, whatever is observed later.
+/// Returns the status of a pod whose phase in the API is terminal. That phase never changes, whatever is
+/// observed later.
 pub fn ended(pod: &Pod) -> Option<&PodStatus> {
     let ended = |status: &&PodStatus| matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     pod.status.as_ref().filter(ended)

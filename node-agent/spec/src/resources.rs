@@ -94,7 +94,8 @@ pub fn pod_level(pod: &Pod) -> ResourceRequirements {
         .unwrap_or_default()
 }
 
-/// Returns a container with the pod-level CPU and memory limits where it has none, so that programs find them in their own cgroup.
+/// Returns a container with the pod-level CPU and memory limits where it has none, so that programs find them
+/// in their own cgroup.
 pub fn with_pod_limits(container: &Container, pod_level: &ResourceRequirements) -> Container {
     Container {
         resources: Some(inherit_limits(container.resources.as_ref(), pod_level)),
@@ -129,7 +130,8 @@ pub fn requested(pod: &Pod, name: &str) -> i64 {
     sum(pod, Bound::Request, name).unwrap_or(0)
 }
 
-/// Returns the pod's limit or request with the overhead of its RuntimeClass; `None` unless all containers have such a limit.
+/// Returns the pod's limit or request with the overhead of its RuntimeClass; `None` unless all containers
+/// have such a limit.
 pub fn sum(pod: &Pod, bound: Bound, name: &str) -> Option<i64> {
     let spec = pod.spec.as_ref()?;
     let overhead = spec
@@ -139,7 +141,8 @@ pub fn sum(pod: &Pod, bound: Bound, name: &str) -> Option<i64> {
     Some(workload(spec, bound, name)?.saturating_add(overhead.unwrap_or(0)))
 }
 
-/// Returns the pod-level limit or request, or else the peak sum of containers that run at once. `None`: not all have such a limit.
+/// Returns the pod-level limit or request, or else the peak sum of containers that run at once. `None`: not
+/// all have such a limit.
 fn workload(spec: &PodSpec, bound: Bound, name: &str) -> Option<i64> {
     let of = |resources: Option<&ResourceRequirements>| match bound {
         Bound::Limit => amount(resources, bound, name),

@@ -17,7 +17,8 @@ impl Sysctl {
         self.name.strip_prefix("net.").map(swap_separators)
     }
 
-    /// Whether the sysctl configures interfaces. Such a sysctl is set once `eth0` exists, as under a CNI plugin.
+    /// Whether the sysctl configures interfaces. Such a sysctl is set once `eth0` exists, as under a CNI
+    /// plugin.
     pub fn is_of_interfaces(&self) -> bool {
         let parts: Vec<&str> = self.name.split('.').collect();
         matches!(parts[..], ["net", "ipv4" | "ipv6", "conf" | "neigh", ..])
@@ -34,7 +35,8 @@ pub fn of(pod: &Pod) -> impl Iterator<Item = Sysctl> {
     })
 }
 
-/// Converts a name to its dotted form. Where slashes are the separators, dots belong to a component (`net/ipv4/conf/eth0.1/forwarding`).
+/// Converts a name to its dotted form. Where slashes are the separators, dots belong to a component
+/// (`net/ipv4/conf/eth0.1/forwarding`).
 fn dotted(name: &str) -> String {
     match name.find(['.', '/']) {
         Some(at) if name.as_bytes()[at] == b'/' => swap_separators(name),

@@ -18,7 +18,8 @@ const SUBGID: &str = "/etc/subgid";
 const FIRST_SUBORDINATE_ID: u64 = 100_000;
 const RANGE_SIZE: u64 = 65_536;
 
-/// Returns a user's login name, from `/etc/passwd` or else from `id`, which also asks the host's directory service.
+/// Returns a user's login name, from `/etc/passwd` or else from `id`, which also asks the host's directory
+/// service.
 #[must_use]
 pub fn login(uid: Uid) -> Option<String> {
     if let Ok(Some(user)) = User::from_uid(uid) {
@@ -63,7 +64,8 @@ pub(crate) fn maps(uid: Uid, gid: Gid) -> Result<[String; 2], String> {
     Ok([map(SUBUID, uid.as_raw())?, map(SUBGID, gid.as_raw())?])
 }
 
-/// Returns the user's ranges in the format of subuid(5), if `nsswitch.conf` takes them from a directory service such as SSSD.
+/// Returns the user's ranges in the format of subuid(5), if `nsswitch.conf` takes them from a directory
+/// service such as SSSD.
 fn from_directory_service(name: &str, groups: bool) -> Option<Vec<u8>> {
     let nsswitch = fs::read_to_string("/etc/nsswitch.conf").ok()?;
     let sources = nsswitch.lines().find_map(|line| line.strip_prefix("subid:"))?;
@@ -93,7 +95,8 @@ pub fn free_subordinate_range() -> Range<u64> {
     first_gap(&[read(SUBUID), read(SUBGID)].join("\n"))
 }
 
-/// Returns the first free range of IDs in the text of subuid(5) files. Malformed lines count as taken, because they may be repaired later.
+/// Returns the first free range of IDs in the text of subuid(5) files. Malformed lines count as taken,
+/// because they may be repaired later.
 fn first_gap(text: &str) -> Range<u64> {
     let range = |line: &str| {
         let mut numbers = line.split(':').skip(1).map(|field| parse_number(field.trim()));
@@ -114,8 +117,8 @@ fn first_gap(text: &str) -> Range<u64> {
 
 /// Returns the ranges of `owners` (a login and a uid) in a subuid(5) file.
 ///
-/// Skips exactly the lines that shadow skips: newuidmap refuses the whole map if it is asked for one of them. Without any range,
-/// the error is empty or describes a line that was meant for this user.
+/// Skips exactly the lines that shadow skips: newuidmap refuses the whole map if it is asked for one of them.
+/// Without any range, the error is empty or describes a line that was meant for this user.
 fn granted(text: &str, owners: &[&str]) -> Result<Vec<Range<u64>>, String> {
     let mut ranges = Vec::new();
     let mut hint = String::new();
@@ -149,8 +152,9 @@ fn parse_number(text: &str) -> Option<u64> {
     }
 }
 
-/// Removes `own` and repeated ids, because the kernel refuses a map with overlaps. The order stays that of the file: it decides
-/// who owns the files that pods have stored, so a line that is appended must not move earlier ids.
+/// Removes `own` and repeated ids, because the kernel refuses a map with overlaps. The order stays that of
+/// the file: it decides who owns the files that pods have stored, so a line that is appended must not move
+/// earlier ids.
 fn disjoint(granted: &[Range<u64>], own: u32) -> Vec<Range<u64>> {
     let own = u64::from(own)..u64::from(own) + 1;
     let mut ranges: Vec<Range<u64>> = Vec::new();

@@ -1,4 +1,5 @@
-//! Moves the process into the namespaces the agent works in. Single-threaded: namespaces are a thread's property.
+//! Moves the process into the namespaces the agent works in. Single-threaded: namespaces are a thread's
+//! property.
 //!
 //! ```text
 //! pods still running? ──yes──► join the user and mount namespace of their supervisor
@@ -78,14 +79,15 @@ pub(crate) fn host_user() -> Option<HostUser> {
     (uid != 0).then_some(HostUser { uid, gid })
 }
 
-/// Like [`enter`], for an agent whose `predecessor` may still run. A predecessor keeps the node namespace alive, and with it root's link
-/// and routes on the host, so root joins its namespaces even without pods.
+/// Like [`enter`], for an agent whose `predecessor` may still run. A predecessor keeps the node namespace
+/// alive, and with it root's link and routes on the host, so root joins its namespaces even without pods.
 pub(crate) fn enter_after(
     run_dir: &Path,
     predecessor: Option<u32>,
     user: Option<HostUser>,
 ) -> Result<Entered, Error> {
-    // Files for pods must be readable by all their users, whatever umask the agent inherited. Private files set their own mode.
+    // Files for pods must be readable by all their users, whatever umask the agent inherited. Private files
+    // set their own mode.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let root = geteuid().is_root();
     match supervisors::any_running(run_dir) {
@@ -114,8 +116,8 @@ pub(crate) fn enter_after(
     })
 }
 
-/// Enters the user namespace that owns the network of a running `skiff exec`, because only from there can that network be attached again.
-/// Returns whether there was one.
+/// Enters the user namespace that owns the network of a running `skiff exec`, because only from there can
+/// that network be attached again. Returns whether there was one.
 fn join_commands(run_dir: &Path) -> bool {
     CommandRecord::all(run_dir).iter().any(|command| {
         let owner = command
@@ -130,7 +132,8 @@ pub(crate) fn detach_mounts() -> Result<(), Error> {
     set_propagation(MsFlags::MS_SLAVE)
 }
 
-/// Lets mounts propagate between this namespace and containers. The host's mounts still come in, and none go out.
+/// Lets mounts propagate between this namespace and containers. The host's mounts still come in, and none go
+/// out.
 pub(crate) fn share_mounts() -> Result<(), Error> {
     // Existing peer groups stay, so this is harmless in the namespace of running pods.
     set_propagation(MsFlags::MS_SHARED)

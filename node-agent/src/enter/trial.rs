@@ -11,7 +11,8 @@ use skiff_pod_network::NftablesFeature;
 use skiff_support::chain;
 use skiff_sys::process::{Forked, exit, fork};
 
-/// Creates the namespaces that the agent needs, and discards them. Must be called before any thread is started.
+/// Creates the namespaces that the agent needs, and discards them. Must be called before any thread is
+/// started.
 ///
 /// # Errors
 /// The step that the kernel refused, for the user to read.

@@ -1,4 +1,5 @@
-//! The command's side of `skiff exec`: enters the namespace that the agent grants, and makes the resolver ask cluster DNS.
+//! The command's side of `skiff exec`: enters the namespace that the agent grants, and makes the resolver ask
+//! cluster DNS.
 
 use std::{
     fs::{self, File},
@@ -21,12 +22,13 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const NSSWITCH_CONF: &str = "/etc/nsswitch.conf";
 const NSCD_DIR: &str = "/var/run/nscd";
 
-/// Moves the calling process, which must have one thread, into the pod network of the agent with this run directory. It keeps its user
-/// and its view of files. Short names resolve in the Kubernetes namespace `namespace`.
+/// Moves the calling process, which must have one thread, into the pod network of the agent with this run
+/// directory. It keeps its user and its view of files. Short names resolve in the Kubernetes namespace
+/// `namespace`.
 ///
 /// # Errors
-/// Fails if the agent does not run or refuses, or if the kernel refuses. The process may then be in some of the namespaces, and should
-/// exit.
+/// Fails if the agent does not run or refuses, or if the kernel refuses. The process may then be in some of
+/// the namespaces, and should exit.
 pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
     let stream = UnixStream::connect(run_dir.join(SOCKET)).context("connect to this machine's agent")?;
     let agent = getsockopt(&stream, PeerCredentials)?.pid();
@@ -80,7 +82,8 @@ fn resolv_conf(of_host: &str, Grant { dns, domain, .. }: &Grant, namespace: &str
     skiff_pod::default_resolv_conf(of_host, namespace, domain, *dns)
 }
 
-/// Replaces the sources of host names: systemd-resolved's ignores `resolv.conf`, and mDNS takes all names that end in `.local`.
+/// Replaces the sources of host names: systemd-resolved's ignores `resolv.conf`, and mDNS takes all names
+/// that end in `.local`.
 fn nsswitch_conf(of_host: &str) -> String {
     let others = of_host
         .lines()

@@ -1,7 +1,8 @@
 //! Gives the command of `skiff exec` an `/etc` of its own, in which some files are replaced.
 //!
-//! A mount on a single file would not last: the kernel detaches it when the host renames another file over it (mount_namespaces(7)), and
-//! a changed symbolic link leads past it. So a tmpfs covers the directory, and leads to the host's other entries.
+//! A mount on a single file would not last: the kernel detaches it when the host renames another file over it
+//! (mount_namespaces(7)), and a changed symbolic link leads past it. So a tmpfs covers the directory, and
+//! leads to the host's other entries.
 
 use std::{
     fs, io,
@@ -19,7 +20,8 @@ const ETC: &str = "/etc";
 const OF_HOST: &str = ".host";
 const FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
-/// Covers `/etc` with a directory that has these files, each a name and a text. The caller must have a mount namespace of its own.
+/// Covers `/etc` with a directory that has these files, each a name and a text. The caller must have a mount
+/// namespace of its own.
 pub(super) fn cover(files: &[(&str, String)]) -> Result<()> {
     // A failure must not remove the directory recursively, because the host's files are mounted in it.
     let stage = tempfile::tempdir()
@@ -67,8 +69,8 @@ fn fill(stage: &Path, files: &[(&str, String)]) -> Result<()> {
     Ok(())
 }
 
-/// Makes `to` lead to an entry of the host's directory. Links and directories keep their place, because relative links depend on it. A
-/// file becomes a link, which also leads to the file that replaces it.
+/// Makes `to` lead to an entry of the host's directory. Links and directories keep their place, because
+/// relative links depend on it. A file becomes a link, which also leads to the file that replaces it.
 fn pass_on(entry: &fs::DirEntry, to: &Path) -> io::Result<()> {
     let kind = entry.file_type()?;
     if kind.is_dir() {

@@ -1,5 +1,5 @@
-//! The agent's side of `skiff exec`: creates one network namespace for each process that connects, and takes over those of
-//! the previous agent.
+//! The agent's side of `skiff exec`: creates one network namespace for each process that connects, and takes
+//! over those of the previous agent.
 
 use std::{
     fs, io,
@@ -143,8 +143,8 @@ impl Server {
         self.detach(record).await;
     }
 
-    /// Attaches a namespace to the pod network. Forwards the API's loopback ports until the result is dropped, so that the host's
-    /// kubeconfig works inside.
+    /// Attaches a namespace to the pod network. Forwards the API's loopback ports until the result is
+    /// dropped, so that the host's kubeconfig works inside.
     async fn attach(&self, record: CommandRecord, namespace: &Namespace) -> Result<JoinSet<()>> {
         let network = self.traffic.network().await;
         network

@@ -34,7 +34,8 @@ type Servers = watch::Receiver<Vec<Server>>;
 pub(super) async fn serve(listener: TcpListener, router: Arc<Namespace>, servers: Servers) {
     let accept = |client: TcpStream, from: SocketAddr| {
         let is_local = from.ip().to_canonical().is_loopback();
-        // Local and remote clients use separate pools, so that a flood from the network locks out neither the user nor other machines.
+        // Local and remote clients use separate pools, so that a flood from the network locks out neither the
+        // user nor other machines.
         let (pool, holder) = match is_local {
             true => (Pool::Forwarder, Holder::Process),
             false => (Pool::HostTcp, Holder::outside(from.ip())),
@@ -47,8 +48,8 @@ pub(super) async fn serve(listener: TcpListener, router: Arc<Namespace>, servers
     accept_all(listener, &SpareDescriptor::default(), || (), accept).await;
 }
 
-/// Relays a client to a server. Closes the connection when that server leaves the list, so that a watch does not stay with one that is dead
-/// or cut off.
+/// Relays a client to a server. Closes the connection when that server leaves the list, so that a watch does
+/// not stay with one that is dead or cut off.
 async fn forward(client: TcpStream, is_local: bool, router: Arc<Namespace>, mut servers: Servers) {
     let candidates = servers.borrow().clone();
     let Some((address, server)) = dial(candidates, &router, is_local).await else {
@@ -61,8 +62,8 @@ async fn forward(client: TcpStream, is_local: bool, router: Arc<Namespace>, mut 
     }
 }
 
-/// Connects to the first candidate that accepts. A client that `is_local` arrives on the server's loopback, so that the server tells it
-/// from others as with one node.
+/// Connects to the first candidate that accepts. A client that `is_local` arrives on the server's loopback,
+/// so that the server tells it from others as with one node.
 async fn dial(
     candidates: Vec<Server>,
     router: &Namespace,

@@ -67,7 +67,8 @@ pub struct Attachment {
 }
 
 impl Attachment {
-    /// Moves the calling process, which must have one thread, into the node's namespaces. An ordinary user has UID 0 afterwards.
+    /// Moves the calling process, which must have one thread, into the node's namespaces. An ordinary user
+    /// has UID 0 afterwards.
     ///
     /// # Errors
     /// After an error the process may be in some of the namespaces, and should exit.
@@ -93,7 +94,8 @@ impl Attachment {
             setns(network, CloneFlags::CLONE_NEWNET)?;
             unshare(CloneFlags::CLONE_NEWUTS)?;
             sethostname(&self.host_name)?;
-            // The next switch finds the namespaces through this process, if it was inside before this switch exited.
+            // The next switch finds the namespaces through this process, if it was inside before this switch
+            // exited.
             nix::sys::prctl::set_dumpable(true)?;
             open_network().map(drop)
         };

@@ -52,7 +52,8 @@ impl Demand {
     }
 }
 
-/// Keeps `demand` current, and writes the events of `problems`. The demand stays unchanged while the API is down.
+/// Keeps `demand` current, and writes the events of `problems`. The demand stays unchanged while the API is
+/// down.
 pub(super) async fn follow(config: Arc<SwitchConfig>, demand: watch::Sender<Demand>, problems: Problems) {
     let mut backoff = Backoff::new(FIRST_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
@@ -62,7 +63,8 @@ pub(super) async fn follow(config: Arc<SwitchConfig>, demand: watch::Sender<Dema
     }
 }
 
-/// Watches Services and Ingresses. Ends at the first error, so that the next attempt reads renewed credentials.
+/// Watches Services and Ingresses. Ends at the first error, so that the next attempt reads renewed
+/// credentials.
 async fn watch_objects(
     config: &SwitchConfig,
     demand: &watch::Sender<Demand>,

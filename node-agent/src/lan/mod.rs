@@ -1,5 +1,5 @@
-//! The network of a cluster whose nodes share one machine. The *switch* is the process that runs this network: it owns one user namespace,
-//! and a network namespace for each node. `switch.rs` has the main path.
+//! The network of a cluster whose nodes share one machine. The *switch* is the process that runs this
+//! network: it owns one user namespace, and a network namespace for each node. `switch.rs` has the main path.
 //!
 //! ```text
 //! a command: edits the Topology, connects to the socket ──► switch: loads the Topology, and applies it

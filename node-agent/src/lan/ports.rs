@@ -1,5 +1,5 @@
-//! Opens the cluster's NodePorts, load balancers, Ingress ports and Gateway ports on the machine, with the Service proxy. The backends are
-//! the nodes.
+//! Opens the cluster's NodePorts, load balancers, Ingress ports and Gateway ports on the machine, with the
+//! Service proxy. The backends are the nodes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -64,7 +64,8 @@ enum Owner<'a> {
 }
 
 impl Publisher {
-    /// Publishes the ports, and puts the proxy into `slot` once it is needed. Returns only if it cannot start.
+    /// Publishes the ports, and puts the proxy into `slot` once it is needed. Returns only if it cannot
+    /// start.
     pub async fn run(
         mut self,
         slot: &OnceLock<Arc<Proxy>>,
@@ -166,7 +167,8 @@ impl Publisher {
     }
 }
 
-/// Replaces the claims of the services `published` with those of `wanted`. A load balancer that shows no node only keeps what it holds.
+/// Replaces the claims of the services `published` with those of `wanted`. A load balancer that shows no node
+/// only keeps what it holds.
 fn claim(ports: &Ports, wanted: &[Publication<'_>], published: &BTreeSet<String>) {
     let mut claims: BTreeMap<&str, Vec<Claim>> = published
         .iter()

@@ -1,5 +1,5 @@
-//! Answers DNS queries in a node at the loopback addresses of the machine's `resolv.conf`, such as 127.0.0.53, so that the file works
-//! there. The same goes for the file of `--resolv-conf`.
+//! Answers DNS queries in a node at the loopback addresses of the machine's `resolv.conf`, such as
+//! 127.0.0.53, so that the file works there. The same goes for the file of `--resolv-conf`.
 
 use std::{
     collections::{BTreeMap, HashMap, hash_map::Entry},
@@ -43,7 +43,8 @@ impl Resolvers {
         }
     }
 
-    /// Returns the loopback addresses that the machine's file and that of the nodes list now. An address in both follows the machine's.
+    /// Returns the loopback addresses that the machine's file and that of the nodes list now. An address in
+    /// both follows the machine's.
     pub fn wanted(of_nodes: &ResolvConf) -> Addresses {
         let own = Some(of_nodes).filter(|file| **file != ResolvConf::Host);
         let mut wanted = Addresses::new();
@@ -81,7 +82,8 @@ impl Resolvers {
         }
     }
 
-    /// Listens at `address` for `file`. If the address was another file's, it may be in use until the next call.
+    /// Listens at `address` for `file`. If the address was another file's, it may be in use until the next
+    /// call.
     async fn listen(&mut self, address: SocketAddr, file: &Path) -> Result<()> {
         if let Some(dns) = self
             .listening
@@ -97,7 +99,8 @@ impl Resolvers {
                 let config = dns::Config {
                     // This DNS server has no records of its own.
                     domain: "skiff.invalid".into(),
-                    // The first address is not one of the file's, because a DNS server never forwards to its own first address.
+                    // The first address is not one of the file's, because a DNS server never forwards to its
+                    // own first address.
                     listen: (spare, 53).into(),
                     node: Arc::clone(&self.node),
                     upstream: Arc::clone(&self.machine),

@@ -1,4 +1,5 @@
-//! The switch's process. It keeps no state of its own: a successor takes the namespaces over from the nodes' processes.
+//! The switch's process. It keeps no state of its own: a successor takes the namespaces over from the nodes'
+//! processes.
 
 use std::{
     collections::BTreeMap,
@@ -38,7 +39,8 @@ use crate::{
     restart::{Predecessor, RestartConfig, Runtimes, Signals},
 };
 
-/// How often `resolv.conf` is read. Programs replace the file or a link on the way to it, which no single inotify watch covers.
+/// How often `resolv.conf` is read. Programs replace the file or a link on the way to it, which no single
+/// inotify watch covers.
 const RESOLVER_POLL: Duration = Duration::from_secs(2);
 
 /// Settings of the switch.
@@ -86,8 +88,8 @@ pub struct SwitchConfig {
     pub restart: RestartConfig,
 }
 
-/// Runs the switch in the calling process, which must have one thread, until a signal. `load` returns the current topology. `reached` gets
-/// [`Stage::Running`] once the topology is applied and the socket listens.
+/// Runs the switch in the calling process, which must have one thread, until a signal. `load` returns the
+/// current topology. `reached` gets [`Stage::Running`] once the topology is applied and the socket listens.
 ///
 /// # Errors
 /// Fails if a port of the API is taken, or if the kernel refuses the namespaces.
@@ -161,8 +163,8 @@ fn foreign_namespace(pid: u32, kind: &str) -> Option<File> {
     (theirs.metadata().ok()?.ino() != own.ino()).then_some(theirs)
 }
 
-/// Enters the predecessor's mount namespace, which has the router, or a new one. An ordinary user first enters the nodes' user namespace,
-/// or a new one.
+/// Enters the predecessor's mount namespace, which has the router, or a new one. An ordinary user first
+/// enters the nodes' user namespace, or a new one.
 fn enter_namespaces(config: &SwitchConfig) -> Result<()> {
     if !geteuid().is_root() {
         let pods = config
@@ -256,7 +258,8 @@ impl Switch {
         })
     }
 
-    /// Answers one client at a time. No client can stall the switch: nothing is read, and the answer fits into the socket's buffer.
+    /// Answers one client at a time. No client can stall the switch: nothing is read, and the answer fits
+    /// into the socket's buffer.
     async fn serve(
         &mut self,
         listener: UnixListener,

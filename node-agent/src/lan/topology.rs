@@ -27,7 +27,8 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Returns the nodes that serve the machine's clients: those of the partition with the most servers, where any quorum is.
+    /// Returns the nodes that serve the machine's clients: those of the partition with the most servers,
+    /// where any quorum is.
     pub fn serving(&self) -> Vec<u8> {
         let members = |partition| {
             self.hosts

@@ -1,7 +1,8 @@
-//! Extended resources: the node's devices, and entries that a client patches into the Node's `status.capacity`.
-//! Source: Kubernetes, "Advertise Extended Resources for a Node".
+//! Extended resources: the node's devices, and entries that a client patches into the Node's
+//! `status.capacity`. Source: Kubernetes, "Advertise Extended Resources for a Node".
 //!
-//! The Node object is the only record of the patched entries. The agent's own status patches merge by key, so those entries survive them.
+//! The Node object is the only record of the patched entries. The agent's own status patches merge by key, so
+//! those entries survive them.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,7 +22,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The resources that the agent measures itself.
 const MEASURED: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
 
-/// Keeps the extended resources in `status.capacity` and `status.allocatable`, and emits an event for each new problem with a device.
+/// Keeps the extended resources in `status.capacity` and `status.allocatable`, and emits an event for each
+/// new problem with a device.
 pub(super) async fn keep_up_to_date(context: Arc<NodeContext>, devices: Devices) {
     let api: Api<Node> = Api::all(context.client.clone());
     let mut nodes = context.object.subscribe();

@@ -1,5 +1,6 @@
-//! Image garbage collection: above the high threshold, removes the images that no local pod uses, least recently used first, down
-//! to the low threshold. Source: Kubernetes, "Garbage Collection", container image lifecycle.
+//! Image garbage collection: above the high threshold, removes the images that no local pod uses, least
+//! recently used first, down to the low threshold. Source: Kubernetes, "Garbage Collection", container image
+//! lifecycle.
 
 use std::{
     collections::BTreeSet,
@@ -17,7 +18,8 @@ use skiff_support::chain;
 use skiff_traffic::Traffic;
 use tracing::warn;
 
-/// The kubelet's defaults: the check interval, the thresholds in percent of the disk, and the minimum age of an image.
+/// The kubelet's defaults: the check interval, the thresholds in percent of the disk, and the minimum age of
+/// an image.
 const PERIOD: Duration = Duration::from_secs(300);
 pub(super) const HIGH_THRESHOLD_PERCENT: u64 = 85;
 pub(super) const LOW_THRESHOLD_PERCENT: u64 = 80;
@@ -88,7 +90,8 @@ async fn collect(
         SleepingImages::Remove => Vec::new(),
     };
     let free_space = tokio::task::spawn_blocking(move || {
-        // The images of sleeping Services are held but not noted as used, which would make them too young to remove under disk pressure.
+        // The images of sleeping Services are held but not noted as used, which would make them too young to
+        // remove under disk pressure.
         let _held = store.hold_all(&sleeping);
         free_space(&store, &dir, &names, goal)
     });
@@ -100,7 +103,8 @@ async fn collect(
     }
 }
 
-/// Returns the images that a pod uses: those it names, and those its containers started from, which may have lost their names since.
+/// Returns the images that a pod uses: those it names, and those its containers started from, which may have
+/// lost their names since.
 pub fn names(pod: &Pod) -> Vec<String> {
     let named = pod::containers(pod)
         .into_iter()
@@ -121,7 +125,8 @@ pub fn names(pod: &Pod) -> Vec<String> {
         .collect()
 }
 
-/// Removes images if the disk is too full. The error is the reason and message of an event, if that does not help.
+/// Removes images if the disk is too full. The error is the reason and message of an event, if that does not
+/// help.
 fn free_space(
     store: &ImageStore,
     dir: &Path,
@@ -154,7 +159,8 @@ fn free_space(
     Err(("FreeDiskSpaceFailed", message))
 }
 
-/// Returns the bytes to free on a disk of this size: none up to the high threshold, else all above the low one.
+/// Returns the bytes to free on a disk of this size: none up to the high threshold, else all above the low
+/// one.
 fn excess(size: u64, available: u64) -> u64 {
     let percent = size / 100;
     if available >= percent * (100 - HIGH_THRESHOLD_PERCENT) {

@@ -205,7 +205,8 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
                 // The sender of the state is gone; heartbeats continue.
                 tokio::time::sleep(MEASURE_INTERVAL).await;
             },
-            // The node controller missed this node's heartbeats. Until that is corrected, its pods are heading for eviction.
+            // The node controller missed this node's heartbeats. Until that is corrected, its pods are
+            // heading for eviction.
             overwritten = marked_unknown(&mut own) => sent = Some(overwritten),
             Ok(()) = obstacles.changed() => {}
             Ok(()) = pressure.changed() => {}
@@ -342,8 +343,8 @@ async fn keep_lease(reporter: Arc<Reporter>) {
     }
 }
 
-/// Renews the lease, creating it if needed. The Node owns it, so that both are deleted together. On a new cluster the lease may
-/// precede the Node, and gets its owner later.
+/// Renews the lease, creating it if needed. The Node owns it, so that both are deleted together. On a new
+/// cluster the lease may precede the Node, and gets its owner later.
 async fn renew(reporter: &Reporter, api: &Api<Lease>, owned: &mut bool) -> anyhow::Result<()> {
     let name = &reporter.node.name;
     let now = MicroTime(Timestamp::now());

@@ -32,8 +32,9 @@ pub enum OverlayError {
     FileSystem(PathBuf),
 }
 
-/// Tests `dir`, or its nearest existing ancestor, in a child process with a mount namespace of its own. Returns false if the test could
-/// not be made, for example without write access. Must be called before any thread is started.
+/// Tests `dir`, or its nearest existing ancestor, in a child process with a mount namespace of its own.
+/// Returns false if the test could not be made, for example without write access. Must be called before any
+/// thread is started.
 ///
 /// # Errors
 /// When the kernel refuses the overlay.
@@ -57,7 +58,8 @@ pub fn check_overlay(dir: &Path) -> Result<bool, OverlayError> {
 
 /// The same test inside the agent's user namespace. Blocks.
 pub(super) fn refusal(dir: &Path, rootless: bool) -> Option<OverlayError> {
-    // The agent's mount namespace outlives it, and would keep the overlay of an agent that is killed here. A thread's own does not.
+    // The agent's mount namespace outlives it, and would keep the overlay of an agent that is killed here. A
+    // thread's own does not.
     let test = || {
         unshare(CloneFlags::CLONE_NEWNS).ok()?;
         enter::detach_mounts().ok()?;
@@ -94,7 +96,8 @@ fn try_mount(dir: &Path, rootless: bool) -> Result<(), Errno> {
         Ok((File::open(scratch.path())?, scratch))
     };
     let (opened, scratch) = prepare().map_err(|_| Errno::EIO)?;
-    // By descriptor, so that no character of the path needs escaping. Without `volatile`, unmounting syncs the whole file system.
+    // By descriptor, so that no character of the path needs escaping. Without `volatile`, unmounting syncs
+    // the whole file system.
     let at = format!("/proc/self/fd/{}", opened.as_raw_fd());
     let xattrs = if rootless { ",userxattr" } else { "" };
     let options = format!("lowerdir={at}/lower,upperdir={at}/upper,workdir={at}/work,volatile{xattrs}");

@@ -1,5 +1,5 @@
-//! Graceful node shutdown: the node stops being ready, then its pods are terminated with their grace periods, critical pods
-//! after the others, and node plugins last. Source: Kubernetes, "Node Shutdowns".
+//! Graceful node shutdown: the node stops being ready, then its pods are terminated with their grace periods,
+//! critical pods after the others, and node plugins last. Source: Kubernetes, "Node Shutdowns".
 
 use std::{path::Path, time::Duration};
 

@@ -189,9 +189,9 @@ pub(super) fn status(
     }
 }
 
-/// Returns the patch that sets a Node's status. Addresses are replaced as a whole, because their merge key is the type and a node may
-/// have several of one. Conditions are merged, so those of `stored` that no longer apply are deleted by name. So are swap and
-/// sizes of huge pages that the machine no longer has.
+/// Returns the patch that sets a Node's status. Addresses are replaced as a whole, because their merge key is
+/// the type and a node may have several of one. Conditions are merged, so those of `stored` that no longer
+/// apply are deleted by name. So are swap and sizes of huge pages that the machine no longer has.
 pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_json::Value {
     let mut body = json!({ "status": status });
     if let Some(addresses) = body["status"]["addresses"].as_array_mut() {
@@ -229,7 +229,8 @@ pub(super) fn patch(status: &NodeStatus, stored: Option<&NodeStatus>) -> serde_j
 /// Lists the node's local addresses as internal, and the published one as external if it is not among them.
 fn addresses(ips: &[IpAddr], published: IpAddr, name: &str) -> Vec<NodeAddress> {
     let internal = ips.iter().map(|ip| ("InternalIP", ip.to_string()));
-    // Load balancers show only external addresses once a node has one, so the local address of the other family is external too.
+    // Load balancers show only external addresses once a node has one, so the local address of the other
+    // family is external too.
     let other_family = ips.iter().filter(|ip| ip.is_ipv4() != published.is_ipv4());
     let external = std::iter::once(&published)
         .chain(other_family)
@@ -289,7 +290,8 @@ pub(super) fn has_ready_status(status: &NodeStatus, wanted: &str) -> bool {
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == wanted)
 }
 
-/// Returns the event reasons, such as `NodeHasDiskPressure`, of the pressure conditions whose status has changed.
+/// Returns the event reasons, such as `NodeHasDiskPressure`, of the pressure conditions whose status has
+/// changed.
 pub(super) fn pressures(before: Option<&NodeStatus>, now: &NodeStatus) -> Vec<String> {
     let of = |status: &NodeStatus, kind: &str| {
         let mut conditions = status.conditions.iter().flatten();

@@ -1,7 +1,8 @@
 //! The connection between a retired process and its successor, which may be of another release.
 //!
-//! Messages on a `SOCK_SEQPACKET` socket: the old process sends each descriptor with its name, and then `end`. The new one sends
-//! `loaded`. The old one closes the connection when it has stopped reading the sockets.
+//! Messages on a `SOCK_SEQPACKET` socket: the old process sends each descriptor with its name, and then
+//! `end`. The new one sends `loaded`. The old one closes the connection when it has stopped reading the
+//! sockets.
 
 use std::{
     fs::{self, File},
@@ -63,7 +64,8 @@ pub(super) async fn offer(mut successor: UnixStream) -> io::Result<UnixStream> {
     Ok(successor)
 }
 
-/// Fetches the sockets of the process that waits in `dir`, if one does. Blocks; the returned connection does not.
+/// Fetches the sockets of the process that waits in `dir`, if one does. Blocks; the returned connection does
+/// not.
 pub(super) fn connect(dir: &Path) -> io::Result<Option<(net::UnixStream, Passed)>> {
     let socket = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;
     socket.set_read_timeout(Some(TIMEOUT))?;

@@ -1,7 +1,8 @@
 //! The fence: a seccomp filter that takes write access to the node from all threads of this process.
 //!
-//! A blocking call, such as the removal of a large volume, cannot be cancelled. Behind the fence it fails at its next step, and leaves what
-//! a crash would have left. So the successor need not wait for it. The fence is no sandbox: open files stay writable, and so do logs.
+//! A blocking call, such as the removal of a large volume, cannot be cancelled. Behind the fence it fails at
+//! its next step, and leaves what a crash would have left. So the successor need not wait for it. The fence
+//! is no sandbox: open files stay writable, and so do logs.
 
 use std::io;
 
@@ -76,7 +77,8 @@ fn instruction(code: u32, value: u32, unless: u8) -> Vec<u8> {
     .concat()
 }
 
-/// Returns the BPF program of the fence. Source: seccomp(2), `struct seccomp_data`, on a little-endian machine.
+/// Returns the BPF program of the fence. Source: seccomp(2), `struct seccomp_data`, on a little-endian
+/// machine.
 fn filter() -> Vec<u8> {
     let load = |offset| instruction(BPF_LD | BPF_W | BPF_ABS, offset, 0);
     let is_call = |call: c_long, unless| instruction(BPF_JMP | BPF_JEQ, call as u32, unless);

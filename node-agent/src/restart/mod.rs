@@ -1,7 +1,8 @@
 //! Graceful restarts of the agent and the switch. See `docs/internals/restarts.md`.
 //!
-//! A process has two runtimes. To retire, it ends the one that acts on the cluster and on the node's files ([`Runtimes::retire`]),
-//! and goes on with the one that carries traffic. Its successor begins at [`Predecessor::find`].
+//! A process has two runtimes. To retire, it ends the one that acts on the cluster and on the node's files
+//! ([`Runtimes::retire`]), and goes on with the one that carries traffic. Its successor begins at
+//! [`Predecessor::find`].
 
 mod channel;
 mod fence;
@@ -27,11 +28,13 @@ use crate::fatal;
 const TITLE: &std::ffi::CStr = c"skiff-draining";
 /// How long blocking calls get to end by themselves.
 const BLOCKING_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a retired process serves without a successor, and in all. Its endpoints and policies age meanwhile.
+/// How long a retired process serves without a successor, and in all. Its endpoints and policies age
+/// meanwhile.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(60);
 const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long readiness and a further restart wait for the takeover. This is less than the time that a parent gives a process to retire.
+/// How long readiness and a further restart wait for the takeover. This is less than the time that a parent
+/// gives a process to retire.
 const LOADING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits a limited time until this process serves, and returns whether it does.
@@ -66,7 +69,8 @@ impl Signals {
         })
     }
 
-    /// Waits for a signal, and returns whether to retire. A process that is still loading already carries egress, so it takes over first.
+    /// Waits for a signal, and returns whether to retire. A process that is still loading already carries
+    /// egress, so it takes over first.
     pub async fn next(&mut self) -> bool {
         let terminated = async {
             self.terminate.recv().await;
@@ -115,8 +119,9 @@ impl Runtimes {
         outcome
     }
 
-    /// Ends the control runtime, hands the sockets to a successor that finds them in `dir`, and drains. Returns when the process is to
-    /// exit. `resign` is the last code that may change files or signal processes, and returns the locks that a successor waits for.
+    /// Ends the control runtime, hands the sockets to a successor that finds them in `dir`, and drains.
+    /// Returns when the process is to exit. `resign` is the last code that may change files or signal
+    /// processes, and returns the locks that a successor waits for.
     pub fn retire(
         self,
         path: &DataPath,

@@ -15,7 +15,8 @@ use crate::Stage;
 /// How long the other parts may take to load once the Services have, and so the API answers.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long inherited sockets stay open after the takeover, because pods' host ports may be claimed a little later.
+/// How long inherited sockets stay open after the takeover, because pods' host ports may be claimed a little
+/// later.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A retired process that serves until this one has loaded.

@@ -1,7 +1,7 @@
 //! Reads the statistics of a cgroup.
 //!
-//! `libcgroups` parses the single values. Its method for all statistics is of no use here: it fails as a whole without the `hugetlb` and
-//! `io` controllers, which systemd does not delegate to users.
+//! `libcgroups` parses the single values. Its method for all statistics is of no use here: it fails as a
+//! whole without the `hugetlb` and `io` controllers, which systemd does not delegate to users.
 
 use std::{collections::HashMap, fs, path::Path};
 

@@ -20,7 +20,8 @@ use super::{snapshot::Snapshot, summary::time};
 
 /// The shortest time between two walks over the files of a namespace's pods.
 const WALK_PERIOD: Duration = Duration::from_secs(30);
-/// With many files the period is at least this multiple of the last walk's duration, so a namespace costs at most 1 % of a core.
+/// With many files the period is at least this multiple of the last walk's duration, so a namespace costs at
+/// most 1 % of a core.
 const WALK_BACKOFF: u32 = 100;
 /// How long a request waits for a walk before it reports the previous one.
 const WALK_WAIT: Duration = Duration::from_secs(1);
@@ -32,7 +33,8 @@ const WALKS: Limits = Limits {
 /// Ephemeral storage and the time of its measurement, by pod UID.
 type ByPod = HashMap<String, (Timestamp, Usage)>;
 
-/// The latest measurement of the pods' ephemeral storage. Each namespace has its own walk, so that many files delay only its own figures.
+/// The latest measurement of the pods' ephemeral storage. Each namespace has its own walk, so that many files
+/// delay only its own figures.
 #[derive(Debug)]
 pub(super) struct EphemeralStorage {
     namespaces: Mutex<HashMap<String, Measurement>>,
@@ -57,7 +59,8 @@ impl Default for EphemeralStorage {
 }
 
 impl EphemeralStorage {
-    /// Returns the latest measurements, after new ones where those are due and quick. `walk` measures one pod, and may block.
+    /// Returns the latest measurements, after new ones where those are due and quick. `walk` measures one
+    /// pod, and may block.
     pub async fn measure(
         &self,
         pods: &[Arc<Pod>],

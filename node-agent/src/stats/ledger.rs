@@ -1,8 +1,8 @@
 //! Cumulative CPU time of containers that have no cgroup.
 //!
-//! A sum over the living processes is no counter. The time of a process that exits moves to its parent only if the parent is in the
-//! container and waits for it. Otherwise it vanishes, as with an exec or a parent that ignores SIGCHLD. So the ledger adds up
-//! increases instead.
+//! A sum over the living processes is no counter. The time of a process that exits moves to its parent only
+//! if the parent is in the container and waits for it. Otherwise it vanishes, as with an exec or a parent
+//! that ignores SIGCHLD. So the ledger adds up increases instead.
 
 use std::collections::HashMap;
 
@@ -14,8 +14,8 @@ pub(super) struct Ledger {
     ticks: u64,
     /// The previous sample, by pid and start time.
     seen: HashMap<(u32, u64), Process>,
-    /// Time of processes that exited before the previous sample, which no parent had taken over by then. A pass over `/proc` is
-    /// not atomic, so it may still turn up in this one.
+    /// Time of processes that exited before the previous sample, which no parent had taken over by then. A
+    /// pass over `/proc` is not atomic, so it may still turn up in this one.
     unclaimed: u64,
 }
 

@@ -1,6 +1,7 @@
 //! Resource usage of the node, its pods and their containers, in the kubelet's formats.
 //!
-//! Nothing runs between requests. A request gets a recent [`Snapshot`], or has the [`Sampler`] take one on a blocking thread.
+//! Nothing runs between requests. A request gets a recent [`Snapshot`], or has the [`Sampler`] take one on a
+//! blocking thread.
 
 mod cgroup;
 mod disk;

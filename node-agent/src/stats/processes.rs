@@ -62,8 +62,8 @@ impl Processes {
         })
     }
 
-    /// A process belongs to the container of its parent. Commands started by exec, and orphans in a shared PID namespace, have no
-    /// parent in a container, but share its mount namespace.
+    /// A process belongs to the container of its parent. Commands started by exec, and orphans in a shared
+    /// PID namespace, have no parent in a container, but share its mount namespace.
     fn split<N: PartialEq>(
         &self,
         supervisor: u32,
@@ -94,7 +94,8 @@ impl Processes {
         let mut found: Vec<Process> = children(root).collect();
         let mut next = 0;
         while let Some(&Process { pid, .. }) = found.get(next) {
-            // The snapshot is not atomic, so a reused pid can close a cycle. Each process has one parent: only through `root`.
+            // The snapshot is not atomic, so a reused pid can close a cycle. Each process has one parent:
+            // only through `root`.
             found.extend(children(pid).filter(|child| child.pid != root));
             next += 1;
         }
@@ -168,7 +169,8 @@ mod tests {
 
     #[test]
     fn execs_and_orphans_count_towards_their_container() {
-        // Pid, parent, mount namespace. 2 is the pause process, 11 has unshared, 30 is an exec, 40 an orphan, 50 another pod's.
+        // Pid, parent, mount namespace. 2 is the pause process, 11 has unshared, 30 is an exec, 40 an orphan,
+        // 50 another pod's.
         let table = [
             (2, 1, 'p'),
             (10, 1, 'a'),

@@ -1,6 +1,7 @@
 //! Renders `/metrics/resource` and `/metrics/cadvisor` with the kubelet's names and labels.
 //!
-//! The text is written by hand, because `prometheus-client` cannot give a sample a timestamp, and metrics-server needs one.
+//! The text is written by hand, because `prometheus-client` cannot give a sample a timestamp, and
+//! metrics-server needs one.
 
 use std::fmt::Write as _;
 
@@ -152,7 +153,8 @@ pub(super) fn cadvisor(snapshot: &Snapshot) -> String {
     page.text
 }
 
-/// Returns the throttling counters of a cgroup with a CPU limit. As in cAdvisor, other cgroups have no throttling series.
+/// Returns the throttling counters of a cgroup with a CPU limit. As in cAdvisor, other cgroups have no
+/// throttling series.
 fn throttling(usage: &Usage) -> Option<Throttling> {
     usage.limits.cpu_quota_us.and(usage.counters.throttling)
 }

@@ -26,7 +26,8 @@ impl Rates {
         !self.0.is_empty()
     }
 
-    /// Records a sample and returns the usage in nanocores, with the time that it covers. Without an earlier sample, that is the average over the consumer's `age`.
+    /// Records a sample and returns the usage in nanocores, with the time that it covers. Without an earlier
+    /// sample, that is the average over the consumer's `age`.
     pub fn record(&mut self, key: String, age: Duration, cpu_ns: u64, now: Instant) -> (u64, Duration) {
         let samples = self.0.entry(key).or_default();
         samples.retain(|(_, before)| *before <= cpu_ns);

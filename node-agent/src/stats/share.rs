@@ -1,4 +1,5 @@
-//! The usage of a node that shares its machine with other nodes: that of its agent and pods. The machine's usage would count once per node.
+//! The usage of a node that shares its machine with other nodes: that of its agent and pods. The machine's
+//! usage would count once per node.
 
 use std::collections::HashMap;
 

@@ -7,7 +7,8 @@ use skiff_streaming::monitoring::UsageFormat;
 
 use super::snapshot::{Interface, PodUsage, Snapshot, Usage};
 
-/// Returns the summary with CPU and memory, and for [`UsageFormat::Summary`] with the network. Pods keep the snapshot's order.
+/// Returns the summary with CPU and memory, and for [`UsageFormat::Summary`] with the network. Pods keep the
+/// snapshot's order.
 pub(super) fn render(snapshot: &Snapshot, format: UsageFormat) -> Value {
     let now = time(snapshot.time);
     let entry = |usage: &Usage, interfaces: &[Interface]| {

@@ -1,15 +1,16 @@
-//! Logs, exec, attach and port-forward of the node. The main path starts at `run` in `tunnel.rs`; `serve` in `server/mod.rs` handles each
-//! stream.
+//! Logs, exec, attach and port-forward of the node. The main path starts at `run` in `tunnel.rs`; `serve` in
+//! `server/mod.rs` handles each stream.
 //!
 //! A node needs no inbound port. The agent dials the API server (`GET /skiff/v1/nodes/{name}/tunnel`,
 //! `Upgrade: skiff-tunnel/1`, its client certificate) and, after the 101, both sides speak yamux over that
-//! connection: the API server opens streams, each carries one HTTP/1.1 connection with the server as the client
-//! and this crate as the server. Paths are the kubelet's: `/containerLogs/{ns}/{pod}/{container}`,
-//! `/exec/{ns}/{pod}/{container}`, `/attach/{ns}/{pod}/{container}`, `/portForward/{ns}/{pod}`, `/healthz`, `/pods`,
-//! `/metrics`, `/metrics/resource`, `/metrics/cadvisor`, `/stats/summary`, `/services`, `/ingress`,
+//! connection: the API server opens streams, each carries one HTTP/1.1 connection with the server as the
+//! client and this crate as the server. Paths are the kubelet's: `/containerLogs/{ns}/{pod}/{container}`,
+//! `/exec/{ns}/{pod}/{container}`, `/attach/{ns}/{pod}/{container}`, `/portForward/{ns}/{pod}`, `/healthz`,
+//! `/pods`, `/metrics`, `/metrics/resource`, `/metrics/cadvisor`, `/stats/summary`, `/services`, `/ingress`,
 //! `/packets/{node}` (`Upgrade: skiff-packets/1`), `/transfers[/{node}]` ([`transfer`]).
 //! The API server has authorised the request and passes upgrade handshakes through as they came, so
-//! WebSocket (`v5.channel.k8s.io` … `channel.k8s.io`, base64 forms, `v2.portforward.k8s.io`) and SPDY/3.1 end here.
+//! WebSocket (`v5.channel.k8s.io` … `channel.k8s.io`, base64 forms, `v2.portforward.k8s.io`) and SPDY/3.1 end
+//! here.
 
 mod logs;
 pub mod monitoring;
@@ -82,8 +83,8 @@ pub trait SessionControl: Send + Sync {
 
 /// The log files of one instance of a container.
 pub struct LogFiles {
-    /// The current log file in CRI format (`<RFC 3339 nano> stdout|stderr F|P <text>`); rotated ones are beside it
-    /// with a suffix (`.1` is the youngest).
+    /// The current log file in CRI format (`<RFC 3339 nano> stdout|stderr F|P <text>`); rotated ones are
+    /// beside it with a suffix (`.1` is the youngest).
     pub path: PathBuf,
     /// Resolves when that instance stops writing, which ends a follow. `None` if it has already stopped.
     pub stopped: Option<BoxFuture<'static, ()>>,
@@ -144,7 +145,8 @@ pub trait Node: Send + Sync + 'static {
     async fn transfer(&self, from: transfer::Caller, stream: Box<dyn Duplex>);
     /// `/pods` as JSON (a PodList).
     async fn pods(&self) -> Result<serde_json::Value, NodeError>;
-    /// Returns `/listeners` as JSON: the listening TCP addresses of the pods of one namespace or of all, by pod UID.
+    /// Returns `/listeners` as JSON: the listening TCP addresses of the pods of one namespace or of all, by
+    /// pod UID.
     async fn listeners(&self, ns: Option<&str>) -> Result<serde_json::Value, NodeError>;
     /// `/metrics` in Prometheus text format.
     async fn metrics(&self) -> String;
@@ -158,6 +160,7 @@ pub trait Node: Send + Sync + 'static {
     async fn ingress(&self) -> serde_json::Value;
     /// Returns the proxy's counters for each port of each Service, for display.
     async fn services(&self) -> serde_json::Value;
-    /// Returns the activity of the Services with these UIDs. Each UID comes with the withdrawal to wait for, if any.
+    /// Returns the activity of the Services with these UIDs. Each UID comes with the withdrawal to wait for,
+    /// if any.
     async fn activity(&self, asked: BTreeMap<String, Option<String>>) -> serde_json::Value;
 }

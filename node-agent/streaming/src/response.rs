@@ -43,7 +43,8 @@ pub fn json_response(code: StatusCode, value: &serde_json::Value) -> Response<Bo
     response
 }
 
-/// An error as text, which is how the kubelet refuses exec and attach: kubectl puts "unable to upgrade connection" before it.
+/// An error as text, which is how the kubelet refuses exec and attach: kubectl puts "unable to upgrade
+/// connection" before it.
 pub fn plain(error: &NodeError) -> Response<Body> {
     let mut response = typed("text/plain", full(error.message.clone()));
     *response.status_mut() = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

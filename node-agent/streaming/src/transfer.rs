@@ -1,6 +1,8 @@
-//! Transfer streams: authenticated HTTP/1.1 connections for bulk data, from a server or another node to this agent.
+//! Transfer streams: authenticated HTTP/1.1 connections for bulk data, from a server or another node to this
+//! agent.
 //!
-//! A node dials its peer's relay port, or else goes through a server. The first segment of a request's path selects the [`Handler`].
+//! A node dials its peer's relay port, or else goes through a server. The first segment of a request's path
+//! selects the [`Handler`].
 
 use std::{
     collections::HashMap,
@@ -110,7 +112,8 @@ impl Transfers {
         Ok(Box::new(relayed.map_err(io::Error::other)?))
     }
 
-    /// Reserves a slot for a stream of `node` until the result is dropped. Returns `None` if a limit is reached.
+    /// Reserves a slot for a stream of `node` until the result is dropped. Returns `None` if a limit is
+    /// reached.
     fn admit(&self, node: &str) -> Option<Arc<str>> {
         let mut served = self.served.lock();
         served.retain(|place| place.strong_count() > 0);

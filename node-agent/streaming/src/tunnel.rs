@@ -34,8 +34,8 @@ pub struct Config {
     pub server_name: ServerName<'static>,
     /// Opens a connection to an API server, and closes it when that server is lost.
     pub connect: Arc<dyn Fn() -> io::Result<UnixStream> + Send + Sync>,
-    /// TLS with the node's client certificate, asked for at each connection since certificates are renewed; ALPN is set
-    /// here.
+    /// TLS with the node's client certificate, asked for at each connection since certificates are renewed;
+    /// ALPN is set here.
     pub tls: Arc<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,
     /// This node's name.
     pub node: String,

@@ -1,4 +1,5 @@
-//! Detects the access rules of other ingress controllers. Routes that an unimplemented rule would protect answer 403.
+//! Detects the access rules of other ingress controllers. Routes that an unimplemented rule would protect
+//! answer 403.
 
 use std::cmp::Reverse;
 
@@ -42,7 +43,8 @@ pub(crate) fn access_rule(service: &ObjectMeta) -> Option<String> {
     Restriction::of(service, |_| true).map(|restriction| restriction.annotations)
 }
 
-/// Returns a common prefix of all paths that `path` matches, if another controller would read it as a regular expression or a glob.
+/// Returns a common prefix of all paths that `path` matches, if another controller would read it as a regular
+/// expression or a glob.
 pub(crate) fn pattern_prefix(path: &str) -> Option<&str> {
     let (literal, pattern) = path.split_at(path.find(['(', '[', '{', '*', '+', '?', '|', '^', '$', '\\'])?);
     if has_outer_alternative(pattern) {

@@ -17,7 +17,8 @@ use crate::context::Context;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Keeps a Node annotation equal to the state's JSON, and absent for the default. `None` leaves the previous agent's annotation in place.
+/// Keeps a Node annotation equal to the state's JSON, and absent for the default. `None` leaves the previous
+/// agent's annotation in place.
 pub(crate) async fn publish<T: Clone + Default + PartialEq + Serialize>(
     context: Arc<Context>,
     key: &'static str,

@@ -1,4 +1,5 @@
-//! Brings up the pod network, the Service proxy, DNS, the paths to other nodes, the Ingress and Gateways, in that order.
+//! Brings up the pod network, the Service proxy, DNS, the paths to other nodes, the Ingress and Gateways, in
+//! that order.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -21,7 +22,8 @@ use crate::{
 /// How long Services wait for the paths to other nodes.
 const PEERS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts the network, the proxy and DNS, after which the node is ready. Starts Services last, then reports changes of egress.
+/// Starts the network, the proxy and DNS, after which the node is ready. Starts Services last, then reports
+/// changes of egress.
 pub(crate) async fn run(
     context: Arc<Context>,
     state: watch::Sender<NetworkStatus>,
@@ -86,8 +88,8 @@ async fn try_bring_up(
         Some(network) => network,
         None => {
             let network = PodNetwork::start(wanted).await.context("pod network")?;
-            // Frees the addresses of pods and commands that have no entry left. This precedes publishing the network, so that no
-            // new pod has an address yet.
+            // Frees the addresses of pods and commands that have no entry left. This precedes publishing the
+            // network, so that no new pod has an address yet.
             let dirs =
                 ["pods", crate::COMMANDS_DIR].map(|dir| std::fs::read_dir(context.config.run_dir.join(dir)));
             let pods = dirs.into_iter().flatten().flatten().flatten();

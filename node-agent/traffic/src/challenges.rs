@@ -1,7 +1,8 @@
 //! Answers ACME HTTP-01 challenges from the ConfigMap that the leader writes.
 //!
-//! A watch could lag behind the CA's request, and would cost something at idle. A request therefore waits for a read that began after it
-//! arrived. Requests share reads, which bounds the load that strangers can put on the API server.
+//! A watch could lag behind the CA's request, and would cost something at idle. A request therefore waits for
+//! a read that began after it arrived. Requests share reads, which bounds the load that strangers can put on
+//! the API server.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 

@@ -69,7 +69,8 @@ pub struct RegistryConfig {
 pub struct LoopbackConfig {
     /// The loopback address at which load balancers and host ports listen, instead of the node's addresses.
     pub published_at: Option<IpAddr>,
-    /// Whether a listener on any other than a loopback address is refused, even if a manifest names that address.
+    /// Whether a listener on any other than a loopback address is refused, even if a manifest names that
+    /// address.
     pub is_local_only: bool,
     /// Whether load balancers also listen on 127.0.0.1, where the port is free there.
     pub balances_localhost: bool,

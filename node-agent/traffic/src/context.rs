@@ -74,7 +74,8 @@ impl Context {
         self.http_ports.open(binder, owner, http, place, port).await
     }
 
-    /// Makes changed claims on ports take effect. Without a proxy nothing listens, and the first Services commit them.
+    /// Makes changed claims on ports take effect. Without a proxy nothing listens, and the first Services
+    /// commit them.
     pub async fn commit_ports(&self) {
         if let Some(proxy) = self.proxy() {
             self.ports.commit(proxy).await;

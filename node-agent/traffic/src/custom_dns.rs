@@ -1,6 +1,7 @@
 //! Applies the ConfigMap `kube-system/coredns-custom` to the cluster DNS.
 //!
-//! The last valid version is kept on disk, for an agent that starts while the ConfigMap is broken or the API is down.
+//! The last valid version is kept on disk, for an agent that starts while the ConfigMap is broken or the API
+//! is down.
 
 use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
 

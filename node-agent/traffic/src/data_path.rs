@@ -12,7 +12,8 @@ use tokio::time::sleep;
 
 /// The time left for handshakes under way, and for the replies to forwarded datagrams.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// The interval at which the descriptor budget is polled. With polling, closing a connection never has to wake anything.
+/// The interval at which the descriptor budget is polled. With polling, closing a connection never has to
+/// wake anything.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The parts that carry connections. Call `detach`, `give_way` and `drain` in that order.

@@ -1,7 +1,8 @@
 //! Keeps a Warning event for each fault that lasts, and marks the event when the fault ends.
 //!
-//! An event's name is a hash of its content. All nodes find the same faults in an Ingress, so they share one event for each. The
-//! annotation [`LASTS_UNTIL`] tells readers such as `skiff why` whether the fault is still there.
+//! An event's name is a hash of its content. All nodes find the same faults in an Ingress, so they share one
+//! event for each. The annotation [`LASTS_UNTIL`] tells readers such as `skiff why` whether the fault is
+//! still there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,7 +27,8 @@ use tracing::debug;
 
 /// How long a fault must last to be reported. A manifest may list an Ingress before its Service.
 const GRACE: Duration = Duration::from_secs(2);
-/// How long a new process has to find the faults of its predecessor again, before their events are marked as ended.
+/// How long a new process has to find the faults of its predecessor again, before their events are marked as
+/// ended.
 const INHERITED_GRACE: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Events expire an hour after their last write, so that of a lasting fault is renewed.
@@ -157,7 +159,8 @@ impl Problems {
         (id, Arc::new(event))
     }
 
-    /// Writes the events until the future is dropped. `file` lists those that a later call must mark as ended unless they still hold.
+    /// Writes the events until the future is dropped. `file` lists those that a later call must mark as ended
+    /// unless they still hold.
     pub async fn report(&self, client: Client, file: &Path) -> std::convert::Infallible {
         let mut saved: OpenEvents = FORMAT.read(file).ok().flatten().unwrap_or_default();
         let mut schedule = Schedule::inheriting(saved.events.clone(), Instant::now());
@@ -174,7 +177,8 @@ impl Problems {
                 }
             }
             tokio::select! {
-                // The choice is fair, so that a fault which keeps changing does not hold back the events of others.
+                // The choice is fair, so that a fault which keeps changing does not hold back the events of
+                // others.
                 Ok(()) = changes.changed() => {
                     let current = changes.borrow_and_update().values().flatten().map(|(id, event)| (id.clone(), Arc::clone(event))).collect();
                     schedule.update(current, Instant::now());
@@ -281,7 +285,8 @@ async fn write(client: &Client, id: &EventName, event: Option<&Value>) -> bool {
     }
 }
 
-/// Returns a time beyond the next renewal. It is rounded, so that of all the nodes' renewals only the first changes the event.
+/// Returns a time beyond the next renewal. It is rounded, so that of all the nodes' renewals only the first
+/// changes the event.
 fn lasts_until(now: Timestamp) -> String {
     let period = RENEW_INTERVAL.as_secs().cast_signed();
     let until = Timestamp::from_second((now.as_second() / period + 3) * period);
@@ -294,7 +299,8 @@ mod tests {
 
     use super::*;
 
-    /// Faults come and go, writes fail, and the process restarts. Once that has stopped, exactly the current faults have open events.
+    /// Faults come and go, writes fail, and the process restarts. Once that has stopped, exactly the current
+    /// faults have open events.
     #[test]
     fn an_event_is_open_exactly_while_its_fault_lasts() {
         for seed in 0..200 {

@@ -22,7 +22,8 @@ use crate::{
     ports::{Claim, Role},
 };
 
-/// The interval at which the host ports that pods held under the previous agent are checked against the node's pods.
+/// The interval at which the host ports that pods held under the previous agent are checked against the
+/// node's pods.
 const REMEMBERED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Listens on the host ports of a pod, if it has any. The task ends when it listens on all of them.
@@ -54,7 +55,8 @@ fn report(context: &Context, pod: &Pod, failures: Vec<String>) {
     context.problems.set::<Pod>(uid(pod), Finder::Node, problems);
 }
 
-/// Adds the services to the proxy. Retries a port that is in use until it is free, and reports the failures of each attempt.
+/// Adds the services to the proxy. Retries a port that is in use until it is free, and reports the failures
+/// of each attempt.
 async fn listen(proxy: &Proxy, mut services: Vec<Service>, report: impl Fn(Vec<String>)) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
     loop {
@@ -95,9 +97,9 @@ pub fn lowest_unprivileged_port() -> u16 {
         .unwrap_or(1024)
 }
 
-/// Converts a pod's host ports to services with one backend and no cluster IP. `skiff services` shows the pod and port from each service's
-/// name. The rest of the name tells it apart from the services of a terminating pod of the same name. A port without a `hostIP` listens
-/// at `default_address`, or else on all addresses.
+/// Converts a pod's host ports to services with one backend and no cluster IP. `skiff services` shows the pod
+/// and port from each service's name. The rest of the name tells it apart from the services of a terminating
+/// pod of the same name. A port without a `hostIP` listens at `default_address`, or else on all addresses.
 fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<Service> {
     let containers = pod::containers(pod);
     let ports = containers
@@ -157,8 +159,8 @@ pub(crate) async fn close(context: &Context, pod: &Pod) {
     }
 }
 
-/// Releases the host ports of the pods that have gone since the previous agent held them. A pod that is still to start keeps its own.
-/// Ends when no host port is only remembered.
+/// Releases the host ports of the pods that have gone since the previous agent held them. A pod that is still
+/// to start keeps its own. Ends when no host port is only remembered.
 pub(crate) async fn release_remembered(
     context: &Context,
     are_pods_listed: impl Fn() -> bool,

@@ -47,7 +47,8 @@ impl Port {
     }
 }
 
-/// Ends listening for all holders of the socket, such as the monitor or systemd, which keep it across restarts of the agent.
+/// Ends listening for all holders of the socket, such as the monitor or systemd, which keep it across
+/// restarts of the agent.
 fn shut_down(socket: &TcpListener) {
     let _ = rustix::net::shutdown(socket, rustix::net::Shutdown::Both);
 }
@@ -56,7 +57,8 @@ fn shut_down(socket: &TcpListener) {
 #[derive(Default)]
 pub(crate) struct HttpPorts {
     open: Mutex<HashMap<(Place, u16), Weak<Port>>>,
-    /// Is cancelled once the proxy has the Gateways' routes. The Ingress waits for that, because their clients may be queued on its ports.
+    /// Is cancelled once the proxy has the Gateways' routes. The Ingress waits for that, because their
+    /// clients may be queued on its ports.
     pub gateways_loaded: CancellationToken,
 }
 

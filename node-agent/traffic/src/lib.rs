@@ -1,6 +1,8 @@
-//! The traffic of a node: the pod network, Services, DNS, the Ingress, NetworkPolicies and the paths to other nodes.
+//! The traffic of a node: the pod network, Services, DNS, the Ingress, NetworkPolicies and the paths to other
+//! nodes.
 //!
-//! The main path starts at [`Traffic::new`] and [`Starter::start`], and goes on in `bring_up.rs`. Pods come in at [`Traffic::attach`].
+//! The main path starts at [`Traffic::new`] and [`Starter::start`], and goes on in `bring_up.rs`. Pods come
+//! in at [`Traffic::attach`].
 //!
 //! ```text
 //! API server ──Services, EndpointSlices──► services ──► netns-proxy (listeners, DNS)
@@ -75,10 +77,12 @@ pub use self::{
 };
 use self::{context::Context, services::host_network};
 
-/// The name of the part that is [loading](skiff_netns_proxy::succession::loading) until the API has listed the Services.
+/// The name of the part that is [loading](skiff_netns_proxy::succession::loading) until the API has listed
+/// the Services.
 pub const SERVICES: &str = "services";
 
-/// The directory in the agent's run directory that has an entry for each command of `skiff exec`, named by its UID in the pod network.
+/// The directory in the agent's run directory that has an entry for each command of `skiff exec`, named by
+/// its UID in the pod network.
 pub const COMMANDS_DIR: &str = "commands";
 
 /// How long a stopping agent waits for its load balancer addresses to be released.
@@ -105,7 +109,8 @@ pub struct Traffic {
     status: watch::Sender<NetworkStatus>,
 }
 
-/// Starts a [`Traffic`]. This is a second step because pods need a `Traffic`, and NetworkPolicies need the pods.
+/// Starts a [`Traffic`]. This is a second step because pods need a `Traffic`, and NetworkPolicies need the
+/// pods.
 #[must_use]
 pub struct Starter {
     traffic: Traffic,
@@ -120,8 +125,9 @@ pub struct Running {
 }
 
 impl Starter {
-    /// Starts the watches, and brings the network up in the background. `local_pods` returns the pods of this node, which are all
-    /// of them once `are_pods_listed`. `handover` has the listeners of the previous agent.
+    /// Starts the watches, and brings the network up in the background. `local_pods` returns the pods of this
+    /// node, which are all of them once `are_pods_listed`. `handover` has the listeners of the previous
+    /// agent.
     pub fn start(
         self,
         local_pods: impl Fn() -> Vec<Arc<Pod>> + Send + Sync + 'static,
@@ -165,8 +171,8 @@ impl Starter {
 }
 
 impl Running {
-    /// Waits briefly, after [`Tasks::stop`], until this node's load balancer addresses are released. Other nodes then take them over at
-    /// once, and not only when their leases expire.
+    /// Waits briefly, after [`Tasks::stop`], until this node's load balancer addresses are released. Other
+    /// nodes then take them over at once, and not only when their leases expire.
     pub async fn finish(self) {
         self.bring_up.abort();
         let _ = tokio::time::timeout(RELEASE_TIMEOUT, self.released).await;
@@ -174,7 +180,8 @@ impl Running {
 }
 
 impl Traffic {
-    /// Creates the traffic of a node, which does nothing until it is started. `kubelet_port` is the port that the kubelet endpoint has bound.
+    /// Creates the traffic of a node, which does nothing until it is started. `kubelet_port` is the port that
+    /// the kubelet endpoint has bound.
     pub fn new(config: Config, node: Arc<NodeContext>, kubelet_port: u16, tasks: &Tasks) -> (Self, Starter) {
         let (policies, pod_events) = mpsc::unbounded_channel();
         let traffic = Self {
@@ -223,12 +230,13 @@ impl Traffic {
         self.context.network_now()
     }
 
-    /// Attaches the network namespace of a pod once the network is up, and returns its addresses. An attached pod keeps its addresses. For
-    /// a new pod, the call returns when its NetworkPolicies are in force. An adopted pod still has its rules, and does not wait for the
-    /// API.
+    /// Attaches the network namespace of a pod once the network is up, and returns its addresses. An attached
+    /// pod keeps its addresses. For a new pod, the call returns when its NetworkPolicies are in force. An
+    /// adopted pod still has its rules, and does not wait for the API.
     ///
     /// # Errors
-    /// The pod has no address, or its rules are not in force. It must not run containers, and the caller retries.
+    /// The pod has no address, or its rules are not in force. It must not run containers, and the caller
+    /// retries.
     pub async fn attach(&self, pod: &Pod, netns: OwnedFd, is_new: bool) -> Result<PodAddress, AttachError> {
         let mut own = OwnSysctls::default();
         for sysctl in sysctls::of(pod) {
@@ -252,7 +260,8 @@ impl Traffic {
         Ok(address)
     }
 
-    /// Closes the host ports of a pod and frees its addresses. If the network is not up, the addresses are freed once it is.
+    /// Closes the host ports of a pod and frees its addresses. If the network is not up, the addresses are
+    /// freed once it is.
     pub async fn detach(&self, pod: &Pod) {
         host_ports::close(&self.context, pod).await;
         if pod::host_network(pod) {
@@ -275,13 +284,14 @@ impl Traffic {
         }
     }
 
-    /// Listens on the host ports of a pod; `None` if it has none. The task retries ports that are taken, and ends when it has all.
+    /// Listens on the host ports of a pod; `None` if it has none. The task retries ports that are taken, and
+    /// ends when it has all.
     pub fn open_host_ports(&self, pod: &Arc<Pod>, address: PodAddress) -> Option<AbortHandle> {
         host_ports::open(&self.context, pod, address)
     }
 
-    /// Checks that a pull may take the server at `address` for the registry `host`, although no certificate vouches for it. The check
-    /// covers connections that began at `since` or later.
+    /// Checks that a pull may take the server at `address` for the registry `host`, although no certificate
+    /// vouches for it. The check covers connections that began at `since` or later.
     ///
     /// # Errors
     /// The server may be an object of the cluster that the administrator has not allowed.
@@ -322,16 +332,16 @@ impl Traffic {
         services::links(&self.context, &self.services, pod).await
     }
 
-    /// Returns the [files](skiff_pod_network::stand_in_files) by which a rootless `hostNetwork` pod reaches the cluster; `None` for
-    /// other pods.
+    /// Returns the [files](skiff_pod_network::stand_in_files) by which a rootless `hostNetwork` pod reaches
+    /// the cluster; `None` for other pods.
     pub fn stand_in_files(&self, pod: &Pod) -> Option<(PathBuf, PathBuf)> {
         host_network::is_outside(&self.context, pod)
             .then(|| skiff_pod_network::stand_in_files(&pod_network::dir(&self.context.config)))
     }
 
-    /// Creates the [stand-in files](Self::stand_in_files) for a rootless `hostNetwork` pod, and emits events about its limits. If there is
-    /// an `obstacle` to redirecting its sockets, changes the `resolv.conf` and `etc-hosts` that were just written to `dir` instead, which
-    /// waits for the first list of Services.
+    /// Creates the [stand-in files](Self::stand_in_files) for a rootless `hostNetwork` pod, and emits events
+    /// about its limits. If there is an `obstacle` to redirecting its sockets, changes the `resolv.conf` and
+    /// `etc-hosts` that were just written to `dir` instead, which waits for the first list of Services.
     ///
     /// # Errors
     /// The files in `dir` cannot be read or written.
@@ -344,7 +354,8 @@ impl Traffic {
         host_network::attach(&self.context, &self.services.host_pods, pod, dir, obstacle).await
     }
 
-    /// Removes the pod network of a node that has lost its name, after its pods. The next Node of this machine gets other ranges.
+    /// Removes the pod network of a node that has lost its name, after its pods. The next Node of this
+    /// machine gets other ranges.
     pub async fn leave(&self) {
         if let Some(network) = self.network_now()
             && let Err(error) = network.destroy().await
@@ -365,7 +376,8 @@ impl Traffic {
         json!({ "ports": ports.collect::<Vec<_>>() })
     }
 
-    /// Returns the JSON of [`skiff_protocol::sleep::ACTIVITY_PATH`]. It is empty while the kernel may have an earlier agent's rules.
+    /// Returns the JSON of [`skiff_protocol::sleep::ACTIVITY_PATH`]. It is empty while the kernel may have an
+    /// earlier agent's rules.
     pub async fn activity_report(&self, asked: &BTreeMap<String, Option<String>>) -> Value {
         let is_loading = succession::loading_parts().borrow().contains(&SERVICES);
         let Some(proxy) = self.context.proxy().filter(|_| !is_loading) else {

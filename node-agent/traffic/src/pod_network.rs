@@ -11,7 +11,8 @@ use skiff_pod_network::{DualRange, MachineAccess, PodNetwork};
 
 use crate::{config::Config, context::Context};
 
-/// Returns this node's podCIDRs. The node controller assigns them, and a file caches them for a start without the API.
+/// Returns this node's podCIDRs. The node controller assigns them, and a file caches them for a start without
+/// the API.
 async fn pod_ranges(context: &Context) -> anyhow::Result<DualRange> {
     if let Some(ranges) = saved_ranges(&context.config.run_dir) {
         return Ok(ranges);

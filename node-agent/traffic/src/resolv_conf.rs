@@ -1,4 +1,5 @@
-//! The resolver file that a node's pods and its cluster DNS start from. Source: the kubelet's `pkg/kubelet/network/dns/dns.go`.
+//! The resolver file that a node's pods and its cluster DNS start from. Source: the kubelet's
+//! `pkg/kubelet/network/dns/dns.go`.
 
 use std::{
     fs, io,
@@ -8,7 +9,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// The value of `--resolv-conf`. The agent's own lookups, such as those of registries, always use the host's file.
+/// The value of `--resolv-conf`. The agent's own lookups, such as those of registries, always use the host's
+/// file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ResolvConf {
     /// The host's `/etc/resolv.conf`.

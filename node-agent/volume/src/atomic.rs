@@ -1,6 +1,6 @@
-//! Writes a set of files so that a reader sees the old set or the new one, never a mixture: files live in a directory
-//! with a unique name, `..data` is a link to it that is replaced by rename, and the visible names are links
-//! through `..data`. Source: Kubernetes, "Mounted ConfigMaps are updated automatically".
+//! Writes a set of files so that a reader sees the old set or the new one, never a mixture: files live in a
+//! directory with a unique name, `..data` is a link to it that is replaced by rename, and the visible names
+//! are links through `..data`. Source: Kubernetes, "Mounted ConfigMaps are updated automatically".
 
 use std::{
     collections::{BTreeMap, BTreeSet},

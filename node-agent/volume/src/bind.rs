@@ -16,8 +16,8 @@ pub enum Access {
 }
 
 impl Access {
-    /// Returns the access that `mount` requests. All supported kernels have recursive read-only mounts, so `IfPossible` means `Enabled`.
-    /// Source: Kubernetes, "Volumes", recursive read-only mounts.
+    /// Returns the access that `mount` requests. All supported kernels have recursive read-only mounts, so
+    /// `IfPossible` means `Enabled`. Source: Kubernetes, "Volumes", recursive read-only mounts.
     pub fn of(mount: &VolumeMount) -> Self {
         match (mount.read_only, mount.recursive_read_only.as_deref()) {
             (Some(true), Some("Enabled" | "IfPossible")) => Self::ReadAll,

@@ -55,7 +55,8 @@ pub fn block_devices(mounted: &Mounted, container: &Container) -> Result<Vec<Blo
     devices.collect()
 }
 
-/// Returns whether a PersistentVolume is a raw block volume, after checking that the node and the containers agree with its mode.
+/// Returns whether a PersistentVolume is a raw block volume, after checking that the node and the containers
+/// agree with its mode.
 pub(super) fn check_mode(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Result<bool, BlockError> {
     let containers = pod::containers(request.pod);
     let name = &request.volume.name;

@@ -1,5 +1,5 @@
-//! PersistentVolumeClaims and generic ephemeral volumes. Containers bind the volume's own directory or mount, so deleting the pod's
-//! directories cannot reach its data.
+//! PersistentVolumeClaims and generic ephemeral volumes. Containers bind the volume's own directory or mount,
+//! so deleting the pod's directories cannot reach its data.
 
 use std::{
     fs,
@@ -145,7 +145,8 @@ async fn is_reachable(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Res
     Ok(skiff_pod_spec::placement::matches(required, &node))
 }
 
-/// Like [`hold`], if [`admit`] agrees, and returns the volume's directory. A pod that has the hold already may be running, and keeps it.
+/// Like [`hold`], if [`admit`] agrees, and returns the volume's directory. A pod that has the hold already
+/// may be running, and keeps it.
 async fn hold_provisioned(
     request: &Request<'_>,
     volume: &PersistentVolume,
@@ -203,8 +204,8 @@ async fn existing_path(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Re
     Ok(path)
 }
 
-/// Applies `fsGroup`, unless that was done for a pod that still uses the volume: this one before a restart of the agent, or
-/// another.
+/// Applies `fsGroup`, unless that was done for a pod that still uses the volume: this one before a restart of
+/// the agent, or another.
 async fn apply_group(request: &Request<'_>, volume: &str, path: &Path, group: FsGroup) -> Result<(), Error> {
     let node = &request.context.node;
     let holds = request.context.store().holds(volume)?;

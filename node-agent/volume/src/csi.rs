@@ -42,7 +42,8 @@ impl Plugin for InlineCsi {
         Ok(Ready { path, read_only })
     }
 
-    /// Does nothing, because the pod's directories hold nothing of a CSI volume. See [`crate::Volumes::unpublish`].
+    /// Does nothing, because the pod's directories hold nothing of a CSI volume. See
+    /// [`crate::Volumes::unpublish`].
     async fn tear_down(&self, _: &Teardown<'_>) -> Result<(), Error> {
         Ok(())
     }
@@ -60,7 +61,8 @@ pub(super) async fn publish(
     Ok(request.context.csi.publish(wanted, request.leaving).await?)
 }
 
-/// Checks that a container's CSI volumes respond. A start that hangs on one cannot be cancelled, and would prevent its unpublishing.
+/// Checks that a container's CSI volumes respond. A start that hangs on one cannot be cancelled, and would
+/// prevent its unpublishing.
 pub async fn check_csi_mounts(
     namespace: &str,
     mounted: &Mounted,
@@ -69,7 +71,8 @@ pub async fn check_csi_mounts(
     for mount in container.volume_mounts.as_deref().unwrap_or_default() {
         let path = mounted.path(&mount.name)?.to_owned();
         if path.iter().any(|part| part == "kubernetes.io~csi") {
-            // The check stays out of the lane of `path`, which the teardown needs. An error counts as a response.
+            // The check stays out of the lane of `path`, which the teardown needs. An error counts as a
+            // response.
             let lane = path.join("statfs");
             let response = on_host_path(namespace, &lane, move || rustix::fs::statfs(path).is_ok()).await;
             response.map_err(|_| BindError::Unresponsive(mount.name.clone()))?;

@@ -77,9 +77,11 @@ impl Medium {
     }
 }
 
-/// Creates an emptyDir, for all users and the pod's group. A group that is not mapped here is skipped, so the files stay root's.
+/// Creates an emptyDir, for all users and the pod's group. A group that is not mapped here is skipped, so the
+/// files stay root's.
 ///
-/// The mode is set last, so mode 0 marks an interrupted creation. Any other mode is left alone, because the pod may change it.
+/// The mode is set last, so mode 0 marks an interrupted creation. Any other mode is left alone, because the
+/// pod may change it.
 fn empty_dir(
     path: &Path,
     wanted: &EmptyDirVolumeSource,
@@ -99,7 +101,8 @@ fn empty_dir(
         Medium::Memory { max_bytes } => {
             let size = limit.unwrap_or(max_bytes).min(max_bytes);
             resident_tmpfs(path, Some(size), 0).map_err(Error::io("mount tmpfs at", path))?;
-            // The kubelet keeps the sticky bit of a new tmpfs, without which some programs refuse a directory for temporary files.
+            // The kubelet keeps the sticky bit of a new tmpfs, without which some programs refuse a directory
+            // for temporary files.
             0o1777
         }
         Medium::HugePages { page_size } => {

@@ -1,5 +1,5 @@
-//! Shows the volumes of all pods in `/var/lib/kubelet/pods/<uid>/volumes/<plugin>/<name>`, where backup tools read them. The bind
-//! mounts are made only once a pod mounts that directory.
+//! Shows the volumes of all pods in `/var/lib/kubelet/pods/<uid>/volumes/<plugin>/<name>`, where backup tools
+//! read them. The bind mounts are made only once a pod mounts that directory.
 
 use std::{
     collections::HashMap,
@@ -32,7 +32,8 @@ const PLUGINS: [&str; 7] = [
     "local-volume",
 ];
 
-/// The volumes that wait to be shown, by pod UID. `None` once a pod has mounted the directory, from when on volumes are shown at once.
+/// The volumes that wait to be shown, by pod UID. `None` once a pod has mounted the directory, from when on
+/// volumes are shown at once.
 pub(crate) struct Exposed(Mutex<Option<HashMap<String, Vec<Entry>>>>);
 
 #[derive(PartialEq)]
@@ -52,8 +53,8 @@ impl Default for Exposed {
 }
 
 impl Exposed {
-    /// Shows a volume that is ready at `path`, now or later. If that volume contains the kubelet's `pods` directory, shows all waiting
-    /// volumes too.
+    /// Shows a volume that is ready at `path`, now or later. If that volume contains the kubelet's `pods`
+    /// directory, shows all waiting volumes too.
     pub async fn add(&self, request: &Request<'_>, path: &Path) {
         let kubelet = request.context.config.paths.kubelet();
         let is_above = is_above_kubelet_paths(path);
@@ -92,7 +93,8 @@ impl Exposed {
         entry.show().await;
     }
 
-    /// Creates the directory of a pod, also of one without volumes. Velero refuses to start if one is missing.
+    /// Creates the directory of a pod, also of one without volumes. Velero refuses to start if one is
+    /// missing.
     pub async fn add_pod(&self, pod_dir: &Path) {
         if self.0.lock().is_some() {
             return;

@@ -30,7 +30,8 @@ pub fn entries(dir: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.path()).collect()
 }
 
-/// Detaches everything mounted at `path`, stacked mounts included. A missing path or a plain file or directory is not an error.
+/// Detaches everything mounted at `path`, stacked mounts included. A missing path or a plain file or
+/// directory is not an error.
 pub fn unmount(path: &Path) -> io::Result<()> {
     loop {
         if path.extension().is_some_and(|extension| extension == HOLDER) {
@@ -41,7 +42,8 @@ pub fn unmount(path: &Path) -> io::Result<()> {
         }
         match umount2(path, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
             Ok(()) => {}
-            // EINVAL is also the answer for a mount that is locked in our user namespace; deletion stops there and reports it.
+            // EINVAL is also the answer for a mount that is locked in our user namespace; deletion stops
+            // there and reports it.
             Err(Errno::EINVAL | Errno::ENOENT | Errno::ENOTDIR) => return Ok(()),
             Err(errno) => {
                 let error = io::Error::from(errno);
@@ -63,7 +65,8 @@ pub(crate) fn tmpfs(path: &Path, size: Option<i64>, mode: u32) -> io::Result<()>
     mount_in_memory("tmpfs", path, size, format!("mode={mode:o}"))
 }
 
-/// Mounts a [`tmpfs`] that is kept out of swap where the kernel allows that: since Linux 6.4, and not in a user namespace.
+/// Mounts a [`tmpfs`] that is kept out of swap where the kernel allows that: since Linux 6.4, and not in a
+/// user namespace.
 pub(crate) fn resident_tmpfs(path: &Path, size: Option<i64>, mode: u32) -> io::Result<()> {
     /// The option is not tried again, because the kernel logs each refusal.
     static IS_REFUSED: AtomicBool = AtomicBool::new(false);
@@ -95,7 +98,8 @@ pub(crate) fn mount_in_memory(
     mount(Some(kind), path, Some(kind), flags, Some(options.as_str())).map_err(io::Error::from)
 }
 
-/// Returns a detached copy of the mounts at and below `path`. Without a `propagation` they are peers of the originals.
+/// Returns a detached copy of the mounts at and below `path`. Without a `propagation` they are peers of the
+/// originals.
 pub(crate) fn clone_tree(path: &Path, propagation: Option<MountPropagationFlags>) -> io::Result<OwnedFd> {
     let flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC | OpenTreeFlags::AT_RECURSIVE;

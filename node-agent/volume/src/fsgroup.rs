@@ -1,5 +1,5 @@
-//! Gives a persistent volume's files to a pod's `fsGroup`. Source: Kubernetes, "Configure volume permission and ownership change
-//! policy for Pods".
+//! Gives a persistent volume's files to a pod's `fsGroup`. Source: Kubernetes, "Configure volume permission
+//! and ownership change policy for Pods".
 
 use std::{
     io,

@@ -1,5 +1,5 @@
-//! Records which pods use which PersistentVolumes, as directories `<run>/pods/<uid>/holds/<volume>`. They outlast the agent, and
-//! the command line sees them too. A held volume is neither deleted nor replaced.
+//! Records which pods use which PersistentVolumes, as directories `<run>/pods/<uid>/holds/<volume>`. They
+//! outlast the agent, and the command line sees them too. A held volume is neither deleted nor replaced.
 
 use std::{
     fs, io,
@@ -20,7 +20,8 @@ impl Hold {
         Self(pod_dir.join(HOLDS).join(volume))
     }
 
-    /// Returns the holds on a volume, given the agent's run directory. Only a missing directory counts as no hold.
+    /// Returns the holds on a volume, given the agent's run directory. Only a missing directory counts as no
+    /// hold.
     pub fn all(run_dir: &Path, volume: &str) -> io::Result<Vec<Self>> {
         let pods = match fs::read_dir(run_dir.join("pods")) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -69,7 +70,8 @@ impl Hold {
     }
 }
 
-/// Releases the hold of the pod with this run directory on a volume. A name that is no file name holds nothing.
+/// Releases the hold of the pod with this run directory on a volume. A name that is no file name holds
+/// nothing.
 pub(super) fn release(pod_dir: &Path, volume: &str) -> io::Result<()> {
     match Path::new(volume).file_name() {
         Some(name) if name == volume => skiff_sys::tree::remove(Hold::new(pod_dir, volume).0),

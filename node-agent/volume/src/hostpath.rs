@@ -68,7 +68,8 @@ pub(super) async fn prepare(request: &Request<'_>, source: &HostPathVolumeSource
     Ok(path)
 }
 
-/// Returns the place of a host path on this node. Records an event if the pod's author may not expect that place.
+/// Returns the place of a host path on this node. Records an event if the pod's author may not expect that
+/// place.
 pub(super) async fn place(request: &Request<'_>, named: &str, create: Create) -> Result<PathBuf, Error> {
     let context = request.context;
     let paths = context.config.paths.clone();
@@ -103,7 +104,8 @@ async fn update_mirrors(paths: HostPaths) {
     }
 }
 
-/// Reports a `Bidirectional` volume whose mounts do not reach the host, except one in the data directory, whose mounts are not meant to.
+/// Reports a `Bidirectional` volume whose mounts do not reach the host, except one in the data directory,
+/// whose mounts are not meant to.
 async fn warn_unless_shared(request: &Request<'_>, path: &Path) -> Result<(), Error> {
     let config = &request.context.config;
     let cause = match config.host_mounts.as_ref().map(Arc::clone) {
@@ -129,7 +131,8 @@ async fn warn_unless_shared(request: &Request<'_>, path: &Path) -> Result<(), Er
     Ok(())
 }
 
-/// Checks the type of the hostPath `path`, which is at `place`. Source: Kubernetes, "Volumes", hostPath types.
+/// Checks the type of the hostPath `path`, which is at `place`. Source: Kubernetes, "Volumes", hostPath
+/// types.
 fn check_type(place: &Path, path: &str, kind: &str) -> Result<(), Error> {
     let found = fs::metadata(place).map(|meta| meta.file_type());
     let (is_expected, expected) = match kind {

@@ -1,4 +1,5 @@
-//! Checks that the user and group ids of a container exist in its user namespace. Otherwise the kernel only says `EINVAL`.
+//! Checks that the user and group ids of a container exist in its user namespace. Otherwise the kernel only
+//! says `EINVAL`.
 
 use std::{fs, ops::Range};
 

@@ -43,7 +43,8 @@ impl Plugin for ImageVolume {
         let userxattr = request.context.config.rootless;
         let mount = move || {
             if let Some(image) = image {
-                // overlayfs needs two directories, and an image may have one layer. The upper one stays empty.
+                // overlayfs needs two directories, and an image may have one layer. The upper one stays
+                // empty.
                 let upper = dir.join("upper");
                 let work = dir.join("work");
                 fs::create_dir_all(&upper)

@@ -1,11 +1,13 @@
 //! The volumes of pods: directories that containers get as bind mounts.
 //!
-//! The main path starts at [`Volumes::set_up`] and ends at [`tear_down`]. Each kind of volume is a plugin (`plugin.rs`), and most volumes
-//! of a pod have a saved record (`record.rs`), so that the teardown needs neither the Pod object nor the agent that set them up.
+//! The main path starts at [`Volumes::set_up`] and ends at [`tear_down`]. Each kind of volume is a plugin
+//! (`plugin.rs`), and most volumes of a pod have a saved record (`record.rs`), so that the teardown needs
+//! neither the Pod object nor the agent that set them up.
 //!
-//! Volumes that end with their pod are in its *scratch directory*, `<data>/pods/<uid>/volumes/<name>`. Secrets and memory volumes are a
-//! tmpfs in the agent's mount namespace, which pods keep alive without the agent. Persistent volumes are in the [`local::Store`]. A *hold*
-//! records that a pod uses a PersistentVolume (`holds.rs`).
+//! Volumes that end with their pod are in its *scratch directory*, `<data>/pods/<uid>/volumes/<name>`.
+//! Secrets and memory volumes are a tmpfs in the agent's mount namespace, which pods keep alive without the
+//! agent. Persistent volumes are in the [`local::Store`]. A *hold* records that a pod uses a PersistentVolume
+//! (`holds.rs`).
 
 mod atomic;
 mod bind;
@@ -100,16 +102,18 @@ impl Volumes {
         Self(context)
     }
 
-    /// Sets up all volumes of a pod, in parallel. Idempotent. Waits on images and host paths only until `leaving` is cancelled.
-    /// Must be awaited to its end before [`tear_down`].
+    /// Sets up all volumes of a pod, in parallel. Idempotent. Waits on images and host paths only until
+    /// `leaving` is cancelled. Must be awaited to its end before [`tear_down`].
     ///
     /// # Errors
-    /// Returns the failure of the first volume that failed. The others stay set up; the caller retries, or tears all down.
+    /// Returns the failure of the first volume that failed. The others stay set up; the caller retries, or
+    /// tears all down.
     pub async fn set_up(&self, pod: &Arc<Pod>, leaving: &CancellationToken) -> Result<Mounted, SetUpFailure> {
         setup::set_up(&self.0, pod, leaving).await
     }
 
-    /// Has the drivers unpublish the CSI volumes of a pod. Follows [`tear_down`], because a sub-path keeps its volume in use.
+    /// Has the drivers unpublish the CSI volumes of a pod. Follows [`tear_down`], because a sub-path keeps
+    /// its volume in use.
     pub async fn unpublish(&self, pod_uid: &str) -> Result<(), Error> {
         let released = self.0.csi.release(pod_uid).await;
         self.0.stats.forget_pod(pod_uid);
@@ -121,8 +125,8 @@ impl Volumes {
         &self.0.csi
     }
 
-    /// Keeps the ConfigMap, Secret, downward API and projected volumes of a pod up to date; `None` if it has none.
-    /// `pod` returns the pod's latest version.
+    /// Keeps the ConfigMap, Secret, downward API and projected volumes of a pod up to date; `None` if it has
+    /// none. `pod` returns the pod's latest version.
     pub fn refresh(&self, pod: impl Fn() -> Arc<Pod> + Send + 'static) -> Option<Refresher> {
         Refresher::start(&self.0, pod)
     }
@@ -139,7 +143,8 @@ impl Volumes {
         self.0.store()
     }
 
-    /// Checks that this node owns a provisioned volume and has its data. Creates it if no pod has used it yet.
+    /// Checks that this node owns a provisioned volume and has its data. Creates it if no pod has used it
+    /// yet.
     pub async fn open(&self, volume: &PersistentVolume) -> Result<(), Error> {
         if !provisioned::is_stored_on(volume, &self.0.node.name) {
             return Err(Error::NodeAffinity(kube::ResourceExt::name_any(volume)));

@@ -71,8 +71,8 @@ impl Mounted {
         release(&self.holders, &format!("{container}_"))
     }
 
-    /// Returns whether the `Bidirectional` mount `outer` already shows the files of `inner` at its path. Mounting them again would
-    /// propagate, and double the node's mounts with each start.
+    /// Returns whether the `Bidirectional` mount `outer` already shows the files of `inner` at its path.
+    /// Mounting them again would propagate, and double the node's mounts with each start.
     fn repeats(&self, inner: &VolumeMount, outer: &VolumeMount) -> Option<bool> {
         let is_plain = |mount: &VolumeMount| {
             let has_sub_path = [&mount.sub_path, &mount.sub_path_expr]
@@ -96,7 +96,8 @@ impl Mounted {
         )
     }
 
-    /// Returns the mounts that make up one `volumeMount`, the outermost first. `slot` names it among those of the pod.
+    /// Returns the mounts that make up one `volumeMount`, the outermost first. `slot` names it among those of
+    /// the pod.
     fn parts(
         &self,
         container: &Container,
@@ -172,7 +173,8 @@ fn has_inner(part: &Part, all: &[Part]) -> bool {
         .any(|other| other.at != part.at && other.at.starts_with(&part.at))
 }
 
-/// Returns the bind mounts of a container's `volumeMounts`. `subPathExpr` expands variables from `env`. Blocks.
+/// Returns the bind mounts of a container's `volumeMounts`. `subPathExpr` expands variables from `env`.
+/// Blocks.
 pub fn binds(
     mounted: &Mounted,
     container: &Container,
@@ -226,7 +228,8 @@ pub fn binds(
     Ok(binds)
 }
 
-/// Expands a `subPathExpr`. An empty variable is an error, because it would mount more of the volume than was meant.
+/// Expands a `subPathExpr`. An empty variable is an error, because it would mount more of the volume than was
+/// meant.
 fn expand_sub_path(text: &str, env: &[(String, String)]) -> Result<String, BindError> {
     let missing = std::cell::RefCell::new(Vec::new());
     let expanded = expand(text, |name| {

@@ -28,7 +28,8 @@ pub struct MountPointError {
     source: io::Error,
 }
 
-/// Creates the missing mount points in the pod's own read-only volumes. A read-only hostPath or persistent volume is never written to.
+/// Creates the missing mount points in the pod's own read-only volumes. A read-only hostPath or persistent
+/// volume is never written to.
 pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), MountPointError> {
     let own = dirs.data.join(SCRATCH);
     for inner in binds {

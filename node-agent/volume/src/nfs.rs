@@ -1,7 +1,9 @@
-//! NFS exports, inline or as PersistentVolumes. As under a kubelet, each pod has its own mount, and `fsGroup` does not apply.
+//! NFS exports, inline or as PersistentVolumes. As under a kubelet, each pod has its own mount, and `fsGroup`
+//! does not apply.
 //!
-//! A server may stop answering at any time, so calls that reach it run in child processes, which can be killed. Such a process may
-//! outlive its agent and mount late. That is harmless: deletion stops at a mount point, and a deleted directory takes no mount.
+//! A server may stop answering at any time, so calls that reach it run in child processes, which can be
+//! killed. Such a process may outlive its agent and mount late. That is harmless: deletion stops at a mount
+//! point, and a deleted directory takes no mount.
 
 use std::{ffi::OsStr, fs, io, net::Ipv6Addr, process::Stdio, sync::LazyLock, time::Duration};
 
@@ -104,7 +106,8 @@ pub(super) async fn mount(
     if !make_mount_point(request).await? {
         let options = all_options(options, read_only);
         let mounted = async {
-            // Each pod runs one helper at a time, however many volumes it has. No PersistentVolume has this key as its name.
+            // Each pod runs one helper at a time, however many volumes it has. No PersistentVolume has this
+            // key as its name.
             let key = format!("pod/{}", skiff_pod_spec::pod::uid(request.pod));
             let _turn = request.context.lock_holds(&key).await;
             // Without `-n`, the host's table of mounts would keep the entry for ever.
@@ -130,8 +133,8 @@ pub(super) async fn mount(
     Ok(Ready { path, read_only })
 }
 
-/// Checks that the servers of a container's NFS volumes respond. A start that hangs on one cannot be cancelled, and would hold up the
-/// deletion of the pod.
+/// Checks that the servers of a container's NFS volumes respond. A start that hangs on one cannot be
+/// cancelled, and would hold up the deletion of the pod.
 pub async fn check_nfs_servers(
     dirs: &PodDirs,
     pod: &Pod,
@@ -161,7 +164,8 @@ pub async fn check_nfs_servers(
 /// Unmounts the export at a volume's scratch directory, if there is one, without waiting for its server.
 pub(super) async fn release(volume: &Teardown<'_>) -> Result<(), Error> {
     let dir = volume.data_dir.join(SCRATCH).join(volume.name);
-    // Whoever drops the last reference to a mount waits for the server, so a descriptor keeps one for another thread.
+    // Whoever drops the last reference to a mount waits for the server, so a descriptor keeps one for another
+    // thread.
     let detach = move || {
         if !is_mount_point(&dir)? {
             return Ok(None);
@@ -169,7 +173,8 @@ pub(super) async fn release(volume: &Teardown<'_>) -> Result<(), Error> {
         // The open fails if the export is gone.
         let last = open(&dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok();
         unmount(&dir)?;
-        // This detaches the copies in other mount namespaces. The removal of the pod's directory reports a failure.
+        // This detaches the copies in other mount namespaces. The removal of the pod's directory reports a
+        // failure.
         let _ = fs::remove_dir(&dir);
         Ok(last)
     };
@@ -200,8 +205,8 @@ fn export(source: &NFSVolumeSource) -> Result<String, NfsError> {
     Ok(format!("{server}:{path}"))
 }
 
-/// Adds skiff's options; of two that conflict the later counts. The pod's worker retries, and reports each failure. With `bg` the
-/// helper would succeed before it has mounted. Source: nfs(5).
+/// Adds skiff's options; of two that conflict the later counts. The pod's worker retries, and reports each
+/// failure. With `bg` the helper would succeed before it has mounted. Source: nfs(5).
 fn all_options(given: &str, read_only: bool) -> String {
     let given = given
         .split(',')

@@ -1,8 +1,8 @@
 //! The node's cache of the API objects that volumes are made from.
 //!
-//! All pods refresh their volumes at the same ticks, so one read per object and tick serves them all. A watch per object would
-//! cost the server a stream each. The API client bounds the requests of the whole agent, and serves them in order, so each
-//! namespace may queue only a few there.
+//! All pods refresh their volumes at the same ticks, so one read per object and tick serves them all. A watch
+//! per object would cost the server a stream each. The API client bounds the requests of the whole agent, and
+//! serves them in order, so each namespace may queue only a few there.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -58,7 +58,8 @@ impl Source {
 /// How old a cached answer may be.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Freshness {
-    /// For a pod that starts: it sees every write before this call, also an immutable object that was created again.
+    /// For a pod that starts: it sees every write before this call, also an immutable object that was created
+    /// again.
     Latest,
     /// For a refresh that a change of the pod asks for: it sees every write before this time.
     Since(Instant),

@@ -172,7 +172,8 @@ impl Ownership {
         }
     }
 
-    /// Narrows the access to a token or a key. Source: Kubernetes, "Projected Volumes", SecurityContext interactions.
+    /// Narrows the access to a token or a key. Source: Kubernetes, "Projected Volumes", SecurityContext
+    /// interactions.
     fn of_credential(self, context: &Context, pod: &Pod) -> Self {
         // A user that is out of range is reported when its container is created.
         let user = sole_user(pod).filter(|uid| {

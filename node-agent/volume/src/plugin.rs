@@ -24,7 +24,8 @@ pub(super) struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Returns the directory for a volume whose files are deleted with the pod. Persistent data must never be stored there.
+    /// Returns the directory for a volume whose files are deleted with the pod. Persistent data must never be
+    /// stored there.
     pub fn scratch_dir(&self) -> PathBuf {
         self.dirs.data.join(SCRATCH).join(&self.volume.name)
     }
@@ -43,7 +44,8 @@ impl Request<'_> {
         offload::on_path(&self.dirs.data, work).await
     }
 
-    /// Saves the volume's record. A plugin that needs a `handle` for its teardown saves it before the step that is to be undone.
+    /// Saves the volume's record. A plugin that needs a `handle` for its teardown saves it before the step
+    /// that is to be undone.
     pub async fn save_record(&self, plugin: &dyn Plugin, handle: Option<&str>) -> Result<(), Error> {
         let dir = self.dirs.data.clone();
         let name = self.volume.name.clone();
@@ -110,14 +112,16 @@ pub(super) trait Plugin: Sync {
         true
     }
 
-    /// Prepares a volume. Runs again after a failure, and for running pods after each start of the agent. Any record of the volume exists
-    /// by then. File operations go through [`Request::on_pod_dir`] or [`Request::on_host_path`].
+    /// Prepares a volume. Runs again after a failure, and for running pods after each start of the agent. Any
+    /// record of the volume exists by then. File operations go through [`Request::on_pod_dir`] or
+    /// [`Request::on_host_path`].
     async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error>;
 
     /// Undoes [`Plugin::set_up`], also one that failed or was interrupted at any step. Idempotent.
     ///
     /// # Errors
-    /// After an error, the caller keeps the record and the pod's directory, reports the error and tries again.
+    /// After an error, the caller keeps the record and the pod's directory, reports the error and tries
+    /// again.
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error>;
 }
 

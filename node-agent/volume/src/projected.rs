@@ -127,7 +127,8 @@ async fn update(context: &Context, pod: &Pod, freshness: Freshness) {
             Ok(files) => {
                 let dir = path.clone();
                 let group = fs_group(pod);
-                // The write runs in the pod's lane, because two writes at once would delete each other's directory.
+                // The write runs in the pod's lane, because two writes at once would delete each other's
+                // directory.
                 if let Err(error) = on_path(&dirs.data, move || atomic::write(&dir, &files, group)).await {
                     warn!(?path, %error, "failed to update a volume");
                 }

@@ -1,11 +1,13 @@
 //! `Bidirectional` mount propagation. Source: mount_namespaces(7), "Shared subtrees".
 //!
-//! The agent's mounts are slaves of the host's and shared among themselves, so a container's mounts reach the agent and other pods. To
-//! reach the host too, a container binds a peer of the host's own mount, which the agent fetches from the host's namespace.
+//! The agent's mounts are slaves of the host's and shared among themselves, so a container's mounts reach the
+//! agent and other pods. To reach the host too, a container binds a peer of the host's own mount, which the
+//! agent fetches from the host's namespace.
 //!
-//! Unmounting a peer would unmount the host's submounts. So each lies in a *holder*, a private tmpfs that [`unmount`] knows by its
-//! extension and makes private with all its content first. Holders are in `<data>/peers/<pod UID>`, where an earlier release
-//! does not clean up after a rollback. The synchronous functions block.
+//! Unmounting a peer would unmount the host's submounts. So each lies in a *holder*, a private tmpfs that
+//! [`unmount`] knows by its extension and makes private with all its content first. Holders are in
+//! `<data>/peers/<pod UID>`, where an earlier release does not clean up after a rollback. The synchronous
+//! functions block.
 
 use std::{
     fs::{self, File},
@@ -101,8 +103,8 @@ pub(crate) fn holder(dir: &Path, name: &str) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// For a `Bidirectional` volume that skiff stores, returns a mount that is shared only within its pod. Mounts that containers leave in it
-/// then end with the pod, instead of preventing its removal. Idempotent.
+/// For a `Bidirectional` volume that skiff stores, returns a mount that is shared only within its pod. Mounts
+/// that containers leave in it then end with the pod, instead of preventing its removal. Idempotent.
 pub(crate) async fn confine(request: &Request<'_>, path: PathBuf) -> Result<PathBuf, Error> {
     if !request.is_bidirectional() {
         return Ok(path);

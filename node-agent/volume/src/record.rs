@@ -1,11 +1,12 @@
 //! The saved record of one volume of one pod: `<data>/pods/<uid>/records/<volume>.json`.
 //!
-//! The record is written before the set-up begins, and deleted with the pod's directory after the teardown. It holds no path, so a copy of
-//! the data directory never leads to the original's mounts.
+//! The record is written before the set-up begins, and deleted with the pod's directory after the teardown.
+//! It holds no path, so a copy of the data directory never leads to the original's mounts.
 //!
-//! The work of the plugins does not outlast a reboot, and `remove::unmount_all` finds it without a record. So records are not synced, and
-//! one that cannot be written or read is only logged: a full disk must not take the volumes from a running pod. The work of CSI drivers
-//! does outlast a reboot, so `skiff-csi` has strict records of its own.
+//! The work of the plugins does not outlast a reboot, and `remove::unmount_all` finds it without a record. So
+//! records are not synced, and one that cannot be written or read is only logged: a full disk must not take
+//! the volumes from a running pod. The work of CSI drivers does outlast a reboot, so `skiff-csi` has strict
+//! records of its own.
 
 use std::{
     collections::BTreeMap,
@@ -51,8 +52,8 @@ impl Record {
         }
     }
 
-    /// Writes the record of `volume`, unless the saved one covers it. So a repeated set-up keeps the handle, and needs no disk
-    /// space. Blocks.
+    /// Writes the record of `volume`, unless the saved one covers it. So a repeated set-up keeps the handle,
+    /// and needs no disk space. Blocks.
     pub fn save(&self, pod_dir: &Path, volume: &str) -> Result<(), Error> {
         let path = path(pod_dir, volume);
         let covers = |saved: Self| saved.plugin == self.plugin && (self.handle.is_none() || saved == *self);

@@ -22,11 +22,12 @@ use crate::{
     record::Record,
 };
 
-/// Tears down the volumes of a stopped pod, and deletes its data directory. Its logs and its state in the run directory stay.
-/// Idempotent.
+/// Tears down the volumes of a stopped pod, and deletes its data directory. Its logs and its state in the run
+/// directory stay. Idempotent.
 ///
 /// # Errors
-/// Returns the first error, after trying all volumes. The data directory stays then, and the caller tries again.
+/// Returns the first error, after trying all volumes. The data directory stays then, and the caller tries
+/// again.
 pub async fn tear_down(dirs: &PodDirs) -> Result<(), Error> {
     // This waits for a volume update that has begun, which goes on after its task was aborted.
     on_path(&dirs.data, || ()).await;
@@ -38,8 +39,8 @@ pub async fn tear_down(dirs: &PodDirs) -> Result<(), Error> {
     exposed::hide(&dirs.data).await.map_err(Error::Remove)
 }
 
-/// Tears down the volumes in these data, run or log directories of pods, and deletes the directories. Idempotent. Mounts that the
-/// agent did not make stay, with their contents.
+/// Tears down the volumes in these data, run or log directories of pods, and deletes the directories.
+/// Idempotent. Mounts that the agent did not make stay, with their contents.
 ///
 /// # Errors
 /// Returns the first error, after trying all directories.
@@ -94,7 +95,8 @@ async fn tear_down_recorded(data_dir: &Path, run_dir: &Path) -> Result<(), Error
     outcome
 }
 
-/// Unmounts what is left in a directory of a pod. Deletes the directory if that and the teardown of the `recorded` volumes succeeded.
+/// Unmounts what is left in a directory of a pod. Deletes the directory if that and the teardown of the
+/// `recorded` volumes succeeded.
 async fn delete(dir: &Path, recorded: Result<(), Error>) -> Result<(), Error> {
     let dir = dir.to_owned();
     unblock(move || {
@@ -106,8 +108,9 @@ async fn delete(dir: &Path, recorded: Result<(), Error>) -> Result<(), Error> {
     .await
 }
 
-/// Undoes all that has no record in a pod's data or run directory: sub-paths, `/dev/shm`, projected volumes, and the volumes of pods that
-/// release 0.2.0 or an earlier one started. Returns the first error after trying all. Blocks.
+/// Undoes all that has no record in a pod's data or run directory: sub-paths, `/dev/shm`, projected volumes,
+/// and the volumes of pods that release 0.2.0 or an earlier one started. Returns the first error after trying
+/// all. Blocks.
 pub(crate) fn unmount_all(dir: &Path) -> io::Result<()> {
     let mounts = [
         entries(&dir.join(SUBPATHS)),
@@ -157,7 +160,8 @@ pub(super) mod tests {
         result
     }
 
-    /// Runs [`super::remove`] for the node in `root`. Its blocking threads inherit the caller's mount namespace and capabilities.
+    /// Runs [`super::remove`] for the node in `root`. Its blocking threads inherit the caller's mount
+    /// namespace and capabilities.
     pub fn remove_in(root: &Path, dirs: &[PathBuf]) -> Result<(), Error> {
         let node = NodeDirs {
             data: root.join("data"),

@@ -44,7 +44,8 @@ pub(crate) async fn set_up(
         leaving,
     });
     let ready: Vec<_> = requests.map(set_up_one).collect();
-    // All run to their end even if one fails: work on a blocking thread must not outlive this call and race with the teardown.
+    // All run to their end even if one fails: work on a blocking thread must not outlive this call and race
+    // with the teardown.
     let volumes = futures::future::join_all(ready)
         .await
         .into_iter()

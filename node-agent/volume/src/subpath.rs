@@ -1,5 +1,5 @@
-//! Sub-paths of volumes. A hostile container may write to the volume, so the kernel resolves the path inside the volume, and
-//! the resolved file (not the path) is bound in a directory that only the agent writes to.
+//! Sub-paths of volumes. A hostile container may write to the volume, so the kernel resolves the path inside
+//! the volume, and the resolved file (not the path) is bound in a directory that only the agent writes to.
 
 use std::{
     io,
@@ -15,7 +15,8 @@ use skiff_pod_spec::path;
 
 use crate::fs::{attach, clone_tree};
 
-/// Binds `sub` of the volume at `volume` to `at` and returns `at`. A missing sub-path is created as a directory.
+/// Binds `sub` of the volume at `volume` to `at` and returns `at`. A missing sub-path is created as a
+/// directory.
 ///
 /// # Errors
 /// When the path leads out of the volume, or the kernel refuses.
@@ -59,7 +60,8 @@ pub(super) fn bind(
     Ok(at.to_owned())
 }
 
-/// Opens `sub` below `root`. Missing directories get the volume's mode, as with a kubelet, so the volume's writers can write in them.
+/// Opens `sub` below `root`. Missing directories get the volume's mode, as with a kubelet, so the volume's
+/// writers can write in them.
 fn resolve(root: &OwnedFd, sub: &str) -> io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;

@@ -16,14 +16,14 @@ pub(crate) struct Token {
     /// The time of expiry, by the server's clock.
     pub expires_at: Timestamp,
     pub requested_at: Instant,
-    /// The count of the node's certificate renewals when the token was requested. After a renewal, the token's signing key may be about to
-    /// be retired.
+    /// The count of the node's certificate renewals when the token was requested. After a renewal, the
+    /// token's signing key may be about to be retired.
     pub renewals: u64,
 }
 
 impl Token {
-    /// Returns whether the token is in the first 80% of its life by both clocks. The wall clock may be set back, and the monotonic one
-    /// stops while the host sleeps.
+    /// Returns whether the token is in the first 80% of its life by both clocks. The wall clock may be set
+    /// back, and the monotonic one stops while the host sleeps.
     pub fn is_fresh(&self, now: Timestamp, monotonic: Instant) -> bool {
         let limit = (self.lifetime / 5 * 4).min(MAX_AGE);
         let age = self.lifetime.saturating_sub(self.expires_at.duration_since(now));

@@ -6,7 +6,8 @@ use skiff_pod_spec::selector::selects;
 
 use crate::error::Error;
 
-/// Returns the certificates of the selected bundles in PEM; none if the source is optional and selects nothing.
+/// Returns the certificates of the selected bundles in PEM; none if the source is optional and selects
+/// nothing.
 pub(super) async fn content(client: Client, source: &ClusterTrustBundleProjection) -> Result<Vec<u8>, Error> {
     let api: Api<ClusterTrustBundle> = Api::all(client);
     let signer = source.signer_name.as_deref().unwrap_or_default();
@@ -33,7 +34,8 @@ pub(super) async fn content(client: Client, source: &ClusterTrustBundleProjectio
     Ok(merge(bundles.iter().map(|bundle| bundle.spec.trust_bundle.as_str())).into_bytes())
 }
 
-/// Returns the PEM blocks of the bundles, deduplicated and without the text between them. Sorted, so that a refresh changes nothing.
+/// Returns the PEM blocks of the bundles, deduplicated and without the text between them. Sorted, so that a
+/// refresh changes nothing.
 fn merge<'a>(bundles: impl Iterator<Item = &'a str>) -> String {
     // The API server has parsed them.
     let mut blocks: Vec<_> = bundles.flat_map(pem::parse_many).flatten().collect();

@@ -1,5 +1,6 @@
-//! Measures the ephemeral storage of a pod: writable layers, logs and emptyDir volumes. Persistent and hostPath volumes do not count.
-//! A pod that exceeds a `sizeLimit` or an `ephemeral-storage` limit is evicted.
+//! Measures the ephemeral storage of a pod: writable layers, logs and emptyDir volumes. Persistent and
+//! hostPath volumes do not count. A pod that exceeds a `sizeLimit` or an `ephemeral-storage` limit is
+//! evicted.
 //! Source: Kubernetes, "Local ephemeral storage".
 
 use std::{
@@ -33,8 +34,8 @@ struct Limit {
     message: String,
 }
 
-/// Returns a future that measures the pod periodically, and ends with the eviction message once a limit is exceeded.
-/// `None` if the pod has no limit or is exempt from eviction.
+/// Returns a future that measures the pod periodically, and ends with the eviction message once a limit is
+/// exceeded. `None` if the pod has no limit or is exempt from eviction.
 pub fn watch(dirs: &PodDirs, pod: &Pod) -> Option<impl Future<Output = String> + use<>> {
     let limits = limits(dirs, pod);
     if limits.is_empty() || pod::is_critical(pod) {
@@ -167,7 +168,8 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Measures the contents of a directory. Hard links count once; unreadable files and mounts below it not at all. Blocks.
+    /// Measures the contents of a directory. Hard links count once; unreadable files and mounts below it not
+    /// at all. Blocks.
     pub(crate) fn of_tree(dir: &Path) -> io::Result<Self> {
         let root = Entry::root(dir)?;
         let mut usage = Self::default();

@@ -1,5 +1,5 @@
-//! Visits the files of a volume while containers may be changing them. The kernel resolves every path below the volume's root, so a
-//! directory that is swapped for a symlink leads nowhere.
+//! Visits the files of a volume while containers may be changing them. The kernel resolves every path below
+//! the volume's root, so a directory that is swapped for a symlink leads nowhere.
 
 use std::{
     ffi::OsStr,
@@ -41,7 +41,8 @@ impl Entry {
         FileType::from_raw_mode(self.stat.st_mode)
     }
 
-    /// Returns a path that names this very inode, for the calls that refuse an `O_PATH` descriptor. Not for symlinks.
+    /// Returns a path that names this very inode, for the calls that refuse an `O_PATH` descriptor. Not for
+    /// symlinks.
     pub fn pinned(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.fd.as_raw_fd()).into()
     }
@@ -74,8 +75,8 @@ impl Entry {
     }
 }
 
-/// Yields everything below `root` in sorted order, a directory before its contents. Skips mount points and files that disappear.
-/// An error names its path, and the walk can go on after it.
+/// Yields everything below `root` in sorted order, a directory before its contents. Skips mount points and
+/// files that disappear. An error names its path, and the walk can go on after it.
 pub(super) fn walk(root: &Entry) -> io::Result<impl Iterator<Item = io::Result<Entry>>> {
     let mut pending = root.children()?;
     Ok(std::iter::from_fn(move || {

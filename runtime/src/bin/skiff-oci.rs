@@ -1,4 +1,5 @@
-//! `skiff-oci`: the OCI runtime alone, for podman, containerd and Docker. It behaves like `skiff oci` and starts faster.
+//! `skiff-oci`: the OCI runtime alone, for podman, containerd and Docker. It behaves like `skiff oci` and
+//! starts faster.
 
 use std::process::ExitCode;
 

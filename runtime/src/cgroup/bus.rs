@@ -1,10 +1,12 @@
 //! A minimal D-Bus client for the systemd manager, sufficient for container scopes.
 //!
-//! The client in `libcgroups` is private, `dbus` binds a C library, and `zbus` is async and larger than the runtime. `rustbus` is
-//! small and blocking, but sends its UID to the bus. In the user namespace where a rootless engine runs us, the bus rejects that UID,
-//! and `rustbus` accepts no connection that was authenticated in another way.
+//! The client in `libcgroups` is private, `dbus` binds a C library, and `zbus` is async and larger than the
+//! runtime. `rustbus` is small and blocking, but sends its UID to the bus. In the user namespace where a
+//! rootless engine runs us, the bus rejects that UID, and `rustbus` accepts no connection that was
+//! authenticated in another way.
 //!
-//! Source: D-Bus Specification, "Message Protocol" and "Authentication Protocol"; org.freedesktop.systemd1(5).
+//! Source: D-Bus Specification, "Message Protocol" and "Authentication Protocol";
+//! org.freedesktop.systemd1(5).
 
 use std::{
     env,
@@ -79,8 +81,9 @@ impl Manager {
     /// Authenticates on a connected socket.
     pub fn handshake(mut stream: UnixStream, is_bus: bool) -> io::Result<Self> {
         stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        // The socket's credentials identify us: inside a user namespace we know only the mapped UID. The lines go in one write, because
-        // systemd would ignore a call that it reads together with the last of them.
+        // The socket's credentials identify us: inside a user namespace we know only the mapped UID. The
+        // lines go in one write, because systemd would ignore a call that it reads together with the last of
+        // them.
         stream.write_all(b"\0AUTH EXTERNAL\r\nDATA\r\nBEGIN\r\n")?;
         let mut answer = line(&mut stream)?;
         if answer.starts_with("DATA") {

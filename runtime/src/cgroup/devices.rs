@@ -1,4 +1,5 @@
-//! Device access control: writes the configured rules to the v1 files, or compiles them to a BPF program for v2.
+//! Device access control: writes the configured rules to the v1 files, or compiles them to a BPF program for
+//! v2.
 
 use std::{
     fs,
@@ -18,7 +19,8 @@ use skiff_sys::{
 use super::{Cgroup, Version, files};
 use crate::error::Context;
 
-/// Rules for every container, as in runc: create any node, and use the default devices, terminals and `/dev/net/tun`.
+/// Rules for every container, as in runc: create any node, and use the default devices, terminals and
+/// `/dev/net/tun`.
 const DEFAULT_RULES: &[(LinuxDeviceType, Option<i64>, Option<i64>, &str)] = &[
     (LinuxDeviceType::C, None, None, "m"),
     (LinuxDeviceType::B, None, None, "m"),
@@ -79,7 +81,8 @@ impl Cgroup {
         Ok(None)
     }
 
-    /// Attaches a BPF filter for `rules`, in order, and the default rules. Returns a note if the kernel denies that.
+    /// Attaches a BPF filter for `rules`, in order, and the default rules. Returns a note if the kernel
+    /// denies that.
     fn filter_devices(
         &self,
         rules: &[LinuxDeviceCgroup],
@@ -89,7 +92,8 @@ impl Cgroup {
         let loaded = match filters.map_or_else(|| load_device_filter(&program), |file| shared(&program, file))
         {
             Err(e) if matches!(e.raw_os_error(), Some(libc::EPERM | libc::ENOSYS)) => {
-                // Outside the initial user namespace no device node can be created, so a filter would add nothing.
+                // Outside the initial user namespace no device node can be created, so a filter would add
+                // nothing.
                 return Ok(in_first_namespace().then(|| {
                     format!(
                         "device access is not restricted: the kernel rejected the eBPF device filter ({e})"
@@ -107,8 +111,9 @@ impl Cgroup {
     }
 }
 
-/// Returns a loaded filter, reusing another container's if possible. `file` caches program IDs, each in a slot derived from the
-/// instructions. An ID may be stale, torn or wrong, so the kernel's program is compared with ours.
+/// Returns a loaded filter, reusing another container's if possible. `file` caches program IDs, each in a
+/// slot derived from the instructions. An ID may be stale, torn or wrong, so the kernel's program is compared
+/// with ours.
 fn shared(program: &[Instruction], file: &Path) -> io::Result<OwnedFd> {
     const CACHE_SLOTS: u64 = 64;
     const SIZE: u64 = size_of::<u32>() as u64;
@@ -148,7 +153,8 @@ fn v1_rule(rule: &LinuxDeviceCgroup) -> Option<String> {
     (!letters.is_empty()).then(|| format!("{} {major}:{minor} {letters}", kind.as_str()))
 }
 
-/// Returns the valid letters of a rule's access, or all of them if it is unset. Other letters are ignored, as in runc.
+/// Returns the valid letters of a rule's access, or all of them if it is unset. Other letters are ignored, as
+/// in runc.
 fn access(rule: &LinuxDeviceCgroup) -> String {
     let said = rule.access().as_deref().filter(|access| !access.is_empty());
     let mut letters = said.unwrap_or("rwm").to_owned();
@@ -221,7 +227,8 @@ fn decide(allow: bool) -> [Instruction; 2] {
     ]
 }
 
-/// Whether adjacent rules differ only in their minor numbers. Such rules share one test, which the kernel verifies in half the time.
+/// Whether adjacent rules differ only in their minor numbers. Such rules share one test, which the kernel
+/// verifies in half the time.
 fn alike(one: &LinuxDeviceCgroup, other: &LinuxDeviceCgroup) -> bool {
     let rest = |rule: &LinuxDeviceCgroup| (rule.allow(), rule.typ(), specific(rule.major()));
     let have_minors = specific(one.minor()).is_some() && specific(other.minor()).is_some();

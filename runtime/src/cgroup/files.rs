@@ -1,7 +1,8 @@
 //! Opens cgroup files relative to a cached file descriptor of `/sys/fs/cgroup`.
 //!
-//! Resolving an absolute path takes a sysfs lock for `fs` and for `cgroup`. Creating a network namespace and its loopback device takes
-//! the same lock, so a hundred concurrent starts contend on it (`docs/internals/profiling.md`).
+//! Resolving an absolute path takes a sysfs lock for `fs` and for `cgroup`. Creating a network namespace and
+//! its loopback device takes the same lock, so a hundred concurrent starts contend on it
+//! (`docs/internals/profiling.md`).
 
 use std::{
     ffi::OsStr,
@@ -20,14 +21,16 @@ use super::hierarchy::TOP;
 
 static OPEN: OnceLock<Option<OwnedFd>> = OnceLock::new();
 
-/// Returns the cached directory, if it is open. A process that closes its inherited file descriptors must keep this one.
+/// Returns the cached directory, if it is open. A process that closes its inherited file descriptors must
+/// keep this one.
 pub(crate) fn top() -> Option<BorrowedFd<'static>> {
     OPEN.get()?.as_ref().map(AsFd::as_fd)
 }
 
 /// Splits a path into a directory file descriptor and a path relative to it.
 fn begin(path: &Path) -> (BorrowedFd<'static>, &Path) {
-    // Compare bytes: this function runs about sixty times per container, and comparing components takes ten times as long.
+    // Compare bytes: this function runs about sixty times per container, and comparing components takes ten
+    // times as long.
     let below = match path.as_os_str().as_bytes().strip_prefix(TOP.as_bytes()) {
         Some([] | [b'/']) => Path::new("."),
         Some([b'/', below @ ..]) if !below.starts_with(b"/") => Path::new(OsStr::from_bytes(below)),

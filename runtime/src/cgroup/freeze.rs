@@ -32,7 +32,8 @@ impl Cgroup {
         self.set_frozen(false, FREEZE_TIMEOUT)
     }
 
-    /// Freezes or thaws the cgroup, and waits up to `timeout`. Processes that have frozen by then stay frozen.
+    /// Freezes or thaws the cgroup, and waits up to `timeout`. Processes that have frozen by then stay
+    /// frozen.
     pub(super) fn set_frozen(&self, frozen: bool, timeout: Duration) -> io::Result<()> {
         let deadline = Instant::now() + timeout;
         match self.version {
@@ -91,7 +92,8 @@ impl Cgroup {
         let path = self.freezer()?.join("freezer.state");
         let wanted = if frozen { "FROZEN" } else { "THAWED" };
         loop {
-            // A process that was forked meanwhile may have been missed; writing again makes the kernel rescan.
+            // A process that was forked meanwhile may have been missed; writing again makes the kernel
+            // rescan.
             std::fs::write(&path, wanted).context(|| format!("write {path:?}"))?;
             let state = std::fs::read_to_string(&path).context(|| format!("read {path:?}"))?;
             if state.trim() == wanted {

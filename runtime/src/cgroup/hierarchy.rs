@@ -38,7 +38,8 @@ impl Hierarchy {
 
 #[derive(Clone, Debug)]
 struct HierarchyMount {
-    /// The hierarchy's controllers as /proc/self/cgroup names them: empty for v2, `cpu,cpuacct`, `name=systemd`.
+    /// The hierarchy's controllers as /proc/self/cgroup names them: empty for v2, `cpu,cpuacct`,
+    /// `name=systemd`.
     names: String,
     mount: PathBuf,
     /// The root of the mount; inside a container, only a subtree of the hierarchy.
@@ -62,7 +63,8 @@ impl HierarchyMount {
     }
 }
 
-/// Parses the controller names and the process's cgroup for each hierarchy. Source: cgroups(7) on /proc/pid/cgroup.
+/// Parses the controller names and the process's cgroup for each hierarchy. Source: cgroups(7) on
+/// /proc/pid/cgroup.
 fn memberships(text: &str) -> impl Iterator<Item = (&str, &str)> {
     text.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -72,7 +74,8 @@ fn memberships(text: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Returns the mounted hierarchies that this process is in; only v2 if that is mounted at [`TOP`].
 pub(crate) fn own() -> io::Result<Vec<Hierarchy>> {
-    /// Caches the mounts, whose lookup is slow if there are many. Hierarchies do not move, even in a child's mount namespace.
+    /// Caches the mounts, whose lookup is slow if there are many. Hierarchies do not move, even in a child's
+    /// mount namespace.
     static MOUNTED: OnceLock<Vec<HierarchyMount>> = OnceLock::new();
     let membership =
         skiff_sys::file::read("/proc/self/cgroup").context(|| "read /proc/self/cgroup".into())?;
@@ -109,8 +112,8 @@ fn joined(mounted: &[HierarchyMount], membership: &str) -> Vec<Hierarchy> {
         .collect()
 }
 
-/// Returns all hierarchies if those of v1 are at their standard mount points. Reading mountinfo is slow with many mounts, and
-/// blocks all mounting meanwhile.
+/// Returns all hierarchies if those of v1 are at their standard mount points. Reading mountinfo is slow with
+/// many mounts, and blocks all mounting meanwhile.
 fn usual(membership: &str) -> Option<Vec<HierarchyMount>> {
     let mut all = Vec::new();
     for (names, _) in memberships(membership) {
@@ -149,8 +152,8 @@ fn mounted(mounts: Vec<Mount>, membership: &str) -> Vec<HierarchyMount> {
             mount: mount.point,
             root: mount.root,
         };
-        // If a hierarchy is mounted several times, prefer the standard location to a mount under another root. Of two mounts
-        // there, take the last, which may hide the other.
+        // If a hierarchy is mounted several times, prefer the standard location to a mount under another
+        // root. Of two mounts there, take the last, which may hide the other.
         let usual = found.mount.starts_with(TOP);
         match all.iter_mut().find(|known| known.names == found.names) {
             None => all.push(found),

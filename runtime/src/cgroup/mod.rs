@@ -1,7 +1,7 @@
 //! Cgroups: detection, one cgroup per pod and per container, limits, and complete removal.
 //!
-//! Directories, membership and removal are implemented here, because they need `CLONE_INTO_CGROUP` and waiting without sleeping.
-//! `libcgroups` translates OCI resources into the v2 files.
+//! Directories, membership and removal are implemented here, because they need `CLONE_INTO_CGROUP` and
+//! waiting without sleeping. `libcgroups` translates OCI resources into the v2 files.
 
 mod bus;
 mod delegate;
@@ -33,8 +33,8 @@ use crate::error::{Context, invalid};
 /// Name of the parent of all our cgroups when the root of a hierarchy is writable.
 const TOP: &str = "skiff";
 
-/// Name of the cgroup that holds the agent and its supervisors in a delegated v2 subtree, whose inner cgroups may hold
-/// no processes.
+/// Name of the cgroup that holds the agent and its supervisors in a delegated v2 subtree, whose inner cgroups
+/// may hold no processes.
 const AGENT_LEAF: &str = "skiff-agent";
 
 /// The cgroup version in use.
@@ -94,8 +94,8 @@ enum Origin {
 
 static BASE: OnceLock<Base> = OnceLock::new();
 
-/// Detects the base once per process. On v2 it also prepares the subtree: moves our own processes to a leaf and enables the
-/// controllers.
+/// Detects the base once per process. On v2 it also prepares the subtree: moves our own processes to a leaf
+/// and enables the controllers.
 fn base() -> &'static Base {
     BASE.get_or_init(|| {
         find().unwrap_or_else(|e| Base {
@@ -110,7 +110,8 @@ fn base() -> &'static Base {
     })
 }
 
-/// Returns the cgroup support that is available to this process. The first call may move the process into a leaf of its delegated cgroup.
+/// Returns the cgroup support that is available to this process. The first call may move the process into a
+/// leaf of its delegated cgroup.
 pub fn cgroups_available() -> Available {
     base().available.clone()
 }
@@ -144,14 +145,15 @@ fn writable(dir: &Path) -> bool {
     files::may(dir, Access::WRITE_OK) && files::open(&dir.join("cgroup.procs"), OFlags::WRONLY).is_ok()
 }
 
-/// Whether this controller (`""` for v2) can limit containers. Named v1 hierarchies belong to service managers.
+/// Whether this controller (`""` for v2) can limit containers. Named v1 hierarchies belong to service
+/// managers.
 fn can_limit(controller: &str) -> bool {
     !matches!(controller, "perf_event" | "misc") && !controller.contains('=')
 }
 
-/// Whether containers get their own cgroups in this v1 hierarchy. Containers get one wherever there is a controller, even one that limits
-/// nothing, and in `name=systemd` if systemd runs, which would otherwise treat a container as part of the service that created it. Without
-/// systemd, named hierarchies are unused.
+/// Whether containers get their own cgroups in this v1 hierarchy. Containers get one wherever there is a
+/// controller, even one that limits nothing, and in `name=systemd` if systemd runs, which would otherwise
+/// treat a container as part of the service that created it. Without systemd, named hierarchies are unused.
 fn is_ours(hierarchy: &Hierarchy, systemd_runs: impl FnOnce() -> bool) -> bool {
     match hierarchy.controllers.first().map(String::as_str) {
         None => false,
@@ -218,7 +220,8 @@ fn find_v2(v2: &Hierarchy) -> io::Result<Base> {
             own: Vec::new(),
         });
     }
-    // If this process is already in the leaf (one of our processes started the agent), the subtree is its parent.
+    // If this process is already in the leaf (one of our processes started the agent), the subtree is its
+    // parent.
     let path = if v2.path.ends_with(AGENT_LEAF) {
         v2.path.parent().unwrap_or(&v2.path).to_owned()
     } else {
@@ -281,8 +284,8 @@ fn v2_available(group: &Path, enabled: &str) -> Available {
     }
 }
 
-/// Enables every controller of a v2 cgroup for its children, one at a time so that a rejected one does not block the others. Returns
-/// the enabled controllers.
+/// Enables every controller of a v2 cgroup for its children, one at a time so that a rejected one does not
+/// block the others. Returns the enabled controllers.
 fn enable(group: &Path) -> io::Result<String> {
     let file = group.join("cgroup.subtree_control");
     let enabled = || files::read(&file).context(|| format!("read {file:?}"));
@@ -335,8 +338,8 @@ impl Cgroup {
         Ok(cgroup)
     }
 
-    /// Returns the cgroup `relative` under our base; it need not exist. Uses only hierarchies that can limit something, because each
-    /// one adds 5% to a start.
+    /// Returns the cgroup `relative` under our base; it need not exist. Uses only hierarchies that can limit
+    /// something, because each one adds 5% to a start.
     ///
     /// # Errors
     /// As [`Cgroup::create`].
@@ -349,8 +352,9 @@ impl Cgroup {
         self
     }
 
-    /// Returns the cgroup at `path`, which need not exist. An absolute path starts at the root of the hierarchies if that is writable
-    /// (its parents are then never removed); any other path starts at our base.
+    /// Returns the cgroup at `path`, which need not exist. An absolute path starts at the root of the
+    /// hierarchies if that is writable (its parents are then never removed); any other path starts at our
+    /// base.
     ///
     /// # Errors
     /// As [`Cgroup::create`].
@@ -435,8 +439,8 @@ impl Cgroup {
         })
     }
 
-    /// On v2, resolves an absolute path in a subtree that was delegated to the user: its nearest existing parent is writable, although
-    /// the root is not.
+    /// On v2, resolves an absolute path in a subtree that was delegated to the user: its nearest existing
+    /// parent is writable, although the root is not.
     fn delegated(path: &Path) -> io::Result<Option<Self>> {
         let top = Path::new(hierarchy::TOP);
         if !files::may(&top.join("cgroup.controllers"), Access::EXISTS) || writable(top) {
@@ -488,7 +492,8 @@ impl Cgroup {
         dir.ancestors().nth(depth).unwrap_or(dir)
     }
 
-    /// Returns a child cgroup: `path` in every hierarchy, or `controller[,controller…]:path` in some v1 hierarchies.
+    /// Returns a child cgroup: `path` in every hierarchy, or `controller[,controller…]:path` in some v1
+    /// hierarchies.
     pub fn below(&self, text: &str) -> io::Result<Self> {
         let (controllers, path) = match text.split_once(':') {
             Some((controllers, path)) => (Some(controllers), path),
@@ -541,12 +546,12 @@ impl Cgroup {
         opened.context(|| format!("open cgroup {dir:?}")).map(Some)
     }
 
-    /// Opens the files through which a process moves itself in with [`enter`]. Returns none if the process is cloned into the cgroup or
-    /// must be moved by another process.
+    /// Opens the files through which a process moves itself in with [`enter`]. Returns none if the process is
+    /// cloned into the cgroup or must be moved by another process.
     ///
-    /// To move another process, the kernel blocks every fork and exit on the machine and waits for all CPUs: 4 to 20 ms after an idle
-    /// period. A thread that moves itself avoids that, and a single-threaded process moves with it. v2 offers this only in threaded
-    /// cgroups. Source: Linux 5.7, cgroup_procs_write_start.
+    /// To move another process, the kernel blocks every fork and exit on the machine and waits for all CPUs:
+    /// 4 to 20 ms after an idle period. A thread that moves itself avoids that, and a single-threaded process
+    /// moves with it. v2 offers this only in threaded cgroups. Source: Linux 5.7, cgroup_procs_write_start.
     pub fn tasks_files(&self) -> io::Result<Vec<OwnedFd>> {
         if !self.can_self_attach() {
             return Ok(Vec::new());
@@ -565,8 +570,8 @@ impl Cgroup {
         self.version == Version::V1 && self.unit.is_none()
     }
 
-    /// Computes the membership of a process that has moved itself in through [`Cgroup::tasks_files`]. Asking the kernel would wait for
-    /// every process that is creating cgroups.
+    /// Computes the membership of a process that has moved itself in through [`Cgroup::tasks_files`]. Asking
+    /// the kernel would wait for every process that is creating cgroups.
     pub fn predicted_membership(&self) -> io::Result<Vec<Hierarchy>> {
         let Some(base) = BASE
             .get()
@@ -604,8 +609,9 @@ impl Cgroup {
         self.directories.iter().try_for_each(|(_, dir)| add(pid, dir))
     }
 
-    /// Moves a process to the current cgroup of the container's process `first` (v2). If that process has created child cgroups and
-    /// enabled controllers, it has left the container's cgroup, which then accepts no processes.
+    /// Moves a process to the current cgroup of the container's process `first` (v2). If that process has
+    /// created child cgroups and enabled controllers, it has left the container's cgroup, which then accepts
+    /// no processes.
     pub fn attach_beside(&self, pid: u32, first: u32) -> io::Result<()> {
         let membership = read(format!("/proc/{first}/cgroup"))
             .context(|| format!("read the cgroup of process {first}"))?;
@@ -659,8 +665,8 @@ impl Cgroup {
     }
 }
 
-/// Moves the calling process, which must be single-threaded, into a cgroup through `tasks_files`. The caller needs no permission of
-/// its own: the kernel checks the credentials of the process that opened the files.
+/// Moves the calling process, which must be single-threaded, into a cgroup through `tasks_files`. The caller
+/// needs no permission of its own: the kernel checks the credentials of the process that opened the files.
 pub(crate) fn enter(tasks_files: &[OwnedFd]) -> io::Result<()> {
     for tasks_file in tasks_files {
         rustix::io::write(tasks_file, b"0").context(|| "move into the cgroup".into())?;
@@ -681,8 +687,8 @@ fn collect_pids(dir: &Path, pids: &mut Vec<u32>) {
     }
 }
 
-/// Creates each component of `relative` below `dir`, whose controllers are already enabled. On v2, enables them in the inner
-/// components too.
+/// Creates each component of `relative` below `dir`, whose controllers are already enabled. On v2, enables
+/// them in the inner components too.
 fn make_below(dir: &Path, relative: &Path, controller: &str) -> io::Result<()> {
     let mut at = dir.to_owned();
     for part in relative {

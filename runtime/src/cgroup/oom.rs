@@ -14,7 +14,8 @@ use crate::error::Context;
 #[derive(Debug)]
 pub(crate) struct OomWatch<'a> {
     cgroup: &'a Cgroup,
-    /// On v1, an eventfd that the kernel writes to; on v2, the events file, which signals changes with POLLPRI.
+    /// On v1, an eventfd that the kernel writes to; on v2, the events file, which signals changes with
+    /// POLLPRI.
     fd: OwnedFd,
     /// v1: must stay open.
     _control: Option<fs::File>,
@@ -70,8 +71,8 @@ impl OomWatch<'_> {
             let _ = rustix::fs::seek(&self.fd, rustix::fs::SeekFrom::Start(0));
         }
         let now = self.cgroup.oom_kills();
-        // On v1 the event also fires when nothing is killed (the OOM killer is disabled), and when the cgroup is
-        // removed, which leaves nothing to read.
+        // On v1 the event also fires when nothing is killed (the OOM killer is disabled), and when the cgroup
+        // is removed, which leaves nothing to read.
         let happened = now > self.seen
             || (self.cgroup.version != Version::V2
                 && told > 0

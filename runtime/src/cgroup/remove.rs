@@ -28,7 +28,8 @@ enum Remaining {
 }
 
 impl Cgroup {
-    /// Kills every process in this cgroup and its descendants, including frozen ones and those forked meanwhile. Returns their number.
+    /// Kills every process in this cgroup and its descendants, including frozen ones and those forked
+    /// meanwhile. Returns their number.
     pub fn kill(&self) -> usize {
         let count = self.pids().len();
         if count == 0 {
@@ -40,7 +41,8 @@ impl Cgroup {
         {
             return count;
         }
-        // A frozen process cannot fork during the scan. Neither can one that fails to freeze, because it is waiting for a disk.
+        // A frozen process cannot fork during the scan. Neither can one that fails to freeze, because it is
+        // waiting for a disk.
         let _ = self.set_frozen(true, SETTLE_TIMEOUT);
         let count = self.signal_each(libc::SIGKILL);
         let _ = self.set_frozen(false, SETTLE_TIMEOUT);
@@ -70,16 +72,17 @@ impl Cgroup {
         count
     }
 
-    /// Kills the cgroup's processes and removes it, its descendants, and any of our parent cgroups that become empty. Idempotent.
+    /// Kills the cgroup's processes and removes it, its descendants, and any of our parent cgroups that
+    /// become empty. Idempotent.
     ///
-    /// Processes whose parent is the caller must be reaped by it for the cgroup to become empty; `reap` is called for
-    /// that while waiting.
+    /// Processes whose parent is the caller must be reaped by it for the cgroup to become empty; `reap` is
+    /// called for that while waiting.
     pub fn remove(&self, reap: impl FnMut()) -> io::Result<()> {
         self.remove_with(Remaining::Kill, reap)
     }
 
-    /// Like [`Cgroup::remove`], for a container whose own processes have all exited. Remaining processes belong to another container
-    /// in a nested cgroup, and are left alone.
+    /// Like [`Cgroup::remove`], for a container whose own processes have all exited. Remaining processes
+    /// belong to another container in a nested cgroup, and are left alone.
     ///
     /// # Errors
     /// `ResourceBusy` if such processes exist.
@@ -130,8 +133,8 @@ impl Cgroup {
     fn wait_for_one(&self, deadline: Instant) {
         let open: Vec<_> = self.pids().into_iter().filter_map(open).collect();
         let mut polled: Vec<_> = open.iter().map(|fd| PollFd::new(fd, PollFlags::IN)).collect();
-        // With no processes left, the kernel is still tearing the cgroup down (a dying one counts until its last reference is
-        // dropped). No file descriptor signals that, so retry shortly.
+        // With no processes left, the kernel is still tearing the cgroup down (a dying one counts until its
+        // last reference is dropped). No file descriptor signals that, so retry shortly.
         let left = if polled.is_empty() {
             Duration::from_millis(1)
         } else {

@@ -1,7 +1,8 @@
 //! Cgroups managed by systemd: a transient scope per container (`--systemd-cgroup`).
 //!
-//! On v2 the container runs in the scope itself, and systemd is informed of its limits. On v1 it runs in a child cgroup, which systemd
-//! leaves alone: on every reload, systemd would reset the scope's own device rules to allow everything.
+//! On v2 the container runs in the scope itself, and systemd is informed of its limits. On v1 it runs in a
+//! child cgroup, which systemd leaves alone: on every reload, systemd would reset the scope's own device
+//! rules to allow everything.
 
 use std::{
     collections::HashMap,
@@ -36,7 +37,8 @@ pub(super) struct Unit {
 }
 
 impl Cgroup {
-    /// Returns the cgroup of the unit that `path` (`slice:prefix:name`) names; systemd creates it with its first process.
+    /// Returns the cgroup of the unit that `path` (`slice:prefix:name`) names; systemd creates it with its
+    /// first process.
     ///
     /// # Errors
     /// If the path or a property is malformed, or systemd is not running; on v1, also for any user but root.
@@ -152,7 +154,8 @@ fn asked(annotations: Option<&HashMap<String, String>>) -> io::Result<Vec<(Strin
         .collect()
 }
 
-/// Parses the subset of GVariant's text format that scopes need: `true`, `5`, `uint64 5`, `'text'`, `['text', 'text']`.
+/// Parses the subset of GVariant's text format that scopes need: `true`, `5`, `uint64 5`, `'text'`,
+/// `['text', 'text']`.
 fn value(text: &str) -> Option<Value> {
     let quoted = |text: &str| {
         let text = text.trim();
@@ -186,8 +189,8 @@ fn seconds(text: &str) -> Option<Value> {
     Some(Value::Number(seconds.as_micros().try_into().ok()?))
 }
 
-/// Whether to use the system manager. We are root of a user namespace both under a rootless engine and on a system that runs entirely
-/// in one; only the former has a user manager.
+/// Whether to use the system manager. We are root of a user namespace both under a rootless engine and on a
+/// system that runs entirely in one; only the former has a user manager.
 fn uses_system_manager() -> bool {
     let of_a_user =
         || std::env::var_os("XDG_RUNTIME_DIR").is_some_and(|dir| Path::new(&dir).join("systemd").is_dir());
@@ -238,7 +241,8 @@ impl Unit {
                 ("IOAccounting", yes()),
                 ("MemoryAccounting", yes()),
                 ("TasksAccounting", yes()),
-                // Without this mode, the next container of this name would find the failed unit after an OOM kill.
+                // Without this mode, the next container of this name would find the failed unit after an OOM
+                // kill.
                 ("CollectMode", Value::Text("inactive-or-failed".to_owned())),
             ];
             properties.extend(self.asked.iter().map(|(name, value)| (&**name, value.clone())));
@@ -247,8 +251,8 @@ impl Unit {
         done.context(|| format!("start a systemd unit for process {pid}: {}", self.name))
     }
 
-    /// Sends systemd the limits of the cgroup in `dir` that differ from `before`, because systemd may rewrite all its settings for a
-    /// controller at any time.
+    /// Sends systemd the limits of the cgroup in `dir` that differ from `before`, because systemd may rewrite
+    /// all its settings for a controller at any time.
     pub fn sync_limits(&self, before: &Properties<'_>, dir: &Path) -> io::Result<()> {
         let mut changed = limits(dir);
         changed.retain(|now| !before.contains(now));
@@ -268,7 +272,8 @@ impl Unit {
             manager.control_group()
         });
         told.context(|| format!("set the limits of systemd unit {}", self.name))?;
-        // systemd overwrites `memory.oom.group` with the other files, and accepts no property for it at this point.
+        // systemd overwrites `memory.oom.group` with the other files, and accepts no property for it at this
+        // point.
         if read(&group).is_ok_and(|now| now != kills_all) {
             std::fs::write(&group, &kills_all).context(|| format!("write {kills_all:?} to {group:?}"))?;
         }
@@ -285,7 +290,8 @@ impl Unit {
 
 const IDLE: (&str, Value) = ("CPUWeight", Value::Number(0));
 
-/// Reads the limits of a cgroup that have systemd properties. Source: systemd.resource-control(5), org.freedesktop.systemd1(5).
+/// Reads the limits of a cgroup that have systemd properties. Source: systemd.resource-control(5),
+/// org.freedesktop.systemd1(5).
 pub(super) fn limits(dir: &Path) -> Properties<'static> {
     let text = |file: &str| Some(read(dir.join(file)).ok()?.trim().to_owned());
     let number = |text: &str| match text {

@@ -18,7 +18,8 @@ use crate::{
     lsm,
 };
 
-/// Reads and validates a configuration. Adds a warning to `warnings` for each part that is not taken literally.
+/// Reads and validates a configuration. Adds a warning to `warnings` for each part that is not taken
+/// literally.
 pub(super) fn load(path: &Path, warnings: &mut Vec<String>) -> io::Result<Box<Spec>> {
     let text = match fs::read(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -43,7 +44,8 @@ pub(super) fn load(path: &Path, warnings: &mut Vec<String>) -> io::Result<Box<Sp
     Ok(spec)
 }
 
-/// Reads a bundle's `config.json` as `skiff oci` does, with case-insensitive field names, but does not validate it.
+/// Reads a bundle's `config.json` as `skiff oci` does, with case-insensitive field names, but does not
+/// validate it.
 ///
 /// # Errors
 /// The file is unreadable or is not an OCI runtime configuration.
@@ -77,8 +79,9 @@ fn parse(text: &[u8], warnings: &mut Vec<String>) -> io::Result<Box<Spec>> {
     Ok(spec)
 }
 
-/// Gives `pids.limit: 0` the meaning that it has in `oci_version`. Since 1.3 it is a limit, which runc writes as 1 because systemd
-/// refuses 0. Before, it meant no limit, and engines of that time write it for `--pids-limit -1`.
+/// Gives `pids.limit: 0` the meaning that it has in `oci_version`. Since 1.3 it is a limit, which runc writes
+/// as 1 because systemd refuses 0. Before, it meant no limit, and engines of that time write it for
+/// `--pids-limit -1`.
 pub(super) fn resolve_zero_pids(resources: &mut LinuxResources, oci_version: &str) {
     let minor = oci_version
         .split('.')
@@ -119,8 +122,8 @@ pub(super) fn read_process(path: &Path, warnings: &mut Vec<String>) -> io::Resul
     spelling::typed(value, &text).context(|| format!("read {path:?}"))
 }
 
-/// Normalizes a process: fills in defaults (user 0, no directory), accepts numbers as arguments, drops unknown capabilities, and
-/// spells the scheduler flags as our types do.
+/// Normalizes a process: fills in defaults (user 0, no directory), accepts numbers as arguments, drops
+/// unknown capabilities, and spells the scheduler flags as our types do.
 fn relax_process(process: &mut Value, warnings: &mut Vec<String>) {
     let Some(process) = process.as_object_mut() else {
         return;
@@ -158,7 +161,8 @@ fn relax_process(process: &mut Value, warnings: &mut Vec<String>) {
     }
 }
 
-/// Leaves out capabilities that this runtime does not know, as runc does: a newer engine may ask for a newer kernel's.
+/// Leaves out capabilities that this runtime does not know, as runc does: a newer engine may ask for a newer
+/// kernel's.
 pub(super) fn drop_unknown(sets: &mut Value, warnings: &mut Vec<String>) {
     let mut unknown: Vec<String> = Vec::new();
     for names in sets
@@ -439,8 +443,8 @@ fn linux(linux: &Linux) -> io::Result<()> {
     {
         return Err(unsupported("linux.personality.flags"));
     }
-    // The specification requires absolute paths (config-linux.md, "Masked Paths" and "Readonly Paths"). As in runc, relative ones
-    // start at the root, provided that they are unambiguous.
+    // The specification requires absolute paths (config-linux.md, "Masked Paths" and "Readonly Paths"). As in
+    // runc, relative ones start at the root, provided that they are unambiguous.
     for (name, paths) in [
         ("maskedPaths", linux.masked_paths()),
         ("readonlyPaths", linux.readonly_paths()),
@@ -758,7 +762,8 @@ mod tests {
         found.push(at);
     }
 
-    /// Runs every loading step that has no side effects on the host, even if an earlier step rejects the configuration.
+    /// Runs every loading step that has no side effects on the host, even if an earlier step rejects the
+    /// configuration.
     fn load_bytes(bytes: &[u8]) {
         let Ok(spec) = parse(bytes, &mut Vec::new()) else {
             return;

@@ -22,8 +22,8 @@ pub(super) fn send_pidfd(socket: &Path, child: &Child) -> io::Result<()> {
         .context(|| format!("send the process to the pidfd socket {socket:?}"))
 }
 
-/// Checks that we have a terminal. A foreground process with a terminal would otherwise get no input. As in runc, any standard stream
-/// or the controlling terminal will do.
+/// Checks that we have a terminal. A foreground process with a terminal would otherwise get no input. As in
+/// runc, any standard stream or the controlling terminal will do.
 pub(super) fn check_own() -> io::Result<()> {
     if skiff_sys::file::standard_streams()
         .into_iter()

@@ -266,8 +266,8 @@ fn keep_descriptors(preserve: u32) -> io::Result<InheritedFds> {
     Ok(InheritedFds { count, listening })
 }
 
-/// Clamps `count` inherited file descriptors, from 3 up, to the last open one, because the request may far exceed what any
-/// process has. As in crun, asking for more is not an error. Call it before opening anything.
+/// Clamps `count` inherited file descriptors, from 3 up, to the last open one, because the request may far
+/// exceed what any process has. As in crun, asking for more is not an error. Call it before opening anything.
 pub(super) fn clamp_to_open_fds(count: u32) -> io::Result<u32> {
     if count == 0 {
         return Ok(0);
@@ -292,8 +292,9 @@ struct CreateRequest<'a> {
 }
 
 impl CreateRequest<'_> {
-    /// Creates the container. Each step that leaves something behind is recorded before it is taken. A container that starts by
-    /// itself comes with its signal watcher, because signals may arrive before its state is published.
+    /// Creates the container. Each step that leaves something behind is recorded before it is taken. A
+    /// container that starts by itself comes with its signal watcher, because signals may arrive before its
+    /// state is published.
     fn make(
         &self,
         spec: &Arc<Spec>,
@@ -347,8 +348,8 @@ impl CreateRequest<'_> {
         let mut draft = None;
         let created = creation::create(plan, |child| {
             super::step(self.all, || format!("forked init process {}", child.pid));
-            // The state must not be published before the container is ready, but it can be drafted already. A failure here may
-            // mean that the new process has failed, which is reported next.
+            // The state must not be published before the container is ready, but it can be drafted already. A
+            // failure here may mean that the new process has failed, which is reported next.
             if shared.is_none() {
                 draft = self.draft(&rootfs, None, child).ok();
             }
@@ -461,7 +462,8 @@ fn strip_rootfs_prefix(spec: &mut Arc<Spec>, rootfs: &Path) {
     Arc::make_mut(spec).set_mounts(Some(mounts));
 }
 
-/// Returns the stdio setup for a process. A terminal is `relayed` to our own streams, or sent to a console socket.
+/// Returns the stdio setup for a process. A terminal is `relayed` to our own streams, or sent to a console
+/// socket.
 pub(super) fn stdio(process: Option<&Process>, relayed: bool) -> Stdio {
     let Some(process) = process.filter(|p| p.terminal().unwrap_or(false)) else {
         return Stdio::Inherit;
@@ -486,8 +488,8 @@ fn resources(linux: &Linux) -> LinuxResources {
     resources
 }
 
-/// Without cgroups, accepts only a container that requests neither a cgroup path nor limits; the errors are runc's. Device
-/// rules do not count, because a rootless container is denied those devices anyway.
+/// Without cgroups, accepts only a container that requests neither a cgroup path nor limits; the errors are
+/// runc's. Device rules do not count, because a rootless container is denied those devices anyway.
 fn check_cgroup_not_required(spec: &Spec) -> io::Result<()> {
     let linux = spec.linux().as_ref();
     let resources = linux.and_then(|l| l.resources().as_ref());
@@ -516,8 +518,8 @@ fn asks_for_limits(resources: &LinuxResources) -> bool {
         || is_set(resources.unified())
 }
 
-/// Checks that the cgroup is unused, because removing the container kills everything in it, and that it would let processes
-/// run.
+/// Checks that the cgroup is unused, because removing the container kills everything in it, and that it would
+/// let processes run.
 fn check_vacant(cgroup: &Cgroup) -> io::Result<()> {
     let others = cgroup.pids().len();
     if others > 0 {
@@ -548,7 +550,8 @@ fn namespaces(linux: &Linux) -> io::Result<(u64, Vec<Join>)> {
                     fd: open_namespace(kind, path)?,
                 });
             }
-            // The process unshares the cgroup and time namespaces itself, because their content depends on where it is by then.
+            // The process unshares the cgroup and time namespaces itself, because their content depends on
+            // where it is by then.
             None if matches!(kind, LinuxNamespaceType::Cgroup | LinuxNamespaceType::Time) => (),
             // The enum's discriminants are the kernel's flags.
             None => new |= kind as u64,

@@ -124,7 +124,8 @@ fn announce(args: &args::Exec, running: &exec::Running) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the process to run: from a file, or the container's own with new arguments. Options override either.
+/// Returns the process to run: from a file, or the container's own with new arguments. Options override
+/// either.
 fn process(args: &args::Exec, own: Option<&Process>, warnings: &mut Vec<String>) -> io::Result<Process> {
     let mut process = match &args.process {
         Some(path) => {

@@ -1,4 +1,5 @@
-//! Checks that docs/internals/oci.md has a row for every field of the specification's types, and names only tests that exist.
+//! Checks that docs/internals/oci.md has a row for every field of the specification's types, and names only
+//! tests that exist.
 
 use std::{
     cell::RefCell,

@@ -1,4 +1,5 @@
-//! Waiting for a process in the foreground: signals are forwarded, a terminal is relayed, its exit code becomes ours.
+//! Waiting for a process in the foreground: signals are forwarded, a terminal is relayed, its exit code
+//! becomes ours.
 
 use std::{
     io,
@@ -49,7 +50,8 @@ impl Watch {
         })
     }
 
-    /// Waits for `child` and forwards its readiness through `relay`. Returns its exit code, or 128 plus the signal that killed it.
+    /// Waits for `child` and forwards its readiness through `relay`. Returns its exit code, or 128 plus the
+    /// signal that killed it.
     pub fn wait(&self, child: &Child, console: Option<OwnedFd>, mut relay: Option<Relay>) -> io::Result<i32> {
         let raw = console.as_ref().map(|_| RawModeGuard::new());
         let mut screen = None;
@@ -135,8 +137,9 @@ fn reap(child: &Child) -> Option<WaitStatus> {
     None
 }
 
-/// Copies stdin to the terminal, and the terminal's output to stdout. Each direction has a thread, because either may block, possibly
-/// on the other. Returns the output thread, which ends once `child` has exited and the terminal is drained.
+/// Copies stdin to the terminal, and the terminal's output to stdout. Each direction has a thread, because
+/// either may block, possibly on the other. Returns the output thread, which ends once `child` has exited and
+/// the terminal is drained.
 fn connect(console: &OwnedFd, child: &Child) -> io::Result<JoinHandle<()>> {
     let keys = console.try_clone()?;
     let screen = console.try_clone()?;

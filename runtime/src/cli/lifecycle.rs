@@ -61,7 +61,8 @@ fn unstartable(status: &str) -> io::Error {
     }
 }
 
-/// Starts a created container. If a service manager expects readiness, returns a relay for the caller to wait on.
+/// Starts a created container. If a service manager expects readiness, returns a relay for the caller to wait
+/// on.
 pub(super) fn begin(entry: &Entry, saved: &SavedState, spec: &Spec, gate: Gate) -> io::Result<Option<Relay>> {
     let relay = match Readiness::wanted(entry.dir()).map(|readiness| readiness.listen(saved.pid)) {
         // Created without one.
@@ -241,7 +242,8 @@ fn end(saved: &SavedState, pidfd: &OwnedFd) -> io::Result<()> {
     if ended_within(pidfd, SETTLE_TIMEOUT)? {
         return Ok(());
     }
-    // The process may have been moved into a frozen v1 cgroup, where even killed processes stay. Move it back to its own, unfrozen one.
+    // The process may have been moved into a frozen v1 cgroup, where even killed processes stay. Move it back
+    // to its own, unfrozen one.
     if let Some(cgroup) = &saved.cgroup {
         cgroup.attach(saved.pid)?;
     }
@@ -260,9 +262,9 @@ fn ended_within(pidfd: &OwnedFd, limit: Duration) -> io::Result<bool> {
     Ok(ready.context(|| "wait for the container".into())? > 0)
 }
 
-/// Cleans up after an interrupted creation or a damaged state file. The configuration is written before anything else is
-/// created and names the cgroup; `shared.json` records mounts in the shared namespace. An unpublished state may describe a
-/// running process.
+/// Cleans up after an interrupted creation or a damaged state file. The configuration is written before
+/// anything else is created and names the cgroup; `shared.json` records mounts in the shared namespace. An
+/// unpublished state may describe a running process.
 fn recover(store: &Store, args: &Delete, by_systemd: bool) -> io::Result<()> {
     let id = &args.id;
     let entry = store.entry(id)?;
@@ -304,7 +306,8 @@ pub(super) fn clear(entry: &Entry, saved: &SavedState, spec: Option<&Spec>) -> i
     Ok(())
 }
 
-/// Runs the poststop hooks, all of them. Source: runtime-spec, "Lifecycle": a failure is logged and changes nothing.
+/// Runs the poststop hooks, all of them. Source: runtime-spec, "Lifecycle": a failure is logged and changes
+/// nothing.
 pub(super) fn poststop(id: &str, bundle: &Path, spec: &Spec) {
     let Some(all) = spec.hooks() else { return };
     let state = hooks::state(id, "stopped", None, bundle, spec.annotations());

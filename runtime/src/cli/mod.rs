@@ -1,7 +1,8 @@
 //! `skiff oci`: the command line of runc.
 //!
-//! `create` leaves a process that waits at its *gate*, a socket in the container's state directory (`--root/<id>/start.sock`);
-//! `start` connects to it, and learns over the same connection why the program could not be executed.
+//! `create` leaves a process that waits at its *gate*, a socket in the container's state directory
+//! (`--root/<id>/start.sock`); `start` connects to it, and learns over the same connection why the program
+//! could not be executed.
 
 mod args;
 mod config;
@@ -35,8 +36,9 @@ use self::{
 };
 use crate::container::exec::not_running;
 
-/// Runs `skiff oci ARGS` (`args` excludes the program and `oci`) and returns the exit code. Call it before starting any thread.
-/// It may re-execute the program, which must reach this call again given the same arguments.
+/// Runs `skiff oci ARGS` (`args` excludes the program and `oci`) and returns the exit code. Call it before
+/// starting any thread. It may re-execute the program, which must reach this call again given the same
+/// arguments.
 ///
 /// # Examples
 /// A runc-compatible binary:
@@ -184,8 +186,8 @@ fn words(text: &str) -> String {
     plain + rest
 }
 
-/// Logs deviations from the configuration: to the log file or, without one, to stderr with `--debug`. Callers treat other output
-/// on stderr as an error, except for one note that runc prints there too.
+/// Logs deviations from the configuration: to the log file or, without one, to stderr with `--debug`. Callers
+/// treat other output on stderr as an error, except for one note that runc prints there too.
 fn notes(args: &Args, notes: &[String]) {
     for note in notes {
         if args.log.is_some() || args.debug || note.starts_with(crate::container::AMBIENT_NOTE_PREFIX) {

@@ -1,7 +1,8 @@
-//! Parses a command line as runc's library does: options with one or two dashes, and values after `=` or in the next word.
+//! Parses a command line as runc's library does: options with one or two dashes, and values after `=` or in
+//! the next word.
 //!
-//! The parser is hand-written because every invocation pays for it: a library that first builds a model of all commands took 0.2 ms and a
-//! sixth of the memory of a container start.
+//! The parser is hand-written because every invocation pays for it: a library that first builds a model of
+//! all commands took 0.2 ms and a sixth of the memory of a container start.
 
 use std::{
     ffi::{OsStr, OsString},

@@ -1,11 +1,11 @@
 //! Protects the runtime's binary from containers (CVE-2019-5736).
 //!
-//! A container can replace its entrypoint with a script whose interpreter is `/proc/self/exe`. It then runs our binary, keeps it open,
-//! and could overwrite it once no process executes it. So `create`, `run` and `exec` first re-execute the binary from a place that
-//! cannot be written. In order of cost:
+//! A container can replace its entrypoint with a script whose interpreter is `/proc/self/exe`. It then runs
+//! our binary, keeps it open, and could overwrite it once no process executes it. So `create`, `run` and
+//! `exec` first re-execute the binary from a place that cannot be written. In order of cost:
 //!
-//! 1. A detached read-only mount of the file. Once its descriptor is closed it belongs to no mount namespace, so the kernel lets no one
-//!    remount or clone it.
+//! 1. A detached read-only mount of the file. Once its descriptor is closed it belongs to no mount namespace,
+//!    so the kernel lets no one remount or clone it.
 //! 2. The same mount, created by a helper in a new user namespace, when we may not mount.
 //! 3. A sealed memfd copy, when user namespaces are unavailable too.
 
@@ -30,8 +30,8 @@ use crate::{
 
 const OWN_BINARY: &str = "/proc/self/exe";
 
-/// Re-executes the binary read-only, with the same arguments. Returns if that has happened already, or if none of our containers
-/// could write the binary anyway. Call it first, while the process has one thread.
+/// Re-executes the binary read-only, with the same arguments. Returns if that has happened already, or if
+/// none of our containers could write the binary anyway. Call it first, while the process has one thread.
 pub(super) fn reexec_read_only() -> io::Result<()> {
     if !is_exposed()? {
         return Ok(());
@@ -56,7 +56,8 @@ fn is_exposed() -> io::Result<bool> {
     is_writable()
 }
 
-/// Whether this process runs from a read-only mount or a sealed memfd. The check inspects the file itself, which a caller cannot fake.
+/// Whether this process runs from a read-only mount or a sealed memfd. The check inspects the file itself,
+/// which a caller cannot fake.
 fn is_protected() -> io::Result<bool> {
     let place = rustix::fs::readlink(OWN_BINARY, Vec::new()).context(|| format!("read {OWN_BINARY}"))?;
     Ok(match place.to_bytes() {
@@ -71,7 +72,8 @@ fn is_protected() -> io::Result<bool> {
     })
 }
 
-/// Whether our containers have write permission: rootless ones can write what their user can, and root's can write anything.
+/// Whether our containers have write permission: rootless ones can write what their user can, and root's can
+/// write anything.
 fn is_writable() -> io::Result<bool> {
     let may_write = || rustix::fs::accessat(CWD, OWN_BINARY, Access::WRITE_OK, AtFlags::EACCESS).is_ok();
     let is_owner = rustix::fs::stat(OWN_BINARY)?.st_uid == rustix::process::geteuid().as_raw();
@@ -79,7 +81,8 @@ fn is_writable() -> io::Result<bool> {
 }
 
 fn rootless_mount() -> io::Result<OwnedFd> {
-    // The helper cannot clone the mount behind `/proc/self/exe`, which is in our mount namespace, so it goes by path.
+    // The helper cannot clone the mount behind `/proc/self/exe`, which is in our mount namespace, so it goes
+    // by path.
     let path = std::fs::read_link(OWN_BINARY)?;
     let mount = rootfs::prepared::mount_in_helper(|| {
         nix::sched::unshare(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS)?;

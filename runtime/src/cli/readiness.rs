@@ -1,7 +1,9 @@
-//! Forwards the readiness of a service in a container to the service manager that started us. Source: sd_notify(3).
+//! Forwards the readiness of a service in a container to the service manager that started us. Source:
+//! sd_notify(3).
 //!
-//! With `NOTIFY_SOCKET` in our environment, the container gets a proxy socket at the same path, in a bind-mounted
-//! directory of its own, because the manager accepts messages only from its own services. We forward what arrives.
+//! With `NOTIFY_SOCKET` in our environment, the container gets a proxy socket at the same path, in a
+//! bind-mounted directory of its own, because the manager accepts messages only from its own services. We
+//! forward what arrives.
 
 use std::{
     fs, io,
@@ -111,7 +113,8 @@ impl Relay {
         self.socket.as_fd()
     }
 
-    /// Reads one message. If it reports readiness, notifies the manager and returns true; nothing more is expected then.
+    /// Reads one message. If it reports readiness, notifies the manager and returns true; nothing more is
+    /// expected then.
     pub fn pass_on(&self) -> io::Result<bool> {
         let mut buffer = [0; 4096];
         let length = rustix::io::read(&self.socket, &mut buffer)?;

@@ -1,6 +1,7 @@
-//! The mounts of a container without its own mount namespace. These mounts are visible throughout the creator's namespace and are removed
-//! with the container. All lie below one mount: the rootfs, bound onto itself. The prior state is recorded before anything is mounted, so
-//! that `delete --force` finds the mounts of an interrupted creation.
+//! The mounts of a container without its own mount namespace. These mounts are visible throughout the
+//! creator's namespace and are removed with the container. All lie below one mount: the rootfs, bound onto
+//! itself. The prior state is recorded before anything is mounted, so that `delete --force` finds the mounts
+//! of an interrupted creation.
 
 use std::{
     io,

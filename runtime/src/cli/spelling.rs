@@ -1,7 +1,7 @@
 //! Reads JSON as Go's `encoding/json` does, because configurations are written for runc.
 //!
-//! Field names match case-insensitively; keys of maps do not. Unknown fields are skipped. When a field occurs twice, objects merge and
-//! any other value replaces the earlier one.
+//! Field names match case-insensitively; keys of maps do not. Unknown fields are skipped. When a field occurs
+//! twice, objects merge and any other value replaces the earlier one.
 
 use std::{borrow::Cow, fmt, io};
 
@@ -13,8 +13,8 @@ use serde_json::{Map, Value};
 
 use crate::error::invalid;
 
-/// Every field name of the configuration for Linux. No two differ only in case, so one list serves all levels.
-/// `cli::fields` compares it with the types.
+/// Every field name of the configuration for Linux. No two differ only in case, so one list serves all
+/// levels. `cli::fields` compares it with the types.
 pub(super) const FIELDS: &[&str] = &[
     "access",
     "action",
@@ -175,7 +175,8 @@ pub(super) const FIELDS: &[&str] = &[
 
 /// Parses a configuration or a part of one. The result spells every field as the specification does.
 ///
-/// As in Go, bytes that are not UTF-8 become U+FFFD, and only the first value is read. Both are added to `warnings`.
+/// As in Go, bytes that are not UTF-8 become U+FFFD, and only the first value is read. Both are added to
+/// `warnings`.
 pub(super) fn parse(bytes: &[u8], warnings: &mut Vec<String>) -> io::Result<Value> {
     if bytes.iter().take(4).any(|byte| *byte == 0) {
         return Err(invalid("the file is binary, UTF-16 or UTF-32; save it as UTF-8"));
@@ -369,7 +370,8 @@ fn read_field<'de, A: MapAccess<'de>>(
     Ok(())
 }
 
-/// Converts the result of [`parse`]. An error gets its line and column if reading `text` directly fails in the same way.
+/// Converts the result of [`parse`]. An error gets its line and column if reading `text` directly fails in
+/// the same way.
 pub(super) fn typed<T: for<'de> Deserialize<'de>>(value: Value, text: &[u8]) -> io::Result<T> {
     serde_json::from_value(value).map_err(|error| {
         let located = serde_json::from_slice::<T>(text).err();

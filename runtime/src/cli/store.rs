@@ -1,5 +1,5 @@
-//! State of containers in `--root`: a directory each, with `state.json`, `config.json` and, until it is started,
-//! `start.sock`; `shared.json` for one without a mount namespace of its own.
+//! State of containers in `--root`: a directory each, with `state.json`, `config.json` and, until it is
+//! started, `start.sock`; `shared.json` for one without a mount namespace of its own.
 
 use std::{
     fs, io,
@@ -53,7 +53,8 @@ pub(super) struct SavedState {
     pub created: String,
     pub owner: u32,
     pub cgroup: Option<Cgroup>,
-    /// The id of the mount below which all the container's mounts lie, if it has no mount namespace of its own.
+    /// The id of the mount below which all the container's mounts lie, if it has no mount namespace of its
+    /// own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shared_mount: Option<u64>,
     /// Name of the session keyring that `exec` joins. 0.1.0 wrote none.
@@ -61,7 +62,8 @@ pub(super) struct SavedState {
     pub keyring: Option<String>,
 }
 
-/// The format of `state.json`, which also covers the other files of a container. A new field that older binaries may ignore does not change it.
+/// The format of `state.json`, which also covers the other files of a container. A new field that older
+/// binaries may ignore does not change it.
 pub(super) const VERSION: u32 = 1;
 
 fn first_version() -> u32 {
@@ -69,7 +71,8 @@ fn first_version() -> u32 {
 }
 
 impl SavedState {
-    /// Parses the file at `path`. `Unsupported` means an unknown version, whose container must be left alone; `InvalidData` means corrupt.
+    /// Parses the file at `path`. `Unsupported` means an unknown version, whose container must be left alone;
+    /// `InvalidData` means corrupt.
     fn parse(text: &[u8], path: &Path) -> io::Result<Self> {
         #[derive(Deserialize)]
         struct Header {
@@ -129,8 +132,9 @@ impl Store {
         })
     }
 
-    /// Returns the default cgroup name of a container; equal ids in different stores get different names. The name ends like that of a
-    /// systemd scope, so that one pattern finds a container's cgroup with either cgroup driver.
+    /// Returns the default cgroup name of a container; equal ids in different stores get different names. The
+    /// name ends like that of a systemd scope, so that one pattern finds a container's cgroup with either
+    /// cgroup driver.
     pub fn cgroup_name(&self, id: &str) -> String {
         if !self.is_custom_root {
             return format!("skiff-{id}.scope");
@@ -197,8 +201,8 @@ impl Store {
         Ok((entry, SavedState::parse(&text, &path)?))
     }
 
-    /// Lists all containers by id. The default root need not exist yet. A corrupt or newer state file is reported on stderr, as in
-    /// runc.
+    /// Lists all containers by id. The default root need not exist yet. A corrupt or newer state file is
+    /// reported on stderr, as in runc.
     pub fn all(&self) -> io::Result<Vec<(Entry, SavedState)>> {
         let entries = match fs::read_dir(&self.root) {
             Err(e) if e.kind() == io::ErrorKind::NotFound && !self.is_custom_root => return Ok(Vec::new()),
@@ -222,8 +226,8 @@ impl Store {
 }
 
 impl Entry {
-    /// Writes the configuration of a new container, not atomically: it has no readers yet, and if the writer is killed, a partial file
-    /// is harmless because nothing else has been created.
+    /// Writes the configuration of a new container, not atomically: it has no readers yet, and if the writer
+    /// is killed, a partial file is harmless because nothing else has been created.
     pub fn save_first_config(&self, spec: &Spec) -> io::Result<()> {
         let path = self.dir.join("config.json");
         crate::state::write(&path, &serde_json::to_vec(spec)?).context(|| format!("write {path:?}"))
@@ -233,8 +237,8 @@ impl Entry {
         crate::state::replace(&self.dir.join("config.json"), &serde_json::to_vec(spec)?)
     }
 
-    /// Drafts the state; the container exists once it is published. A power failure ends the process that it describes, and if the
-    /// file is empty afterwards, `delete --force` needs only its name.
+    /// Drafts the state; the container exists once it is published. A power failure ends the process that it
+    /// describes, and if the file is empty afterwards, `delete --force` needs only its name.
     pub fn draft(&self, saved: &SavedState) -> io::Result<Draft> {
         Draft::write(&self.dir.join("state.json"), &serde_json::to_vec(saved)?)
     }
@@ -262,8 +266,8 @@ impl Entry {
         Ok(None)
     }
 
-    /// Locks the container `saved` while the file descriptor is open, so that others can neither remove it nor reuse its id. `None` if
-    /// that has already happened.
+    /// Locks the container `saved` while the file descriptor is open, so that others can neither remove it
+    /// nor reuse its id. `None` if that has already happened.
     pub fn hold(&self, saved: &SavedState) -> io::Result<Option<OwnedFd>> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let dir = match rustix::fs::open(&self.dir, flags, Mode::empty()) {
@@ -295,7 +299,8 @@ impl Entry {
         skiff_sys::tree::remove(&self.dir)
     }
 
-    /// Compiles the seccomp profile, if any, through a cache that all containers share. The cache's name is not a valid container id.
+    /// Compiles the seccomp profile, if any, through a cache that all containers share. The cache's name is
+    /// not a valid container id.
     pub fn seccomp_filter(&self, spec: &Spec) -> io::Result<Option<Filter>> {
         let Some(profile) = spec.linux().as_ref().and_then(|l| l.seccomp().as_ref()) else {
             return Ok(None);

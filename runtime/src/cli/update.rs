@@ -41,7 +41,8 @@ pub(super) fn update(store: &Store, args: &args::Update, all: &Args) -> io::Resu
     super::warn(all, &warnings);
     let mut change = compact(change);
     if let Some(change) = change.as_object_mut() {
-        // As in runc, device rules are left unchanged: all access would be denied while they were being rewritten.
+        // As in runc, device rules are left unchanged: all access would be denied while they were being
+        // rewritten.
         change.remove("devices");
     }
     let mut resources: LinuxResources =

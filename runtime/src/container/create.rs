@@ -40,8 +40,8 @@ pub(crate) struct Created {
     pub started: bool,
 }
 
-/// Creates a container up to the exec of its process. `meanwhile` is called while the process sets up its mounts, and returns whether the
-/// process should start as soon as it is ready, without a start message.
+/// Creates a container up to the exec of its process. `meanwhile` is called while the process sets up its
+/// mounts, and returns whether the process should start as soon as it is ready, without a start message.
 ///
 /// # Errors
 /// Any failure in the creator or the new process. Only the cgroup is left behind.
@@ -121,8 +121,9 @@ pub(crate) fn kill_and_reap(child: &Child) {
     );
 }
 
-/// Clones the child into its namespaces. Two kinds are joined before the clone: a user namespace, which must own the new ones, and a PID
-/// namespace, which only a child can enter. Namespaces over which the user namespace may have no privilege are joined even earlier.
+/// Clones the child into its namespaces. Two kinds are joined before the clone: a user namespace, which must
+/// own the new ones, and a PID namespace, which only a child can enter. Namespaces over which the user
+/// namespace may have no privilege are joined even earlier.
 fn make(plan: &Plan, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     let find = |kind| plan.join.iter().find(|j| j.kind == kind);
     let early = [find(LinuxNamespaceType::User), find(LinuxNamespaceType::Pid)];
@@ -199,8 +200,8 @@ fn prepare(
     Ok(deviations)
 }
 
-/// Returns the UID, in our namespace, that should own the container's cgroup. As in runc, that is the container's user if it has
-/// user and cgroup namespaces and a writable cgroup mount.
+/// Returns the UID, in our namespace, that should own the container's cgroup. As in runc, that is the
+/// container's user if it has user and cgroup namespaces and a writable cgroup mount.
 fn cgroup_owner(plan: &Plan, child: &Child) -> io::Result<Option<u32>> {
     let writable = |mount: &Mount| {
         let options = mount.options().iter().flatten();
@@ -294,8 +295,8 @@ fn ready(plan: &Plan, child: &Child, socket: &OwnedFd, mut deviations: Vec<Strin
     }
 }
 
-/// Prepares the cgroup and moves the child in, unless it was cloned into it or moves itself. Returns the files that it needs to
-/// move itself, and notes on deviations from the configuration.
+/// Prepares the cgroup and moves the child in, unless it was cloned into it or moves itself. Returns the
+/// files that it needs to move itself, and notes on deviations from the configuration.
 fn place_in_cgroup(
     cgroup: &Cgroup,
     plan: &Plan,
@@ -339,7 +340,8 @@ fn network_namespace(plan: &Plan, child: &Child) -> io::Result<OwnedFd> {
     }
 }
 
-/// Returns the child's own error, if that is why it could not be moved: it sets up its mounts concurrently and may have exited.
+/// Returns the child's own error, if that is why it could not be moved: it sets up its mounts concurrently
+/// and may have exited.
 fn reason(socket: &OwnedFd) -> Option<io::Error> {
     let soon = rustix::event::Timespec {
         tv_sec: 0,
@@ -355,7 +357,8 @@ fn reason(socket: &OwnedFd) -> Option<io::Error> {
     }
 }
 
-/// Sends a message to the child. A child that has failed and exited has left its error in the socket, which is read next.
+/// Sends a message to the child. A child that has failed and exited has left its error in the socket, which
+/// is read next.
 fn send_to_child(socket: &OwnedFd, message: &ToChild, fds: &[OwnedFd]) -> io::Result<()> {
     let fds: Vec<_> = fds.iter().map(AsFd::as_fd).collect();
     match wire::send(socket, message, &fds) {

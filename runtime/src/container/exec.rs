@@ -37,7 +37,8 @@ pub(crate) struct Request {
     pub namespaces: Vec<OwnedFd>,
     pub process: Process,
     pub cgroup: Option<Cgroup>,
-    /// Whether to use exactly `cgroup`, with no fallback to the first process's cgroup if `cgroup` accepts no more processes (v2).
+    /// Whether to use exactly `cgroup`, with no fallback to the first process's cgroup if `cgroup` accepts no
+    /// more processes (v2).
     pub exact_cgroup: bool,
     /// Settings that all processes of the container share.
     pub domain: schedule::Domain,
@@ -108,7 +109,8 @@ impl Request {
     }
 }
 
-/// Returns the namespaces in which the target differs from us. Rejoining our own may need a privilege that we lack.
+/// Returns the namespaces in which the target differs from us. Rejoining our own may need a privilege that we
+/// lack.
 fn foreign(request: &Request) -> io::Result<Vec<(&'static str, Ns)>> {
     let mut foreign = Vec::new();
     for (kind, flag) in NAMESPACES {
@@ -128,11 +130,12 @@ fn foreign(request: &Request) -> io::Result<Vec<(&'static str, Ns)>> {
 /// Runs a process in a container's namespaces and cgroup. Returns when it has been executed.
 ///
 /// # Errors
-/// Any failure, after which the process is gone. `NotFound` for a program that does not exist, with runc's text.
+/// Any failure, after which the process is gone. `NotFound` for a program that does not exist, with runc's
+/// text.
 pub(crate) fn exec(request: Request) -> io::Result<Running> {
     let foreign = foreign(&request)?;
-    // The order matters: opening the pidfd after reading the namespaces proves that they belong to the target, and joining by pidfd cannot
-    // reach another process.
+    // The order matters: opening the pidfd after reading the namespaces proves that they belong to the
+    // target, and joining by pidfd cannot reach another process.
     let target = open(request.target, request.target_started)?;
     let (ours, theirs) = wire::pair()?;
     // A missing cgroup is reported by the attempt to move the process.
@@ -346,7 +349,8 @@ fn become_process(
     }
 }
 
-/// Returns the start time of a process in clock ticks since boot. With the PID, it identifies the process uniquely.
+/// Returns the start time of a process in clock ticks since boot. With the PID, it identifies the process
+/// uniquely.
 pub(crate) fn start_time(pid: u32) -> io::Result<u64> {
     let life = skiff_sys::process::life(pid).context(|| format!("inspect process {pid}"))?;
     Ok(life.started)

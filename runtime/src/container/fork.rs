@@ -1,4 +1,5 @@
-//! Forks non-dumpable children: into another PID namespace, which a process can never enter itself, or into a new user namespace.
+//! Forks non-dumpable children: into another PID namespace, which a process can never enter itself, or into a
+//! new user namespace.
 
 use std::{
     io,
@@ -18,9 +19,10 @@ use crate::{
     wire,
 };
 
-/// Makes this process non-dumpable until its exec. Only a process that may trace every process on the host can then open its files,
-/// memory or binary through `/proc`; the same user, or full capabilities in its user namespace, is not enough. Its own `/proc` files
-/// then belong to the host's root. Source: proc(5), "/proc/pid"; ptrace(2), "Ptrace access mode checking".
+/// Makes this process non-dumpable until its exec. Only a process that may trace every process on the host
+/// can then open its files, memory or binary through `/proc`; the same user, or full capabilities in its user
+/// namespace, is not enough. Its own `/proc` files then belong to the host's root. Source: proc(5),
+/// "/proc/pid"; ptrace(2), "Ptrace access mode checking".
 pub(super) fn hide() -> io::Result<()> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable).context(|| "make the process non-dumpable".into())
 }
@@ -31,8 +33,9 @@ fn may_hide(namespaces: u64) -> bool {
         || (rustix::process::geteuid().is_root() && in_first_namespace())
 }
 
-/// Calls clone3. The creator of a user namespace has all capabilities in it, as does every process of the same user, even in a
-/// container. So a child there is non-dumpable from the start or, where that is impossible, as soon as it has its id maps.
+/// Calls clone3. The creator of a user namespace has all capabilities in it, as does every process of the
+/// same user, even in a container. So a child there is non-dumpable from the start or, where that is
+/// impossible, as soon as it has its id maps.
 pub(crate) fn make_child(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     let hides = namespaces & libc::CLONE_NEWUSER as u64 != 0
         && may_hide(namespaces)
@@ -47,8 +50,8 @@ pub(crate) fn make_child(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> io:
     forked
 }
 
-/// Creates a user namespace with these UID and GID maps, and the namespaces `others` that it owns. A process inside runs `work` and
-/// waits; it exits once the caller has collected what it needs with `take`.
+/// Creates a user namespace with these UID and GID maps, and the namespaces `others` that it owns. A process
+/// inside runs `work` and waits; it exits once the caller has collected what it needs with `take`.
 pub(crate) fn user_namespace<T>(
     (uids, gids): (&[IdRange], &[IdRange]),
     others: u64,
@@ -76,9 +79,10 @@ pub(crate) fn user_namespace<T>(
     taken
 }
 
-/// Clones a child after `enter`, which may change namespaces. `enter` runs in a helper that clones the child as its sibling and exits,
-/// because entering and returning would need privilege over our own namespace, which an ordinary user lacks. The child is visible to
-/// others at once, so it starts non-dumpable and with the OOM score of `becomes`, which it could not set later.
+/// Clones a child after `enter`, which may change namespaces. `enter` runs in a helper that clones the child
+/// as its sibling and exits, because entering and returning would need privilege over our own namespace,
+/// which an ordinary user lacks. The child is visible to others at once, so it starts non-dumpable and with
+/// the OOM score of `becomes`, which it could not set later.
 pub(crate) fn fork_after(
     becomes: Option<&Process>,
     enter: impl FnOnce() -> io::Result<()>,

@@ -93,8 +93,8 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
         command.env_clear();
         command.envs(env.iter().filter_map(|pair| pair.split_once('=')));
     }
-    // The output goes to a file rather than a pipe, which a process that the hook leaves running may hold open. A seccomp filter may forbid
-    // creating the file.
+    // The output goes to a file rather than a pipe, which a process that the hook leaves running may hold
+    // open. A seccomp filter may forbid creating the file.
     let said = rustix::fs::memfd_create("hook", rustix::fs::MemfdFlags::CLOEXEC)
         .ok()
         .map(File::from);

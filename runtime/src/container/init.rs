@@ -121,8 +121,9 @@ fn expect(socket: &OwnedFd, message: &ToChild) -> io::Result<()> {
     }
 }
 
-/// Takes the new process from the clone to the point where it waits for its start. The order of the steps is security-relevant. So is
-/// the lifetime of descriptors: the last step closes them by number, so all that the steps open must be dropped before it.
+/// Takes the new process from the clone to the point where it waits for its start. The order of the steps is
+/// security-relevant. So is the lifetime of descriptors: the last step closes them by number, so all that the
+/// steps open must be dropped before it.
 fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<process::Program> {
     if plan.new & libc::CLONE_NEWUSER as u64 != 0 {
         expect(socket, &ToChild::Mapped)?;
@@ -214,7 +215,8 @@ enum HidePhase {
 }
 
 impl Setup<'_> {
-    /// Mounts the root before the switch to the user namespace's root, if its path may be accessible only to the host's root.
+    /// Mounts the root before the switch to the user namespace's root, if its path may be accessible only to
+    /// the host's root.
     fn mount_root_early(&self) -> io::Result<Option<Root<'_>>> {
         let plan = self.plan;
         if let Some(tree) = &plan.prepared_root {
@@ -269,8 +271,8 @@ impl Setup<'_> {
         Ok(())
     }
 
-    /// Moves into the cgroup and creates the cgroup namespace. Call it as late as possible: the kernel memory for later mounts is charged
-    /// to the new cgroup, which takes time.
+    /// Moves into the cgroup and creates the cgroup namespace. Call it as late as possible: the kernel memory
+    /// for later mounts is charged to the new cgroup, which takes time.
     fn join_cgroup(&self) -> io::Result<Cgroups> {
         if !self.clone_info.in_cgroup {
             let (ToChild::Go, tasks_files) = wire::receive::<ToChild>(self.socket)? else {
@@ -278,7 +280,8 @@ impl Setup<'_> {
             };
             cgroup::enter(&tasks_files)?;
         }
-        // Read the host's paths before a cgroup namespace makes our cgroup the root. Only a cgroup mount needs them.
+        // Read the host's paths before a cgroup namespace makes our cgroup the root. Only a cgroup mount
+        // needs them.
         let is_cgroup = |mount: &Mount| matches!(mount.typ().as_deref(), Some("cgroup" | "cgroup2"));
         let seen = match &self.plan.cgroup {
             _ if !self.mounts.iter().any(is_cgroup) => Ok(Vec::new()),
@@ -342,8 +345,8 @@ impl Setup<'_> {
         root.hide(masked.filter(is_due), readonly.filter(is_due))
     }
 
-    /// Waits for the cgroup's limits, which the creator may still be setting if this process was cloned into the cgroup. Then uses all
-    /// CPUs that they allow.
+    /// Waits for the cgroup's limits, which the creator may still be setting if this process was cloned into
+    /// the cgroup. Then uses all CPUs that they allow.
     fn wait_for_limits(&self) -> io::Result<()> {
         if self.clone_info.in_cgroup {
             expect(self.socket, &ToChild::Go)?;
@@ -351,7 +354,8 @@ impl Setup<'_> {
         schedule::all_processors()
     }
 
-    /// Has the creator run the `prestart` and `createRuntime` hooks, then runs the `createContainer` hooks in `root`.
+    /// Has the creator run the `prestart` and `createRuntime` hooks, then runs the `createContainer` hooks in
+    /// `root`.
     fn run_create_hooks(&self, all: &Hooks, root: &Root<'_>) -> io::Result<()> {
         wire::send(self.socket, &FromChild::NeedHooks, &[])?;
         expect(self.socket, &ToChild::HooksDone)?;
@@ -362,7 +366,8 @@ impl Setup<'_> {
         hooks::run("createContainer", &hooks, &state)
     }
 
-    /// Opens the terminal, if the process has one. Sends its master to the creator and closes it; returns its slave.
+    /// Opens the terminal, if the process has one. Sends its master to the creator and closes it; returns its
+    /// slave.
     fn open_console(&self, root: &mut Root<'_>) -> io::Result<Option<OwnedFd>> {
         let Stdio::Terminal { size, relayed } = self.plan.stdio else {
             return Ok(None);
@@ -388,7 +393,8 @@ impl Setup<'_> {
         })
     }
 
-    /// Closes the remaining descriptors, takes the process's credentials, and reports to the creator that it is ready.
+    /// Closes the remaining descriptors, takes the process's credentials, and reports to the creator that it
+    /// is ready.
     fn prepare_program(&self, mut notes: Vec<String>) -> io::Result<process::Program> {
         let plan = self.plan;
         let setting = process::PrepareOptions {
@@ -413,8 +419,8 @@ impl Setup<'_> {
     }
 }
 
-/// Asks the creator for a mount whose source is already mounted here. The reply comes on a separate socket, because earlier
-/// messages may be queued on the main one.
+/// Asks the creator for a mount whose source is already mounted here. The reply comes on a separate socket,
+/// because earlier messages may be queued on the main one.
 fn ask_for_mount(creator: &OwnedFd, at: usize) -> io::Result<OwnedFd> {
     let (ours, theirs) = wire::pair()?;
     wire::send(creator, &FromChild::NeedMount(at), &[theirs.as_fd()])?;
@@ -425,7 +431,8 @@ fn ask_for_mount(creator: &OwnedFd, at: usize) -> io::Result<OwnedFd> {
         .ok_or_else(|| io::Error::other("received no mount file descriptor"))
 }
 
-/// Makes this process die with its creator. In a shared mount namespace, anything that it mounted afterwards would never be found.
+/// Makes this process die with its creator. In a shared mount namespace, anything that it mounted afterwards
+/// would never be found.
 fn end_with_creator(creator: &OwnedFd) -> io::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
     // The creator may already be gone.
@@ -453,7 +460,8 @@ impl Plan {
         !self.has_namespace(LinuxNamespaceType::Mount)
     }
 
-    /// Whether the clone creates, or the process joins, a namespace of this kind. The enum's discriminants are the kernel's flags.
+    /// Whether the clone creates, or the process joins, a namespace of this kind. The enum's discriminants
+    /// are the kernel's flags.
     fn has_namespace(&self, kind: LinuxNamespaceType) -> bool {
         self.new & kind as u64 != 0 || self.join.iter().any(|j| j.kind == kind)
     }
@@ -470,7 +478,8 @@ fn enter_namespaces(plan: &Plan) -> io::Result<()> {
         rustix::thread::move_into_link_name_space(join.fd.as_fd(), None)
             .context(|| format!("join the {} namespace", join.kind))?;
     }
-    // Create the time namespace while we own our /proc files; after a user change they belong to the host's root.
+    // Create the time namespace while we own our /proc files; after a user change they belong to the host's
+    // root.
     if plan.wants(LinuxNamespaceType::Time) {
         time_namespace(&super::linux(&plan.spec))?;
     }
@@ -484,8 +493,8 @@ fn is_ours(join: &Join) -> io::Result<bool> {
     Ok((ours.st_dev, ours.st_ino) == (theirs.st_dev, theirs.st_ino))
 }
 
-/// Switches to root of a new user namespace, or to `user` if root is not mapped; until then our ids are unmapped. Drops the supplementary
-/// groups unless `groups` keeps them.
+/// Switches to root of a new user namespace, or to `user` if root is not mapped; until then our ids are
+/// unmapped. Drops the supplementary groups unless `groups` keeps them.
 pub(crate) fn become_root(user: Option<&User>, groups: Groups) -> io::Result<()> {
     use nix::unistd::{Gid, Uid, setgroups, setresgid, setresuid};
     let set_group = |gid: u32| setresgid(Gid::from_raw(gid), Gid::from_raw(gid), Gid::from_raw(gid));
@@ -511,7 +520,8 @@ pub(crate) fn become_root(user: Option<&User>, groups: Groups) -> io::Result<()>
     }
 }
 
-/// Creates a time namespace and enters it. (Newer kernels do the latter at the exec; others, as 6.1, put only children there.)
+/// Creates a time namespace and enters it. (Newer kernels do the latter at the exec; others, as 6.1, put only
+/// children there.)
 fn time_namespace(linux: &Linux) -> io::Result<()> {
     nix::sched::unshare(CloneFlags::from_bits_retain(skiff_sys::process::NEWTIME as i32))
         .context(|| "unshare the time namespace".into())?;
@@ -533,8 +543,8 @@ fn time_namespace(linux: &Linux) -> io::Result<()> {
 
 /// Sets one sysctl of the current namespaces; `key` with dots or slashes.
 pub(crate) fn set_sysctl(key: &str, value: &str) -> io::Result<()> {
-    // Of dot and slash, whichever comes first is the separator, and the other is swapped with it (net/ipv4/conf/eth0.1/…,
-    // net.ipv4.conf.eth0/1.…).
+    // Of dot and slash, whichever comes first is the separator, and the other is swapped with it
+    // (net/ipv4/conf/eth0.1/…, net.ipv4.conf.eth0/1.…).
     let path: String = match key.find(['.', '/']) {
         Some(at) if key.as_bytes()[at] == b'.' => key
             .chars()

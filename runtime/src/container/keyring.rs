@@ -1,7 +1,7 @@
 //! A session keyring per container, which keeps out the keys of the host's session and of other containers.
 //!
-//! keyctl(2) joins an existing keyring of the same name. `exec` relies on that, so the name must be unique. Container ids are not: they
-//! repeat across pods and `--root` directories.
+//! keyctl(2) joins an existing keyring of the same name. `exec` relies on that, so the name must be unique.
+//! Container ids are not: they repeat across pods and `--root` directories.
 
 use std::io;
 
@@ -11,7 +11,8 @@ use crate::{
     seccomp::{self, Filter},
 };
 
-/// Chooses the keyring name of a new container. It is random, so that another container cannot create it first.
+/// Chooses the keyring name of a new container. It is random, so that another container cannot create it
+/// first.
 pub(crate) fn unique_name(id: &str) -> io::Result<String> {
     let suffix = skiff_sys::random::number().context(|| "name the session keyring".into())?;
     // Ids have no colon, so this differs from every legacy name.
@@ -31,8 +32,8 @@ pub(super) fn join(name: &str, notes: &mut Vec<String>) -> io::Result<()> {
     match error.raw_os_error() {
         // The kernel has no keyrings.
         Some(libc::ENOSYS) => notes.push(format!("the process has no session keyring of its own: {error}")),
-        // A rootless user may own 200 keys by default, and a node can have more containers than that. The process still holds the
-        // caller's keyring, so it must not be able to use it.
+        // A rootless user may own 200 keys by default, and a node can have more containers than that. The
+        // process still holds the caller's keyring, so it must not be able to use it.
         Some(libc::EDQUOT) => {
             Filter::compile(&seccomp::without_keyrings(), None)?.load()?;
             notes.push(format!(

@@ -58,7 +58,8 @@ fn check(path: &Path) -> io::Result<()> {
     if meta.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
     }
-    // Our own program, reached over /proc/self/exe, would leave a descriptor of the host's file in the container.
+    // Our own program, reached over /proc/self/exe, would leave a descriptor of the host's file in the
+    // container.
     if leads_to_ourselves(path) {
         return Err(io::ErrorKind::PermissionDenied.into());
     }

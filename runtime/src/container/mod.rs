@@ -1,5 +1,5 @@
-//! The container lifecycle: from an OCI configuration to a process that waits for its start on a socket (its *gate*), then to the
-//! exec.
+//! The container lifecycle: from an OCI configuration to a process that waits for its start on a socket (its
+//! *gate*), then to the exec.
 //!
 //! ```text
 //! creator (supervisor or `skiff oci create`)            init (the container's first process)
@@ -90,15 +90,16 @@ pub(crate) struct Plan {
     pub keyring: Option<String>,
     /// Number of the creator's file descriptors, from 3 up, that the process inherits.
     pub preserve_fds: u32,
-    /// Mounts that may need the creator's privileges, by index in the mount list; `None`: the creator makes it on demand.
+    /// Mounts that may need the creator's privileges, by index in the mount list; `None`: the creator makes
+    /// it on demand.
     pub prepared_mounts: HashMap<usize, Option<OwnedFd>>,
     /// Where the process waits for its start; `None`: on the creator's socket.
     pub gate: Option<OwnedFd>,
 }
 
 impl Plan {
-    /// Returns whether a supervisor must find the container's processes by their mount namespace, because neither a cgroup nor a PID
-    /// namespace holds them.
+    /// Returns whether a supervisor must find the container's processes by their mount namespace, because
+    /// neither a cgroup nor a PID namespace holds them.
     fn is_tracked_by_mount_namespace(&self) -> bool {
         self.die_with_parent && self.cgroup.is_none() && self.new & libc::CLONE_NEWPID as u64 == 0
     }
@@ -124,7 +125,8 @@ pub(crate) enum Stdio {
     Terminal {
         /// Columns and rows; `None`: the kernel's default.
         size: Option<(u16, u16)>,
-        /// Newlines stay LF, because the creator copies the output to its own stdout, which translates them if it is a terminal.
+        /// Newlines stay LF, because the creator copies the output to its own stdout, which translates them
+        /// if it is a terminal.
         relayed: bool,
     },
     /// Descriptors; a missing one is `/dev/null`.
@@ -137,8 +139,8 @@ pub(crate) enum Stdio {
     Inherit,
 }
 
-/// Returns the `linux` section of a configuration. A missing section requests nothing, not even namespaces, whereas the type's
-/// `Default` is an example configuration.
+/// Returns the `linux` section of a configuration. A missing section requests nothing, not even namespaces,
+/// whereas the type's `Default` is an example configuration.
 pub(crate) fn linux(spec: &Spec) -> Cow<'_, Linux> {
     let nothing = || serde_json::from_str("{}").expect("every field may be missing");
     spec.linux()
@@ -194,7 +196,8 @@ enum ToChild {
     Start,
 }
 
-/// Starts a process that waits at its gate, and returns once it has been executed. `agent` is the seccomp agent and the process's PID.
+/// Starts a process that waits at its gate, and returns once it has been executed. `agent` is the seccomp
+/// agent and the process's PID.
 ///
 /// # Errors
 /// The reason why the exec failed; the process has then exited.

@@ -1,7 +1,8 @@
-//! Moves host network devices into a container's network namespace, renames them, restores their addresses and sets them
-//! up. Source: OCI runtime-spec, config-linux.md, "Network Devices".
+//! Moves host network devices into a container's network namespace, renames them, restores their addresses
+//! and sets them up. Source: OCI runtime-spec, config-linux.md, "Network Devices".
 //!
-//! The runtime does not move the devices back when the container exits: the kernel returns physical devices and deletes virtual ones.
+//! The runtime does not move the devices back when the container exits: the kernel returns physical devices
+//! and deletes virtual ones.
 
 use std::{
     collections::HashMap,
@@ -116,7 +117,8 @@ impl NetlinkNamespace {
         })
     }
 
-    /// Moves a device from here to `to`, as `wanted` (`%d` stands for the first free number there); returns its name there.
+    /// Moves a device from here to `to`, as `wanted` (`%d` stands for the first free number there); returns
+    /// its name there.
     fn hand_over(&self, name: &str, to: &NetlinkNamespace, wanted: &str) -> io::Result<String> {
         let index = self
             .index(name)?
@@ -210,8 +212,8 @@ impl NetlinkNamespace {
             .collect())
     }
 
-    /// Returns the addresses to preserve: permanent ones of global scope, without attributes that apply only in this
-    /// namespace.
+    /// Returns the addresses to preserve: permanent ones of global scope, without attributes that apply only
+    /// in this namespace.
     fn addresses(&self, index: u32) -> io::Result<Vec<AddressMessage>> {
         let all = self.ask(
             RouteNetlinkMessage::GetAddress(AddressMessage::default()),

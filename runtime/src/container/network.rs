@@ -1,7 +1,8 @@
 //! Creates a container's network namespace concurrently with its process.
 //!
-//! Creating a network namespace takes as long as all other namespaces and half of the mounts together. So the creator, which would
-//! otherwise wait, creates it while the new process sets up the mounts that do not depend on it.
+//! Creating a network namespace takes as long as all other namespaces and half of the mounts together. So the
+//! creator, which would otherwise wait, creates it while the new process sets up the mounts that do not
+//! depend on it.
 
 use std::{io, os::fd::OwnedFd};
 
@@ -16,7 +17,8 @@ use crate::error::Context;
 #[derive(Debug)]
 pub(super) struct OriginalNetns(OwnedFd);
 
-/// Moves the calling thread into a new network namespace, meant for another process, and optionally brings loopback up.
+/// Moves the calling thread into a new network namespace, meant for another process, and optionally brings
+/// loopback up.
 fn make(with_loopback: bool) -> io::Result<()> {
     nix::sched::unshare(CloneFlags::CLONE_NEWNET).context(|| "create a network namespace".into())?;
     if with_loopback {
@@ -26,8 +28,8 @@ fn make(with_loopback: bool) -> io::Result<()> {
 }
 
 impl OriginalNetns {
-    /// Returns `None` if the namespace must be created with the process (its user namespace must own it, or host devices move
-    /// into it), or if we lack the privilege to return.
+    /// Returns `None` if the namespace must be created with the process (its user namespace must own it, or
+    /// host devices move into it), or if we lack the privilege to return.
     pub fn of(plan: &Plan) -> Option<Self> {
         const NEW: u64 = (libc::CLONE_NEWNET | libc::CLONE_NEWUSER) as u64;
         let joins_user = plan.join.iter().any(|j| j.kind == LinuxNamespaceType::User);

@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use crate::error::Context;
 
-/// The agent's socket and the state that is sent to it. Source: OCI runtime-spec, config-linux.md, "The Container
-/// Process State".
+/// The agent's socket and the state that is sent to it. Source: OCI runtime-spec, config-linux.md, "The
+/// Container Process State".
 #[derive(Clone, Debug)]
 pub(crate) struct Agent {
     path: PathBuf,

@@ -65,8 +65,8 @@ pub(super) fn user(user: &User, supplementary: Groups) -> io::Result<()> {
         process::{Gid, Uid},
         thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid},
     };
-    // The per-thread calls suffice, because this process has one thread. The C library would look for others, and might find those of the
-    // creator.
+    // The per-thread calls suffice, because this process has one thread. The C library would look for others,
+    // and might find those of the creator.
     let extra = user.additional_gids().iter().flatten();
     let groups: Vec<Gid> = extra.clone().map(|g| Gid::from_raw(*g)).collect();
     let applied = match supplementary {
@@ -110,7 +110,8 @@ pub(super) fn bounding(asked: Option<&LinuxCapabilities>) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a process or its descendants can gain this capability, other than in a user namespace that they create.
+/// Whether a process or its descendants can gain this capability, other than in a user namespace that they
+/// create.
 pub(super) fn may_have(process: &Process, capability: Capability) -> bool {
     let bounding = process
         .capabilities()
@@ -119,9 +120,9 @@ pub(super) fn may_have(process: &Process, capability: Capability) -> bool {
     bounding.is_some_and(|all| all.contains(&capability))
 }
 
-/// Sets the other capability sets; call it after changing the user. Capabilities that the runtime lacks are dropped with a note, and
-/// missing sets are empty. `besides` is also kept until the exec, which ignores the permitted set. Source: capabilities(7),
-/// "Transformation of capabilities during execve()".
+/// Sets the other capability sets; call it after changing the user. Capabilities that the runtime lacks are
+/// dropped with a note, and missing sets are empty. `besides` is also kept until the exec, which ignores the
+/// permitted set. Source: capabilities(7), "Transformation of capabilities during execve()".
 pub(super) fn capabilities(
     asked: Option<&LinuxCapabilities>,
     besides: CapabilitySet,
@@ -144,7 +145,8 @@ pub(super) fn capabilities(
         effective: effective | besides,
         inheritable,
     };
-    // Effective capabilities must be permitted. Enforce that here, because the kernel would accept the capabilities in `besides`.
+    // Effective capabilities must be permitted. Enforce that here, because the kernel would accept the
+    // capabilities in `besides`.
     let applied = if permitted.contains(effective) {
         rustix::thread::set_capabilities(None, sets)
     } else {
@@ -153,8 +155,8 @@ pub(super) fn capabilities(
     applied.context(|| "unable to apply caps".into())?;
     rustix::thread::clear_ambient_capability_set().context(|| "clear ambient capabilities".into())?;
     for one in wanted(LinuxCapabilities::ambient).intersection(have).iter() {
-        // Ambient capabilities must be permitted. Enforce that here, in runc's wording, or the exec would pass on the capabilities in
-        // `besides`.
+        // Ambient capabilities must be permitted. Enforce that here, in runc's wording, or the exec would
+        // pass on the capabilities in `besides`.
         let raised = if permitted.contains(one) {
             rustix::thread::configure_capability_in_ambient_set(one, true)
         } else {
@@ -167,11 +169,13 @@ pub(super) fn capabilities(
     Ok(())
 }
 
-/// Prefix of the note on a capability that cannot be ambient because it is not both permitted and inheritable.
+/// Prefix of the note on a capability that cannot be ambient because it is not both permitted and
+/// inheritable.
 pub(crate) const AMBIENT_NOTE_PREFIX: &str = "can't raise ambient capability";
 
-/// Drops all capabilities, confines this process to the directory `root`, and makes it non-dumpable, so that inspecting it takes the
-/// right to trace every process on the host. The caller must be in its own mount namespace.
+/// Drops all capabilities, confines this process to the directory `root`, and makes it non-dumpable, so that
+/// inspecting it takes the right to trace every process on the host. The caller must be in its own mount
+/// namespace.
 pub(crate) fn drop_all_privileges(root: &Path) -> io::Result<()> {
     hide()?;
     Root::mount(&RootFs::Dir(root.to_owned()), root, None)?.enter(EnterOptions {

@@ -1,4 +1,5 @@
-//! The final setup of a container's first process and of exec processes: from a child in the right namespaces to the exec.
+//! The final setup of a container's first process and of exec processes: from a child in the right namespaces
+//! to the exec.
 
 use std::{
     collections::HashSet,
@@ -44,8 +45,8 @@ pub(super) fn oom_score(process: &Process) -> io::Result<()> {
     }
 }
 
-/// Does the setup that needs only the host's `/proc`, then makes the process non-dumpable, which ends its ownership of its files
-/// there. Call it before changing the user or the root.
+/// Does the setup that needs only the host's `/proc`, then makes the process non-dumpable, which ends its
+/// ownership of its files there. Call it before changing the user or the root.
 pub(super) fn early(process: &Process, notes: &mut Vec<String>) -> io::Result<()> {
     match oom_score(process) {
         // Only the host's root may lower it.
@@ -84,8 +85,8 @@ fn label_next(files: &[&str], value: &str, module: &str, notes: &mut Vec<String>
         .context(|| format!("set the {module} label {value:?}"))
 }
 
-/// Connects the standard streams of a process of user `uid`. With a terminal, `console` is the slave, which becomes the controlling
-/// terminal. Call it in the container's root.
+/// Connects the standard streams of a process of user `uid`. With a terminal, `console` is the slave, which
+/// becomes the controlling terminal. Call it in the container's root.
 pub(super) fn streams(stdio: &Stdio, console: Option<&OwnedFd>, uid: u32, dev: Dev) -> io::Result<()> {
     if let Some(console) = console {
         rustix::process::ioctl_tiocsctty(console).context(|| "take the controlling terminal".into())?;
@@ -107,15 +108,16 @@ pub(super) fn streams(stdio: &Stdio, console: Option<&OwnedFd>, uid: u32, dev: D
             // This is the host's /dev/null, whose mode and owner the container's root could change.
             *fd = None;
         } else if FileType::from_raw_mode(found.st_mode).is_fifo() && found.st_uid != uid {
-            // Only the owner can reopen a pipe by name (/dev/stdout and so on). If the chown fails, the pipe is still usable.
+            // Only the owner can reopen a pipe by name (/dev/stdout and so on). If the chown fails, the pipe
+            // is still usable.
             let _ = rustix::fs::fchown(open, Some(Uid::from_raw(uid)), None);
         }
     }
     connect(fds)
 }
 
-/// Installs `fds` as the standard streams, with the null device for missing ones. A file descriptor that is already a standard stream
-/// must be in its own position.
+/// Installs `fds` as the standard streams, with the null device for missing ones. A file descriptor that is
+/// already a standard stream must be in its own position.
 fn connect(fds: [Option<BorrowedFd<'_>>; 3]) -> io::Result<()> {
     let null = if fds.iter().any(Option::is_none) {
         Some(null()?)
@@ -136,8 +138,8 @@ fn connect(fds: [Option<BorrowedFd<'_>>; 3]) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens the container's null device. A running container may have put anything there, so links are not followed, and it is opened
-/// read-write, which does not block on a FIFO.
+/// Opens the container's null device. A running container may have put anything there, so links are not
+/// followed, and it is opened read-write, which does not block on a FIFO.
 fn null() -> io::Result<OwnedFd> {
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::CLOEXEC;
     let null = rustix::fs::open("/dev/null", flags, Mode::empty()).context(|| "open /dev/null".into())?;
@@ -180,8 +182,9 @@ fn load(filter: &Filter, socket: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-/// Sets limits, user, capabilities and working directory, and finds the program. Closes all file descriptors except the standard
-/// streams, the inherited ones and those in `setting`; the caller must own no others afterwards.
+/// Sets limits, user, capabilities and working directory, and finds the program. Closes all file descriptors
+/// except the standard streams, the inherited ones and those in `setting`; the caller must own no others
+/// afterwards.
 pub(super) fn prepare(
     process: &Process,
     setting: &PrepareOptions<'_>,
@@ -201,13 +204,14 @@ pub(super) fn prepare(
         process.cwd().as_path()
     };
     let early_cwd = rustix::process::chdir(cwd);
-    // Other processes in the container may have the credentials that we are about to take, and could then inspect us. Everything
-    // opened from here on is close-on-exec from the start.
+    // Other processes in the container may have the credentials that we are about to take, and could then
+    // inspect us. Everything opened from here on is close-on-exec from the start.
     let keep: Vec<_> = [setting.creator].into_iter().chain(setting.gate).collect();
     skiff_sys::process::close_from(3 + setting.preserve_fds, &keep)?;
     privileges::bounding(process.capabilities().as_ref())?;
     privileges::user(user, setting.groups)?;
-    // The filter is loaded last, or it would have to allow our remaining calls. Without no_new_privs, loading needs a capability.
+    // The filter is loaded last, or it would have to allow our remaining calls. Without no_new_privs, loading
+    // needs a capability.
     let for_filter = if setting.seccomp.is_some() && !no_new_privs {
         CapabilitySet::SYS_ADMIN
     } else {
@@ -238,7 +242,8 @@ pub(super) fn prepare(
     })
 }
 
-/// Rejects a working directory outside the root (through a leaked host file descriptor), which has no path inside.
+/// Rejects a working directory outside the root (through a leaked host file descriptor), which has no path
+/// inside.
 fn check_directory() -> io::Result<()> {
     let here = rustix::process::getcwd(Vec::new()).context(|| "find the working directory".into())?;
     if here.as_bytes().starts_with(b"/") {
@@ -274,8 +279,8 @@ fn home(uid: u32) -> String {
     home.unwrap_or_else(|| "/".to_owned())
 }
 
-/// Returns a field of a user's line in /etc/passwd: 0 is the name, 5 the home directory. (The C library would load the host's NSS
-/// modules, which a static binary cannot do.)
+/// Returns a field of a user's line in /etc/passwd: 0 is the name, 5 the home directory. (The C library would
+/// load the host's NSS modules, which a static binary cannot do.)
 pub(crate) fn passwd(uid: u32, field: usize) -> Option<String> {
     let passwd = fs::read("/etc/passwd").ok()?;
     String::from_utf8_lossy(&passwd).lines().find_map(|line| {
@@ -285,7 +290,8 @@ pub(crate) fn passwd(uid: u32, field: usize) -> Option<String> {
 }
 
 impl Program {
-    /// Loads only the rules that notify a seccomp agent, and sends the listener to `creator`. [`Program::confine`] loads the rest.
+    /// Loads only the rules that notify a seccomp agent, and sends the listener to `creator`.
+    /// [`Program::confine`] loads the rest.
     pub fn attach_agent(&mut self, creator: BorrowedFd<'_>) -> io::Result<()> {
         let Some((notifying, rest)) = self.seccomp.as_ref().and_then(Filter::split_notifying) else {
             return Ok(());

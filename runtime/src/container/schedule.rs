@@ -151,7 +151,8 @@ pub(crate) fn processors(text: &str) -> io::Result<Vec<usize>> {
     }
 }
 
-/// Expands a list like `0-2,5`, up to the maximum that a kernel can be built for. The error is the invalid part.
+/// Expands a list like `0-2,5`, up to the maximum that a kernel can be built for. The error is the invalid
+/// part.
 fn list(text: &str) -> Result<Vec<usize>, String> {
     let mut all = Vec::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {

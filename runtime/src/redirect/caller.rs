@@ -11,8 +11,9 @@ use std::{
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
 use skiff_sys::{descriptors, notify::Call};
 
-/// Bounds the search for a socket's duplicates and epoll sets, which costs two calls per descriptor because the kernel does not say who
-/// refers to a file. Between full searches, only the likely numbers are searched: the kernel always assigns the lowest free one.
+/// Bounds the search for a socket's duplicates and epoll sets, which costs two calls per descriptor because
+/// the kernel does not say who refers to a file. Between full searches, only the likely numbers are searched:
+/// the kernel always assigns the lowest free one.
 #[derive(Default)]
 pub(super) struct Search {
     next_full: Option<Instant>,
@@ -59,7 +60,8 @@ impl Caller {
         Ok(pidfd_getfd(&self.pidfd, fd, PidfdGetfdFlags::empty())?)
     }
 
-    /// Puts `new` wherever the caller has `old`, which is its descriptor `fd`. Returns the numbers of `fd` and its duplicates.
+    /// Puts `new` wherever the caller has `old`, which is its descriptor `fd`. Returns the numbers of `fd`
+    /// and its duplicates.
     pub fn replace(
         &self,
         call: &Call<'_>,
@@ -142,7 +144,8 @@ fn read(path: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the events and the data of an epoll set's fdinfo line, if the line is about this descriptor and inode.
+/// Returns the events and the data of an epoll set's fdinfo line, if the line is about this descriptor and
+/// inode.
 fn epoll_entry(line: &str, fd: RawFd, inode: u64) -> Option<(u32, u64)> {
     let (number, rest) = line.strip_prefix("tfd:")?.trim_ascii_start().split_once(' ')?;
     if number.parse() != Ok(fd) || field(rest, "ino:", 16)? != inode {

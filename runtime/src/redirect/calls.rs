@@ -41,8 +41,8 @@ fn filter() -> Result<ScmpFilterContext, SeccompError> {
     for (name, condition) in [
         ("connect", fits_address(2)),
         ("sendto", fits_address(5)),
-        // A filter cannot see whether a message has an address. MSG_NOSIGNAL only matters to streams, so it spares their writers,
-        // the supervisor among them.
+        // A filter cannot see whether a message has an address. MSG_NOSIGNAL only matters to streams, so it
+        // spares their writers, the supervisor among them.
         ("sendmsg", flag(2, libc::MSG_NOSIGNAL, 0)),
         ("sendmsg", flag(2, libc::MSG_FASTOPEN, libc::MSG_FASTOPEN)),
         ("sendmmsg", flag(3, libc::MSG_NOSIGNAL, 0)),

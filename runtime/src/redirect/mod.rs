@@ -7,12 +7,13 @@
 //!   the kernel connects  ◄── continue ─────
 //! ```
 //!
-//! The supervisor loads the filter into itself, so containers and execs inherit it below any profile of their own. The redirector is a
-//! separate process, because either may block on a file system that the pod serves. The redirector is the supervisor's sibling, because
-//! pausing a pod stops all descendants, and a caller cannot stop before it has its answer. Each of the two exits with the other.
+//! The supervisor loads the filter into itself, so containers and execs inherit it below any profile of their
+//! own. The redirector is a separate process, because either may block on a file system that the pod serves.
+//! The redirector is the supervisor's sibling, because pausing a pod stops all descendants, and a caller
+//! cannot stop before it has its answer. Each of the two exits with the other.
 //!
-//! Redirection is not access control. A caller that changes the address after it was read gains nothing: it may have sockets of both
-//! namespaces.
+//! Redirection is not access control. A caller that changes the address after it was read gains nothing: it
+//! may have sockets of both namespaces.
 
 mod caller;
 mod calls;
@@ -44,10 +45,11 @@ use crate::{
 pub struct Redirect {
     /// A bind mount of the namespace.
     pub namespace: PathBuf,
-    /// A file with lines `host CIDR` and `cluster CIDR`. The first match decides, and the default is the host.
+    /// A file with lines `host CIDR` and `cluster CIDR`. The first match decides, and the default is the
+    /// host.
     pub routes: PathBuf,
-    /// The reason why the pod runs without redirection. The supervisor sets it if the kernel refuses, and does not try if it is already
-    /// set.
+    /// The reason why the pod runs without redirection. The supervisor sets it if the kernel refuses, and
+    /// does not try if it is already set.
     pub obstacle: Option<String>,
 }
 
@@ -83,8 +85,8 @@ impl Redirector {
         Ok(Self(ours))
     }
 
-    /// Answers the redirector's request for a socket of the host's namespace, to which it cannot return. Fails if the redirector has
-    /// exited.
+    /// Answers the redirector's request for a socket of the host's namespace, to which it cannot return.
+    /// Fails if the redirector has exited.
     pub fn answer(&self) -> io::Result<()> {
         let (kind, reply) = wire::receive::<Kind>(&self.0)?;
         if let (Ok(socket), [reply]) = (kind.create(), &reply[..]) {
@@ -100,7 +102,8 @@ impl AsFd for Redirector {
     }
 }
 
-/// Runs the redirector's process, which first tries on a `socket` of the supervisor the calls that it will make on those of the pod.
+/// Runs the redirector's process, which first tries on a `socket` of the supervisor the calls that it will
+/// make on those of the pod.
 fn run(settings: &Redirect, link: &OwnedFd, supervisor: i32, socket: RawFd) -> io::Result<()> {
     process::close_inherited(&[link.as_fd()])?;
     skiff_sys::title::set(c"skiff-connect")?;

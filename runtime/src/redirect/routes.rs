@@ -25,7 +25,8 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    /// Reads the files and moves this process into the namespace, unless that was just done. After an error the old routes hold.
+    /// Reads the files and moves this process into the namespace, unless that was just done. After an error
+    /// the old routes hold.
     pub fn refresh(&mut self, settings: &Redirect) -> io::Result<()> {
         if self.loaded.is_some_and(|at| at.elapsed() < MAX_AGE) {
             return Ok(());

@@ -38,7 +38,8 @@ struct Server<'a> {
     search: Search,
     /// The cookie of the host's namespace.
     host: u64,
-    /// The descriptor numbers at which any process got a replacement. Calls on other numbers pass to the host without a look at the socket.
+    /// The descriptor numbers at which any process got a replacement. Calls on other numbers pass to the host
+    /// without a look at the socket.
     replaced: BTreeSet<RawFd>,
 }
 
@@ -86,7 +87,8 @@ impl Server<'_> {
         let ip = to.ip();
         let connects = call.number == libc::SYS_connect;
         let is_for_cluster = self.routes.is_cluster(ip);
-        // Datagrams to other addresses leave as a pod's do, so that a resolver can await several servers on one socket.
+        // Datagrams to other addresses leave as a pod's do, so that a resolver can await several servers on
+        // one socket.
         let needs_host = connects
             || ip.is_loopback()
             || ip.is_unspecified()

@@ -45,7 +45,8 @@ pub(super) struct Socket {
 }
 
 impl Socket {
-    /// Accepts a UDP socket or an unused TCP socket of this namespace, unless it is confined to loopback or an interface.
+    /// Accepts a UDP socket or an unused TCP socket of this namespace, unless it is confined to loopback or
+    /// an interface.
     pub fn movable(file: OwnedFd, namespace: u64) -> Option<Self> {
         if sockopt::namespace_cookie(file.as_fd()).ok()? != namespace {
             return None;
@@ -66,9 +67,9 @@ impl Socket {
         })
     }
 
-    /// Whether peers may rely on this UDP socket, which is about to send `to`, staying in its namespace: it has received, has a peer, or
-    /// has a port that the program chose. The check may cost the socket an automatic port, because the kernel tells the two kinds of port
-    /// apart only by what a disconnect keeps.
+    /// Whether peers may rely on this UDP socket, which is about to send `to`, staying in its namespace: it
+    /// has received, has a peer, or has a port that the program chose. The check may cost the socket an
+    /// automatic port, because the kernel tells the two kinds of port apart only by what a disconnect keeps.
     pub fn is_expected(&self, to: SocketAddr) -> io::Result<bool> {
         if net::getpeername(&self.file).is_ok() || sockopt::has_received(self.file.as_fd()) {
             return Ok(true);

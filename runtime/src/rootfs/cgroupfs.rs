@@ -34,7 +34,8 @@ impl Root<'_> {
             ..Default::default()
         };
         if let Some(v2) = own.iter().find(|h| h.is_v2() && h.mount == Path::new(TOP)) {
-            // A new cgroup2 mount shows the root of our cgroup namespace, so without one of our own it shows the host's.
+            // A new cgroup2 mount shows the root of our cgroup namespace, so without one of our own it shows
+            // the host's.
             let new = if known.own_namespace {
                 mounts::new_file_system("cgroup2", Some(Path::new("cgroup")), options)
             } else {
@@ -69,11 +70,11 @@ impl Root<'_> {
             self.tmpfs(destination, &tmpfs)
                 .context(|| "mount a tmpfs".into())?
         };
-        // Paths relative to this directory avoid sysfs lookups (see `cgroup::files`). The cached file descriptor belongs to the
-        // creator's mount namespace, from which nothing can be bound.
+        // Paths relative to this directory avoid sysfs lookups (see `cgroup::files`). The cached file
+        // descriptor belongs to the creator's mount namespace, from which nothing can be bound.
         rustix::process::chdir(TOP)?;
-        // As in runc, the v2 hierarchy of a hybrid host is left out. The container has no cgroup of its own there, and a nested
-        // crun refuses to run if it finds a controller in it.
+        // As in runc, the v2 hierarchy of a hybrid host is left out. The container has no cgroup of its own
+        // there, and a nested crun refuses to run if it finds a controller in it.
         for h in own.into_iter().filter(|h| !h.is_v2()) {
             let Some(name) = h.mount.file_name() else { continue };
             if let Err(e) = show(&h, &tree, name) {
@@ -87,7 +88,8 @@ impl Root<'_> {
                 ));
                 continue;
             }
-            // Controllers that share a hierarchy are found by each name, as on the host (`cpu` leads to `cpu,cpuacct`).
+            // Controllers that share a hierarchy are found by each name, as on the host (`cpu` leads to
+            // `cpu,cpuacct`).
             let others = h
                 .controllers
                 .iter()
@@ -102,8 +104,8 @@ impl Root<'_> {
         Ok(())
     }
 
-    /// Binds the host's `/sys/fs/cgroup` non-recursively and read-only, which provides the hierarchies' mount points and alias
-    /// symlinks. Recreating those would take a file system and a dozen calls.
+    /// Binds the host's `/sys/fs/cgroup` non-recursively and read-only, which provides the hierarchies' mount
+    /// points and alias symlinks. Recreating those would take a file system and a dozen calls.
     fn host_names(&mut self, destination: &Path) -> io::Result<OwnedFd> {
         let target = make_in_root(self.fd.as_fd(), destination, Kind::Directory)?;
         let tree = super::open_tree(Path::new(TOP), Depth::Single)?;
@@ -118,8 +120,8 @@ impl Root<'_> {
     }
 }
 
-/// Binds our cgroup of a hierarchy, relative to the current directory, to a directory in `tree`. No container has written to `tree`,
-/// so its paths can be trusted.
+/// Binds our cgroup of a hierarchy, relative to the current directory, to a directory in `tree`. No container
+/// has written to `tree`, so its paths can be trusted.
 fn show(hierarchy: &Hierarchy, tree: &OwnedFd, name: &OsStr) -> io::Result<()> {
     match rustix::fs::mkdirat(tree, name, Mode::from_raw_mode(0o755)) {
         Err(rustix::io::Errno::EXIST) => (),

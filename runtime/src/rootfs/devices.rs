@@ -170,8 +170,8 @@ impl Root<'_> {
                     {
                         return Ok(());
                     }
-                    // Source: config-linux.md, "devices". An empty file may be what an earlier container bound the device
-                    // to.
+                    // Source: config-linux.md, "devices". An empty file may be what an earlier container
+                    // bound the device to.
                     (Some(found), Some(kind))
                         if device.owner.is_some() && (kind != FileType::RegularFile || found.st_size > 0) =>
                     {
@@ -205,7 +205,8 @@ impl Root<'_> {
     }
 }
 
-/// Whether a node can be opened. A node on a file system mounted `nodev` (every one made in a user namespace) exists but cannot be opened.
+/// Whether a node can be opened. A node on a file system mounted `nodev` (every one made in a user namespace)
+/// exists but cannot be opened.
 fn usable(parent: &OwnedFd, name: &std::ffi::OsStr, kind: FileType) -> bool {
     kind == FileType::Fifo
         || !matches!(

@@ -43,7 +43,8 @@ impl MaskSources {
             Some(null) => Ok(null),
             missing => {
                 let null = open_path(Path::new("/dev/null"))?;
-                // No container can have replaced the host's /dev/null, but check anyway, in case the runtime itself uses a container's.
+                // No container can have replaced the host's /dev/null, but check anyway, in case the runtime
+                // itself uses a container's.
                 check_null(&null)?;
                 Ok(missing.insert(null))
             }

@@ -1,8 +1,9 @@
 //! The file system a container sees, made inside its own mount namespace.
 //!
-//! [`Root::mount`] (the root itself) → [`Root::mounts`] → [`Root::devices`] → [`Root::hide`] → [`Root::enter`]
-//! (`pivot_root`). Every path of the container is resolved with `openat2(RESOLVE_IN_ROOT)` relative to a descriptor of its root,
-//! and mounts are attached by descriptor, so that links in an image lead nowhere outside.
+//! [`Root::mount`] (the root itself) → [`Root::mounts`] → [`Root::devices`] → [`Root::hide`] →
+//! [`Root::enter`] (`pivot_root`). Every path of the container is resolved with `openat2(RESOLVE_IN_ROOT)`
+//! relative to a descriptor of its root, and mounts are attached by descriptor, so that links in an image
+//! lead nowhere outside.
 
 mod cgroupfs;
 mod devices;
@@ -85,8 +86,8 @@ pub(crate) struct EnterOptions<'a> {
     pub no_pivot: bool,
 }
 
-/// Our cgroups, known only after the creator has moved us into them. That takes milliseconds, during which the other mounts are set
-/// up.
+/// Our cgroups, known only after the creator has moved us into them. That takes milliseconds, during which
+/// the other mounts are set up.
 pub(crate) struct Membership<'a> {
     join: Option<Box<dyn FnOnce() -> io::Result<Cgroups> + 'a>>,
     known: Cgroups,
@@ -99,8 +100,8 @@ pub(crate) struct Cgroups {
     pub hierarchies: Vec<Hierarchy>,
     /// This process is the root of a cgroup namespace.
     pub own_namespace: bool,
-    /// No process of the container can remount a read-only mount writable. (The exception, one that `exec` gives CAP_SYS_ADMIN, can
-    /// mount the host's hierarchies anyway.)
+    /// No process of the container can remount a read-only mount writable. (The exception, one that `exec`
+    /// gives CAP_SYS_ADMIN, can mount the host's hierarchies anyway.)
     pub stays_readonly: bool,
 }
 
@@ -122,8 +123,8 @@ impl<'a> Membership<'a> {
 }
 
 impl<'a> Root<'a> {
-    /// Binds the root file system onto itself in the caller's shared mount namespace. Mounts below it are removed with it and
-    /// propagate nowhere else.
+    /// Binds the root file system onto itself in the caller's shared mount namespace. Mounts below it are
+    /// removed with it and propagate nowhere else.
     pub fn mount_shared(dir: &Path) -> io::Result<Self> {
         let tree = open_rootfs(dir)?;
         set_tree_propagation(&tree, libc::MS_PRIVATE)
@@ -192,7 +193,8 @@ impl<'a> Root<'a> {
         self.membership = Some(membership);
     }
 
-    /// Sets the callback that enters the network namespace, which is still being created and determines what some mounts show.
+    /// Sets the callback that enters the network namespace, which is still being created and determines what
+    /// some mounts show.
     pub fn enter_network_with(&mut self, enter: impl FnOnce() -> io::Result<()> + 'a) {
         self.network = Some(Box::new(enter));
     }
@@ -223,7 +225,8 @@ impl<'a> Root<'a> {
         let _ = skiff_sys::path::make_in_root(self.fd.as_fd(), path, skiff_sys::path::Kind::Directory);
     }
 
-    /// Binds the terminal at `source` to `/dev/console`, which must not be a link: it could lead into `/proc`.
+    /// Binds the terminal at `source` to `/dev/console`, which must not be a link: it could lead into
+    /// `/proc`.
     pub fn console(&mut self, source: &Path) -> io::Result<()> {
         let destination = Path::new("/dev/console");
         let flags = OFlags::PATH | OFlags::NOFOLLOW;
@@ -239,8 +242,9 @@ impl<'a> Root<'a> {
         self.bind(source, destination, &options)
     }
 
-    /// Unmounts the host's procfs and sysfs from this mount namespace, where they would remain behind a moved root. While a fully
-    /// visible one exists, the kernel lets a nested user namespace mount another without the masks.
+    /// Unmounts the host's procfs and sysfs from this mount namespace, where they would remain behind a moved
+    /// root. While a fully visible one exists, the kernel lets a nested user namespace mount another without
+    /// the masks.
     fn unmount_host_proc_and_sys(&self) -> io::Result<()> {
         let root = std::fs::read_link(fd_path(&self.fd))?;
         let mounts = skiff_sys::mount_table::own().context(|| "read the mount table".into())?;
@@ -294,8 +298,8 @@ impl<'a> Root<'a> {
             rustix::mount::mount_move(".", "/").context(|| "move the root file system to /".into())?;
             rustix::process::chroot(".").context(|| "chroot".into())?;
         } else {
-            // With "." twice the old root lands on top of the new one. It must be the one that is made a slave, so that
-            // unmounting it is seen nowhere else, and that is unmounted.
+            // With "." twice the old root lands on top of the new one. It must be the one that is made a
+            // slave, so that unmounting it is seen nowhere else, and that is unmounted.
             rustix::process::pivot_root(".", ".").context(|| "pivot_root".into())?;
             rustix::process::fchdir(&old).context(|| "enter the old root".into())?;
             if self.namespace == MountNamespace::Peer {
@@ -400,8 +404,9 @@ pub fn mount_overlay(
     mount_overlay_with(at, lower, upper, work, userxattr, None)
 }
 
-/// The annotation that, if `true`, mounts a container's overlay `volatile`, for a writable layer that ends with the container. Nothing on a
-/// volatile overlay is ever synced, and its work directory cannot be used again. Otherwise the unmount syncs the layer's whole file system.
+/// The annotation that, if `true`, mounts a container's overlay `volatile`, for a writable layer that ends
+/// with the container. Nothing on a volatile overlay is ever synced, and its work directory cannot be used
+/// again. Otherwise the unmount syncs the layer's whole file system.
 pub const VOLATILE_ROOT: &str = "dev.skiff.volatile-root";
 
 fn is_volatile(spec: &Spec) -> bool {
@@ -425,8 +430,8 @@ fn mount_overlay_with(
         &escape(work),
         userxattr,
     ) + volatile;
-    // Many layers with long names do not fit into one page of options: name them by descriptor instead. (From Linux
-    // 6.5 layers can be given one by one, but older kernels are in use.)
+    // Many layers with long names do not fit into one page of options: name them by descriptor instead. (From
+    // Linux 6.5 layers can be given one by one, but older kernels are in use.)
     let mut open = Vec::new();
     let mut source = b"overlay".to_vec();
     let options = if by_path.len() <= MAX_OPTIONS_BYTES {
@@ -448,8 +453,8 @@ fn mount_overlay_with(
         .context(|| format!("mount the overlay with upper directory {upper:?}"))
 }
 
-/// Returns the prefixes of the layers' names, as many as fit. Layer removal searches /proc/*/mountinfo for layers in use, and file
-/// descriptor paths would not identify them.
+/// Returns the prefixes of the layers' names, as many as fit. Layer removal searches /proc/*/mountinfo for
+/// layers in use, and file descriptor paths would not identify them.
 fn short_names(lower: &[PathBuf]) -> Vec<u8> {
     let mut names = Vec::new();
     for name in lower.iter().rev().filter_map(|layer| layer.file_name()) {

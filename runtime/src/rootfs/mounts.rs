@@ -33,8 +33,9 @@ use crate::{
 /// Types of mounts that are the same in every network namespace.
 const LOCAL: &[&str] = &["bind", "none", "proc", "tmpfs", "devpts", "mqueue", "overlay"];
 
-/// Returns the index from which all mounts lie below `/sys`, and so affect neither devices nor the masks in `/proc`. Their content
-/// depends on the network namespace and the cgroup, which the creator is still setting up.
+/// Returns the index from which all mounts lie below `/sys`, and so affect neither devices nor the masks in
+/// `/proc`. Their content depends on the network namespace and the cgroup, which the creator is still setting
+/// up.
 pub(crate) fn below_sys(mounts: &[Mount]) -> usize {
     let below = |mount: &Mount| {
         let destination = mount.destination();
@@ -43,8 +44,8 @@ pub(crate) fn below_sys(mounts: &[Mount]) -> usize {
     mounts.len() - mounts.iter().rev().take_while(|mount| below(mount)).count()
 }
 
-/// Whether `/dev` is bound from elsewhere, usually the host. As in runc, nothing is then created in it, because that, and replacing
-/// `ptmx`, would affect all its users.
+/// Whether `/dev` is bound from elsewhere, usually the host. As in runc, nothing is then created in it,
+/// because that, and replacing `ptmx`, would affect all its users.
 pub(crate) fn bind_dev(mounts: &[Mount]) -> bool {
     mounts.iter().any(|mount| {
         let options = Options::parse(mount.options().as_deref().unwrap_or_default());
@@ -69,8 +70,8 @@ fn is_dev(mount: &Mount) -> bool {
 pub(crate) const MOUNT_ERROR_PREFIX: &str = "error mounting";
 
 impl Root<'_> {
-    /// Performs a range of the mount list. Relative bind sources start at `bundle`. `prepared` returns, by index, mounts that only
-    /// need to be attached. New file systems get the SELinux `label`.
+    /// Performs a range of the mount list. Relative bind sources start at `bundle`. `prepared` returns, by
+    /// index, mounts that only need to be attached. New file systems get the SELinux `label`.
     pub fn mounts(
         &mut self,
         mounts: &[Mount],
@@ -123,8 +124,9 @@ impl Root<'_> {
         match fs_type {
             "cgroup" | "cgroup2" => self.cgroup(destination, &options),
             "sysfs" => match self.file_system(fs_type, mount, &options) {
-                // The network namespace belongs to another user namespace (hostNetwork without root): the host's sysfs
-                // shows the same, and only all of it may be bound, because its submounts are locked together.
+                // The network namespace belongs to another user namespace (hostNetwork without root): the
+                // host's sysfs shows the same, and only all of it may be bound, because its submounts are
+                // locked together.
                 Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
                     let mut words = vec!["rbind".to_owned(), "rslave".to_owned()];
                     words.extend(mount.options().iter().flatten().map(|w| match w.as_str() {
@@ -194,14 +196,14 @@ impl Root<'_> {
         }
     }
 
-    /// Attaches a mount that the creator has prepared. Such a mount is a peer of its source, so it is made a slave like the binds that are
-    /// created here.
+    /// Attaches a mount that the creator has prepared. Such a mount is a peer of its source, so it is made a
+    /// slave like the binds that are created here.
     fn prepared(&mut self, tree: &OwnedFd, mount: &Mount) -> io::Result<()> {
         let mut options = Options::parse(mount.options().as_deref().unwrap_or_default());
         set_tree_propagation(tree, libc::MS_SLAVE).context(|| "set mount propagation".into())?;
         if !self.own_devices {
-            // Keep the source's restrictions: the kernel would let us clear them, because the mount was created in the parent user
-            // namespace.
+            // Keep the source's restrictions: the kernel would let us clear them, because the mount was
+            // created in the parent user namespace.
             options = options.adding_to(present_attributes(tree)?)?;
         }
         self.place(tree, mount.destination(), &options)
@@ -215,7 +217,8 @@ impl Root<'_> {
     /// Attaches a mount of a directory or file, with the attributes asked for.
     fn place(&mut self, tree: &OwnedFd, destination: &Path, options: &Options) -> io::Result<()> {
         if !options.data.is_empty() {
-            // File system options are no error here, because engines leave their own in the list (`z`, `nocopy`, `volume-opt=…`).
+            // File system options are no error here, because engines leave their own in the list (`z`,
+            // `nocopy`, `volume-opt=…`).
             self.notes.push(format!(
                 "ignored for {destination:?}, whose file system is mounted elsewhere: {}",
                 options.data.join(", ")
@@ -243,8 +246,8 @@ impl Root<'_> {
     fn file_system(&mut self, fs_type: &str, mount: &Mount, options: &Options) -> io::Result<()> {
         let mut options = options.clone();
         if fs_type == "tmpfs" && !options.data.iter().any(|word| word.starts_with("mode=")) {
-            // As in runc, inherit the mode of the existing directory (/tmp stays sticky). Without one, keep the kernel's
-            // world-writable default.
+            // As in runc, inherit the mode of the existing directory (/tmp stays sticky). Without one, keep
+            // the kernel's world-writable default.
             let before = open_in_root(self.fd.as_fd(), mount.destination(), OFlags::PATH, Mode::empty());
             if let Ok(before) = before {
                 let mode = rustix::fs::fstat(&before)?.st_mode & 0o7777;
@@ -301,7 +304,8 @@ fn present_attributes(tree: &OwnedFd) -> io::Result<u64> {
     let flags = || Ok::<_, io::Error>(rustix::fs::fstatvfs(tree)?.f_flag);
     let mut found = flags()?;
     if found.contains(Flags::RDONLY) {
-        // statvfs reports RDONLY for both, so clear the mount's flag briefly to tell them apart. No other process has this mount.
+        // statvfs reports RDONLY for both, so clear the mount's flag briefly to tell them apart. No other
+        // process has this mount.
         let own = |set, clear| {
             let change = MountAttr {
                 set,
@@ -369,7 +373,8 @@ pub(super) fn mount_in_one(
         return Err(io::ErrorKind::Unsupported.into());
     }
     let flags = options.as_flags().ok_or(io::ErrorKind::Unsupported)?;
-    // The kernel copies a whole page, whatever the length. On the heap, much of that would be untouched memory.
+    // The kernel copies a whole page, whatever the length. On the heap, much of that would be untouched
+    // memory.
     let mut page = [0; 4096];
     let mut rest = &mut page[..4095];
     for (at, word) in options.data.iter().enumerate() {
@@ -397,15 +402,16 @@ pub(super) fn new_file_system(
         .context(|| format!("open a file system of type {fs_type:?}"))?;
     if let Some(source) = source {
         rustix::mount::fsconfig_set_string(&fs, "source", source)?;
-        // A read-only disk is still written to (its journal is replayed) unless the superblock is read-only. Diskless file systems may
-        // be shared or populated first, so only their mount is read-only.
+        // A read-only disk is still written to (its journal is replayed) unless the superblock is read-only.
+        // Diskless file systems may be shared or populated first, so only their mount is read-only.
         let is_disk =
             |found: rustix::fs::Stat| FileType::from_raw_mode(found.st_mode) == FileType::BlockDevice;
         if options.set & MOUNT_ATTR_RDONLY != 0 && rustix::fs::stat(source).is_ok_and(is_disk) {
             rustix::mount::fsconfig_set_flag(&fs, "ro")?;
         }
     }
-    // The new mount API has no option for these two: counting changes for other readers of the disk, and silencing the kernel log.
+    // The new mount API has no option for these two: counting changes for other readers of the disk, and
+    // silencing the kernel log.
     let asked = options.superblock & !(libc::MS_I_VERSION | libc::MS_SILENT);
     for (word, ..) in SUPERBLOCK.iter().filter(|(.., flag)| asked & flag != 0) {
         rustix::mount::fsconfig_set_flag(&fs, *word)?;
@@ -472,8 +478,8 @@ pub(super) fn attributes(mount: &OwnedFd, set: u64, clear: u64, depth: Depth) ->
         ..Default::default()
     };
     match mount_setattr(mount.as_fd(), &both) {
-        // A user namespace cannot clear attributes that its parent has set (a read-only file system stays read-only despite `rw`).
-        // Still set the additional ones.
+        // A user namespace cannot clear attributes that its parent has set (a read-only file system stays
+        // read-only despite `rw`). Still set the additional ones.
         Err(e) if e.raw_os_error() == Some(libc::EPERM) && clear != 0 => {
             let more = MountAttr {
                 set: set & !skiff_sys::mount::MOUNT_ATTR__ATIME,
@@ -486,8 +492,9 @@ pub(super) fn attributes(mount: &OwnedFd, set: u64, clear: u64, depth: Depth) ->
     }
 }
 
-/// Copies a directory's regular files, directories and links into a new tmpfs, with modes and owners. Others may write to the
-/// directory meanwhile, so each entry is opened once, without following links, and inspected through its file descriptor.
+/// Copies a directory's regular files, directories and links into a new tmpfs, with modes and owners. Others
+/// may write to the directory meanwhile, so each entry is opened once, without following links, and inspected
+/// through its file descriptor.
 fn copy_up(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     for name in skiff_sys::file::names(fd_path(from))? {

@@ -139,11 +139,13 @@ impl Propagation {
 /// All attributes except the atime ones.
 const ALL: u64 = LOCKED | attr::MOUNT_ATTR_NOSYMFOLLOW;
 
-/// Attributes that a user namespace cannot clear on a mount of its parent's. Source: mount_namespaces(7), "Restrictions".
+/// Attributes that a user namespace cannot clear on a mount of its parent's. Source: mount_namespaces(7),
+/// "Restrictions".
 const LOCKED: u64 =
     attr::MOUNT_ATTR_RDONLY | attr::MOUNT_ATTR_NOSUID | attr::MOUNT_ATTR_NODEV | attr::MOUNT_ATTR_NOEXEC;
 
-/// Superblock options, which apply to a file system rather than to one mount, and their negations. Source: Linux, uapi/linux/mount.h.
+/// Superblock options, which apply to a file system rather than to one mount, and their negations. Source:
+/// Linux, uapi/linux/mount.h.
 pub(super) const SUPERBLOCK: &[(&str, Option<&str>, u64)] = &[
     ("sync", Some("async"), libc::MS_SYNCHRONOUS),
     ("dirsync", None, libc::MS_DIRSYNC),
@@ -187,13 +189,15 @@ impl Options {
         options
     }
 
-    /// Returns the attributes with which to create a new mount. Read-only is set later, once everything is in place.
+    /// Returns the attributes with which to create a new mount. Read-only is set later, once everything is in
+    /// place.
     pub fn initial_attributes(&self) -> u64 {
         // A new mount has no submounts.
         ((self.set & !self.clear_recursive) | self.set_recursive) & !attr::MOUNT_ATTR_RDONLY
     }
 
-    /// Returns the changes that remain after creating a mount with [`Options::initial_attributes`]; it has no attribute to clear.
+    /// Returns the changes that remain after creating a mount with [`Options::initial_attributes`]; it has no
+    /// attribute to clear.
     pub fn remaining_changes(&self) -> Self {
         Options {
             set: self.set & attr::MOUNT_ATTR_RDONLY,
@@ -225,8 +229,8 @@ impl Options {
         Some(set.fold(whole, |all, (_, flag)| all | *flag))
     }
 
-    /// Interprets the options for a bind mount, which inherits its source's attributes. As with mount(2), naming one attribute clears
-    /// all others. The atime mode stays unless an option selects one.
+    /// Interprets the options for a bind mount, which inherits its source's attributes. As with mount(2),
+    /// naming one attribute clears all others. The atime mode stays unless an option selects one.
     pub fn replacing(&self) -> Self {
         const ATIME: u64 = attr::MOUNT_ATTR__ATIME | attr::MOUNT_ATTR_NODIRATIME;
         if self.set | self.clear == 0 {
@@ -241,8 +245,8 @@ impl Options {
         }
     }
 
-    /// Like [`Options::replacing`] in a user namespace, which cannot clear what its parent has set: the locked attributes in `now`
-    /// stay, and the others are cleared.
+    /// Like [`Options::replacing`] in a user namespace, which cannot clear what its parent has set: the
+    /// locked attributes in `now` stay, and the others are cleared.
     ///
     /// # Errors
     /// `EPERM` if the options explicitly clear a locked attribute.

@@ -1,5 +1,6 @@
-//! Mounts that the creator prepares because a first process in its own user namespace cannot: id-mapped mounts, which need privilege
-//! over the file system, and binds of paths that the namespace's root may be unable to reach.
+//! Mounts that the creator prepares because a first process in its own user namespace cannot: id-mapped
+//! mounts, which need privilege over the file system, and binds of paths that the namespace's root may be
+//! unable to reach.
 
 use std::{
     collections::HashMap,
@@ -32,13 +33,13 @@ use crate::{
     wire,
 };
 
-/// Returns detached bind mounts by index in the mount list: the id-mapped ones and, for root, all binds of a container with a user
-/// namespace. A source inside the container's `rootfs` gives `None`: it may depend on earlier mounts, so [`late`] creates it after
-/// them.
+/// Returns detached bind mounts by index in the mount list: the id-mapped ones and, for root, all binds of a
+/// container with a user namespace. A source inside the container's `rootfs` gives `None`: it may depend on
+/// earlier mounts, so [`late`] creates it after them.
 ///
 /// # Errors
-/// The specification's cases (no mapping available; only one of the two mappings), and the kernel's: `EINVAL` if the file system
-/// cannot be id-mapped, `EPERM` without CAP_SYS_ADMIN over it.
+/// The specification's cases (no mapping available; only one of the two mappings), and the kernel's: `EINVAL`
+/// if the file system cannot be id-mapped, `EPERM` without CAP_SYS_ADMIN over it.
 pub(crate) fn mounts(
     spec: &Spec,
     bundle: &Path,
@@ -74,8 +75,9 @@ pub(crate) fn late(spec: &Spec, bundle: &Path, at: usize, pid: u32) -> io::Resul
     })
 }
 
-/// Mounts the root file system of a container whose ids are mapped to the host's from `owner` up. The layers are id-mapped, so that
-/// files have the same owners in the namespace `users` as on disk. `at` is an existing directory.
+/// Mounts the root file system of a container whose ids are mapped to the host's from `owner` up. The layers
+/// are id-mapped, so that files have the same owners in the namespace `users` as on disk. `at` is an existing
+/// directory.
 ///
 /// # Errors
 /// `EINVAL` when the file system of a layer can't be mapped.
@@ -95,7 +97,8 @@ pub(crate) fn root(
             userxattr,
         } => (lower, upper, work, *userxattr),
     };
-    // Files written to the upper layer belong to the pod's users only, and are removed before the ids are released.
+    // Files written to the upper layer belong to the pod's users only, and are removed before the ids are
+    // released.
     rustix::fs::chown(upper, Some(Uid::from_raw(owner)), Some(Gid::from_raw(owner)))
         .context(|| format!("change the owner of {upper:?}"))?;
     mount_in_helper(|| {
@@ -112,7 +115,8 @@ pub(crate) fn root(
     })
 }
 
-/// Creates a mount in a helper process, because entering a mount namespace resets the root and the working directory.
+/// Creates a mount in a helper process, because entering a mount namespace resets the root and the working
+/// directory.
 pub(crate) fn mount_in_helper(make: impl FnOnce() -> io::Result<OwnedFd>) -> io::Result<OwnedFd> {
     let (ours, theirs) = wire::pair()?;
     let Forked::Parent(helper) = fork().context(|| "fork".into())? else {
@@ -141,8 +145,8 @@ fn is_prepared(spec: &Spec, mount: &Mount, options: &Options) -> bool {
     }
     let user = listed_namespace(spec, LinuxNamespaceType::User).is_some();
     let bind = options.bind || mount.typ().as_deref() == Some("bind");
-    // The users of the container's user namespace may be unable to reach the source. A rootless container can reach whatever its user
-    // can.
+    // The users of the container's user namespace may be unable to reach the source. A rootless container can
+    // reach whatever its user can.
     user && bind && !options.remount && mount.source().is_some() && rustix::process::geteuid().is_root()
 }
 
@@ -199,7 +203,8 @@ fn mapped(source: &Path, options: &Options, namespace: &OwnedFd) -> io::Result<O
     Ok(tree)
 }
 
-/// A user namespace with the mappings of the container's own, which does not exist yet, or that one where it is joined.
+/// A user namespace with the mappings of the container's own, which does not exist yet, or that one where it
+/// is joined.
 fn container_namespace(spec: &Spec) -> io::Result<OwnedFd> {
     let none = || {
         invalid(

@@ -1,7 +1,8 @@
-//! Ensures that a container's `/proc` and `/sys` are genuine, at their own paths, and not partly mounted over.
+//! Ensures that a container's `/proc` and `/sys` are genuine, at their own paths, and not partly mounted
+//! over.
 //!
-//! Later writes below `/proc` (labels, `oom_score_adj`) and the masks there must reach the kernel's files. An image or a
-//! volume that could substitute its own would defeat both.
+//! Later writes below `/proc` (labels, `oom_score_adj`) and the masks there must reach the kernel's files. An
+//! image or a volume that could substitute its own would defeat both.
 
 use std::{
     io,
@@ -18,7 +19,8 @@ use crate::error::invalid;
 /// Source: Linux, uapi/linux/magic.h.
 const PROC_SUPER_MAGIC: i64 = 0x9fa0;
 
-/// Files below `/proc` that may be mounted over, as file systems do that show a container its own share of the host.
+/// Files below `/proc` that may be mounted over, as file systems do that show a container its own share of
+/// the host.
 const MOUNTABLE_PROC_FILES: &[&str] = &[
     "cpuinfo",
     "diskstats",
@@ -96,8 +98,8 @@ impl Root<'_> {
         }))
     }
 
-    /// Rejects a mount that would cover the root or a part of `/proc`, or all of `/proc` with anything but procfs.
-    /// `is_procfs` is called only if needed, and returns whether the mount is a procfs.
+    /// Rejects a mount that would cover the root or a part of `/proc`, or all of `/proc` with anything but
+    /// procfs. `is_procfs` is called only if needed, and returns whether the mount is a procfs.
     pub(super) fn check_target(
         &self,
         target: &Target,

@@ -1,8 +1,9 @@
 //! Keeps the mounts of a container out of the host's mount namespace.
 //!
-//! A new mount namespace starts with every shared mount as a peer of the host's. `rootfsPropagation` names the type of the container's
-//! root, which [`Root::enter`](super::Root::enter) sets last. Applying it to the old `/` is not enough: the non-recursive values would
-//! leave the mount under the root file system shared. Source: mount_namespaces(7), "Shared subtrees".
+//! A new mount namespace starts with every shared mount as a peer of the host's. `rootfsPropagation` names
+//! the type of the container's root, which [`Root::enter`](super::Root::enter) sets last. Applying it to the
+//! old `/` is not enough: the non-recursive values would leave the mount under the root file system shared.
+//! Source: mount_namespaces(7), "Shared subtrees".
 
 use std::{collections::HashMap, io, os::fd::OwnedFd, path::Path};
 
@@ -22,7 +23,8 @@ use crate::error::{Context, invalid};
 
 /// Prepares the current mount namespace for a root file system at `rootfs`. Call it before mounting anything.
 ///
-/// Returns `Peer` for `shared` and `rshared`, where other mounts stay peers of the host's so that volumes can propagate both ways.
+/// Returns `Peer` for `shared` and `rshared`, where other mounts stay peers of the host's so that volumes can
+/// propagate both ways.
 pub(super) fn isolate(rootfs: &Path, word: Option<&str>) -> io::Result<MountNamespace> {
     let word = word.filter(|word| !word.is_empty()).unwrap_or("rslave");
     let asked = Propagation::parse(word)
@@ -44,8 +46,9 @@ pub(super) fn isolate(rootfs: &Path, word: Option<&str>) -> io::Result<MountName
     Ok(MountNamespace::Isolated)
 }
 
-/// Copies the sources of the binds that ask for propagation, by their index. Call it before [`isolate`], which for a shared root makes
-/// the mount under `rootfs` private, and with it the volumes on that mount. A source that cannot be opened fails later, at its turn.
+/// Copies the sources of the binds that ask for propagation, by their index. Call it before [`isolate`],
+/// which for a shared root makes the mount under `rootfs` private, and with it the volumes on that mount. A
+/// source that cannot be opened fails later, at its turn.
 pub(crate) fn propagating_sources(
     mounts: &[Mount],
     rootfs: &Path,

@@ -1,8 +1,9 @@
 //! Shortens a filter without changing its verdicts.
 //!
-//! libseccomp compares the system call number with each number in the profile. Most consecutive calls share one verdict regardless of
-//! their arguments. A table of such ranges is a quarter as long, and the kernel, which translates the filter again for each container,
-//! takes less than half the time. Only calls whose arguments matter continue to the rest of the filter.
+//! libseccomp compares the system call number with each number in the profile. Most consecutive calls share
+//! one verdict regardless of their arguments. A table of such ranges is a quarter as long, and the kernel,
+//! which translates the filter again for each container, takes less than half the time. Only calls whose
+//! arguments matter continue to the rest of the filter.
 
 use std::collections::HashSet;
 
@@ -12,7 +13,8 @@ use super::program::{
 
 /// Returns the shortened filter; `None` if it does something that this module does not understand.
 pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
-    // `numbers` holds the boundaries: every comparison has the same result for all call numbers between two adjacent ones.
+    // `numbers` holds the boundaries: every comparison has the same result for all call numbers between two
+    // adjacent ones.
     let mut numbers: Vec<u32> = filter
         .iter()
         .flat_map(|i| [i.value, i.value.wrapping_add(1)])
@@ -25,7 +27,8 @@ pub fn compact(filter: &[Instruction]) -> Option<Vec<Instruction>> {
         filter,
         needed: vec![false; filter.len()],
     };
-    // No architecture has number 0, so it reaches every architecture comparison and stands for all unlisted ones.
+    // No architecture has number 0, so it reaches every architecture comparison and stands for all unlisted
+    // ones.
     let mut architectures = Vec::new();
     let mut others = Vec::new();
     for &number in &numbers {
@@ -93,7 +96,8 @@ impl Filter<'_> {
         Some(table)
     }
 
-    /// Evaluates a call until its arguments matter. Calls `asked` with each architecture that it is compared with.
+    /// Evaluates a call until its arguments matter. Calls `asked` with each architecture that it is compared
+    /// with.
     fn answer(&self, architecture: u32, number: u32, mut asked: impl FnMut(u32)) -> Option<Verdict> {
         let mut at = 0;
         let mut loaded = 0;

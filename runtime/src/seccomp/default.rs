@@ -1,7 +1,8 @@
 //! The default profile: calls an ordinary application needs, and with a capability those it unlocks.
 //!
-//! The profile is an allow list, so that a call that a new kernel brings is refused until it has been reviewed. The list follows what
-//! Docker, containerd and Podman allow, so that images behave as they do there.
+//! The profile is an allow list, so that a call that a new kernel brings is refused until it has been
+//! reviewed. The list follows what Docker, containerd and Podman allow, so that images behave as they do
+//! there.
 
 use oci_spec::runtime::{
     Arch, Capabilities, Capability, LinuxSeccomp, LinuxSeccompAction, LinuxSeccompArg,
@@ -466,13 +467,15 @@ const WITH_CAPABILITY: &[(Capability, &[&str])] = &[
     (Capability::Perfmon, &["perf_event_open"]),
 ];
 
-/// Execution domains that change nothing a filter relies on: Linux, 32-bit addresses, UNAME26, both, and the query.
+/// Execution domains that change nothing a filter relies on: Linux, 32-bit addresses, UNAME26, both, and the
+/// query.
 const PERSONALITIES: &[u64] = &[0x0, 0x8, 0x20000, 0x20008, 0xffff_ffff];
 
 /// `CLONE_NEW*` as clone(2) takes them.
 const CLONE_NAMESPACES: u64 = 0x7e02_0000;
 
-/// The kernel's crypto API, through which an unpatched kernel lets any process write to the page cache (CVE-2026-31431).
+/// The kernel's crypto API, through which an unpatched kernel lets any process write to the page cache
+/// (CVE-2026-31431).
 const AF_ALG: u64 = 38;
 /// The family of virtual machine sockets, which is not bound to a network namespace.
 const AF_VSOCK: u64 = 40;
@@ -517,7 +520,8 @@ pub fn default_seccomp_for(capabilities: &Capabilities) -> LinuxSeccomp {
             Some(argument(0, *personality, LinuxSeccompOperator::ScmpCmpEq)),
         ));
     }
-    // No rule is open-ended: a filter compares 64 bits and the kernel reads 32, so `> AF_VSOCK` would allow 2^32 + AF_ALG.
+    // No rule is open-ended: a filter compares 64 bits and the kernel reads 32, so `> AF_VSOCK` would allow
+    // 2^32 + AF_ALG.
     let below = argument(0, AF_ALG, LinuxSeccompOperator::ScmpCmpLt);
     rules.push(allow(&["socket"], Some(below)));
     for family in (AF_ALG + 1..AF_MAX).filter(|family| *family != AF_VSOCK) {

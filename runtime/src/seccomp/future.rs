@@ -1,8 +1,8 @@
 //! Returns `ENOSYS` for system calls that are newer than a profile.
 //!
-//! A profile lists the calls that its author knew. A newer call gets the profile's default action, usually `EPERM`, so a
-//! C library never tries its fallback for kernels without the call. As in runc, a prologue therefore returns `ENOSYS` for
-//! numbers above the highest one in the profile.
+//! A profile lists the calls that its author knew. A newer call gets the profile's default action, usually
+//! `EPERM`, so a C library never tries its fallback for kernels without the call. As in runc, a prologue
+//! therefore returns `ENOSYS` for numbers above the highest one in the profile.
 
 use libseccomp::{ScmpArch, ScmpSyscall};
 use oci_spec::runtime::{Arch, LinuxSeccomp, LinuxSeccompAction};
@@ -14,13 +14,14 @@ use super::program::{
 /// The bit in the numbers of x32, which has the architecture of x86-64. Source: `__X32_SYSCALL_BIT`.
 const X32: u32 = 0x4000_0000;
 
-/// The start of 32-bit ARM's private calls, such as `set_tls`, far above those that new kernels add. Source: `__ARM_NR_BASE`.
+/// The start of 32-bit ARM's private calls, such as `set_tls`, far above those that new kernels add. Source:
+/// `__ARM_NR_BASE`.
 const ARM_PRIVATE: u32 = 0x000f_0000;
 
 const RETURN_ERRNO: u32 = 0x0005_0000;
 
-/// Returns the instructions to prepend to a profile's filter; none if the default action allows calls or hands them to a
-/// tracer.
+/// Returns the instructions to prepend to a profile's filter; none if the default action allows calls or
+/// hands them to a tracer.
 pub(super) fn prologue(profile: &LinuxSeccomp) -> Vec<Instruction> {
     use LinuxSeccompAction as Action;
     let lets_through = matches!(

@@ -38,8 +38,8 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    /// Compiles `profile`, unless that has been done: in this process or one it was forked from, or by another process
-    /// that left the result in the directory `cache`.
+    /// Compiles `profile`, unless that has been done: in this process or one it was forked from, or by
+    /// another process that left the result in the directory `cache`.
     pub fn compile(profile: &LinuxSeccomp, cache: Option<&Path>) -> io::Result<Self> {
         let flags = flags(profile)?;
         check_listener(profile)?;
@@ -76,8 +76,9 @@ impl Filter {
         self.flags & !libc::SECCOMP_FILTER_FLAG_NEW_LISTENER
     }
 
-    /// Splits a filter that notifies an agent into one that only notifies and one that does everything else. The kernel applies
-    /// the strictest verdict of all filters, so both together equal this one. Source: seccomp(2), "Filter return values".
+    /// Splits a filter that notifies an agent into one that only notifies and one that does everything else.
+    /// The kernel applies the strictest verdict of all filters, so both together equal this one. Source:
+    /// seccomp(2), "Filter return values".
     pub fn split_notifying(&self) -> Option<(Filter, Filter)> {
         const LISTENER: u64 =
             libc::SECCOMP_FILTER_FLAG_NEW_LISTENER | libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV;
@@ -108,7 +109,8 @@ fn text(profile: &LinuxSeccomp) -> io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Returns the cache file name of a profile. A collision, even a deliberate one, is harmless because the full key is compared.
+/// Returns the cache file name of a profile. A collision, even a deliberate one, is harmless because the full
+/// key is compared.
 fn name(text: &[u8]) -> String {
     let mut hasher = std::hash::DefaultHasher::new();
     hasher.write(text);

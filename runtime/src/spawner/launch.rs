@@ -1,11 +1,13 @@
 //! Starts the spawner by re-executing the binary.
 //!
-//! Pods see descendants of the spawner: `pause`, and every process between its fork and its exec. A spawner that was executed
-//! afresh never had the agent's arguments, environment, heap or descriptors, so none of them can reveal those.
+//! Pods see descendants of the spawner: `pause`, and every process between its fork and its exec. A spawner
+//! that was executed afresh never had the agent's arguments, environment, heap or descriptors, so none of
+//! them can reveal those.
 //!
-//! The exec must come *before* the agent enters its user namespace. Tracing a non-dumpable process takes `CAP_SYS_PTRACE` in
-//! the user namespace in which it was last executed, and rootless containers can have that capability in the agent's. So the
-//! spawner is executed outside and joins afterwards. Source: ptrace(2), "Ptrace access mode checking".
+//! The exec must come *before* the agent enters its user namespace. Tracing a non-dumpable process takes
+//! `CAP_SYS_PTRACE` in the user namespace in which it was last executed, and rootless containers can have
+//! that capability in the agent's. So the spawner is executed outside and joins afterwards. Source:
+//! ptrace(2), "Ptrace access mode checking".
 
 use std::{
     fs::{self, File},
@@ -43,7 +45,8 @@ const NAMESPACES: [&str; 4] = [
 /// Whether `main` calls [`serve_if_launched`]. Otherwise a launch would run the whole program a second time.
 static CAN_LAUNCH: AtomicBool = AtomicBool::new(false);
 
-/// Runs the spawner and exits if [`Spawner::launch`] started this process; otherwise returns at once. Call it first in `main`.
+/// Runs the spawner and exits if [`Spawner::launch`] started this process; otherwise returns at once. Call it
+/// first in `main`.
 pub fn serve_if_launched() {
     let mut args = std::env::args_os();
     if args.len() != 1
@@ -69,8 +72,9 @@ pub struct Launched {
 }
 
 impl Spawner {
-    /// Executes this binary again as the spawner, without arguments or environment. Call it before entering a user namespace,
-    /// and [`Launched::join`] afterwards. Moves the caller within its cgroup as [`Spawner::start`] does.
+    /// Executes this binary again as the spawner, without arguments or environment. Call it before entering a
+    /// user namespace, and [`Launched::join`] afterwards. Moves the caller within its cgroup as
+    /// [`Spawner::start`] does.
     ///
     /// # Errors
     /// `Unsupported` if `main` has not called [`serve_if_launched`]; otherwise those of the exec.
@@ -122,8 +126,9 @@ impl Spawner {
 }
 
 impl Launched {
-    /// Moves the spawner into the caller's user, mount, network and UTS namespaces, and waits until it is there. The spawner keeps the
-    /// descriptors in `hold` (at most 14; a lock, for example) open until it exits; supervisors do not.
+    /// Moves the spawner into the caller's user, mount, network and UTS namespaces, and waits until it is
+    /// there. The spawner keeps the descriptors in `hold` (at most 14; a lock, for example) open until it
+    /// exits; supervisors do not.
     ///
     /// # Errors
     /// If the spawner has exited or cannot join.

@@ -1,7 +1,7 @@
 //! The spawner: a single-threaded process that forks the supervisors.
 //!
-//! A program that holds secrets starts it with [`Spawner::launch`], which re-executes the binary. [`Spawner::start`] only forks,
-//! and needs nothing of `main`.
+//! A program that holds secrets starts it with [`Spawner::launch`], which re-executes the binary.
+//! [`Spawner::start`] only forks, and needs nothing of `main`.
 
 mod launch;
 
@@ -40,12 +40,12 @@ impl Spawner {
     /// Forks the spawner. Call before any thread is started, after the agent has entered its user and mount
     /// namespaces. The spawner ends when the agent does; supervisors stay.
     ///
-    /// Pods see processes that are copies of the caller. Their command line is overwritten, but a container with `CAP_SYS_PTRACE`
-    /// in the user namespace in which the caller was executed can read the caller's memory and environment from them;
-    /// [`Spawner::launch`] prevents that.
+    /// Pods see processes that are copies of the caller. Their command line is overwritten, but a container
+    /// with `CAP_SYS_PTRACE` in the user namespace in which the caller was executed can read the caller's
+    /// memory and environment from them; [`Spawner::launch`] prevents that.
     ///
-    /// In a delegated cgroup v2 subtree this also moves the calling process into a leaf of it ([`crate::cgroups_available`]), so
-    /// that spawner and supervisors start there.
+    /// In a delegated cgroup v2 subtree this also moves the calling process into a leaf of it
+    /// ([`crate::cgroups_available`]), so that spawner and supervisors start there.
     ///
     /// # Errors
     /// When the fork fails or threads are running already.
@@ -77,13 +77,14 @@ impl Spawner {
     /// Starts the supervisor of a pod in new namespaces as the sandbox asks, without any container.
     ///
     /// # Errors
-    /// `AddrInUse` when the pod's supervisor is running already ([`Pod::adopt`] it); `BrokenPipe` or `UnexpectedEof`
-    /// when the spawner is gone. After an error nothing is left of the pod.
+    /// `AddrInUse` when the pod's supervisor is running already ([`Pod::adopt`] it); `BrokenPipe` or
+    /// `UnexpectedEof` when the spawner is gone. After an error nothing is left of the pod.
     pub fn create_pod(&self, sandbox: &Sandbox) -> io::Result<Pod> {
         self.create_pod_with(sandbox, None)
     }
 
-    /// Like [`Spawner::create_pod`]. With `redirect`, the pod's sockets for some addresses come from another network namespace.
+    /// Like [`Spawner::create_pod`]. With `redirect`, the pod's sockets for some addresses come from another
+    /// network namespace.
     pub fn create_pod_with(&self, sandbox: &Sandbox, redirect: Option<&Redirect>) -> io::Result<Pod> {
         let socket = self
             .socket
@@ -99,8 +100,8 @@ impl Spawner {
         self.child.pid
     }
 
-    /// Returns a pidfd that becomes readable when the spawner exits. A process that has started threads cannot replace the
-    /// spawner, so its owner must restart.
+    /// Returns a pidfd that becomes readable when the spawner exits. A process that has started threads
+    /// cannot replace the spawner, so its owner must restart.
     pub fn pidfd(&self) -> BorrowedFd<'_> {
         self.child.pidfd.as_fd()
     }
@@ -116,8 +117,8 @@ fn serve(socket: &OwnedFd) -> io::Result<()> {
     let _ = rustix::process::setsid();
     // Supervisors that end are reaped by the kernel.
     skiff_sys::process::ignore_signal(libc::SIGCHLD);
-    // Compile the default profile once, while the agent is still starting. Nearly every container uses it, and supervisors inherit
-    // the result.
+    // Compile the default profile once, while the agent is still starting. Nearly every container uses it,
+    // and supervisors inherit the result.
     let _ = Filter::compile(&crate::default_seccomp(), None);
     let mut spare = None;
     let mut last = None;
@@ -152,8 +153,8 @@ fn serve(socket: &OwnedFd) -> io::Result<()> {
     }
 }
 
-/// Waits until the `last` supervisor hangs up, which it does once its pod's first container runs; creating a spare earlier would
-/// compete with it for CPU. Returns false if a request arrives first.
+/// Waits until the `last` supervisor hangs up, which it does once its pod's first container runs; creating a
+/// spare earlier would compete with it for CPU. Returns false if a request arrives first.
 fn is_idle(requests: &OwnedFd, last: Option<OwnedFd>) -> io::Result<bool> {
     let Some(last) = last else { return Ok(true) };
     let mut polled = [
@@ -206,8 +207,9 @@ pub(crate) fn namespaces(sandbox: &Sandbox) -> u64 {
     namespaces
 }
 
-/// Starts a pod's supervisor. Uses the spare one if it matches and is alive, because creating namespaces is the slowest step.
-/// Returns the supervisor's identity, the file descriptors for [`Pod::from_spawner`], and the connection for [`is_idle`].
+/// Starts a pod's supervisor. Uses the spare one if it matches and is alive, because creating namespaces is
+/// the slowest step. Returns the supervisor's identity, the file descriptors for [`Pod::from_spawner`], and
+/// the connection for [`is_idle`].
 fn spawn(
     sandbox: &Sandbox,
     redirect: Option<&Redirect>,
@@ -218,7 +220,8 @@ fn spawn(
         .mode(0o700)
         .create(&sandbox.dir)
         .context(|| format!("create {:?}", sandbox.dir))?;
-    // With a user namespace, the supervisor creates the other namespaces together with it, so that it owns them.
+    // With a user namespace, the supervisor creates the other namespaces together with it, so that it owns
+    // them.
     let wanted = sandbox.users.map_or_else(|| namespaces(sandbox), |_| 0);
     let fits = spare.take_if(|spare| wanted == DEFAULT_NAMESPACES && is_alive(&spare.child));
     let chosen = match fits {

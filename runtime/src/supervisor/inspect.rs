@@ -44,7 +44,8 @@ pub struct InspectedContainer {
     pub cgroup: Option<CgroupDirs>,
 }
 
-/// Reads the state file in a pod's run directory, so a busy supervisor does not delay it. `None`: there is no state.
+/// Reads the state file in a pod's run directory, so a busy supervisor does not delay it. `None`: there is no
+/// state.
 ///
 /// # Errors
 /// As [`check`](super::check).

@@ -1,7 +1,7 @@
 //! Container logs in the CRI format, with rotation.
 //!
-//! `2006-01-02T15:04:05.999999999Z stdout F line`: `F` ends a line, `P` marks a part of one that goes on in the next
-//! entry. Source: Kubernetes design proposal "kubelet-cri-logging".
+//! `2006-01-02T15:04:05.999999999Z stdout F line`: `F` ends a line, `P` marks a part of one that goes on in
+//! the next entry. Source: Kubernetes design proposal "kubelet-cri-logging".
 
 use std::{
     fs::{self, File},
@@ -25,7 +25,8 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Opens `path` for appending, creating it and its directory if needed. A `max_bytes` of 0 disables rotation.
+    /// Opens `path` for appending, creating it and its directory if needed. A `max_bytes` of 0 disables
+    /// rotation.
     pub fn open(path: &Path, max_bytes: u64, files: u32) -> io::Result<Self> {
         if let Some(dir) = path.parent() {
             fs::create_dir_all(dir).context(|| format!("create {dir:?}"))?;

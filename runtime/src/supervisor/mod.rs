@@ -1,15 +1,17 @@
 //! The supervisor of one pod, and the agent's handle on it.
 //!
-//! Containers of a pod share its network, IPC and UTS namespace (and its PID namespace when asked); each has its own
-//! mount, PID and cgroup namespace. The agent describes a container with an OCI `config.json` value (`oci_spec`). Its
-//! namespace list is read like this: `network`, `ipc` and `uts` without a path are the pod's; `pid` follows the
-//! [`Sandbox`]; `mount` is always new; `cgroup` and `user` are new when listed; a path is joined.
+//! Containers of a pod share its network, IPC and UTS namespace (and its PID namespace when asked); each has
+//! its own mount, PID and cgroup namespace. The agent describes a container with an OCI `config.json` value
+//! (`oci_spec`). Its namespace list is read like this: `network`, `ipc` and `uts` without a path are the
+//! pod's; `pid` follows the [`Sandbox`]; `mount` is always new; `cgroup` and `user` are new when listed; a
+//! path is joined.
 //!
-//! With [`Sandbox::users`], the pod has a user namespace that owns its other namespaces. Images and bind mounts are id-mapped, so
-//! files have the same owners inside as outside; a container fails if a file system does not support that.
+//! With [`Sandbox::users`], the pod has a user namespace that owns its other namespaces. Images and bind
+//! mounts are id-mapped, so files have the same owners inside as outside; a container fails if a file system
+//! does not support that.
 //!
-//! Deviations from the configuration that leave a working container (an rlimit above ours, a negative `oom_score_adj` without the
-//! privilege) are reported in [`ContainerState::notes`].
+//! Deviations from the configuration that leave a working container (an rlimit above ours, a negative
+//! `oom_score_adj` without the privilege) are reported in [`ContainerState::notes`].
 
 mod inspect;
 mod log;
@@ -59,20 +61,20 @@ pub struct Sandbox {
     pub shared_pid: bool,
     /// The host's PID namespace for all containers (`hostPID`).
     pub host_pid: bool,
-    /// The first of [`USERS`] host ids, exclusive to this pod, to which its users and groups 0, 1, … map; `None`: no user namespace of
-    /// its own.
+    /// The first of [`USERS`] host ids, exclusive to this pod, to which its users and groups 0, 1, … map;
+    /// `None`: no user namespace of its own.
     pub users: Option<u32>,
     /// sysctls set in the new namespaces.
     pub sysctls: Vec<(String, String)>,
-    /// Cgroup of the pod, relative to the agent's root cgroup (e.g. `kubepods/burstable/pod<uid>`); `None` when no
-    /// cgroup is available.
+    /// Cgroup of the pod, relative to the agent's root cgroup (e.g. `kubepods/burstable/pod<uid>`); `None`
+    /// when no cgroup is available.
     pub cgroup: Option<String>,
     /// Limits of the pod's cgroup, an OCI `linux.resources` value as JSON.
     pub resources: Option<serde_json::Value>,
 }
 
-/// The root file system of a container. Mounted inside the container's own mount namespace, so that nothing is left
-/// mounted anywhere when it goes.
+/// The root file system of a container. Mounted inside the container's own mount namespace, so that nothing
+/// is left mounted anywhere when it goes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum RootFs {
@@ -113,7 +115,8 @@ pub struct Container {
     pub stdin_once: bool,
     /// Cgroup relative to the agent's root cgroup; `None`: none available.
     pub cgroup: Option<String>,
-    /// Where `terminationMessagePath` lies on the host side, not used by the supervisor but kept in its state.
+    /// Where `terminationMessagePath` lies on the host side, not used by the supervisor but kept in its
+    /// state.
     pub labels: std::collections::BTreeMap<String, String>,
 }
 

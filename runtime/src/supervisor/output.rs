@@ -7,8 +7,8 @@ use std::{
 
 use super::log::{Lines, Log};
 
-/// Bytes that an attached client may lag before it is dropped, so that it neither blocks the container nor grows our
-/// memory.
+/// Bytes that an attached client may lag before it is dropped, so that it neither blocks the container nor
+/// grows our memory.
 const MAX_BACKLOG_BYTES: usize = 256 * 1024;
 
 /// One stream of a container.
@@ -104,7 +104,8 @@ pub(super) enum Read {
     More,
 }
 
-/// Copies a stream's available data to the log and the sinks; sinks that fail are dropped. `rounds` bounds the work.
+/// Copies a stream's available data to the log and the sinks; sinks that fail are dropped. `rounds` bounds
+/// the work.
 pub(super) fn pump(
     stream: &mut Stream,
     log: &mut Option<Log>,

@@ -23,8 +23,8 @@ use crate::{
     wire,
 };
 
-/// The agent's handle on a pod's supervisor. Calls block for milliseconds at most (create and start for as long as
-/// the kernel takes) and may be made from any thread.
+/// The agent's handle on a pod's supervisor. Calls block for milliseconds at most (create and start for as
+/// long as the kernel takes) and may be made from any thread.
 #[derive(Debug)]
 pub struct Pod {
     dir: PathBuf,
@@ -47,7 +47,8 @@ fn connect(dir: &Path, flags: SocketFlags) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// Whether a supervisor may be running in this directory, judged by its socket and not by its state file. Does not block.
+/// Whether a supervisor may be running in this directory, judged by its socket and not by its state file.
+/// Does not block.
 pub fn is_listening(dir: &Path) -> bool {
     use io::ErrorKind::{ConnectionRefused, NotFound};
     !connect(dir, SocketFlags::NONBLOCK).is_err_and(|e| matches!(e.kind(), NotFound | ConnectionRefused))
@@ -57,8 +58,8 @@ impl Pod {
     /// Connects to the supervisor of a pod that is running already.
     ///
     /// # Errors
-    /// `NotFound` or `ConnectionRefused` when there is no such supervisor any more; [`clean`] removes what it left.
-    /// `Unsupported` when its protocol is newer than this version's.
+    /// `NotFound` or `ConnectionRefused` when there is no such supervisor any more; [`clean`] removes what it
+    /// left. `Unsupported` when its protocol is newer than this version's.
     ///
     /// # Examples
     /// Reconnects to a pod after a restart of the agent, or cleans up if its supervisor has died.
@@ -112,8 +113,8 @@ impl Pod {
         })
     }
 
-    /// Builds the handle for a new supervisor from the spawner's reply: a connection for requests, one for events, and its
-    /// pidfd.
+    /// Builds the handle for a new supervisor from the spawner's reply: a connection for requests, one for
+    /// events, and its pidfd.
     pub(crate) fn from_spawner(dir: &Path, hello: Hello, fds: Vec<OwnedFd>) -> io::Result<Self> {
         let [requests, events, pidfd] = <[OwnedFd; 3]>::try_from(fds).map_err(|_| unexpected_reply())?;
         Ok(Pod {
@@ -176,8 +177,8 @@ impl Pod {
     ///
     /// # Errors
     /// `NotFound` with the text `exec: "foo": executable file not found in $PATH` and `PermissionDenied` with
-    /// `exec: …: permission denied` refer to the container's program; `AlreadyExists` to its id. After an error nothing is
-    /// left of the container.
+    /// `exec: …: permission denied` refer to the container's program; `AlreadyExists` to its id. After an
+    /// error nothing is left of the container.
     pub fn create(&self, container: &Container) -> io::Result<ContainerState> {
         self.state(&Request::Create(Box::new(container.clone())))
     }
@@ -233,8 +234,9 @@ impl Pod {
         }
     }
 
-    /// Runs a process in a container. Returns its exec id, its host PID and its streams; its exit is reported as
-    /// [`Event::ExecExited`] with that id. Without a terminal all three streams are present: drop stdin to close it.
+    /// Runs a process in a container. Returns its exec id, its host PID and its streams; its exit is reported
+    /// as [`Event::ExecExited`] with that id. Without a terminal all three streams are present: drop stdin to
+    /// close it.
     pub fn exec(&self, exec: &Exec) -> io::Result<(u64, u32, Streams)> {
         match self.ask(&Request::Exec(Box::new(exec.clone())))? {
             (Reply::Exec { exec, pid, streams }, fds) => Ok((exec, pid, assign(streams, fds)?)),
@@ -242,13 +244,14 @@ impl Pod {
         }
     }
 
-    /// Sends a signal to a process started by exec. SIGKILL ends its whole session, except under a supervisor of 0.3.0 or earlier.
+    /// Sends a signal to a process started by exec. SIGKILL ends its whole session, except under a supervisor
+    /// of 0.3.0 or earlier.
     pub fn kill_exec(&self, exec: u64, signal: i32) -> io::Result<()> {
         self.done(&Request::KillExec { exec, signal })
     }
 
-    /// Attaches to a container's first process: stdin if it has one, and a copy of its output from now on. The output
-    /// ends when the container does, or early when it is not read for some 256 KiB.
+    /// Attaches to a container's first process: stdin if it has one, and a copy of its output from now on.
+    /// The output ends when the container does, or early when it is not read for some 256 KiB.
     pub fn attach(&self, id: &str) -> io::Result<Streams> {
         match self.ask(&Request::Attach(id.to_owned()))? {
             (Reply::Streams(kinds), fds) => assign(kinds, fds),
@@ -275,8 +278,8 @@ impl Pod {
     /// Returns the next event, or `None` if none is pending. Does not block.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the supervisor is gone, or has hung up because too many events were unread. [`Pod::adopt`]
-    /// distinguishes the two, and [`Pod::list`] then has the state.
+    /// `UnexpectedEof` if the supervisor is gone, or has hung up because too many events were unread.
+    /// [`Pod::adopt`] distinguishes the two, and [`Pod::list`] then has the state.
     pub fn next_event(&self) -> io::Result<Option<Event>> {
         let events = lock(&self.events);
         let mut header = [0; 4];
@@ -340,7 +343,8 @@ fn assign(kinds: StreamKinds, fds: Vec<OwnedFd>) -> io::Result<Streams> {
     })
 }
 
-/// Returns [`Sandbox::users`](super::Sandbox::users) of the pod with this run directory, until the pod is cleaned up.
+/// Returns [`Sandbox::users`](super::Sandbox::users) of the pod with this run directory, until the pod is
+/// cleaned up.
 pub fn users(dir: &Path) -> io::Result<Option<u32>> {
     Ok(match saved::read(dir)? {
         StateFile::State(state) => state.sandbox.users,
@@ -356,11 +360,12 @@ pub fn redirect(dir: &Path) -> io::Result<Option<Redirect>> {
     })
 }
 
-/// Cleans up after a dead supervisor: processes, cgroups, its socket and its state. Leaves a live supervisor alone, and
-/// succeeds if there is nothing to do. Removes `dir` if it is then empty.
+/// Cleans up after a dead supervisor: processes, cgroups, its socket and its state. Leaves a live supervisor
+/// alone, and succeeds if there is nothing to do. Removes `dir` if it is then empty.
 ///
 /// # Errors
-/// `AddrInUse` when the supervisor is alive; those of [`check`](super::check); otherwise the error of a failed removal.
+/// `AddrInUse` when the supervisor is alive; those of [`check`](super::check); otherwise the error of a
+/// failed removal.
 pub fn clean(dir: &Path) -> io::Result<()> {
     let state = match saved::read(dir)? {
         StateFile::State(state) => state,

@@ -1,12 +1,13 @@
 //! The protocol between agent and supervisor: one request, one reply, over [`crate::wire`].
 //!
-//! Supervisors outlive upgrades, so an agent talks to every version up to its own and refuses newer ones. Supervisors of 0.1.0
-//! ignore fields that they do not know, so the *agent* checks each request against the version in [`Hello`].
+//! Supervisors outlive upgrades, so an agent talks to every version up to its own and refuses newer ones.
+//! Supervisors of 0.1.0 ignore fields that they do not know, so the *agent* checks each request against the
+//! version in [`Hello`].
 //!
 //! To add a request or a field, or to honour another property of the OCI configuration:
 //! 1. Raise [`VERSION`].
-//! 2. Return it from [`Request::required_version`] when the request uses the addition. A new request or field does not compile
-//!    until it is listed there.
+//! 2. Return it from [`Request::required_version`] when the request uses the addition. A new request or field
+//!    does not compile until it is listed there.
 //! 3. Omit the field when it is unused (`skip_serializing_if`), which the golden files of version 1 enforce.
 
 use std::{io, path::Path};
@@ -145,7 +146,8 @@ impl Request {
     }
 }
 
-/// A supervisor's identity. Every future version must keep these fields, and answer [`Request::Hello`] with them.
+/// A supervisor's identity. Every future version must keep these fields, and answer [`Request::Hello`] with
+/// them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub pid: u32,

@@ -14,8 +14,8 @@ use crate::{error::Context, state::PodState};
 #[derive(Debug)]
 pub(super) enum StateFile {
     Absent,
-    /// Not JSON, and no supervisor is running. The file is not synced, so a power loss can leave it like this; the processes
-    /// and cgroups that it named ended with the machine.
+    /// Not JSON, and no supervisor is running. The file is not synced, so a power loss can leave it like
+    /// this; the processes and cgroups that it named ended with the machine.
     Torn,
     State(Box<PodState>),
 }
@@ -66,12 +66,12 @@ pub(super) fn read(dir: &Path) -> io::Result<StateFile> {
         .map_err(corrupt)
 }
 
-/// Checks that this version can take over the pod with this run directory, without changing anything or waiting for its
-/// supervisor. A missing state file passes, and so does one torn by a power loss.
+/// Checks that this version can take over the pod with this run directory, without changing anything or
+/// waiting for its supervisor. A missing state file passes, and so does one torn by a power loss.
 ///
 /// # Errors
-/// `Unsupported` for a newer file format or supervisor protocol, `InvalidData` for a corrupt file. The message names the file
-/// and the remedy.
+/// `Unsupported` for a newer file format or supervisor protocol, `InvalidData` for a corrupt file. The
+/// message names the file and the remedy.
 pub fn check(dir: &Path) -> io::Result<()> {
     read(dir).map(drop)
 }

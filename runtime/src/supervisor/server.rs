@@ -30,8 +30,8 @@ use crate::{
     wire,
 };
 
-/// Runs the supervisor in the new process and never returns. `spawner` assigns its pod later; without one it exits with the
-/// spawner. `net` says whether it has its own network namespace.
+/// Runs the supervisor in the new process and never returns. `spawner` assigns its pod later; without one it
+/// exits with the spawner. `net` says whether it has its own network namespace.
 pub(crate) fn run(spawner: OwnedFd, net: bool) -> ! {
     let code = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| serve(&spawner, net))) {
         Ok(Ok(())) => 0,
@@ -44,7 +44,8 @@ pub(crate) fn run(spawner: OwnedFd, net: bool) -> ! {
     skiff_sys::process::exit(code)
 }
 
-/// Assigns a pod to a prepared supervisor. Returns its identity, a connection for requests and one for events.
+/// Assigns a pod to a prepared supervisor. Returns its identity, a connection for requests and one for
+/// events.
 pub(crate) fn prepared(
     supervisor: &OwnedFd,
     sandbox: &Sandbox,
@@ -70,7 +71,8 @@ fn serve(spawner: &OwnedFd, net: bool) -> io::Result<()> {
     let (users, listener) = match prepare(&sandbox) {
         Ok(prepared) => prepared,
         Err(error) => {
-            // If a live supervisor has the directory, leave its files alone: without its state it could not be found again.
+            // If a live supervisor has the directory, leave its files alone: without its state it could not
+            // be found again.
             if error.kind() != io::ErrorKind::AddrInUse {
                 remove_files(&sandbox.dir);
             }
@@ -216,7 +218,8 @@ impl Poll {
         self.sources.remove(&token);
     }
 
-    /// Stops watching. Needed before the descriptor is closed: a copy of it elsewhere would keep it in the set.
+    /// Stops watching. Needed before the descriptor is closed: a copy of it elsewhere would keep it in the
+    /// set.
     pub fn remove(&mut self, fd: BorrowedFd<'_>, token: u64) {
         let _ = epoll::delete(&self.epoll, fd);
         self.sources.remove(&token);
@@ -267,7 +270,8 @@ const IDLE_TIMEOUT: rustix::event::Timespec = rustix::event::Timespec {
     tv_nsec: 200_000_000,
 };
 
-/// [`IDLE_TIMEOUT`] while no container runs. A start or the pod's end is about to follow, and would load the released pages again.
+/// [`IDLE_TIMEOUT`] while no container runs. A start or the pod's end is about to follow, and would load the
+/// released pages again.
 const EMPTY_TIMEOUT: rustix::event::Timespec = rustix::event::Timespec {
     tv_sec: 2,
     tv_nsec: 0,
@@ -314,7 +318,8 @@ impl<'a> Server<'a> {
         self.worked = true;
         loop {
             ready.clear();
-            // Release memory only after an idle period, because a starting pod sends several requests in a row.
+            // Release memory only after an idle period, because a starting pod sends several requests in a
+            // row.
             let timeout = if self.tasks.is_any_running() {
                 IDLE_TIMEOUT
             } else {
@@ -347,7 +352,8 @@ impl<'a> Server<'a> {
                 match source {
                     Source::Listener => self.accept(),
                     Source::Signals => self.reap(),
-                    // Without its redirector the pod cannot connect anywhere, so on an error exit and let the agent start the pod again.
+                    // Without its redirector the pod cannot connect anywhere, so on an error exit and let the
+                    // agent start the pod again.
                     Source::Redirector => {
                         if let Some(redirector) = &self.redirector {
                             redirector.answer()?;
@@ -541,7 +547,8 @@ impl<'a> Server<'a> {
             .clients
             .iter()
             .filter(|(_, client)| client.role == Role::Subscriber)
-            // A subscriber that does not read its events is disconnected, and requests the state when it reconnects.
+            // A subscriber that does not read its events is disconnected, and requests the state when it
+            // reconnects.
             .filter(|(_, client)| rustix::net::send(&client.socket, &bytes, flags) != Ok(bytes.len()))
             .map(|(token, _)| *token)
             .collect();

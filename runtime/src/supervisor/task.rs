@@ -48,8 +48,8 @@ pub(super) struct Task {
     pub spec_hooks: Option<Box<oci_spec::runtime::Hooks>>,
     pub annotations: Option<std::collections::HashMap<String, String>>,
     pub terminal: bool,
-    /// The terminal's slave, which is held until the container exits. Otherwise the output would end when a program such as systemd
-    /// closes its streams, and `/dev/console` could never be opened again.
+    /// The terminal's slave, which is held until the container exits. Otherwise the output would end when a
+    /// program such as systemd closes its streams, and `/dev/console` could never be opened again.
     pub console: Option<OwnedFd>,
     pub streams: Vec<(u64, Stream)>,
     pub stdin: Option<OwnedFd>,
@@ -137,7 +137,8 @@ impl Task {
         }
 
         if self.terminal {
-            // One socket carries both directions: we read input from it and write the terminal's output to it.
+            // One socket carries both directions: we read input from it and write the terminal's output to
+            // it.
             let (ours, theirs) = crate::wire::pair()?;
             let input = duplicate(&ours)?;
             rustix::io::ioctl_fionbio(&input, true)?;
@@ -239,8 +240,8 @@ pub(super) enum Stdin {
     Null,
 }
 
-/// Creates the streams of a new process: its ends and ours. `owner` is the host UID of the pod's root, which must own them in order to
-/// chown them to other users.
+/// Creates the streams of a new process: its ends and ours. `owner` is the host UID of the pod's root, which
+/// must own them in order to chown them to other users.
 pub(super) fn streams(
     process: &oci_spec::runtime::Process,
     stdin: Stdin,

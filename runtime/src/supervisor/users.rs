@@ -18,8 +18,9 @@ use crate::{
     spawner::namespaces,
 };
 
-/// Creates the user namespace as the owner of the pod's other namespaces, so that its root has privileges over them; only that root
-/// may change some of their settings. Enters the other namespaces and returns the user namespace.
+/// Creates the user namespace as the owner of the pod's other namespaces, so that its root has privileges
+/// over them; only that root may change some of their settings. Enters the other namespaces and returns the
+/// user namespace.
 pub(super) fn enter(sandbox: &Sandbox, first: u32) -> io::Result<OwnedFd> {
     let ids = [IdRange {
         inside: 0,
@@ -47,7 +48,8 @@ pub(super) fn join(users: &OwnedFd) -> io::Result<()> {
         .context(|| "join the pod's user namespace".into())
 }
 
-/// Makes a container join the user namespace, and id-maps its bind mounts so that files keep their host owners.
+/// Makes a container join the user namespace, and id-maps its bind mounts so that files keep their host
+/// owners.
 pub(super) fn adopt(spec: &mut Spec, users: &OwnedFd) {
     let mut namespace = LinuxNamespace::default();
     namespace.set_typ(LinuxNamespaceType::User);

@@ -63,8 +63,8 @@ fn info(program: BorrowedFd<'_>, room: &mut [Instruction]) -> io::Result<Info> {
         length: size_of::<Info>() as u32,
         info: (&raw mut info) as u64,
     };
-    // SAFETY: the attributes are live and point to a live struct of the length given, which points to as many live bytes as it
-    // says.
+    // SAFETY: the attributes are live and point to a live struct of the length given, which points to as many
+    // live bytes as it says.
     unsafe { bpf(BPF_OBJ_GET_INFO_BY_FD, &mut attributes) }?;
     Ok(info)
 }
@@ -77,11 +77,12 @@ pub fn device_filter_id(program: BorrowedFd<'_>) -> io::Result<u32> {
     Ok(info(program, &mut [])?.id)
 }
 
-/// Opens a loaded device filter by ID if it consists exactly of `program`, which saves loading and verifying it again. `None`
-/// if it differs, is gone, or may not be inspected.
+/// Opens a loaded device filter by ID if it consists exactly of `program`, which saves loading and verifying
+/// it again. `None` if it differs, is gone, or may not be inspected.
 pub fn loaded_device_filter(id: u32, program: &[Instruction]) -> Option<OwnedFd> {
     let found = by_id(id).ok()?;
-    // The kernel returns the program after verification, which does not change one without calls, maps or dead code.
+    // The kernel returns the program after verification, which does not change one without calls, maps or
+    // dead code.
     let nothing = Instruction {
         code: 0,
         registers: 0,
@@ -118,8 +119,8 @@ fn by_id(id: u32) -> io::Result<OwnedFd> {
 /// Loads a device filter. Source: bpf(2), BPF_PROG_LOAD.
 ///
 /// # Errors
-/// `EPERM` without CAP_BPF or CAP_SYS_ADMIN, `ENOSYS` where the kernel has no such programs, `EINVAL` or `EACCES` when the
-/// verifier refuses it.
+/// `EPERM` without CAP_BPF or CAP_SYS_ADMIN, `ENOSYS` where the kernel has no such programs, `EINVAL` or
+/// `EACCES` when the verifier refuses it.
 pub fn load_device_filter(program: &[Instruction]) -> io::Result<OwnedFd> {
     #[repr(C)]
     #[derive(Default)]
@@ -141,7 +142,8 @@ pub fn load_device_filter(program: &[Instruction]) -> io::Result<OwnedFd> {
         license: c"Apache".as_ptr() as u64,
         ..Default::default()
     };
-    // SAFETY: the attributes are live, zero where not set, and point to `count` live instructions and a C string.
+    // SAFETY: the attributes are live, zero where not set, and point to `count` live instructions and a C
+    // string.
     let fd = unsafe { bpf(BPF_PROG_LOAD, &mut attributes) }?;
     // SAFETY: the kernel has just created this descriptor (close-on-exec), and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(fd as libc::c_int) })
@@ -157,8 +159,8 @@ struct Attach {
     replaced: u32,
 }
 
-/// Attaches `program` to `cgroup` and detaches its previous device filters. The filters of its ancestors still apply. Source:
-/// bpf(2), BPF_PROG_ATTACH.
+/// Attaches `program` to `cgroup` and detaches its previous device filters. The filters of its ancestors
+/// still apply. Source: bpf(2), BPF_PROG_ATTACH.
 ///
 /// # Errors
 /// `EPERM` when a parent forbids it.

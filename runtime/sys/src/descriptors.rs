@@ -28,12 +28,14 @@ pub fn are_same(thread: i32, one: RawFd, other: RawFd) -> io::Result<bool> {
 pub fn watches(thread: i32, epoll: RawFd, fd: RawFd) -> bool {
     let slot = [epoll, fd, 0];
     let [thread, fd] = [thread, fd].map(c_long::from);
-    // SAFETY: `slot` has the layout of `struct kcmp_epoll_slot`, and lives through the call, which only reads it.
+    // SAFETY: `slot` has the layout of `struct kcmp_epoll_slot`, and lives through the call, which only reads
+    // it.
     unsafe { libc::syscall(libc::SYS_kcmp, thread, thread, KCMP_EPOLL_TFD, fd, slot.as_ptr()) >= 0 }
 }
 
-/// Adds `file` to an epoll set with an `entry` of events and data, or without one removes it, as if it were the descriptor `number`.
-/// Entries are keyed by file and number, so a process that has the file at `number` can change the entry.
+/// Adds `file` to an epoll set with an `entry` of events and data, or without one removes it, as if it were
+/// the descriptor `number`. Entries are keyed by file and number, so a process that has the file at `number`
+/// can change the entry.
 ///
 /// # Errors
 /// As epoll_ctl(2); `Other` if more than one thread runs.
@@ -65,7 +67,8 @@ pub fn watch_as(
     // SAFETY: the owner of `number` cannot run before it has its file back.
     check(unsafe { libc::dup2(copy.as_raw_fd(), number) })?;
     let done = control(epoll.as_raw_fd());
-    // SAFETY: this call gives `number` its file back. Between open descriptors of a single thread, dup2 cannot fail.
+    // SAFETY: this call gives `number` its file back. Between open descriptors of a single thread, dup2
+    // cannot fail.
     unsafe { libc::dup2(saved.as_raw_fd(), number) };
     rustix::io::fcntl_setfd(taken, flags)?;
     done

@@ -14,7 +14,8 @@ use rustix::fs::{CWD, Mode, OFlags};
 
 /// Standard input, output and error of this process.
 pub fn standard_streams() -> [BorrowedFd<'static>; 3] {
-    // SAFETY: the standard library ensures that all three are open from program start, and nothing closes them.
+    // SAFETY: the standard library ensures that all three are open from program start, and nothing closes
+    // them.
     [0, 1, 2].map(|number| unsafe { BorrowedFd::borrow_raw(number) })
 }
 
@@ -35,7 +36,8 @@ pub fn names(path: impl AsRef<Path>) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Reads a small file. Kernel files report no length, so a generic reader would stat them first and then start with reads of a few bytes.
+/// Reads a small file. Kernel files report no length, so a generic reader would stat them first and then
+/// start with reads of a few bytes.
 ///
 /// # Errors
 /// Any error from the kernel, and `InvalidData` if the content is not UTF-8.

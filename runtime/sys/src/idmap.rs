@@ -2,7 +2,8 @@
 
 use std::{fs, io, process::Command};
 
-/// One line of a map: `size` ids starting at `inside` map to ids starting at `outside` in the parent namespace.
+/// One line of a map: `size` ids starting at `inside` map to ids starting at `outside` in the parent
+/// namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdRange {
     /// First id inside.
@@ -13,19 +14,20 @@ pub struct IdRange {
     pub size: u32,
 }
 
-/// The inode number of the initial user namespace. Source: Linux, include/linux/proc_ns.h, PROC_USER_INIT_INO.
+/// The inode number of the initial user namespace. Source: Linux, include/linux/proc_ns.h,
+/// PROC_USER_INIT_INO.
 const INITIAL_NAMESPACE_INODE: u64 = 0xEFFF_FFFD;
 
-/// Whether this process is in the initial user namespace. (The id map cannot show that: other namespaces may map all ids
-/// too.)
+/// Whether this process is in the initial user namespace. (The id map cannot show that: other namespaces may
+/// map all ids too.)
 pub fn in_first_namespace() -> bool {
     rustix::fs::stat("/proc/self/ns/user").is_ok_and(|found| found.st_ino == INITIAL_NAMESPACE_INODE)
 }
 
 /// Writes the maps of the user namespace of process `pid`, a child of the caller that waits for it.
 ///
-/// Writes them directly with CAP_SETUID over the parent namespace, or if each map holds only the caller's own id.
-/// Otherwise uses `newuidmap` and `newgidmap`, which check /etc/subuid and /etc/subgid.
+/// Writes them directly with CAP_SETUID over the parent namespace, or if each map holds only the caller's own
+/// id. Otherwise uses `newuidmap` and `newgidmap`, which check /etc/subuid and /etc/subgid.
 ///
 /// # Errors
 /// The error of the write, or `Other` with the helper's message.

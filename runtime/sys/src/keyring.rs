@@ -12,7 +12,8 @@ const DESCRIBE: libc::c_long = 6;
 /// Search permission for the user's other processes.
 const USER_SEARCH: u32 = 0x0008_0000;
 
-/// Gives this process a new session keyring called `name`, in which other processes of its user may search. Source: keyctl(2), KEYCTL_JOIN_SESSION_KEYRING, KEYCTL_SETPERM.
+/// Gives this process a new session keyring called `name`, in which other processes of its user may search.
+/// Source: keyctl(2), KEYCTL_JOIN_SESSION_KEYRING, KEYCTL_SETPERM.
 ///
 /// # Errors
 /// `ENOSYS` on a kernel without keyrings, `EDQUOT` when the user has too many.

@@ -1,10 +1,12 @@
-//! One thin safe function per system call that `nix` and `rustix` do not offer safely: the only crate with `unsafe`.
+//! One thin safe function per system call that `nix` and `rustix` do not offer safely: the only crate with
+//! `unsafe`.
 //!
-//! Calls that those crates do offer safely (the new mount API, `pivot_root`, `setns`, `pidfd_open`, `SCM_RIGHTS`) are
-//! used from there directly; [`mod@file`], [`idmap`], [`mount_table`], [`path`] and [`tree`] add
-//! helpers that several crates need around them.
+//! Calls that those crates do offer safely (the new mount API, `pivot_root`, `setns`, `pidfd_open`,
+//! `SCM_RIGHTS`) are used from there directly; [`mod@file`], [`idmap`], [`mount_table`], [`path`] and
+//! [`tree`] add helpers that several crates need around them.
 //!
-//! There is no main path: each module stands alone. Every container starts with [`process::clone3`] in `process.rs`.
+//! There is no main path: each module stands alone. Every container starts with [`process::clone3`] in
+//! `process.rs`.
 
 pub mod bpf;
 pub mod descriptors;

@@ -31,13 +31,14 @@ pub struct MountAttr<'fd> {
 /// Changes the attributes of the mount that `mount` is on. Source: mount_setattr(2), Linux 5.12.
 ///
 /// # Errors
-/// `EPERM` when a user namespace may not change a locked attribute; `EINVAL` when `mount` is not the root of a mount.
+/// `EPERM` when a user namespace may not change a locked attribute; `EINVAL` when `mount` is not the root of
+/// a mount.
 pub fn mount_setattr(mount: BorrowedFd<'_>, change: &MountAttr<'_>) -> io::Result<()> {
     with_old_kernels(change, |change| setattr(mount, change))
 }
 
-/// Linux before 5.14 rejects `MOUNT_ATTR_NOSYMFOLLOW` even where it is only to be cleared, as for every read-only bind mount.
-/// There a mount keeps that restriction if its source has it.
+/// Linux before 5.14 rejects `MOUNT_ATTR_NOSYMFOLLOW` even where it is only to be cleared, as for every
+/// read-only bind mount. There a mount keeps that restriction if its source has it.
 fn with_old_kernels(
     change: &MountAttr<'_>,
     apply: impl Fn(&MountAttr<'_>) -> io::Result<()>,
@@ -59,8 +60,8 @@ fn setattr(mount: BorrowedFd<'_>, change: &MountAttr<'_>) -> io::Result<()> {
         userns_fd: change.user_namespace.map_or(0, |fd| fd.as_raw_fd() as u64),
     };
     let flags = libc::AT_EMPTY_PATH | if change.recursive { libc::AT_RECURSIVE } else { 0 };
-    // SAFETY: the empty path is a live C string, `attr` a live mount_attr of the size given; both descriptors are open
-    // for as long as they are borrowed.
+    // SAFETY: the empty path is a live C string, `attr` a live mount_attr of the size given; both descriptors
+    // are open for as long as they are borrowed.
     let done = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,

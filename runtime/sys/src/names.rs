@@ -6,11 +6,11 @@ unsafe extern "C" {
     fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
 }
 
-/// Makes the C library look up users in `/etc/passwd`, and hosts in `/etc/hosts` and by DNS, whatever `/etc/nsswitch.conf`
-/// names.
+/// Makes the C library look up users in `/etc/passwd`, and hosts in `/etc/hosts` and by DNS, whatever
+/// `/etc/nsswitch.conf` names.
 ///
-/// Other sources are modules of the host's C library, and a program that was linked with another one may crash when it loads
-/// them. Call it before the first look-up. Source: glibc manual, "NSS Basics"; `nss.h`.
+/// Other sources are modules of the host's C library, and a program that was linked with another one may
+/// crash when it loads them. Call it before the first look-up. Source: glibc manual, "NSS Basics"; `nss.h`.
 pub fn disable_nss_modules() {
     for (database, services) in [
         (c"passwd", c"files"),

@@ -1,5 +1,5 @@
-//! TUN devices and packet sockets that carry an offload header (`struct virtio_net_hdr`, 10 bytes), and queries about sockets and
-//! network namespaces.
+//! TUN devices and packet sockets that carry an offload header (`struct virtio_net_hdr`, 10 bytes), and
+//! queries about sockets and network namespaces.
 
 use std::{
     fs::OpenOptions,
@@ -23,9 +23,9 @@ const SIOCATMARK: libc::c_ulong = 0x8905;
 const PACKET_VNET_HDR: libc::c_int = 15;
 const PACKET_IGNORE_OUTGOING: libc::c_int = 23;
 
-/// Creates the TUN device `name` in the calling thread's network namespace. It carries IP packets, each behind an offload
-/// header, and leaves checksums and TCP segmentation to the reader. Closing the non-blocking file descriptor removes the
-/// device.
+/// Creates the TUN device `name` in the calling thread's network namespace. It carries IP packets, each
+/// behind an offload header, and leaves checksums and TCP segmentation to the reader. Closing the
+/// non-blocking file descriptor removes the device.
 ///
 /// # Errors
 /// As open(2) of `/dev/net/tun`; `EPERM` without CAP_NET_ADMIN; `EBUSY` for a name that is taken.
@@ -91,8 +91,9 @@ pub fn is_at_urgent_mark(socket: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(at_mark != 0)
 }
 
-/// Opens a packet socket on one interface of the calling thread's network namespace: frames of a protocol (`ETH_P_IP`,
-/// `ETH_P_ALL`) that arrive there, each behind an offload header. It does not block. Source: packet(7).
+/// Opens a packet socket on one interface of the calling thread's network namespace: frames of a protocol
+/// (`ETH_P_IP`, `ETH_P_ALL`) that arrive there, each behind an offload header. It does not block. Source:
+/// packet(7).
 ///
 /// # Errors
 /// `EPERM` without CAP_NET_RAW; `ENODEV` without that interface.
@@ -133,8 +134,8 @@ pub fn packet_socket(interface: u32, protocol: u16) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// The MTU of the path a connected IPv4 socket takes, as far as the kernel knows it: that of the route, or less.
-/// Source: ip(7), IP_MTU.
+/// The MTU of the path a connected IPv4 socket takes, as far as the kernel knows it: that of the route, or
+/// less. Source: ip(7), IP_MTU.
 ///
 /// # Errors
 /// `ENOTCONN` for a socket that is not connected.
@@ -146,7 +147,8 @@ pub fn path_mtu(socket: BorrowedFd<'_>) -> io::Result<u32> {
 /// Opens the user namespace that owns a namespace. Source: ioctl_nsfs(2), Linux 4.9.
 ///
 /// # Errors
-/// `EPERM` if the owner is above the caller's user namespace, and `ENOTTY` if the descriptor is not a namespace.
+/// `EPERM` if the owner is above the caller's user namespace, and `ENOTTY` if the descriptor is not a
+/// namespace.
 pub fn owner_of(namespace: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     // SAFETY: the descriptor is open while borrowed, and this request takes no argument.
     let owner = check(unsafe { libc::ioctl(namespace.as_raw_fd(), libc::NS_GET_USERNS) })?;

@@ -72,7 +72,8 @@ impl<'a> Call<'a> {
             newfd_flags: if close_on_exec { libc::O_CLOEXEC as u32 } else { 0 },
         };
         let request = libc::SECCOMP_IOCTL_NOTIF_ADDFD;
-        // SAFETY: the kernel reads `added`, which lives through the request, and changes only the other process's descriptors.
+        // SAFETY: the kernel reads `added`, which lives through the request, and changes only the other
+        // process's descriptors.
         check(unsafe { libc::ioctl(self.listener.as_raw_fd(), request, &raw const added) }).map(drop)
     }
 

@@ -13,8 +13,8 @@ use std::{
 
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 
-/// Opens `path` as if `root` were `/`: neither `..` nor a symbolic link, absolute or not, leads out of it, and magic
-/// links of procfs are refused. Source: openat2(2), Linux 5.6.
+/// Opens `path` as if `root` were `/`: neither `..` nor a symbolic link, absolute or not, leads out of it,
+/// and magic links of procfs are refused. Source: openat2(2), Linux 5.6.
 ///
 /// # Errors
 /// Those of openat2(2). `EAGAIN` (a racing rename) is retried.
@@ -28,7 +28,8 @@ pub fn open_in_root(root: BorrowedFd<'_>, path: &Path, flags: OFlags, mode: Mode
     }
 }
 
-/// Like [`open_in_root`], but a symbolic link anywhere in `path` is an error, so the opened file is really at that path.
+/// Like [`open_in_root`], but a symbolic link anywhere in `path` is an error, so the opened file is really at
+/// that path.
 ///
 /// # Errors
 /// As [`open_in_root`], and `ELOOP` for a link.
@@ -42,8 +43,8 @@ pub fn open_straight(root: BorrowedFd<'_>, path: &Path, flags: OFlags) -> io::Re
     }
 }
 
-/// Returns the directory `path` without empty components, if it is absolute and contains no symlink and no `..`. This takes one
-/// system call; [`Path::canonicalize`] gives the same result with one per component.
+/// Returns the directory `path` without empty components, if it is absolute and contains no symlink and no
+/// `..`. This takes one system call; [`Path::canonicalize`] gives the same result with one per component.
 pub fn straight_directory(path: &Path) -> Option<PathBuf> {
     let is_plain = |part| matches!(part, Component::RootDir | Component::Normal(_));
     if !path.is_absolute() || !path.components().all(is_plain) {
@@ -55,8 +56,8 @@ pub fn straight_directory(path: &Path) -> Option<PathBuf> {
     Some(path.components().collect())
 }
 
-/// Creates and opens (`O_PATH`) the directory `path` in the common case that its parent exists and the path has no symlinks;
-/// `None` otherwise.
+/// Creates and opens (`O_PATH`) the directory `path` in the common case that its parent exists and the path
+/// has no symlinks; `None` otherwise.
 pub fn make_straight(root: BorrowedFd<'_>, path: &Path) -> Option<OwnedFd> {
     let name = path.file_name()?;
     let parent = open_straight(root, path.parent()?, OFlags::PATH | OFlags::DIRECTORY).ok()?;
@@ -73,8 +74,9 @@ pub enum Kind {
     File,
 }
 
-/// Opens `path` below `root` (`O_PATH`), creating missing components: directories with mode 0755, and last a directory or an
-/// empty file. Existing files are unchanged. A dangling symlink is followed inside the root, and its target is created.
+/// Opens `path` below `root` (`O_PATH`), creating missing components: directories with mode 0755, and last a
+/// directory or an empty file. Existing files are unchanged. A dangling symlink is followed inside the root,
+/// and its target is created.
 ///
 /// # Errors
 /// `NotADirectory` when a component in between is a file; `ELOOP`, `EACCES` and so on from the kernel.

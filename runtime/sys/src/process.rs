@@ -13,7 +13,8 @@ use std::{
 
 use crate::check;
 
-/// The first descriptor that a program gets beside its standard streams. Source: sd_listen_fds(3), `SD_LISTEN_FDS_START`.
+/// The first descriptor that a program gets beside its standard streams. Source: sd_listen_fds(3),
+/// `SD_LISTEN_FDS_START`.
 const LISTEN_FDS_START: RawFd = 3;
 
 /// A process made by [`clone3`] or [`fork`].
@@ -39,8 +40,8 @@ pub enum Forked {
 /// # Errors
 /// When `/proc` is not mounted.
 pub fn thread_count() -> io::Result<usize> {
-    // A directory's links are its own two and one of each directory in it, which is a thread here. Source: Linux,
-    // fs/proc/base.c, proc_task_getattr.
+    // A directory's links are its own two and one of each directory in it, which is a thread here. Source:
+    // Linux, fs/proc/base.c, proc_task_getattr.
     let found = rustix::fs::stat("/proc/self/task")?;
     Ok((found.st_nlink as usize).saturating_sub(2))
 }
@@ -85,10 +86,11 @@ fn parse_life(stat: &str) -> Option<Life> {
     })
 }
 
-/// Arranges for a command's process to be killed when the thread that starts it ends. Source: PR_SET_PDEATHSIG(2const); a program that
-/// changes its user undoes it.
+/// Arranges for a command's process to be killed when the thread that starts it ends. Source:
+/// PR_SET_PDEATHSIG(2const); a program that changes its user undoes it.
 pub fn end_with_thread(command: &mut Command) {
-    // SAFETY: between fork and exec the closure makes one system call with integers, and neither allocates nor locks.
+    // SAFETY: between fork and exec the closure makes one system call with integers, and neither allocates
+    // nor locks.
     unsafe {
         command.pre_exec(|| {
             rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
@@ -97,8 +99,8 @@ pub fn end_with_thread(command: &mut Command) {
     }
 }
 
-/// Arranges for a command to run in a new user namespace, where the caller's user and group have the IDs `uid`
-/// and `gid`. Spawning fails if the kernel refuses the namespace. Source: user_namespaces(7).
+/// Arranges for a command to run in a new user namespace, where the caller's user and group have the IDs
+/// `uid` and `gid`. Spawning fails if the kernel refuses the namespace. Source: user_namespaces(7).
 pub fn run_with_ids(command: &mut Command, uid: u32, gid: u32) {
     use rustix::{
         fs::{Mode, OFlags},
@@ -123,18 +125,21 @@ pub fn run_with_ids(command: &mut Command, uid: u32, gid: u32) {
     }
 }
 
-/// Spawns a command with these file descriptors numbered from 3 up, as sd_listen_fds(3) expects. A failed exec may show only as the
-/// child's exit, because one of them may have replaced the descriptor that reports the error.
+/// Spawns a command with these file descriptors numbered from 3 up, as sd_listen_fds(3) expects. A failed
+/// exec may show only as the child's exit, because one of them may have replaced the descriptor that reports
+/// the error.
 ///
 /// # Errors
-/// Those of fork(2); `InvalidInput` unless their numbers ascend from 3 on: in any other order, one could take another's place.
+/// Those of fork(2); `InvalidInput` unless their numbers ascend from 3 on: in any other order, one could take
+/// another's place.
 pub fn spawn_with(mut command: Command, descriptors: &[BorrowedFd<'_>]) -> io::Result<std::process::Child> {
     let numbers: Vec<RawFd> = descriptors.iter().map(AsRawFd::as_raw_fd).collect();
     if numbers.first().is_some_and(|first| *first < LISTEN_FDS_START) || !numbers.is_sorted_by(|a, b| a < b) {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    // SAFETY: between fork and exec the closure makes system calls with integers, and neither allocates nor locks. The descriptors are open
-    // until the command has been started, which is done here and once. The ones they replace belong to the child, which only calls exec.
+    // SAFETY: between fork and exec the closure makes system calls with integers, and neither allocates nor
+    // locks. The descriptors are open until the command has been started, which is done here and once. The
+    // ones they replace belong to the child, which only calls exec.
     unsafe {
         command.pre_exec(move || {
             for (to, &from) in (LISTEN_FDS_START..).zip(&numbers) {
@@ -151,8 +156,9 @@ pub fn spawn_with(mut command: Command, descriptors: &[BorrowedFd<'_>]) -> io::R
     command.spawn()
 }
 
-/// Takes ownership of the file descriptors that were passed to this process, with their names, and makes them close-on-exec. Empty if
-/// they are meant for another process or were already taken. Source: sd_listen_fds(3).
+/// Takes ownership of the file descriptors that were passed to this process, with their names, and makes them
+/// close-on-exec. Empty if they are meant for another process or were already taken. Source:
+/// sd_listen_fds(3).
 pub fn take_listen_fds() -> Vec<(String, OwnedFd)> {
     static TAKEN: AtomicBool = AtomicBool::new(false);
     let number = |name| std::env::var(name).ok()?.parse::<u32>().ok();
@@ -168,27 +174,28 @@ pub fn take_listen_fds() -> Vec<(String, OwnedFd)> {
         .filter_map(|(fd, name)| {
             // SAFETY: fcntl accepts any descriptor number, even a closed one.
             let is_open = unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) } != -1;
-            // SAFETY: the descriptor has been open since before this program started, and is meant only for the caller of this function;
-            // only the first call gets here.
+            // SAFETY: the descriptor has been open since before this program started, and is meant only for
+            // the caller of this function; only the first call gets here.
             is_open.then(|| (name.to_owned(), unsafe { OwnedFd::from_raw_fd(fd) }))
         });
     taken.collect()
 }
 
-/// Creates a process with the new namespaces `namespaces` (`CLONE_NEW*`), directly in the cgroup v2 directory `cgroup`.
+/// Creates a process with the new namespaces `namespaces` (`CLONE_NEW*`), directly in the cgroup v2 directory
+/// `cgroup`.
 ///
 /// The child gets a copy of the caller's memory and must end with an exec or [`exit`].
 /// Source: clone3(2), Linux 5.7 for the cgroup.
 ///
 /// # Errors
-/// `Other` when the caller has more than one thread: the child would inherit locks that are never released. Otherwise clone3's own
-/// errors, and `InvalidInput` for flags that are not namespaces.
+/// `Other` when the caller has more than one thread: the child would inherit locks that are never released.
+/// Otherwise clone3's own errors, and `InvalidInput` for flags that are not namespaces.
 pub fn clone3(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Forked> {
     clone3_with(namespaces, cgroup, 0, libc::SIGCHLD as u64)
 }
 
-/// Like [`clone3`], but the new process is a child of the caller's parent. For a helper that enters a PID namespace,
-/// which only a child can be in, on behalf of its parent.
+/// Like [`clone3`], but the new process is a child of the caller's parent. For a helper that enters a PID
+/// namespace, which only a child can be in, on behalf of its parent.
 ///
 /// # Errors
 /// As [`clone3`].
@@ -211,9 +218,9 @@ fn clone3_with(
             "clone3: the process has {threads} threads, not one"
         )));
     }
-    // SAFETY: `args` is a live clone_args of the size given and `pidfd` outlives the call. Without CLONE_VM the child
-    // has its own copy of memory and stack (stack is 0), so it returns here like the parent. The process has one
-    // thread, so no lock is held by a thread that the child lacks.
+    // SAFETY: `args` is a live clone_args of the size given and `pidfd` outlives the call. Without CLONE_VM
+    // the child has its own copy of memory and stack (stack is 0), so it returns here like the parent. The
+    // process has one thread, so no lock is held by a thread that the child lacks.
     let pid = unsafe { libc::syscall(libc::SYS_clone3, &raw mut args, size_of::<libc::clone_args>()) };
     match pid {
         -1 => Err(io::Error::last_os_error()),
@@ -298,11 +305,12 @@ pub fn pidfd_signal(pidfd: BorrowedFd<'_>, signal: i32) -> io::Result<()> {
     check(done).map(drop)
 }
 
-/// Closes all descriptors from 3 up except those in `keep`, for a newly forked process that needs no others. The values that owned the
-/// others must have been forgotten (they live in frames that never return).
+/// Closes all descriptors from 3 up except those in `keep`, for a newly forked process that needs no others.
+/// The values that owned the others must have been forgotten (they live in frames that never return).
 ///
 /// # Errors
-/// The error of the system call, or `Other` when more than one thread runs (another thread might own one of them).
+/// The error of the system call, or `Other` when more than one thread runs (another thread might own one of
+/// them).
 pub fn close_inherited(keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     if thread_count()? != 1 {
         return Err(io::Error::other(
@@ -312,8 +320,8 @@ pub fn close_inherited(keep: &[BorrowedFd<'_>]) -> io::Result<()> {
     close_from(3, keep)
 }
 
-/// Like [`close_inherited`], for a process that is known to be single-threaded, may have lost access to its `/proc`, and is about to
-/// exec. Below `first`, only close-on-exec descriptors are closed.
+/// Like [`close_inherited`], for a process that is known to be single-threaded, may have lost access to its
+/// `/proc`, and is about to exec. Below `first`, only close-on-exec descriptors are closed.
 ///
 /// # Errors
 /// As [`close_inherited`].
@@ -346,10 +354,11 @@ pub fn close_some(descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     numbers.try_for_each(|fd| close_range(fd, fd))
 }
 
-/// Closes a range of descriptors, one by one if a seccomp filter denies the call. Source: close_range(2), Linux 5.9.
+/// Closes a range of descriptors, one by one if a seccomp filter denies the call. Source: close_range(2),
+/// Linux 5.9.
 fn close_range(first: u32, last: u32) -> io::Result<()> {
-    // SAFETY: the contract of `close_from`: the owners' frames are never returned to, so no destructor or use can reach a
-    // closed (or reused) number.
+    // SAFETY: the contract of `close_from`: the owners' frames are never returned to, so no destructor or use
+    // can reach a closed (or reused) number.
     let done = unsafe { libc::syscall(libc::SYS_close_range, first, last, 0) };
     if done == 0 {
         return Ok(());
@@ -358,22 +367,23 @@ fn close_range(first: u32, last: u32) -> io::Result<()> {
         if let Some(fd) = name.to_str().and_then(|name| name.parse::<u32>().ok())
             && (first..=last).contains(&fd)
         {
-            // SAFETY: as above. The directory's own descriptor is already closed, so closing its number again has no effect.
+            // SAFETY: as above. The directory's own descriptor is already closed, so closing its number again
+            // has no effect.
             unsafe { libc::close(fd as libc::c_int) };
         }
     }
     Ok(())
 }
 
-/// Resets every named signal and every ignored one to its default action, and unblocks all signals, as a new program expects. The exec
-/// does the rest, because only ignored signals survive it.
+/// Resets every named signal and every ignored one to its default action, and unblocks all signals, as a new
+/// program expects. The exec does the rest, because only ignored signals survive it.
 pub fn reset_signals() {
     for signal in 1..=31 {
         if signal == libc::SIGKILL || signal == libc::SIGSTOP {
             continue;
         }
-        // SAFETY: SIG_DFL is a valid action for any signal number; errors (numbers the C library keeps for itself)
-        // change nothing.
+        // SAFETY: SIG_DFL is a valid action for any signal number; errors (numbers the C library keeps for
+        // itself) change nothing.
         unsafe { libc::signal(signal, libc::SIG_DFL) };
     }
     // glibc's posix_spawn leaves signals 32 and 33 ignored, and its sigaction refuses to change them.
@@ -382,7 +392,8 @@ pub fn reset_signals() {
         let mut action = [0_usize; 5];
         let default = [0_usize; 5];
         let set_size = size_of::<u64>();
-        // SAFETY: both arrays are live and at least as large as the kernel's structure; the other pointer may be null.
+        // SAFETY: both arrays are live and at least as large as the kernel's structure; the other pointer may
+        // be null.
         unsafe {
             let none = ptr::null_mut::<usize>();
             libc::syscall(
@@ -405,8 +416,8 @@ pub fn reset_signals() {
     }
 }
 
-/// Makes the usual termination signals end this process even as PID 1 of a namespace, which receives only signals that it handles.
-/// Lasts until [`reset_signals`] or an exec. Source: pid_namespaces(7).
+/// Makes the usual termination signals end this process even as PID 1 of a namespace, which receives only
+/// signals that it handles. Lasts until [`reset_signals`] or an exec. Source: pid_namespaces(7).
 pub fn end_by_signals() {
     extern "C" fn end(signal: libc::c_int) {
         exit(128 + signal)
@@ -419,7 +430,8 @@ pub fn end_by_signals() {
         libc::SIGABRT,
         libc::SIGTERM,
     ] {
-        // SAFETY: `end` has the signature of a handler and calls nothing but _exit, which may be called at any moment.
+        // SAFETY: `end` has the signature of a handler and calls nothing but _exit, which may be called at
+        // any moment.
         unsafe { libc::signal(signal, end as libc::sighandler_t) };
     }
 }
@@ -468,9 +480,9 @@ pub fn trim_heap() {
     }
 }
 
-/// Drops the binary's clean pages (code, constants), which are faulted back in from the page cache, and the stack pages of earlier, deeper
-/// calls. Both count towards the memory of a process that idles after heavy work. Call [`trim_heap`] afterwards, not before, because this
-/// function reads a long text into the heap.
+/// Drops the binary's clean pages (code, constants), which are faulted back in from the page cache, and the
+/// stack pages of earlier, deeper calls. Both count towards the memory of a process that idles after heavy
+/// work. Call [`trim_heap`] afterwards, not before, because this function reads a long text into the heap.
 ///
 /// # Errors
 /// When `/proc/self/smaps` cannot be read.
@@ -484,12 +496,13 @@ pub fn forget_unused_pages() -> io::Result<()> {
         if let Some((start, end)) = line.ends_with("[stack]").then(|| mapping_range(line)).flatten()
             && (start..end).contains(&here)
         {
-            // Only this function's callees use the stack below this frame, and they need far less than the margin.
-            // madvise rounds a length up to whole pages, which would reach live frames.
+            // Only this function's callees use the stack below this frame, and they need far less than the
+            // margin. madvise rounds a length up to whole pages, which would reach live frames.
             let unused = (here - 16 * 1024) & !(page_bytes - 1);
             if unused > start {
-                // SAFETY: the stack of this, the only thread that uses it, grows downwards; below its lowest live frame
-                // nothing is alive, and the pages come back zeroed when a deeper call touches them.
+                // SAFETY: the stack of this, the only thread that uses it, grows downwards; below its lowest
+                // live frame nothing is alive, and the pages come back zeroed when a deeper call touches
+                // them.
                 unsafe { libc::madvise(start as *mut libc::c_void, unused - start, libc::MADV_DONTNEED) };
             }
         } else if let Some(mapping) = clean_candidate(line) {
@@ -499,16 +512,17 @@ pub fn forget_unused_pages() -> io::Result<()> {
             // Pages that differ from the file (relocated tables that were made read-only) would be lost.
             && rest.trim() == "0 kB"
         {
-            // SAFETY: a mapping of this process by its own account, private, backed by a file, not writable, with no
-            // page that differs from the file: dropping its pages changes nothing that can be read there.
+            // SAFETY: a mapping of this process by its own account, private, backed by a file, not writable,
+            // with no page that differs from the file: dropping its pages changes nothing that can be read
+            // there.
             unsafe { libc::madvise(start as *mut libc::c_void, end - start, libc::MADV_DONTNEED) };
         }
     }
     Ok(())
 }
 
-/// For the first line of a mapping in smaps: its range when it is a private, unwritable mapping of a file. `None` for
-/// other lines.
+/// For the first line of a mapping in smaps: its range when it is a private, unwritable mapping of a file.
+/// `None` for other lines.
 fn clean_candidate(line: &str) -> Option<Option<(usize, usize)>> {
     let range = mapping_range(line)?;
     let mut words = line.split_ascii_whitespace().skip(1);

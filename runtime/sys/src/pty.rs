@@ -5,8 +5,8 @@ use std::{
     os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
 };
 
-/// Unlocks the terminal whose master is `controller` and opens its slave, whatever is mounted at `/dev/pts`. Source:
-/// ioctl_tty(2), TIOCSPTLCK and TIOCGPTPEER (Linux 4.13).
+/// Unlocks the terminal whose master is `controller` and opens its slave, whatever is mounted at `/dev/pts`.
+/// Source: ioctl_tty(2), TIOCSPTLCK and TIOCGPTPEER (Linux 4.13).
 ///
 /// # Errors
 /// `ENOTTY` if `controller` is not a terminal master.

@@ -12,7 +12,8 @@ pub fn start_writeback(file: BorrowedFd<'_>, offset: u64, length: u64) -> io::Re
     sync(file, offset, length, libc::SYNC_FILE_RANGE_WRITE)
 }
 
-/// Writes all dirty pages of a range and waits for them. The pages are then clean, but not durable. Source: sync_file_range(2).
+/// Writes all dirty pages of a range and waits for them. The pages are then clean, but not durable. Source:
+/// sync_file_range(2).
 pub fn write_back(file: BorrowedFd<'_>, offset: u64, length: u64) -> io::Result<()> {
     let wait = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     sync(file, offset, length, libc::SYNC_FILE_RANGE_WRITE | wait)
@@ -31,6 +32,7 @@ pub fn reflink(from: BorrowedFd<'_>, to: BorrowedFd<'_>, offset: u64, length: u6
         src_length: length,
         dest_offset: offset,
     };
-    // SAFETY: both descriptors are open while borrowed, and the argument points to a live structure of the request's type.
+    // SAFETY: both descriptors are open while borrowed, and the argument points to a live structure of the
+    // request's type.
     check(unsafe { libc::ioctl(to.as_raw_fd(), libc::FICLONERANGE, &raw const range) }).map(drop)
 }

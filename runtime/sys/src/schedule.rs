@@ -81,7 +81,8 @@ pub fn set_memory_policy(mode: i32, nodes: &[u64]) -> io::Result<()> {
     } else {
         nodes.len() as u64 * 64 + 1
     };
-    // SAFETY: the mask is null or points to live words with as many bits as are read (whole words of `bits - 1`).
+    // SAFETY: the mask is null or points to live words with as many bits as are read (whole words of
+    // `bits - 1`).
     let done = unsafe { libc::syscall(libc::SYS_set_mempolicy, mode, mask, bits) };
     check(done).map(drop)
 }

@@ -5,13 +5,13 @@ use std::{
     os::fd::{FromRawFd, OwnedFd},
 };
 
-/// Loads the BPF program `filter` (`struct sock_filter` after `struct sock_filter`, 8 bytes each, native byte order) into
-/// this process. `flags` are `SECCOMP_FILTER_FLAG_*`; with `NEW_LISTENER` it returns the close-on-exec listener on which
-/// another process receives notifications. Source: seccomp(2).
+/// Loads the BPF program `filter` (`struct sock_filter` after `struct sock_filter`, 8 bytes each, native byte
+/// order) into this process. `flags` are `SECCOMP_FILTER_FLAG_*`; with `NEW_LISTENER` it returns the
+/// close-on-exec listener on which another process receives notifications. Source: seccomp(2).
 ///
 /// # Errors
-/// `EACCES` without no_new_privs and without CAP_SYS_ADMIN, `EINVAL` when the program is not valid, `EBUSY` when there is
-/// a listener already.
+/// `EACCES` without no_new_privs and without CAP_SYS_ADMIN, `EINVAL` when the program is not valid, `EBUSY`
+/// when there is a listener already.
 pub fn load_filter(filter: &[u8], flags: u64) -> io::Result<Option<OwnedFd>> {
     let instructions: Vec<libc::sock_filter> = filter
         .chunks_exact(8)
@@ -44,7 +44,8 @@ pub fn load_filter(filter: &[u8], flags: u64) -> io::Result<Option<OwnedFd>> {
     match done {
         -1 => Err(io::Error::last_os_error()),
         fd if flags & libc::SECCOMP_FILTER_FLAG_NEW_LISTENER != 0 => {
-            // SAFETY: with this flag the result is a descriptor that the kernel has just created, and nothing else owns it.
+            // SAFETY: with this flag the result is a descriptor that the kernel has just created, and nothing
+            // else owns it.
             Ok(Some(unsafe { OwnedFd::from_raw_fd(fd as libc::c_int) }))
         }
         _ => Ok(None),

@@ -1,4 +1,5 @@
-//! Socket options that `rustix` lacks, and the copying of options between sockets. Source: socket(7), ip(7), ipv6(7), tcp(7), udp(7).
+//! Socket options that `rustix` lacks, and the copying of options between sockets. Source: socket(7), ip(7),
+//! ipv6(7), tcp(7), udp(7).
 
 use std::{
     io,
@@ -30,7 +31,8 @@ pub(crate) fn get<const N: usize>(
 ) -> io::Result<([u8; N], socklen_t)> {
     let mut value = [0; N];
     let mut length = N as socklen_t;
-    // SAFETY: for the options that this crate reads, the kernel writes at most `length` bytes, which live through the call.
+    // SAFETY: for the options that this crate reads, the kernel writes at most `length` bytes, which live
+    // through the call.
     check(unsafe {
         getsockopt(
             socket.as_raw_fd(),
@@ -43,8 +45,8 @@ pub(crate) fn get<const N: usize>(
     Ok((value, length))
 }
 
-/// Copies to the socket `to` the options in which `from` differs, as far as `to` accepts them. Equal options are left alone, because
-/// setting a buffer size ends its automatic tuning.
+/// Copies to the socket `to` the options in which `from` differs, as far as `to` accepts them. Equal options
+/// are left alone, because setting a buffer size ends its automatic tuning.
 pub fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
     for (level, names) in COPIED {
         for &name in names {

@@ -2,10 +2,12 @@
 
 use std::{ffi::CStr, io, ptr};
 
-/// Overwrites the calling process's arguments, so that `/proc/PID/cmdline` shows only `title`, and sets its name (`comm`).
+/// Overwrites the calling process's arguments, so that `/proc/PID/cmdline` shows only `title`, and sets its
+/// name (`comm`).
 ///
-/// Anyone who can see a process can read its command line, even if it is not dumpable. A title longer than the original
-/// arguments is truncated. Afterwards [`std::env::args`] is meaningless. Source: proc_pid_cmdline(5).
+/// Anyone who can see a process can read its command line, even if it is not dumpable. A title longer than
+/// the original arguments is truncated. Afterwards [`std::env::args`] is meaningless. Source:
+/// proc_pid_cmdline(5).
 ///
 /// # Errors
 /// If `/proc` is not mounted, or the process has more than one thread.
@@ -37,9 +39,10 @@ fn edit_arguments(edit: impl FnOnce(&mut [u8])) -> io::Result<()> {
     let (start, end) = argument_range(&crate::file::read("/proc/self/stat")?)
         .ok_or_else(|| io::Error::other("/proc/self/stat has no argument range"))?;
     let arguments = ptr::with_exposed_provenance_mut::<u8>(start);
-    // SAFETY: the kernel put the arguments at `start..end` on the initial stack, which stays mapped and writable. The standard
-    // library keeps only raw pointers to them, and neither another thread nor the two `edit` functions of this module read through
-    // those. A string that loses its terminator ends with the environment or the binary's name behind it.
+    // SAFETY: the kernel put the arguments at `start..end` on the initial stack, which stays mapped and
+    // writable. The standard library keeps only raw pointers to them, and neither another thread nor the two
+    // `edit` functions of this module read through those. A string that loses its terminator ends with the
+    // environment or the binary's name behind it.
     edit(unsafe { std::slice::from_raw_parts_mut(arguments, end - start) });
     Ok(())
 }
@@ -58,8 +61,8 @@ fn padded(title: &[u8], length: usize) -> Vec<u8> {
     let has_padding = bytes.len() < length - 1;
     bytes.resize(length, 0);
     if has_padding {
-        // If the last byte is not NUL, the kernel stops at the first NUL instead of showing the padding. Source: Linux,
-        // fs/proc/base.c, get_mm_cmdline.
+        // If the last byte is not NUL, the kernel stops at the first NUL instead of showing the padding.
+        // Source: Linux, fs/proc/base.c, get_mm_cmdline.
         bytes[length - 1] = b' ';
     }
     bytes

@@ -33,7 +33,8 @@ fn nested_cgroups(world: &World) -> Outcome {
     };
     run("a", &group)?;
     if skiff_runtime::cgroups_available().version == skiff_runtime::Version::V2 {
-        // Only a cgroup without processes passes controllers on, so the first process moves to a leaf, as systemd does.
+        // Only a cgroup without processes passes controllers on, so the first process moves to a leaf, as
+        // systemd does.
         let leaf = format!("/sys/fs/cgroup{group}/init");
         fs::create_dir(&leaf)?;
         fs::write(
@@ -56,8 +57,8 @@ fn nested_cgroups(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// With the parent limited to half a CPU, changes 500 of 1000 ms to 3 of 10 ms: quota and period cannot be written in arbitrary
-/// order.
+/// With the parent limited to half a CPU, changes 500 of 1000 ms to 3 of 10 ms: quota and period cannot be
+/// written in arbitrary order.
 fn shorter_period(world: &World) -> Outcome {
     if skiff_runtime::cgroups_available().version != skiff_runtime::Version::V1 {
         return Ok(Some(

@@ -113,7 +113,8 @@ fn keeps_soft_limits() -> anyhow::Result<bool> {
     Ok(kept?.trim() == "1048576")
 }
 
-/// Checks each configured limit against the v1 files that this machine has. `tests/oci/v2` does the same for v2.
+/// Checks each configured limit against the v1 files that this machine has. `tests/oci/v2` does the same for
+/// v2.
 fn each_limit(world: &World) -> Outcome {
     if skiff_runtime::cgroups_available().version != skiff_runtime::Version::V1 {
         return Ok(Some(

@@ -1,5 +1,5 @@
-//! `skiff oci` killed at any moment, called concurrently, and with damaged state: `delete --force` removes what is
-//! left.
+//! `skiff oci` killed at any moment, called concurrently, and with damaged state: `delete --force` removes
+//! what is left.
 
 use std::{
     fs,
@@ -70,8 +70,8 @@ fn kill_within(command: &mut Command, longest: Duration, random: &mut Random) ->
     Ok(())
 }
 
-/// Lists the processes with this test's mark in their environment, which the runtime's children inherit, except this
-/// one and its parents.
+/// Lists the processes with this test's mark in their environment, which the runtime's children inherit,
+/// except this one and its parents.
 pub fn marked(world: &World, word: &str) -> Vec<u32> {
     let mut pids = Vec::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
@@ -128,8 +128,8 @@ fn killed_create(world: &World) -> Outcome {
     detached(&mut world.oci(&["delete", "--force", "fire"]))?;
     nothing_left()?;
     for round in 0..2 * ROUNDS {
-        // The process of `run` starts by itself, possibly after the command that would publish its state has been
-        // killed.
+        // The process of `run` starts by itself, possibly after the command that would publish its state has
+        // been killed.
         let command = if round % 2 == 0 { "create" } else { "run" };
         kill_within(
             &mut world.oci(&[command, "--bundle", &path, "fire"]),
@@ -309,7 +309,8 @@ fn reused_pid(world: &World) -> Outcome {
     let file = world.dir.path().join("state/a/state.json");
     let mut saved: Value = serde_json::from_slice(&fs::read(&file)?)?;
     let mut other = Sleeper::new()?;
-    // Start times are counted in hundredths of a second: one that began with the container would be taken for it.
+    // Start times are counted in hundredths of a second: one that began with the container would be taken for
+    // it.
     while skiff_sys::process::alive_since(other.0.id()) == saved["startTime"].as_u64() {
         other = Sleeper::new()?;
     }

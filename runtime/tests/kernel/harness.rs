@@ -1,4 +1,5 @@
-//! Runs one test in a child process, and removes its containers, its pod and its directory however that process ends.
+//! Runs one test in a child process, and removes its containers, its pod and its directory however that
+//! process ends.
 
 use std::{
     ffi::OsString,
@@ -50,7 +51,8 @@ pub fn run_one(all: &[Test], args: &[OsString]) -> i32 {
         .iter()
         .find(|(name, _)| args[1] == *name)
         .expect("a known test");
-    // The agent launches its spawner before it enters its user namespace, and the protection of the binary depends on that.
+    // The agent launches its spawner before it enters its user namespace, and the protection of the binary
+    // depends on that.
     if *name == BINARY_TEST {
         LAUNCHED_EARLY.set(Some(Spawner::launch().expect("launch a spawner")));
     }
@@ -60,7 +62,8 @@ pub fn run_one(all: &[Test], args: &[OsString]) -> i32 {
     run_and_clean_up(test, rootless)
 }
 
-/// Blocks SIGTERM, which `timeout` sends to all processes of the harness at the deadline, and returns that signal as a set.
+/// Blocks SIGTERM, which `timeout` sends to all processes of the harness at the deadline, and returns that
+/// signal as a set.
 fn survive_deadline() -> SigSet {
     let deadline = SigSet::from(Signal::SIGTERM);
     deadline.thread_block().expect("block SIGTERM");
@@ -119,7 +122,8 @@ fn run_test(test: impl FnOnce(&World) -> Outcome, world: &World) -> i32 {
     }
 }
 
-/// Deletes the containers of a failed test. Their processes would fail every later test that looks for leftovers.
+/// Deletes the containers of a failed test. Their processes would fail every later test that looks for
+/// leftovers.
 fn delete_containers(world: &World) {
     let containers = fs::read_dir(world.dir.path().join("state"));
     for container in containers.into_iter().flatten().flatten() {
@@ -172,7 +176,8 @@ fn in_user_namespace(body: impl FnOnce() -> i32) -> i32 {
     let (go_read, go_write) = nix::unistd::pipe().expect("a pipe");
     let mut go_write = Some(go_write);
     let child = fork(CloneFlags::CLONE_NEWUSER | CloneFlags::CLONE_NEWNS, || {
-        // Without its own copy of the write end, the child notices if the parent dies before it has written the maps.
+        // Without its own copy of the write end, the child notices if the parent dies before it has written
+        // the maps.
         go_write = None;
         match nix::unistd::read(&go_read, &mut [0]) {
             Ok(1) => body(),

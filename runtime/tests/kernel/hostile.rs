@@ -130,7 +130,8 @@ fn own_program(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// CVE-2019-5736 again: between the check and the exec, the program becomes a script whose interpreter is the runtime.
+/// CVE-2019-5736 again: between the check and the exec, the program becomes a script whose interpreter is the
+/// runtime.
 fn exchanged_program(world: &World) -> Outcome {
     // Use a private copy, because the binary that tests execute all the time cannot be written anyway.
     let runtime = world.dir.path().join("runtime");
@@ -208,7 +209,8 @@ fn exchanged_program(world: &World) -> Outcome {
     Ok((!met_by_exec).then(|| "never exchanged in the right moment".to_owned()))
 }
 
-/// CVE-2019-5736 without a race: a container's process is forked from the runtime, so both have the same `/proc/self/exe`.
+/// CVE-2019-5736 without a race: a container's process is forked from the runtime, so both have the same
+/// `/proc/self/exe`.
 fn foreground_binary(world: &World) -> Outcome {
     // A private copy, because the kernel refuses writes to a binary while any process executes it.
     let runtime = world.dir.path().join("runtime");
@@ -249,8 +251,8 @@ fn foreground_binary(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Acts as a hostile program that runs as the runtime's binary: keeps the file open and executes another program, which writes to
-/// it.
+/// Acts as a hostile program that runs as the runtime's binary: keeps the file open and executes another
+/// program, which writes to it.
 pub fn hold() -> ExitCode {
     let own = fs::File::open("/proc/self/exe").expect("our own program");
     rustix::io::fcntl_setfd(&own, rustix::io::FdFlags::empty()).expect("keep it open");
@@ -262,7 +264,8 @@ pub fn hold() -> ExitCode {
     panic!("execute a shell: {error}")
 }
 
-/// CVE-2016-9962, CVE-2019-5736: reaching the open files and the binary of a process through `/proc` before its exec.
+/// CVE-2016-9962, CVE-2019-5736: reaching the open files and the binary of a process through `/proc` before
+/// its exec.
 fn waiting(world: &World) -> Outcome {
     let path = bundle(world, &["sleep", "1000"], |_| ())?;
     detached(&mut world.oci(&["run", "--detach", "--bundle", &path, "a"]))?;
@@ -435,7 +438,8 @@ fn swapped_links(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// `tmpcopyup` copies a volume that others write to: a directory becomes a link to the host's while its files are copied.
+/// `tmpcopyup` copies a volume that others write to: a directory becomes a link to the host's while its files
+/// are copied.
 fn swapped_copies(world: &World) -> Outcome {
     let outside = world.dir.path().join("outside");
     let (path, root) = writable(world, &["sh", "-c", "cat /volume/there/*"], |v| {
@@ -472,7 +476,8 @@ fn swapped_copies(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// CVE-2021-43784: a length that overflows a fixed-layout message turns the rest into settings. Our messages have no fixed layout.
+/// CVE-2021-43784: a length that overflows a fixed-layout message turns the rest into settings. Our messages
+/// have no fixed layout.
 fn lengths(world: &World) -> Outcome {
     let long = format!("/{}", "x".repeat(70_000));
     let (path, _) = writable(world, &["true"], |v| {

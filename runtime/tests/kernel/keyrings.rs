@@ -24,7 +24,8 @@ pub const TESTS: &[Test] = &[
     ("oci_keyring_of_the_caller_is_unusable_beyond_the_quota", quota),
 ];
 
-/// A command that prints the serial number of its session keyring, or the negated errno, and then runs the Perl code `then`.
+/// A command that prints the serial number of its session keyring, or the negated errno, and then runs the
+/// Perl code `then`.
 fn print_keyring(then: &str) -> [String; 3] {
     // keyctl(KEYCTL_GET_KEYRING_ID, KEY_SPEC_SESSION_KEYRING, 0)
     let keyctl = libc::SYS_keyctl;

@@ -1,7 +1,8 @@
 //! Tests that need a kernel: containers with real namespaces, as root and as an ordinary user.
 //!
-//! Each test runs in a process of its own with one thread. As root the same tests run a second time as an ordinary user
-//! in a user namespace with the range of /etc/subuid; that user is made when there is none. Afterwards nothing may be left: processes, cgroups, mounts.
+//! Each test runs in a process of its own with one thread. As root the same tests run a second time as an
+//! ordinary user in a user namespace with the range of /etc/subuid; that user is made when there is none.
+//! Afterwards nothing may be left: processes, cgroups, mounts.
 //!
 //! `cargo test --workspace --test kernel -- [WORDS IN THE NAME] [--root-only|--rootless-only]`
 

@@ -363,7 +363,8 @@ fn hidden(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// As with runc, a container without a mount namespace mounts where its creator is, and has its root by chroot.
+/// As with runc, a container without a mount namespace mounts where its creator is, and has its root by
+/// chroot.
 fn shared(world: &World) -> Outcome {
     if world.rootless {
         return Ok(Some(
@@ -415,7 +416,8 @@ fn shared(world: &World) -> Outcome {
     ok(&mut world.oci(&["run", "--bundle", &path, "a"]))?;
     ensure!(fs::read_to_string("/proc/self/mountinfo")? == before);
 
-    // No mount remains if a creation is interrupted after the mounts and before the state is written: its hook kills the creator.
+    // No mount remains if a creation is interrupted after the mounts and before the state is written: its
+    // hook kills the creator.
     let group = format!("/skiff-test-shared-{}", std::process::id());
     let path = bundle(world, &["sleep", "1000"], |v| {
         shares_mounts(v);

@@ -437,7 +437,8 @@ fn join(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// Without a terminal of ours, a foreground container's terminal gets no input, and its reader would block forever.
+/// Without a terminal of ours, a foreground container's terminal gets no input, and its reader would block
+/// forever.
 fn without_terminal(world: &World) -> Outcome {
     nix::unistd::setsid()?;
     let path = bundle(world, &["cat"], |v| v["process"]["terminal"] = true.into())?;
@@ -562,7 +563,8 @@ fn limits(world: &World) -> Outcome {
     let available = skiff_runtime::cgroups_available();
     if !available.has("memory") {
         let reason = available.reason.clone().unwrap_or_default();
-        // A container with limits is rejected. Without limits it runs, and the log says that it has no cgroup.
+        // A container with limits is rejected. Without limits it runs, and the log says that it has no
+        // cgroup.
         let log = world.dir.path().join("log");
         let path = bundle(world, &["true"], |v| {
             v["linux"]["resources"] = json!({"memory": {"limit": 1 << 24}})

@@ -427,7 +427,8 @@ fn attributes(world: &World) -> Outcome {
             "ro,noexec,relatime",
             Some("ro,noexec,relatime"),
         ),
-        // With an option, only that one applies, except for attributes that the container's user namespace cannot clear.
+        // With an option, only that one applies, except for attributes that the container's user namespace
+        // cannot clear.
         (
             Ms::MS_RDONLY | Ms::MS_NOEXEC,
             "bind,dev",
@@ -490,8 +491,8 @@ fn order(world: &World) -> Outcome {
                 prepared = with_users(world, v);
             }
             let bind = |source: PathBuf, destination: PathBuf| json!({"source": source, "destination": destination, "type": "bind", "options": ["rbind", "rprivate"]});
-            // The last mount binds what the others have mounted in the root, which does not exist outside. Its destination is a
-            // host path.
+            // The last mount binds what the others have mounted in the root, which does not exist outside.
+            // Its destination is a host path.
             let mounts = v["mounts"].as_array_mut().expect("mounts");
             mounts.push(bind(source.join("a"), "/mnt".into()));
             mounts.push(bind(source.join("b"), "/mnt/x".into()));
@@ -546,7 +547,8 @@ fn keep_groups(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// The terminal is chowned through its file descriptor: /proc may be missing, and otherwise is the container's.
+/// The terminal is chowned through its file descriptor: /proc may be missing, and otherwise is the
+/// container's.
 fn exec_terminal(world: &World) -> Outcome {
     if world.rootless {
         return Ok(Some("there is one user only".into()));

@@ -1,6 +1,7 @@
 //! Mount propagation between a container and a host whose mounts are all shared, as under systemd.
 //!
-//! The names do not start with `oci`, so the rootless runs are root of a user namespace, as under rootless podman.
+//! The names do not start with `oci`, so the rootless runs are root of a user namespace, as under rootless
+//! podman.
 
 use std::{
     fs,
@@ -103,7 +104,8 @@ fn volume(source: &str, options: &[&str]) -> Value {
     json!({"destination": "/data", "type": "bind", "source": source, "options": options})
 }
 
-/// The mount points of this test and of the system. Others vanish when concurrent tests remove their directories.
+/// The mount points of this test and of the system. Others vanish when concurrent tests remove their
+/// directories.
 fn mount_points(world: &World) -> anyhow::Result<Vec<String>> {
     let is_stable = |at: &&str| {
         let at = Path::new(at);

@@ -67,7 +67,8 @@ fn launched(world: &World) -> Outcome {
     let secret = format!("secret-on-the-heap-of-{}", std::process::id());
     for (spawner, is_copy) in [(Spawner::start()?, true), (Spawner::launch()?.join(&[])?, false)] {
         let pod = shared_pid_pod(world, &spawner)?;
-        // Everything of ours that the pod can see is a fork of the supervisor. The mark is in our environment.
+        // Everything of ours that the pod can see is a fork of the supervisor. The mark is in our
+        // environment.
         let memory = writable_memory(pod.pid().try_into()?)?;
         for needle in [&secret, &world.mark] {
             let found = memory.contains(needle);

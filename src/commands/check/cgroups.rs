@@ -72,8 +72,9 @@ pub(super) fn check() -> Finding {
     )
 }
 
-/// Whether the kernel has a memory controller and has turned it off, given `/proc/cgroups` and the kernel's command line. A kernel without
-/// the controller's version 1 does not list it in the first. Source: cgroups(7).
+/// Whether the kernel has a memory controller and has turned it off, given `/proc/cgroups` and the kernel's
+/// command line. A kernel without the controller's version 1 does not list it in the first. Source:
+/// cgroups(7).
 fn is_memory_disabled(controllers: &str, command_line: &str) -> bool {
     let listed = controllers.lines().find_map(|line| line.strip_prefix("memory\t"));
     if let Some(columns) = listed {

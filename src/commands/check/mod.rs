@@ -171,7 +171,8 @@ fn kernel() -> Finding {
     }
 }
 
-/// Fails if the pod network cannot come up. `skiff up` leaves this to the agent, which saves it a network namespace at every start.
+/// Fails if the pod network cannot come up. `skiff up` leaves this to the agent, which saves it a network
+/// namespace at every start.
 pub fn require_nftables() -> Result<()> {
     let finding = nftables();
     ensure!(

@@ -7,8 +7,8 @@ use nix::unistd::getuid;
 use super::Finding;
 use crate::{output::shell_word, process};
 
-/// Checks this binary's label. Returns `None` unless SELinux is enforcing and the user is root: a user's service manager runs whatever the
-/// user can.
+/// Checks this binary's label. Returns `None` unless SELinux is enforcing and the user is root: a user's
+/// service manager runs whatever the user can.
 pub(super) fn check() -> Option<Finding> {
     if !getuid().is_root() || std::fs::read_to_string("/sys/fs/selinux/enforce").ok()?.trim() != "1" {
         return None;
@@ -19,7 +19,8 @@ pub(super) fn check() -> Option<Finding> {
     finding(&program, &String::from_utf8_lossy(&label[..length]))
 }
 
-/// Judges a label by the name of its type. A local policy may allow more, so the finding is at most a warning.
+/// Judges a label by the name of its type. A local policy may allow more, so the finding is at most a
+/// warning.
 fn finding(program: &Path, label: &str) -> Option<Finding> {
     let what = "SELinux";
     let kind = label.trim_end_matches('\0').split(':').nth(2)?;

@@ -3,8 +3,8 @@
 use super::Finding;
 use crate::systemd::{self, units::PODS_STOP_SECONDS};
 
-/// The command that raises the timeout. Drop-ins apply in the order of their names, and this one must follow Ubuntu's `timeout.conf`. The
-/// command appends, because the file may hold other settings.
+/// The command that raises the timeout. Drop-ins apply in the order of their names, and this one must follow
+/// Ubuntu's `timeout.conf`. The command appends, because the file may hold other settings.
 const REMEDY: &str = "mkdir -p /etc/systemd/system/user@.service.d && printf '\\n[Service]\\nTimeoutStopSec=120\\n' \
                       >>/etc/systemd/system/user@.service.d/zz-skiff.conf && systemctl daemon-reload";
 

@@ -17,7 +17,8 @@ use crate::{
     progress,
 };
 
-/// Imports an archive. Unpacks first and sets names last, so that a bad archive or a refused push changes no tag.
+/// Imports an archive. Unpacks first and sets names last, so that a bad archive or a refused push changes no
+/// tag.
 pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<()> {
     let name = name.map(str::to_owned).or(source.name.clone());
     let count_replaced = || {
@@ -92,8 +93,8 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
     Ok(())
 }
 
-/// Refuses an image name that may have been meant as the name of a cluster, as `--name` is in every other command. `base` is the
-/// data directory of the unnamed cluster.
+/// Refuses an image name that may have been meant as the name of a cluster, as `--name` is in every other
+/// command. `base` is the data directory of the unnamed cluster.
 pub fn check_name(base: &std::path::Path, name: &str) -> Result<()> {
     let clusters = named::names(base);
     ensure!(
@@ -131,8 +132,8 @@ async fn send(target: &Target, remote: &Remote, upload: &Upload) -> Result<()> {
     Ok(())
 }
 
-/// Whether the import may stay on this machine alone after a failed push. It may not if the user is allowed to push and other nodes would
-/// go on running the tag's old image.
+/// Whether the import may stay on this machine alone after a failed push. It may not if the user is allowed
+/// to push and other nodes would go on running the tag's old image.
 async fn may_stay(target: &Target, remote: &Remote, upload: &Upload, error: &anyhow::Error) -> bool {
     let is_shared =
         |image: &Listed| image.nodes.len() > 1 && image.names.iter().any(|name| upload.names.contains(name));

@@ -1,4 +1,5 @@
-//! `skiff image login`: lets this user's container engines push to the cluster's registry, and advertises it (KEP-1755).
+//! `skiff image login`: lets this user's container engines push to the cluster's registry, and advertises it
+//! (KEP-1755).
 
 use std::{
     io::Write as _,
@@ -108,7 +109,8 @@ async fn create_token(remote: &Remote) -> Result<String> {
         .into())
 }
 
-/// Writes the CA where podman, buildah and skopeo look for this one registry. They ignore `XDG_CONFIG_HOME` here.
+/// Writes the CA where podman, buildah and skopeo look for this one registry. They ignore `XDG_CONFIG_HOME`
+/// here.
 fn trust(remote: &Remote, host: &str) -> Result<()> {
     let home = std::env::home_dir().context("no home directory")?;
     let dir = home.join(".config/containers/certs.d").join(host);

@@ -130,7 +130,8 @@ async fn remove(target: &Target, reference: &str) -> Result<()> {
 /// Removes a name, or all names of an ID. Returns whether the cluster had any.
 async fn remove_from_cluster(remote: &Remote, reference: &str) -> Result<bool> {
     let name = skiff_image::name(reference)?;
-    // Only a listed name with a digest is removed; otherwise the registry would remove the tags of this digest too.
+    // Only a listed name with a digest is removed; otherwise the registry would remove the tags of this
+    // digest too.
     if name.contains('@')
         && !remote::list(&remote.client)
             .await?
@@ -184,7 +185,8 @@ async fn prune(target: &Target, paths: &Paths, all: bool) -> Result<()> {
     Ok(())
 }
 
-/// Returns the images of this node's pods. A pod between two restarts has no mount that would show its image to be in use.
+/// Returns the images of this node's pods. A pod between two restarts has no mount that would show its image
+/// to be in use.
 async fn images_of_pods(paths: &Paths) -> Result<Vec<String>> {
     let Some(NodeCredentials { node, .. }) = NodeCredentials::load(paths)? else {
         return Ok(Vec::new());

@@ -19,10 +19,11 @@ use crate::{
     topology::Node,
 };
 
-/// Matches skiff's log records, fatal errors and panics. Other lines may hold secrets: debug records, an audit log on standard output, and
-/// the further lines of a record.
+/// Matches skiff's log records, fatal errors and panics. Other lines may hold secrets: debug records, an
+/// audit log on standard output, and the further lines of a record.
 const ALLOWED: &str = r"^(?:[0-9T:.-]+Z +(?:INFO|WARN|ERROR) (?:.*: )?(?:skiff|raft)[a-z0-9_:]*: |skiff: |thread '.* (?:panicked at |has overflowed its stack$)|fatal runtime error: |memory allocation of [0-9]+ bytes failed$)";
-/// Matches the words, or the status of an API error, after which a line is cut. The rest may quote an object or a program's output.
+/// Matches the words, or the status of an API error, after which a line is cut. The rest may quote an object
+/// or a program's output.
 const LAST_WORDS: &str =
     r" hook failed|webhook failed and is ignored|or decoded|can't be decoded| \([45][0-9]{2}\):|ApiError:";
 

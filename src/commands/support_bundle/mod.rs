@@ -1,6 +1,7 @@
 //! `skiff support-bundle`: logs, versions, conditions and events in one archive.
 //!
-//! [`logs`] and [`objects`] select by allow-list, and [`redact`] masks credentials in the free text that remains.
+//! [`logs`] and [`objects`] select by allow-list, and [`redact`] masks credentials in the free text that
+//! remains.
 
 mod logs;
 mod objects;
@@ -36,7 +37,8 @@ impl Bundle {
         match content {
             Ok(text) => self.files.push((name.to_owned(), text)),
             Err(error) => {
-                // Only the first line is kept. In further lines a parser may quote its input, such as a kubeconfig.
+                // Only the first line is kept. In further lines a parser may quote its input, such as a
+                // kubeconfig.
                 let chain = output::error_chain(&error);
                 let reason = redact::text(chain.lines().next().unwrap_or_default());
                 self.missing.push_str(&format!("{name}: {reason}\n"));

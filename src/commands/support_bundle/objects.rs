@@ -15,8 +15,8 @@ const PAGE_SIZE: u32 = 100;
 /// The most output for one namespace, so that one tenant cannot crowd out the others.
 const MAX_NAMESPACE_BYTES: usize = MAX_FILE_BYTES / 4;
 const TRUNCATED: &str = "{\"truncated\":true}\n";
-/// The reasons of the events whose message is kept. Other messages may quote the output of a probe, a rejected object, or anything that an
-/// operator knows.
+/// The reasons of the events whose message is kept. Other messages may quote the output of a probe, a
+/// rejected object, or anything that an operator knows.
 const MESSAGE_REASONS: [&str; 9] = [
     "BackOff",
     "Evicted",

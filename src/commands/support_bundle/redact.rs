@@ -20,8 +20,8 @@ const PATTERNS: [&str; 6] = [
 
 const MASK: &str = "[redacted]";
 
-/// The patterns for the login in a URL or an image name. The first group of a match is kept, and the rest may start with a login. A
-/// password may hold any character, so the login ends at the last `@`.
+/// The patterns for the login in a URL or an image name. The first group of a match is kept, and the rest may
+/// start with a login. A password may hold any character, so the login ends at the last `@`.
 const LOGIN_PATTERNS: [&str; 2] = [
     // Any word.
     r#"((?:\w+=\\?"|\\?")?(?:(?:https?|socks5h?)://)?)\S+"#,
@@ -71,7 +71,8 @@ fn find(patterns: &[Regex], text: &str) -> Vec<Range<usize>> {
         .collect()
 }
 
-/// Returns the number of bytes before the last `@`, unless that starts a digest or the instance of a systemd unit.
+/// Returns the number of bytes before the last `@`, unless that starts a digest or the instance of a systemd
+/// unit.
 fn login_length(text: &str) -> Option<usize> {
     static HARMLESS: LazyLock<Regex> =
         LazyLock::new(|| compile(r"^@(?:sha[0-9]{3}:[0-9a-f]{32}|[0-9]+\.service\b)"));

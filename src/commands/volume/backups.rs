@@ -114,7 +114,8 @@ pub async fn verify(api: &Connection, args: &ClaimArgs) -> Result<()> {
     .await
 }
 
-/// Fails if the owner has stopped working on the claim's backups, because they were turned off or the volume is not usable.
+/// Fails if the owner has stopped working on the claim's backups, because they were turned off or the volume
+/// is not usable.
 fn check_repository(claim: &Claim) -> Result<()> {
     ensure!(
         claim.status.placement.settings.backup_repository.is_some(),
@@ -123,10 +124,11 @@ fn check_repository(claim: &Claim) -> Result<()> {
     claim.check_data()
 }
 
-/// Asks a server for backups; an empty argument means all. If the server cannot read a repository's directory, an administrator reads it
-/// from this machine.
+/// Asks a server for backups; an empty argument means all. If the server cannot read a repository's
+/// directory, an administrator reads it from this machine.
 pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &str) -> Result<Listing> {
-    // This request selects a server that answers. The listing bypasses `Connection`, because it may take longer than that waits.
+    // This request selects a server that answers. The listing bypasses `Connection`, because it may take
+    // longer than that waits.
     api.get("/version").await?;
     let request = http::Request::get(format!(
         "{LIST_PATH}?repository={repository}&namespace={namespace}&claim={claim}"

@@ -1,4 +1,5 @@
-//! A claim as the commands see it: they write requests to the claim and follow its status, which takes no rights on any other kind.
+//! A claim as the commands see it: they write requests to the claim and follow its status, which takes no
+//! rights on any other kind.
 
 use std::{
     fmt,
@@ -20,10 +21,12 @@ use skiff_volume_plan::{
 use super::connection::{Connection, code};
 use crate::progress::Steps;
 
-/// How long the controller may take to react, including an election. A leader of an earlier release never reacts.
+/// How long the controller may take to react, including an election. A leader of an earlier release never
+/// reacts.
 pub const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(20);
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(180);
-/// The most that one wait counts towards a timeout. A longer wait was an outage, in which the controller could not react either.
+/// The most that one wait counts towards a timeout. A longer wait was an outage, in which the controller
+/// could not react either.
 const MAX_COUNTED_WAIT: Duration = Duration::from_secs(3);
 
 /// One version of a claim. It displays as `NAMESPACE/NAME`.
@@ -97,8 +100,8 @@ impl Claim {
         Ok(claim)
     }
 
-    /// Whether the volume may be of the built-in provisioner. A claim that was bound to a retained volume names no
-    /// provisioner, so the controller decides about it.
+    /// Whether the volume may be of the built-in provisioner. A claim that was bound to a retained volume
+    /// names no provisioner, so the controller decides about it.
     pub fn may_be_local(&self) -> bool {
         let provisioner = self.annotation("volume.kubernetes.io/storage-provisioner");
         self.text("/spec/volumeName").starts_with("pvc-")
@@ -164,7 +167,8 @@ impl Claim {
         Ok(())
     }
 
-    /// Waits for the next version, or for two seconds. Returns the time that counts towards [`CONTROLLER_TIMEOUT`].
+    /// Waits for the next version, or for two seconds. Returns the time that counts towards
+    /// [`CONTROLLER_TIMEOUT`].
     pub async fn advance(&mut self, api: &Connection) -> Result<Duration> {
         let started = Instant::now();
         let claims = collection(self.namespace());
@@ -180,7 +184,8 @@ impl Claim {
         Ok(started.elapsed().min(MAX_COUNTED_WAIT))
     }
 
-    /// Waits until the nodes have reported their copies after a restore. The controller limits that to two minutes.
+    /// Waits until the nodes have reported their copies after a restore. The controller limits that to two
+    /// minutes.
     pub async fn await_survey(&mut self, api: &Connection) -> Result<()> {
         let mut steps = Steps::default();
         let mut waited = Duration::ZERO;
@@ -219,7 +224,8 @@ impl Claim {
         (time.as_second() >= since.as_second()).then(|| message.into())
     }
 
-    /// Sends a request, and waits until the controller has accepted it. Fails with the controller's reason if it refuses.
+    /// Sends a request, and waits until the controller has accepted it. Fails with the controller's reason if
+    /// it refuses.
     pub async fn request(&mut self, api: &Connection, action: Action) -> Result<Id> {
         let id = Id(rand::random());
         let request = encode(&Request {

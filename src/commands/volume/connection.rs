@@ -97,7 +97,8 @@ impl Connection {
             .unwrap_or(self.servers[0].1.default_namespace())
     }
 
-    /// Returns the node that the user means. A number that is no node's name stands for that node of `skiff up --nodes`.
+    /// Returns the node that the user means. A number that is no node's name stands for that node of
+    /// `skiff up --nodes`.
     pub async fn node_name(&self, given: &str) -> String {
         match given.parse::<crate::topology::NodeId>() {
             Ok(id) if id.to_string() != given => match self.get(&format!("/api/v1/nodes/{given}")).await {
@@ -159,7 +160,8 @@ impl Connection {
         }
     }
 
-    /// Returns the object of a watch's first event, if that is a modification and comes soon. On `None`, the caller reads the object again.
+    /// Returns the object of a watch's first event, if that is a modification and comes soon. On `None`, the
+    /// caller reads the object again.
     pub async fn first_change(&self, path: &str) -> Option<Value> {
         let watch = async {
             let stream = self
@@ -179,7 +181,8 @@ impl Connection {
     }
 }
 
-/// Returns the other contexts that have the current context's user and CA. `skiff kubeconfig` writes such contexts for the other servers.
+/// Returns the other contexts that have the current context's user and CA. `skiff kubeconfig` writes such
+/// contexts for the other servers.
 async fn other_servers(file: &Kubeconfig, chosen: &Config) -> Vec<Config> {
     let user = |name: &str| {
         file.contexts

@@ -60,7 +60,8 @@ pub async fn create(
     }
 }
 
-/// Waits until a claim that [`create`] returned is filled. If it cannot be, deletes it and fails with the reason.
+/// Waits until a claim that [`create`] returned is filled. If it cannot be, deletes it and fails with the
+/// reason.
 pub async fn complete(api: &Connection, claim: &mut Claim) -> Result<()> {
     let note = format!(
         "the copy goes on: see {}, or delete that claim",

@@ -27,7 +27,8 @@ const BUSY_POLL: Duration = Duration::from_millis(100);
 
 /// Runs a subcommand in a user namespace like the agent's, where files have the owners that pods see.
 pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
-    // The run directory is pinned before entering the user namespace, in which this process is UID 0 and would look for root's directories.
+    // The run directory is pinned before entering the user namespace, in which this process is UID 0 and
+    // would look for root's directories.
     let _pinned = match command {
         LocalVolumeCommand::Import { .. } | LocalVolumeCommand::Delete { .. } => {
             ensure!(
@@ -194,7 +195,8 @@ fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
     if store.is_in_use(name) {
         eprintln!("skiff: warning: a pod uses {name}, so the archive may be inconsistent");
     }
-    // Without the pin, a move that ended meanwhile would delete the files, and the archive would silently lack them.
+    // Without the pin, a move that ended meanwhile would delete the files, and the archive would silently
+    // lack them.
     let _pinned = volume.pin();
     let _replica = match volume.copy_of() {
         Some((_, CopyKind::Incoming | CopyKind::Standby, _)) => Some(open_copy(&volume)?),

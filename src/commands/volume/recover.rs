@@ -1,4 +1,5 @@
-//! `skiff volume recover` compares the copies and backups of existing claims, and makes the newest or the chosen one the volume.
+//! `skiff volume recover` compares the copies and backups of existing claims, and makes the newest or the
+//! chosen one the volume.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, stream};
@@ -62,7 +63,8 @@ pub async fn run(api: &Connection, args: &RecoverVolumeArgs) -> Result<()> {
     if !planned.is_empty() && !args.yes {
         confirm_change(question)?;
     }
-    // Copies on nodes go first: a copy determines its volume's node, and a backup for the same pod is then restored there.
+    // Copies on nodes go first: a copy determines its volume's node, and a backup for the same pod is then
+    // restored there.
     planned.sort_by_key(|(_, action)| !is_takeover(action));
     for (mut claim, action) in planned {
         let epoch = claim.status.placement.epoch;
@@ -110,15 +112,16 @@ async fn local_claims(api: &Connection) -> Result<Vec<Claim>> {
     Ok(claims.filter(is_live).filter(Claim::may_be_local).collect())
 }
 
-/// Lists the backups, and then asks the owner. In that order, the owner's answer covers all backups that it has taken.
+/// Lists the backups, and then asks the owner. In that order, the owner's answer covers all backups that it
+/// has taken.
 async fn ask_sources(api: &Connection, claim: &mut Claim) -> Result<(Backups, Id)> {
     claim.await_survey(api).await?;
     let backups = sources::list_backups(api, claim, sources::FULL_LISTING).await;
     Ok((backups, sources::scan(api, claim).await?))
 }
 
-/// Prints the inventory of a claim, and returns the request that uses the right copy. `None` if the volume needs no
-/// recovery.
+/// Prints the inventory of a claim, and returns the request that uses the right copy. `None` if the volume
+/// needs no recovery.
 fn plan(claim: &Claim, sight: Sight<'_>, args: &RecoverVolumeArgs) -> Result<Option<Action>> {
     let inventory = Inventory::of(&claim.status, sight);
     let owner = printable(&claim.status.owner);

@@ -135,7 +135,8 @@ fn spec_of(shape: &Shape) -> Value {
     spec
 }
 
-/// Gives the volume of a new claim the policy `Retain`, unless its class does. Returns whether the volume is known to have that policy.
+/// Gives the volume of a new claim the policy `Retain`, unless its class does. Returns whether the volume is
+/// known to have that policy.
 async fn retain(api: &Connection, claim: &Claim) -> bool {
     if class::is_known_to_retain(api, claim).await {
         return true;

@@ -1,4 +1,5 @@
-//! Asks the sources of a claim's inventory that the cluster's records do not show afresh: the repositories and the owner.
+//! Asks the sources of a claim's inventory that the cluster's records do not show afresh: the repositories
+//! and the owner.
 
 use std::time::Duration;
 
@@ -17,16 +18,19 @@ use super::{
 };
 use crate::output::error_chain;
 
-/// How long a command that can do without the backups waits for them. They may have been on a machine that is lost.
+/// How long a command that can do without the backups waits for them. They may have been on a machine that is
+/// lost.
 pub const SHORT_LISTING: Duration = Duration::from_secs(10);
 /// How long a recovery waits for the backups. A server gives up on a repository sooner.
 pub const FULL_LISTING: Duration = Duration::from_secs(70);
 /// How long an owner may take for a scan, which can include an inspection of the repositories.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(90);
-/// How long an agent of an earlier release gets to report. It reads its disk at every change, but confirms no scan.
+/// How long an agent of an earlier release gets to report. It reads its disk at every change, but confirms no
+/// scan.
 const OLD_AGENT_WAIT: Duration = Duration::from_secs(3);
 
-/// Lists the backups of a claim's name in all repositories. A failure makes a repository unknown, and never empty.
+/// Lists the backups of a claim's name in all repositories. A failure makes a repository unknown, and never
+/// empty.
 pub async fn list_backups(api: &Connection, claim: &Claim, limit: Duration) -> Backups {
     let list = async |repository: &str| {
         let listing = timeout(
@@ -52,7 +56,8 @@ pub async fn list_backups(api: &Connection, claim: &Claim, limit: Duration) -> B
         }
     };
     let mut all = list("").await;
-    // The volume's own repository may have been removed from the cluster, or another one may have held up the listing.
+    // The volume's own repository may have been removed from the cluster, or another one may have held up the
+    // listing.
     if let Some(own) = claim.status.placement.settings.backup_repository.as_deref()
         && is_name(own)
         && all.unknown.iter().all(|source| source.name != own)
@@ -66,7 +71,8 @@ pub async fn list_backups(api: &Connection, claim: &Claim, limit: Duration) -> B
     all
 }
 
-/// Asks the owner to look at its disk, and waits for its report or until that is in vain. Returns the ID of the scan.
+/// Asks the owner to look at its disk, and waits for its report or until that is in vain. Returns the ID of
+/// the scan.
 pub async fn scan(api: &Connection, claim: &mut Claim) -> Result<Id> {
     let mut id = Id(rand::random());
     let patch = json!({"metadata": {"uid": claim.uid(), "annotations": {SCAN: id}}});

@@ -287,7 +287,8 @@ async fn volumes(client: &kube::Client) -> Result<Vec<Described>> {
         .collect())
 }
 
-/// Returns the bound volumes that have notes. Reads PersistentVolumes, which also have the records that no claim shows.
+/// Returns the bound volumes that have notes. Reads PersistentVolumes, which also have the records that no
+/// claim shows.
 pub async fn noteworthy(client: &kube::Client) -> Result<Vec<Described>> {
     let mut volumes = volumes(client).await?;
     volumes.retain(|volume| volume.phase == "Bound" && volume.notes().next().is_some());

@@ -1,4 +1,5 @@
-//! Prints the state of a throw-away cluster whose command has failed, because nothing can be looked up afterwards.
+//! Prints the state of a throw-away cluster whose command has failed, because nothing can be looked up
+//! afterwards.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! `skiff with`: a throw-away cluster for one command.
 //!
-//! A keeper process in a session of its own starts the cluster, and removes it when the keeper's standard input closes. The cluster is
-//! therefore also removed if `skiff with` and its process group are killed.
+//! A keeper process in a session of its own starts the cluster, and removes it when the keeper's standard
+//! input closes. The cluster is therefore also removed if `skiff with` and its process group are killed.
 
 mod diagnostics;
 
@@ -32,7 +32,8 @@ use crate::{
     teardown::PurgeArgs,
 };
 
-/// Runs the command, removes the cluster, and returns the command's exit code. `base` has the directories of the unnamed cluster.
+/// Runs the command, removes the cluster, and returns the command's exit code. `base` has the directories of
+/// the unnamed cluster.
 pub fn run(base: &Paths, selectors: &Selectors, args: &WithArgs, given: &Given) -> Result<i32> {
     let name_source = selectors.name.as_ref().map(|name| name.source);
     let run_dir_source = selectors.run_dir.as_ref().map(|dir| dir.source);
@@ -54,7 +55,8 @@ pub fn run(base: &Paths, selectors: &Selectors, args: &WithArgs, given: &Given) 
     command
         .args(&args.command[1..])
         .env("KUBECONFIG", paths.admin_kubeconfig());
-    // The cluster is selected by its directories, so that a script that uses these variables cannot reach the unnamed cluster.
+    // The cluster is selected by its directories, so that a script that uses these variables cannot reach the
+    // unnamed cluster.
     for child in [&mut keeper, &mut command] {
         child
             .env("SKIFF_DATA_DIR", &paths.data)
@@ -96,7 +98,8 @@ async fn supervise(mut command: Command, signals: &mut Signals, paths: &Paths) -
             status = child.wait() => break status?,
             signal = signals.next() => signal,
         };
-        // A terminal sends Ctrl-C to the command too, and a second SIGINT would cut the command's clean-up short.
+        // A terminal sends Ctrl-C to the command too, and a second SIGINT would cut the command's clean-up
+        // short.
         if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()))
             && !(signal == Signal::INT && is_in_foreground())
         {
@@ -135,7 +138,8 @@ impl Signals {
     }
 }
 
-/// The keeper: runs `skiff up OPTIONS`, writes a line, waits for the end of standard input, and purges the cluster.
+/// The keeper: runs `skiff up OPTIONS`, writes a line, waits for the end of standard input, and purges the
+/// cluster.
 pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
     let _ = nix::unistd::setsid();
     // A CI runner that cancels a job signals all of its processes.

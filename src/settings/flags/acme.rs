@@ -9,7 +9,8 @@ use crate::settings::{key::settings, values::absolute};
 
 settings! {
     pub struct AcmeArgs {
-        /// Order certificates from this ACME directory, an https URL, and agree to its terms of service; give every server the same --acme-* options
+        /// Order certificates from this ACME directory, an https URL, and agree to its terms of service; give
+        /// every server the same --acme-* options
         #[arg(long, value_name = "URL", value_parser = https_url, help_heading = HEADING)]
         acme_directory: Option<String> => (Remembered, Yes),
         /// Contact address of the account at the CA

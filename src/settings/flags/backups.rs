@@ -21,7 +21,8 @@ settings! {
         /// Encrypt scheduled backups to this age public key (age1…); may be repeated
         #[arg(long, value_name = "KEY", value_delimiter = ',', value_parser = item::<String>)]
         pub backup_recipient: Vec<String> => (Remembered, Yes),
-        /// Upload scheduled backups to `https://HOST/BUCKET[/PREFIX]` instead of a directory; needs --backup-recipient
+        /// Upload scheduled backups to `https://HOST/BUCKET[/PREFIX]` instead of a directory; needs
+        /// --backup-recipient
         #[arg(
             long,
             value_name = "URL",

@@ -25,10 +25,12 @@ settings! {
         /// Clients whose X-Forwarded-* headers the built-in Ingress keeps; may be repeated
         #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
         ingress_trusted_proxy: Vec<IpNet> => (OneStart, No),
-        /// Expect a PROXY protocol header, version 1 or 2, on each connection from a trusted proxy to the Ingress or a Gateway
+        /// Expect a PROXY protocol header, version 1 or 2, on each connection from a trusted proxy to the
+        /// Ingress or a Gateway
         #[arg(long)]
         ingress_proxy_protocol: bool => (OneStart, No),
-        /// How long the built-in Ingress waits for a response, unless the route says otherwise; 0s is forever [default: 60s]
+        /// How long the built-in Ingress waits for a response, unless the route says otherwise; 0s is forever
+        /// [default: 60s]
         #[arg(long, value_name = "DURATION", value_parser = timeout)]
         ingress_response_timeout: Option<Duration> => (OneStart, No),
         /// Log each request of Ingresses and Gateways to access.log in the agent's data directory

@@ -1,4 +1,5 @@
-//! The cluster that `skiff agent` or `skiff server` joins, and the token, which comes from a file, the environment or the command line.
+//! The cluster that `skiff agent` or `skiff server` joins, and the token, which comes from a file, the
+//! environment or the command line.
 
 use std::{
     fs::File,
@@ -16,11 +17,12 @@ const MAX_FILE_BYTES: u64 = 4096;
 settings! {
     #[derive(Default)]
     pub struct JoinArgs {
-        /// Join the cluster at https://HOST:PORT (default port: 6443); needs a token, and only at the first start. The token is not stored
+        /// Join the cluster at https://HOST:PORT (default port: 6443); needs a token, and only at the first
+        /// start. The token is not stored
         #[arg(long, value_name = "URL")]
         pub join: Option<String> => (Unrecorded, No),
-        /// Join token: `skiff token` prints the one for agents, `skiff token --server` the one for servers. Shell histories and
-        /// unit files keep command lines, so prefer --token-file
+        /// Join token: `skiff token` prints the one for agents, `skiff token --server` the one for servers.
+        /// Shell histories and unit files keep command lines, so prefer --token-file
         #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true)]
         token: Option<String> => (Unrecorded, No),
         /// File that holds the join token; takes precedence over --token and SKIFF_TOKEN
@@ -64,7 +66,8 @@ fn read_file(path: &Path) -> Result<String> {
 
 /// Extracts the token from a file's content. Errors never quote the content, which may end up in a log.
 fn parse(bytes: &[u8]) -> Result<String> {
-    // A token is ASCII, so UTF-16, which PowerShell's `>` writes, only adds a byte order mark and the NUL bytes that `clean` drops.
+    // A token is ASCII, so UTF-16, which PowerShell's `>` writes, only adds a byte order mark and the NUL
+    // bytes that `clean` drops.
     let ([0xff, 0xfe, bytes @ ..] | [0xfe, 0xff, bytes @ ..] | bytes) = bytes;
     let token = clean(&String::from_utf8_lossy(bytes));
     ensure!(
@@ -78,7 +81,8 @@ fn parse(bytes: &[u8]) -> Result<String> {
     Ok(token)
 }
 
-/// Removes what copying adds to a token: invisible characters, space or quotes around it, and line breaks inside it.
+/// Removes what copying adds to a token: invisible characters, space or quotes around it, and line breaks
+/// inside it.
 fn clean(pasted: &str) -> String {
     let visible = pasted.replace(['\0', '\u{1a}', '\u{ad}', '\u{200b}', '\u{2060}', '\u{feff}'], "");
     let token = visible

@@ -12,10 +12,12 @@ use crate::settings::{
 
 settings! {
     pub struct OidcArgs {
-        /// AuthenticationConfiguration with several issuers and CEL mappings, instead of the --oidc-* options; changes apply within seconds
+        /// AuthenticationConfiguration with several issuers and CEL mappings, instead of the --oidc-*
+        /// options; changes apply within seconds
         #[arg(long, value_name = "FILE", conflicts_with_all = FLAGS, value_parser = absolute, help_heading = HEADING)]
         authentication_config: Option<PathBuf> => (Remembered, ByFile),
-        /// Accept ID tokens of this OpenID Connect issuer, an https URL; give every server the same --oidc-* options
+        /// Accept ID tokens of this OpenID Connect issuer, an https URL; give every server the same --oidc-*
+        /// options
         #[arg(long, value_name = "URL", requires = "oidc_client_id", help_heading = HEADING)]
         oidc_issuer_url: Option<String> => (Remembered, Yes),
         /// Audience that the tokens must have
@@ -47,7 +49,8 @@ settings! {
 
 const HEADING: &str = "OpenID Connect";
 const ISSUER: &str = "oidc_issuer_url";
-/// The file conflicts with each of these. A conflict with the issuer alone would make clap waive their need of it.
+/// The file conflicts with each of these. A conflict with the issuer alone would make clap waive their need
+/// of it.
 const FLAGS: [&str; 9] = [
     ISSUER,
     "oidc_client_id",

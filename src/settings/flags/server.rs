@@ -37,37 +37,42 @@ settings! {
         /// Port of the API server; 0: any free one
         #[arg(long, default_value_t = API_PORT)]
         pub port: u16 => (OneStart, No),
-        /// Address other machines and pods reach the API server at [default: that of --listen, or of the default route]
+        /// Address other machines and pods reach the API server at [default: that of --listen, or of the
+        /// default route]
         #[arg(long, value_name = "ADDRESS")]
         pub advertise: Option<IpAddr> => (OneStart, No),
-        /// Unused IPv4 address in the servers' subnet at which one healthy server answers; needs root; the same on every server
+        /// Unused IPv4 address in the servers' subnet at which one healthy server answers; needs root; the
+        /// same on every server
         #[arg(long, value_name = "ADDRESS")]
         pub virtual_ip: Option<Ipv4Addr> => (OneStart, No),
         /// Additional DNS name or IP address for the server's certificate; may be repeated
         #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = item::<String>)]
         pub tls_san: Vec<String> => (OneStart, No),
-        /// Pod CIDR, with a second one for dual-stack; each node gets a /24 (see --node-cidr-mask-size) and a /64 [default: the cluster's; for a new one
-        /// 10.244.0.0/16, unless the host uses that]
+        /// Pod CIDR, with a second one for dual-stack; each node gets a /24 (see --node-cidr-mask-size) and a
+        /// /64 [default: the cluster's; for a new one 10.244.0.0/16, unless the host uses that]
         #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
         pub cluster_cidr: Option<DualRange> => (Fixed, No),
-        /// Prefix length of the IPv4 podCIDR that a new node gets from --cluster-cidr, 16 to 28; the same on every server [default: 24]
+        /// Prefix length of the IPv4 podCIDR that a new node gets from --cluster-cidr, 16 to 28; the same on
+        /// every server [default: 24]
         #[arg(long, value_name = "BITS")]
         pub node_cidr_mask_size: Option<u8> => (OneStart, No),
-        /// Service CIDR, with a second one for dual-stack [default: the cluster's; for a new one 10.96.0.0/16, unless the host uses that]
+        /// Service CIDR, with a second one for dual-stack [default: the cluster's; for a new one
+        /// 10.96.0.0/16, unless the host uses that]
         #[arg(long, value_name = "CIDR[,IPV6-CIDR]")]
         pub service_cidr: Option<DualRange> => (Fixed, No),
         /// Cluster DNS domain [default: the cluster's; for a new one cluster.local]
         #[arg(long, value_name = "DOMAIN")]
         pub cluster_domain: Option<String> => (Fixed, No),
-        /// Addresses for services of type LoadBalancer: ranges, CIDRs, single ones, separated by commas; the same on every server
-        /// [default: services have the addresses of the nodes]
+        /// Addresses for services of type LoadBalancer: ranges, CIDRs, single ones, separated by commas; the
+        /// same on every server [default: services have the addresses of the nodes]
         #[arg(long, value_name = "ADDRESSES")]
         pub load_balancer_pool: Option<Pool> => (OneStart, No),
-        /// Built-in components to switch off, separated by commas: gateway, hpa, ingress, metrics; the same on every server
+        /// Built-in components to switch off, separated by commas: gateway, hpa, ingress, metrics; the same
+        /// on every server
         #[arg(long, value_name = "COMPONENTS", value_delimiter = ',', value_parser = component)]
         pub disable: Vec<Component> => (Remembered, IfAny(|value| ["ingress", "gateway"].contains(&value))),
-        /// Whether the built-in classes stand in for nginx, traefik, standard and local-path; stored in the cluster [default: true for a new
-        /// cluster of `skiff up`, else unchanged]
+        /// Whether the built-in classes stand in for nginx, traefik, standard and local-path; stored in the
+        /// cluster [default: true for a new cluster of `skiff up`, else unchanged]
         #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
         pub class_aliases: Option<bool> => (Stored, No),
         /// Let container engines on other machines use the image registry on the API port

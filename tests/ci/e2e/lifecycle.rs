@@ -190,7 +190,8 @@ fn a_server_obeys_a_signal_that_comes_just_before_it_is_ready(user: User) -> Res
     let path = cluster.home().join("notify");
     let supervisor = UnixDatagram::bind(&path)?;
     user.own(&path)?;
-    // A full queue holds the server in its readiness notification. One sender's buffer might fill before the queue does.
+    // A full queue holds the server in its readiness notification. One sender's buffer might fill before the
+    // queue does.
     let send = || {
         let sender = UnixDatagram::unbound()?;
         sender.set_nonblocking(true)?;
@@ -273,8 +274,8 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     };
     same(id(&ns.get::<Pod>("p")?), id(&before))?;
 
-    // Pods also outlive a new version at the path of the old one, which keeps the options. A binary at another path leaves the running
-    // cluster alone.
+    // Pods also outlive a new version at the path of the old one, which keeps the options. A binary at
+    // another path leaves the running cluster alone.
     let monitor = cluster.processes_with(Role::Monitor).pop().context("a monitor")?;
     let program = cluster.home().join("skiff");
     // In a child, so that no fork of this process holds the copy open for writing (ETXTBSY).

@@ -1,5 +1,5 @@
-//! Running a cluster on machines: the configuration file, join tokens, backups, kubectl, and a host's shutdown. The services of
-//! `skiff install` need systemd: `tests/release-checks/vm` runs them.
+//! Running a cluster on machines: the configuration file, join tokens, backups, kubectl, and a host's
+//! shutdown. The services of `skiff install` need systemd: `tests/release-checks/vm` runs them.
 
 use std::{
     fs,

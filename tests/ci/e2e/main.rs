@@ -1,5 +1,5 @@
-//! End-to-end tests of the behaviour that users rely on. Declare them with `cases!`: this binary has its own `main`, so it
-//! would leave out a `#[test]` function.
+//! End-to-end tests of the behaviour that users rely on. Declare them with `cases!`: this binary has its own
+//! `main`, so it would leave out a `#[test]` function.
 
 mod autoscaling;
 mod backups;

@@ -1,4 +1,5 @@
-//! The tests that `./test` runs, and those that CI runs twice. `./test --all` runs every function at least once.
+//! The tests that `./test` runs, and those that CI runs twice. `./test --all` runs every function at least
+//! once.
 
 use skiff_tests::Selection;
 
@@ -7,7 +8,8 @@ pub const SELECTION: Selection = Selection {
     root_differs: ROOT_DIFFERS,
 };
 
-/// A short test of every feature in `docs/reference/features.md`. Prefer one with a single host, which an ordinary user can run.
+/// A short test of every feature in `docs/reference/features.md`. Prefer one with a single host, which an
+/// ordinary user can run.
 const FEATURES: &[&str] = &[
     "autoscaling",
     "backups::scheduled_backups_are_pruned_outlive_a_purge_and_restore",
@@ -76,8 +78,8 @@ const FEATURES: &[&str] = &[
     "workloads::statefulset::each_pod_keeps_its_claim_until_it_is_scaled_down",
 ];
 
-/// The tests that differ as root: a root node has no user namespace, sets cgroup limits, mounts on the host and routes pods' traffic
-/// through the host's kernel.
+/// The tests that differ as root: a root node has no user namespace, sets cgroup limits, mounts on the host
+/// and routes pods' traffic through the host's kernel.
 const ROOT_DIFFERS: &[&str] = &[
     // These tests concern isolation and the users of containers.
     "pods::images::an_image_with_odd_layers_and_volumes_runs",

@@ -10,9 +10,11 @@ from pathlib import Path
 
 # The result of one test, as libtest and our own harnesses print it.
 RESULT = re.compile(r"^test (.+?) \.\.\. (ok|FAILED)\b(.*)$", re.MULTILINE)
-# The time after a verdict: libtest writes `<1.5s>`, the runtime's harness `(1500 ms)`, and the pod network's `(1.5s)`.
+# The time after a verdict: libtest writes `<1.5s>`, the runtime's harness `(1500 ms)`, and the pod network's
+# `(1.5s)`.
 DURATION = re.compile(r"[<(]([\d.]+) ?(ms|s)\b")
-# The end-to-end tests' output is not captured and may split those lines, so their harness prints this one too.
+# The end-to-end tests' output is not captured and may split those lines, so their harness prints this one
+# too.
 END_TO_END_RESULT = re.compile(r"\bended (\S+) \.\.\. (ok|FAILED|skipped)( <.*)$", re.MULTILINE)
 # The number of lines that are shown of a failed script's log.
 LOG_TAIL = 150

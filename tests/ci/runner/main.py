@@ -27,7 +27,8 @@ CHECKS = [
     Job("runner", [sys.executable, "-m", "unittest", "discover", "--start-directory", "tests/ci/runner"]),
 ]
 SCRIPTS = ["tests/oci/crun-suite", "tests/ci/packages", "tests/ci/first-run"]
-# This script adds a user. That replaces /etc/subuid, which would undo the bind mounts that end-to-end tests have on that file.
+# This script adds a user. That replaces /etc/subuid, which would undo the bind mounts that end-to-end tests
+# have on that file.
 AFTER_END_TO_END = "tests/oci/engines"
 NOT_IN_CI = {
     "tests/oci/v2": "needs a guest: run tests/release-checks/vm/all",
@@ -55,7 +56,8 @@ def concurrency(arguments: argparse.Namespace) -> int:
     """Returns how many end-to-end tests run at once, and how many other programs once those have ended."""
     if arguments.serial:
         return 1
-    # Tests wait too, so there is one more than there are cores. The limit keeps the clusters within the kernel's default limits.
+    # Tests wait too, so there is one more than there are cores. The limit keeps the clusters within the
+    # kernel's default limits.
     return int(os.environ.get("RUST_TEST_THREADS") or min(CORES + 1, 8))
 
 
@@ -188,7 +190,8 @@ def main() -> int:
     with stages.stage("build and lint" if arguments.all else "build"):
         binaries, results = build(arguments, logs)
     with tempfile.TemporaryDirectory(prefix="skiff-skips-") as folder:
-        # Some tests report from a process of another user, so all may write the log. Its name is hidden from them.
+        # Some tests report from a process of another user, so all may write the log. Its name is hidden from
+        # them.
         descriptor, skip_log = tempfile.mkstemp(dir=folder)
         os.chmod(folder, 0o711)
         os.chmod(skip_log, 0o622)

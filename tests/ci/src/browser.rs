@@ -11,8 +11,8 @@ use crate::{Background, eventually, need, run};
 /// The key of an element reference in the WebDriver protocol.
 const ELEMENT: &str = "element-6066-11e4-a52e-4f735466cecf";
 
-/// A script that aims and clicks in one browser task. WebDriver's own click takes several, and misses an element that a live update moves
-/// in between.
+/// A script that aims and clicks in one browser task. WebDriver's own click takes several, and misses an
+/// element that a live update moves in between.
 const CLICK: &str = "
     const element = document.querySelector(arguments[0]);
     if (!element?.checkVisibility()) throw new Error('not visible');

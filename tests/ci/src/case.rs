@@ -1,4 +1,5 @@
-//! Declares end-to-end tests: [`cases!`] registers plain functions, which [`run_cases`](crate::run_cases) then runs.
+//! Declares end-to-end tests: [`cases!`] registers plain functions, which [`run_cases`](crate::run_cases)
+//! then runs.
 
 use anyhow::Result;
 
@@ -61,7 +62,8 @@ impl Run {
         self.case.module.split_once("::").map_or("", |(_, path)| path)
     }
 
-    /// Returns the name by which users select this run, such as `pods::life::as_root::exit_codes_make_the_phase`.
+    /// Returns the name by which users select this run, such as
+    /// `pods::life::as_root::exit_codes_make_the_phase`.
     pub fn name(self) -> String {
         let group = match (self.case.body, self.user) {
             (Body::Plain(_), _) => "without_a_cluster",
@@ -103,9 +105,10 @@ impl Run {
     }
 }
 
-/// Turns functions into tests. `shared:` ones take a [`&Cluster`](Cluster) that all of them share, and `own:` ones the [`User`] to
-/// start a cluster as; both have a run as an ordinary user and one as root. `root:` and `ordinary:` ones take a [`User`] too, and run
-/// only as that one. `plain:` ones take nothing. A [`Selection`](crate::Selection) decides which command includes which run.
+/// Turns functions into tests. `shared:` ones take a [`&Cluster`](Cluster) that all of them share, and `own:`
+/// ones the [`User`] to start a cluster as; both have a run as an ordinary user and one as root. `root:` and
+/// `ordinary:` ones take a [`User`] too, and run only as that one. `plain:` ones take nothing. A
+/// [`Selection`](crate::Selection) decides which command includes which run.
 #[macro_export]
 macro_rules! cases {
     (@each $body:ident: $($name:ident)*) => {

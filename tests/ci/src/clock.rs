@@ -1,9 +1,10 @@
 //! Fake clocks for servers and agents, which leave the machine's clock alone.
 //!
-//! The machine has one wall clock for all namespaces (time namespaces cover only the monotonic ones), and other tests depend on
-//! it. libfaketime intercepts a program's calls to the C library and adds an offset that it reads from a file. That needs no
-//! switch in the program under test and no privilege to set a clock, and it applies to every library in the program, including
-//! TLS. Monotonic time is unaffected, as when a real clock is set.
+//! The machine has one wall clock for all namespaces (time namespaces cover only the monotonic ones), and
+//! other tests depend on it. libfaketime intercepts a program's calls to the C library and adds an offset
+//! that it reads from a file. That needs no switch in the program under test and no privilege to set a clock,
+//! and it applies to every library in the program, including TLS. Monotonic time is unaffected, as when a
+//! real clock is set.
 
 use std::{
     fs,
@@ -25,7 +26,8 @@ pub struct Clock {
     _shm_cleanup: Arc<ShmCleanup>,
 }
 
-/// Removes the files in `/dev/shm` that programs under libfaketime share with their children, and leave behind when killed.
+/// Removes the files in `/dev/shm` that programs under libfaketime share with their children, and leave
+/// behind when killed.
 #[derive(Debug)]
 struct ShmCleanup;
 

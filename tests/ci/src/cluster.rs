@@ -40,12 +40,14 @@ const INSTALLED: &str = "skiff";
 static SHARED_ROOT: Kept<Cluster> = Kept::new();
 static SHARED_ORDINARY: Kept<Cluster> = Kept::new();
 
-/// A cluster with its own directories and port. Dropping it runs `skiff down --purge`, and panics if anything is left.
+/// A cluster with its own directories and port. Dropping it runs `skiff down --purge`, and panics if anything
+/// is left.
 pub struct Cluster {
     user: User,
     /// The file that skiff sees as `/etc/subuid` and `/etc/subgid`, if not the machine's.
     id_ranges: OnceLock<PathBuf>,
-    /// The directory with `state/{data,run}` for skiff, which must be empty in the end, and `home` for kubectl.
+    /// The directory with `state/{data,run}` for skiff, which must be empty in the end, and `home` for
+    /// kubectl.
     dir: TempDir,
     /// The cluster's fake clock, if it has one.
     clock: OnceLock<Clock>,
@@ -74,7 +76,8 @@ impl Cluster {
     /// Starts a cluster and waits until its node is ready.
     ///
     /// # Errors
-    /// [`UnmetNeed`](crate::UnmetNeed) if the machine lacks a requirement; the output of `skiff up` if that fails.
+    /// [`UnmetNeed`](crate::UnmetNeed) if the machine lacks a requirement; the output of `skiff up` if that
+    /// fails.
     pub fn start(user: User) -> Result<Self> {
         Self::start_with(user, "")
     }
@@ -86,7 +89,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Returns this user's cluster that all tests share. It starts on first use, and stops after the last test.
+    /// Returns this user's cluster that all tests share. It starts on first use, and stops after the last
+    /// test.
     pub fn shared(user: User) -> Result<Arc<Self>> {
         let shared = match user {
             User::Root => &SHARED_ROOT,
@@ -105,7 +109,8 @@ impl Cluster {
         Self::prepare(user, None, free_port()?)
     }
 
-    /// Allocates a cluster as [`Self::new`] does, but in a network namespace and with that network's registry.
+    /// Allocates a cluster as [`Self::new`] does, but in a network namespace and with that network's
+    /// registry.
     pub(crate) fn in_network(user: User, netns: Netns, port: u16, registry: Arc<Registry>) -> Result<Self> {
         let cluster = Self::prepare(user, Some(netns), port)?;
         let _ = cluster.registry.set(registry);
@@ -151,7 +156,8 @@ impl Cluster {
         })
     }
 
-    /// Hides `/etc/subuid` and `/etc/subgid` from skiff, as on a machine whose administrator gave this user no range.
+    /// Hides `/etc/subuid` and `/etc/subgid` from skiff, as on a machine whose administrator gave this user
+    /// no range.
     ///
     /// # Errors
     /// [`UnmetNeed`](crate::UnmetNeed) unless root runs the tests.
@@ -168,7 +174,8 @@ impl Cluster {
         Ok(fs::set_permissions(file, fs::Permissions::from_mode(0o644))?)
     }
 
-    /// Installs a binary as this cluster's `skiff`. It replaces the previous one at the same path, as a package upgrade does.
+    /// Installs a binary as this cluster's `skiff`. It replaces the previous one at the same path, as a
+    /// package upgrade does.
     pub fn install(&self, binary: &Path) -> Result<()> {
         let staged = self.dir.path().join("skiff.new");
         let installed = self.dir.path().join(INSTALLED);
@@ -179,7 +186,8 @@ impl Cluster {
     /// Installs a new copy of the binary under test.
     pub fn install_current(&self) -> Result<()> {
         let staged = self.dir.path().join("skiff.new");
-        // A child makes the copy: a program cannot be executed while another thread's fork still has it open for writing.
+        // A child makes the copy: a program cannot be executed while another thread's fork still has it open
+        // for writing.
         crate::run(Command::new("cp").arg(self.program.path()).arg(&staged))?.ok()?;
         Ok(fs::rename(staged, self.dir.path().join(INSTALLED))?)
     }
@@ -373,7 +381,8 @@ impl Cluster {
         Ok(self.registry.get().context("the registry")?)
     }
 
-    /// Returns the name of the image with this tag: `v1` serves "Hello from POD" and `v2` "Bye from POD", on port 8080.
+    /// Returns the name of the image with this tag: `v1` serves "Hello from POD" and `v2` "Bye from POD", on
+    /// port 8080.
     pub fn image(&self, tag: &str) -> Result<String> {
         Ok(self.registry()?.reference(tag))
     }
@@ -498,8 +507,8 @@ impl Drop for Cluster {
             eprintln!("{}", self.last_words());
         }
         let last_words = self.last_words();
-        // A test that fails may leave an earlier release installed, whose `down` lacks `--yes`. The binary under test therefore
-        // purges the cluster.
+        // A test that fails may leave an earlier release installed, whose `down` lacks `--yes`. The binary
+        // under test therefore purges the cluster.
         let _ = fs::remove_file(self.dir.path().join(INSTALLED));
         let left = self.left_after_down();
         if let Some(runtime) = self.runtime.take() {

@@ -12,7 +12,8 @@ use rustix::{
     process::{Pid, PidfdFlags, pidfd_open},
 };
 
-/// Returns the time after which a command is killed. A command that waits for something can report its own timeout before that.
+/// Returns the time after which a command is killed. A command that waits for something can report its own
+/// timeout before that.
 pub(crate) fn timeout() -> Duration {
     2 * crate::deadline()
 }
@@ -65,7 +66,8 @@ impl std::fmt::Display for Output {
 /// Runs a command to completion, without input.
 ///
 /// # Errors
-/// Fails if the command cannot be started, or takes longer than twice the [`deadline`](crate::deadline) and is killed.
+/// Fails if the command cannot be started, or takes longer than twice the [`deadline`](crate::deadline) and
+/// is killed.
 pub fn run(command: &mut Command) -> Result<Output> {
     run_with_input(command, b"")
 }

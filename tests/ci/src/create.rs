@@ -1,4 +1,5 @@
-//! Creates objects as `kubectl apply` would, without the CPU time of starting kubectl and of its OpenAPI download.
+//! Creates objects as `kubectl apply` would, without the CPU time of starting kubectl and of its OpenAPI
+//! download.
 
 use anyhow::{Context, Result};
 use kube::{

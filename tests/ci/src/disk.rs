@@ -88,8 +88,8 @@ impl Disk {
     /// Those of mount(8).
     pub fn mend(&self) -> Result<()> {
         run(Command::new("umount").arg(&self.path))?.ok()?;
-        // Mount namespaces that other tests created meanwhile may still hold the failed device, which would be reused. So attach
-        // another device with the same content.
+        // Mount namespaces that other tests created meanwhile may still hold the failed device, which would
+        // be reused. So attach another device with the same content.
         if let Some(image) = &self.image {
             let copy = image.with_extension("copy");
             std::fs::copy(image, &copy)?;

@@ -1,6 +1,7 @@
 //! Lets a destructor fail a test without hiding the error that the test is about to return.
 //!
-//! A test's fixtures are dropped after its result has been computed, so a panic in a destructor would discard that result.
+//! A test's fixtures are dropped after its result has been computed, so a panic in a destructor would discard
+//! that result.
 
 use std::{cell::RefCell, thread};
 
@@ -28,7 +29,8 @@ pub(crate) fn report(text: String) {
     });
 }
 
-/// Runs a test, and adds the failures that its destructors [`report`] to its outcome. A test that would be skipped then fails too.
+/// Runs a test, and adds the failures that its destructors [`report`] to its outcome. A test that would be
+/// skipped then fails too.
 pub(crate) fn collect(test: impl FnOnce() -> Outcome) -> Outcome {
     FAILURES.set(Some(Vec::new()));
     let outcome = test();

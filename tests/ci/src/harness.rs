@@ -51,8 +51,9 @@ pub fn run_cases(selection: &Selection) -> ExitCode {
     conclusion.exit_code()
 }
 
-/// Restarts this program if its `PATH` lacks directories that `./test` has recorded. They hold the servers that `./test` unpacks
-/// instead of installing them, and without them a plain `cargo test` would skip most tests.
+/// Restarts this program if its `PATH` lacks directories that `./test` has recorded. They hold the servers
+/// that `./test` unpacks instead of installing them, and without them a plain `cargo test` would skip most
+/// tests.
 fn adopt_path_of_test_script() -> io::Result<()> {
     let recorded = fs::read_to_string(target_dir().join("test-path")).unwrap_or_default();
     let own = env::var_os("PATH").unwrap_or_default();
@@ -77,14 +78,15 @@ fn choose(selection: &Selection) -> Result<Vec<Run>, SelectionError> {
     let mut runs = Run::all();
     selection.check(&runs)?;
     runs.retain(|run| selection.includes(set, *run));
-    // The tests on shared clusters are short, so they come last and fill the gaps beside the long ones. Sorting by the function's name
-    // mixes the modules, so that the heavy tests of one do not all run together.
+    // The tests on shared clusters are short, so they come last and fill the gaps beside the long ones.
+    // Sorting by the function's name mixes the modules, so that the heavy tests of one do not all run
+    // together.
     runs.sort_by_key(|run| (run.is_shared(), run.user == User::Root, run.case.name));
     Ok(runs)
 }
 
-/// Runs a test, and prints its verdict and time for `tests/ci/runner`. The output of other tests cannot split this line, as it can
-/// libtest-mimic's.
+/// Runs a test, and prints its verdict and time for `tests/ci/runner`. The output of other tests cannot split
+/// this line, as it can libtest-mimic's.
 fn run_timed(run: Run) -> Result<Completion, Failed> {
     let begun = Instant::now();
     let result = run_on_named_thread(run);

@@ -44,8 +44,8 @@ impl Words for &[&str] {
     }
 }
 
-/// Returns this machine's versions of kubectl besides the one in `PATH`, ascending: programs named `kubectl.1.N`, as some
-/// distributions install them. Empty on most machines.
+/// Returns this machine's versions of kubectl besides the one in `PATH`, ascending: programs named
+/// `kubectl.1.N`, as some distributions install them. Empty on most machines.
 pub fn kubectl_versions() -> Vec<(String, PathBuf)> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let folders = std::env::split_paths(&path).chain(["/usr/lib/google-cloud-sdk/bin".into()]);

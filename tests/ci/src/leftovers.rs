@@ -21,8 +21,8 @@ pub(crate) struct Traces {
     pub processes: Vec<Process>,
 }
 
-/// Returns the host's links, firewall tables and named network namespaces that belong to the cluster with this run directory. Other
-/// clusters may come and go on the same machine meanwhile.
+/// Returns the host's links, firewall tables and named network namespaces that belong to the cluster with
+/// this run directory. Other clusters may come and go on the same machine meanwhile.
 fn names(run: &Path) -> Vec<String> {
     let entries = |dir: &str| {
         let found = fs::read_dir(dir).into_iter().flatten().flatten();
@@ -45,15 +45,16 @@ fn names(run: &Path) -> Vec<String> {
     names
 }
 
-/// Claims the name of the host resources of the cluster in `dir`. Returns false if another cluster of this process had that name; there are
-/// only 4096 names.
+/// Claims the name of the host resources of the cluster in `dir`. Returns false if another cluster of this
+/// process had that name; there are only 4096 names.
 pub(crate) fn claim_name(dir: &Path) -> bool {
     static TAKEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let name = own_name(&dir.join("state/run/agent/network"));
     TAKEN.lock().unwrap_or_else(PoisonError::into_inner).insert(name)
 }
 
-/// Returns the name that a node network gives its host resources: FNV-1a of its directory, see `node-agent/network`.
+/// Returns the name that a node network gives its host resources: FNV-1a of its directory, see
+/// `node-agent/network`.
 fn own_name(network: &Path) -> String {
     let bytes = network.as_os_str().as_encoded_bytes();
     let hash = bytes.iter().fold(0x811c_9dc5_u32, |hash, byte| {

@@ -1,13 +1,14 @@
 //! Harness for the tests that need a real kernel or several parts together.
 //!
-//! The main path starts at [`Cluster::start`] in `cluster.rs`, which runs `skiff up` with its own directories and ports. Dropping
-//! the cluster runs `skiff down --purge`, and fails the test if anything is left on the machine. [`Lan::new`] creates a network
-//! whose hosts run their own clusters, servers or agents. [`Registry::shared`] serves the test images. [`cases!`] turns plain
-//! functions into tests, for root and for an ordinary user, and [`run_cases`] runs them.
+//! The main path starts at [`Cluster::start`] in `cluster.rs`, which runs `skiff up` with its own directories
+//! and ports. Dropping the cluster runs `skiff down --purge`, and fails the test if anything is left on the
+//! machine. [`Lan::new`] creates a network whose hosts run their own clusters, servers or agents.
+//! [`Registry::shared`] serves the test images. [`cases!`] turns plain functions into tests, for root and for
+//! an ordinary user, and [`run_cases`] runs them.
 //!
-//! The program under test is `$SKIFF_BIN`, or `target/debug/skiff`. A test declares further requirements with [`need`]: an unmet
-//! one skips the test with the reason, or fails it if `CI=true` is set. `SKIFF_TEST_KEEP=1` leaves clusters running for
-//! inspection.
+//! The program under test is `$SKIFF_BIN`, or `target/debug/skiff`. A test declares further requirements
+//! with [`need`]: an unmet one skips the test with the reason, or fails it if `CI=true` is set.
+//! `SKIFF_TEST_KEEP=1` leaves clusters running for inspection.
 
 mod background;
 mod browser;
@@ -63,8 +64,8 @@ pub use user::{User, skiff_binary, target_dir};
 
 use std::time::{Duration, Instant};
 
-/// Returns the timeout for anything that a test expects to happen. It is generous, because it costs time only when a test fails.
-/// An emulated guest needs more, and sets `SKIFF_TEST_DEADLINE` in seconds.
+/// Returns the timeout for anything that a test expects to happen. It is generous, because it costs time only
+/// when a test fails. An emulated guest needs more, and sets `SKIFF_TEST_DEADLINE` in seconds.
 ///
 /// # Panics
 /// If that variable is not a number.
@@ -73,11 +74,11 @@ pub fn deadline() -> Duration {
     Duration::from_secs(std::env::var("SKIFF_TEST_DEADLINE").map_or(60, parse))
 }
 
-/// Polls until `ask` succeeds. For conditions that cannot be watched, such as an open port; wait for objects with
-/// [`Namespace::wait`].
+/// Polls until `ask` succeeds. For conditions that cannot be watched, such as an open port; wait for objects
+/// with [`Namespace::wait`].
 ///
-/// Many polls start a process, which takes CPU time from the cluster under test. The pause is therefore a quarter of the time waited so
-/// far, and at least as long as the last poll took, up to half a second.
+/// Many polls start a process, which takes CPU time from the cluster under test. The pause is therefore a
+/// quarter of the time waited so far, and at least as long as the last poll took, up to half a second.
 ///
 /// # Errors
 /// The last error, if there was no success within the [`deadline`].
@@ -85,8 +86,8 @@ pub fn eventually<T>(what: &str, ask: impl FnMut() -> anyhow::Result<T>) -> anyh
     eventually_after(Duration::ZERO, what, ask)
 }
 
-/// Polls as [`eventually`] does, for a change that skiff makes only when a timer of `period` fires. The deadline starts after
-/// that period, so the test passes whatever the timer's phase is.
+/// Polls as [`eventually`] does, for a change that skiff makes only when a timer of `period` fires. The
+/// deadline starts after that period, so the test passes whatever the timer's phase is.
 ///
 /// # Errors
 /// The last error, if there was no success within the period and the [`deadline`].

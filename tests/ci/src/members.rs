@@ -1,4 +1,5 @@
-//! Control-plane members as processes on this machine: each on a loopback port, or each on its own link in a [`Lan`].
+//! Control-plane members as processes on this machine: each on a loopback port, or each on its own link in a
+//! [`Lan`].
 
 use std::{
     fs::File,
@@ -105,8 +106,8 @@ impl Members {
         Self::start_on(isolation, count, "")
     }
 
-    /// Starts members as [`Self::start`] does, each in its own network namespace. The clients are in the bridge's namespace, so they reach
-    /// every member whatever is dropped between members.
+    /// Starts members as [`Self::start`] does, each in its own network namespace. The clients are in the
+    /// bridge's namespace, so they reach every member whatever is dropped between members.
     ///
     /// # Errors
     /// As [`Self::start`], and [`UnmetNeed`](crate::UnmetNeed) where [`Lan::new`] is.

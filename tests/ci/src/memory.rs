@@ -1,5 +1,5 @@
-//! Reads the memory of another process. The runtime's kernel tests, which are below this package, include this module too, so it
-//! uses only the standard library, `rustix` and `anyhow`.
+//! Reads the memory of another process. The runtime's kernel tests, which are below this package, include
+//! this module too, so it uses only the standard library, `rustix` and `anyhow`.
 
 use std::{
     fs,
@@ -12,8 +12,9 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns the writable memory of a process with one thread, which includes its arguments and environment. The process is stopped
-/// meanwhile: a supervisor shrinks its heap when it becomes idle, and reading a range that is no longer mapped fails.
+/// Returns the writable memory of a process with one thread, which includes its arguments and environment.
+/// The process is stopped meanwhile: a supervisor shrinks its heap when it becomes idle, and reading a range
+/// that is no longer mapped fails.
 ///
 /// # Errors
 /// If the process has exited, or the caller may not trace it.

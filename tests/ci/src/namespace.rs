@@ -82,7 +82,8 @@ impl<'c> Namespace<'c> {
         ))
     }
 
-    /// Runs a command in a container, by default the pod's first, through the API client. Returns its standard output.
+    /// Runs a command in a container, by default the pod's first, through the API client. Returns its
+    /// standard output.
     ///
     /// # Errors
     /// With all its output, unless the command exits with 0.
@@ -117,8 +118,9 @@ impl<'c> Namespace<'c> {
         Background::start(&mut self.kubectl_command(words))
     }
 
-    /// Applies objects, and returns what `kubectl apply` prints. The API client creates the new ones. From the first one that it cannot
-    /// create, kubectl takes over, so updates and error messages are kubectl's own.
+    /// Applies objects, and returns what `kubectl apply` prints. The API client creates the new ones. From
+    /// the first one that it cannot create, kubectl takes over, so updates and error messages are kubectl's
+    /// own.
     pub fn apply(&self, objects: &[Value]) -> Result<String> {
         let client = self.cluster.client();
         let mut printed = String::new();
@@ -236,7 +238,8 @@ impl<'c> Namespace<'c> {
             .map(|_| ())
     }
 
-    /// Waits until a deployment has as many available replicas of its newest template as it wants, and no others.
+    /// Waits until a deployment has as many available replicas of its newest template as it wants, and no
+    /// others.
     pub fn wait_rolled_out(&self, name: &str) -> Result<Deployment> {
         let is_complete = |deployment: Option<&Deployment>| {
             let Some(deployment) = deployment else {

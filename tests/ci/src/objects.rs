@@ -47,8 +47,8 @@ pub fn web_deployment(name: &str, image: &str, replicas: u32) -> Value {
     })
 }
 
-/// A NodePort Service for [`web_deployment`]. Its port is unique in this test run: clusters share the machine's ports, and each
-/// would allocate as if it were alone.
+/// A NodePort Service for [`web_deployment`]. Its port is unique in this test run: clusters share the
+/// machine's ports, and each would allocate as if it were alone.
 pub fn web_service(name: &str) -> Value {
     // These ports are the part of the range that the API allocates last.
     const PORTS: Range<u16> = 30000..30086;

@@ -67,7 +67,8 @@ impl Process {
         }
     }
 
-    /// Sends SIGSTOP, and waits until every thread has stopped. One thread takes the signal, and the others run until that one gets a core.
+    /// Sends SIGSTOP, and waits until every thread has stopped. One thread takes the signal, and the others
+    /// run until that one gets a core.
     ///
     /// # Errors
     /// The process has exited, or a thread does not stop.
@@ -99,7 +100,8 @@ fn stat(pid: i32) -> Option<Stat> {
     // The command name may hold spaces and parentheses: fields are counted after the last one.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     Some(Stat {
-        // The state is that of the main thread. Until the others have exited too, they keep the descriptors and may finish a system call.
+        // The state is that of the main thread. Until the others have exited too, they keep the descriptors
+        // and may finish a system call.
         has_exited: matches!(*fields.first()?, "Z" | "X") && fields.get(17)?.parse::<u32>().ok()? <= 1,
         parent: fields.get(1)?.parse().ok()?,
         start_time: fields.get(19)?.parse().ok()?,

@@ -32,7 +32,8 @@ const RECIPE: &str = include_str!("../../lib/hello-image.sh");
 const ACCOUNT: &str = "someone:$2b$04$bnAHpLPGmOIKFMy8cMdRnu4pPvqLB7Az11JFknx64Y.VZSnlC6q5e\n";
 
 impl Registry {
-    /// Starts a separate registry with the same images, only for the user `someone` with the password `secret`.
+    /// Starts a separate registry with the same images, only for the user `someone` with the password
+    /// `secret`.
     pub fn private() -> Result<Self> {
         // Starting the shared registry builds the images.
         let _open = Self::shared()?;
@@ -45,7 +46,8 @@ impl Registry {
         Self::start(false, Some(netns.clone()), (address, 5000).into())
     }
 
-    /// Returns the registry of this test run. The images are built once and cached in Cargo's target directory.
+    /// Returns the registry of this test run. The images are built once and cached in Cargo's target
+    /// directory.
     ///
     /// # Errors
     /// [`UnmetNeed`](crate::UnmetNeed) if a required program is not installed.

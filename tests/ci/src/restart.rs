@@ -18,8 +18,8 @@ impl Cluster {
         })
     }
 
-    /// Replaces the binary of [`Self::install_current`], runs `skiff up` or else restarts the agent of a joined node, and waits until the
-    /// new agents have taken over.
+    /// Replaces the binary of [`Self::install_current`], runs `skiff up` or else restarts the agent of a
+    /// joined node, and waits until the new agents have taken over.
     pub fn upgrade(&self) -> Result<()> {
         self.install_current()?;
         match self.processes_with(Role::Server).is_empty() {

@@ -34,7 +34,8 @@ BODIES = {
     "eviction": ("POST", ["policy/v1", "policy/v1beta1"], "Eviction", {"deleteOptions": {"gracePeriodSeconds": 1}}),
     "token": ("POST", ["authentication.k8s.io/v1"], "TokenRequest", {"spec": {"audiences": ["a"], "expirationSeconds": 3600}}),
 }
-# Metadata that kinds and subresources treat differently, and that a walk of the schema would seldom reach in each.
+# Metadata that kinds and subresources treat differently, and that a walk of the schema would seldom reach in
+# each.
 METADATA_CHANGES = [("labels", {"b": "b"}), ("annotations", {"b": "b"}), ("finalizers", ["example.com/b"]), ("finalizers", ["b"]),
                     ("ownerReferences", [{"apiVersion": "v1", "kind": "Pod", "name": "b", "uid": "b"}]), ("generation", 5),
                     ("generateName", "b"), ("name", "A_b!"), ("name", "a.b"), ("name", "1"), ("name", "a" * 64)]

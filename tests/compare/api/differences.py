@@ -8,8 +8,8 @@ import yaml
 from server import compact
 
 NEWER = yaml.safe_load((pathlib.Path(__file__).parent / "newer.yaml").read_text())
-# From the worst: accepted or refused, status code and reason, the object, a response that is no object, field paths, warnings,
-# and what webhooks and the audit log are shown.
+# From the worst: accepted or refused, status code and reason, the object, a response that is no object, field
+# paths, warnings, and what webhooks and the audit log are shown.
 ASPECTS = ("verdict", "code", "stored", "form", "causes", "warnings", "views")
 # skiff warns about what it stores but does not implement.
 OWN_WARNING = re.compile("skiff|--load-balancer-pool|not supported in hooks")

@@ -11,7 +11,8 @@ import re
 
 JSON = "application/json"
 PROTOBUF = "application/vnd.kubernetes.protobuf"
-# Generated values, as they appear in compact JSON. The generator's own times, addresses and ports do not match.
+# Generated values, as they appear in compact JSON. The generator's own times, addresses and ports do not
+# match.
 MASKS = [(re.compile(pattern), mask) for pattern, mask in json.loads((pathlib.Path(__file__).parent / "masks.json").read_text())]
 # kube-apiserver has controllers of its own, which write the status of these at any time.
 RECONCILED = ("APIService", "CustomResourceDefinition", "FlowSchema")

@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# The AppArmor step of tests/release-checks/vm/scenario. n2 is a rootless worker and n3 a worker in root mode, both with AppArmor and the .deb.
+# The AppArmor step of tests/release-checks/vm/scenario. n2 is a rootless worker and n3 a worker in root mode,
+# both with AppArmor and the .deb.
 
 # apparmor_test_profile N --replace|--remove NAME [PATH]: a profile that only forbids writing /dev/shm/denied.
 apparmor_test_profile() {

@@ -1,5 +1,6 @@
 #!/bin/bash
-# Prints the directory for everything that is built from vagrant/box. A change to the scripts selects a new one.
+# Prints the directory for everything that is built from vagrant/box. A change to the scripts selects a new
+# one.
 set -euo pipefail
 cd "$(dirname "$(readlink -f "$0")")"
 cache=${VMCACHE:-/var/cache/skiff-vm}/box-$(sha256sum ../../../vagrant/box/* machine-image.sh initrd.sh | LC_ALL=C sort | sha256sum | cut -c-12)

@@ -18,7 +18,8 @@ SETUP
     expect "the processes" "$before" "$(daemons 2; containers 2)"
 }
 
-# Only Ubuntu's kernel can deny user namespaces to unconfined programs. Debian 13's denies them to a confined shell and its children.
+# Only Ubuntu's kernel can deny user namespaces to unconfined programs. Debian 13's denies them to a confined
+# shell and its children.
 step_user_namespaces() {
     if ! on 2 test -e /etc/apparmor.d/abi/4.0; then
         on 2 test ! -e /etc/apparmor.d/skiff
@@ -38,7 +39,8 @@ PROFILE
     on 2 'aa-exec -p restricted -- env /usr/bin/skiff check' | grep '^ok *namespaces'
 }
 
-# documented_rules ufw|firewall-cmd: prints the commands of docs/reference/requirements.md, for the guests' network.
+# documented_rules ufw|firewall-cmd: prints the commands of docs/reference/requirements.md, for the guests'
+# network.
 documented_rules() {
     grep "^sudo $1 " "$here/../../../docs/reference/requirements.md" | sed 's|192.168.1.0/24|10.77.0.0/24|'
 }

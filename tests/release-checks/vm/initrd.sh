@@ -1,5 +1,6 @@
 #!/bin/bash
-# initrd.sh ROOT: writes a small initrd for the cloud kernel in ROOT, which has ext4 built in but virtio as modules.
+# initrd.sh ROOT: writes a small initrd for the cloud kernel in ROOT, which has ext4 built in but virtio as
+# modules.
 set -euo pipefail
 root=$1
 kernel=$(basename "$root"/lib/modules/*cloud*)

@@ -1,6 +1,7 @@
 #!/bin/bash
-# machine-image.sh RELEASE-ARCHITECTURE: builds debian-13-amd64 or the like, once. It is the system of the Vagrant box with a
-# kernel that QEMU boots directly. What the tests use is preinstalled, because the guests cannot reach a mirror. Needs root.
+# machine-image.sh RELEASE-ARCHITECTURE: builds debian-13-amd64 or the like, once. It is the system of the
+# Vagrant box with a kernel that QEMU boots directly. What the tests use is preinstalled, because the guests
+# cannot reach a mirror. Needs root.
 #
 # RELEASE-amd64-fresh is a newcomer's machine instead: it has nothing that skiff or its tests need.
 set -euo pipefail

@@ -1,5 +1,6 @@
 #!/bin/bash
-# The command of the engines' pods in tests/release-checks/vm/nested. Runs the steps that its arguments name, each of which prints 42.
+# The command of the engines' pods in tests/release-checks/vm/nested. Runs the steps that its arguments name,
+# each of which prints 42.
 # shellcheck disable=SC2317 # Steps are called by name.
 set -u
 [ "$0" = /engines ] || { echo "run tests/release-checks/vm/nested instead" >&2; exit 2; }

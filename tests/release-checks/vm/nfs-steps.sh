@@ -1,5 +1,6 @@
 #!/bin/bash
-# The steps of tests/release-checks/vm/nfs, as root in its guest. Both nodes reach the server on the guest's loopback.
+# The steps of tests/release-checks/vm/nfs, as root in its guest. Both nodes reach the server on the guest's
+# loopback.
 # shellcheck disable=SC2317 # Conditions are called by name.
 set -euo pipefail
 [ "$(hostname)" = guest ] || { echo "run tests/release-checks/vm/nfs instead" >&2; exit 2; }

@@ -47,7 +47,8 @@ up() {
     check "the node enforces limits" shows nodes/guest '"LimitsEnforced"'
 }
 
-# pod NAME RESOURCES SCRIPT [VOLUME] [SPEC]: runs the script in the container's cgroup directory, with the volume at /v, and then sleeps.
+# pod NAME RESOURCES SCRIPT [VOLUME] [SPEC]: runs the script in the container's cgroup directory, with the
+# volume at /v, and then sleeps.
 pod() {
     send POST $pods yaml "
 apiVersion: v1
@@ -71,7 +72,8 @@ prints() {
     [[ $words =~ ^$2\ END ]] || { echo "  $1: $words"; return 1; }
 }
 
-# containers AMOUNTS...: prints containers for amounts of the form CPU_REQUEST,CPU_LIMIT,MEMORY_REQUEST,MEMORY_LIMIT in m and Mi.
+# containers AMOUNTS...: prints containers for amounts of the form
+# CPU_REQUEST,CPU_LIMIT,MEMORY_REQUEST,MEMORY_LIMIT in m and Mi.
 containers() {
     jq -cn 'def list($cpu; $memory): {cpu: "\($cpu)m", memory: "\($memory)Mi"} | with_entries(select(.value | test("^[0-9]")));
         $ARGS.positional | to_entries | map({name: "c\(.key + 1)", resources: (.value | split(",")
@@ -91,7 +93,8 @@ is_settled() {
         and ([.status.conditions[] | select(.status == "True").type | select(test("^(Ready|PodResize)"))] == ["Ready"])'
 }
 
-# has_amounts POD AMOUNTS...: makes the checks of the conformance tests, which read each value once after the pod has settled.
+# has_amounts POD AMOUNTS...: makes the checks of the conformance tests, which read each value once after the
+# pod has settled.
 declare -A requests weights
 has_amounts() {
     local pod=$1 n=0 amounts request cpu memory wanted found weight key
@@ -137,7 +140,8 @@ conformance() {
     done
 }
 
-# The share of swap exceeds the script's 40 MiB. A smaller one can fill up with pages that are still being written, which ends in an OOM kill.
+# The share of swap exceeds the script's 40 MiB. A smaller one can fill up with pages that are still being
+# written, which ends in an OOM kill.
 burstable='requests: {memory: 31Mi}, limits: {memory: 32Mi}'
 greedy='cat memory.swap.max; busybox dd if=/dev/zero of=/dev/null bs=40M count=1 2>/dev/null && echo survived'
 huge='limits: {memory: 32Mi, hugepages-2Mi: 4Mi}'

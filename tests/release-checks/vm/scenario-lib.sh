@@ -1,5 +1,6 @@
 # shellcheck shell=bash
-# The helpers of tests/release-checks/vm/scenario. N is a guest's number. All state is in $VMDIR, so that steps can run in separate calls.
+# The helpers of tests/release-checks/vm/scenario. N is a guest's number. All state is in $VMDIR, so that
+# steps can run in separate calls.
 : "${here:?}" "${package:?}"
 export KUBECONFIG=$VMDIR/kubeconfig
 # Long, because the guests are emulated.

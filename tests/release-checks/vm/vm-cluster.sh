@@ -1,13 +1,16 @@
 #!/bin/bash
-# Runs a command beside throw-away QEMU guests: vm-cluster.sh [-g 'SYSTEM...'] [-m MIB] [-t SECONDS] -- COMMAND...
+# Runs a command beside throw-away QEMU guests: vm-cluster.sh [-g 'SYSTEM...'] [-m MIB] [-t SECONDS] --
+# COMMAND...
 #
-# Each SYSTEM is a guest: a Debian release and an architecture, such as 12-amd64 or 13-arm64. The default is 12-amd64 13-amd64 13-amd64.
-# As under Vagrant, every guest has the NAT address 10.0.2.15 on its default route. The guests n1, n2... have 10.77.0.11, 10.77.0.12...
-# on a private network, and COMMAND has 10.77.0.1. It controls them with `guest`, which is in its PATH. Everything runs in network, mount
-# and PID namespaces of its own, with no route out. Exits with the command's code. Needs root.
+# Each SYSTEM is a guest: a Debian release and an architecture, such as 12-amd64 or 13-arm64. The default is
+# 12-amd64 13-amd64 13-amd64. As under Vagrant, every guest has the NAT address 10.0.2.15 on its default
+# route. The guests n1, n2... have 10.77.0.11, 10.77.0.12... on a private network, and COMMAND has 10.77.0.1.
+# It controls them with `guest`, which is in its PATH. Everything runs in network, mount and PID namespaces of
+# its own, with no route out. Exits with the command's code. Needs root.
 #
-# VMCPUS is the number of each guest's processors (default 1). VMDISK is a raw image, which a single guest gets as /dev/vdb.
-# VMSLOWCLOCK=1 slows the clock of x86-64 guests, eight times on a host of 2 GHz, so that their programs seem that much faster.
+# VMCPUS is the number of each guest's processors (default 1). VMDISK is a raw image, which a single guest
+# gets as /dev/vdb. VMSLOWCLOCK=1 slows the clock of x86-64 guests, eight times on a host of 2 GHz, so that
+# their programs seem that much faster.
 set -euo pipefail
 here=$(dirname "$(readlink -f "$0")")
 # shellcheck source=tests/lib/qemu.sh

@@ -1,6 +1,7 @@
 #!/bin/bash
-# Builds the guest image of vm-run.sh once, into $VMCACHE (default /var/cache/skiff-vm): Debian 12 with systemd, cgroup v2 only
-# and a user "dev" with a subordinate ID range, lingering and delegated controllers. Needs root and 3 GB of disk.
+# Builds the guest image of vm-run.sh once, into $VMCACHE (default /var/cache/skiff-vm): Debian 12 with
+# systemd, cgroup v2 only and a user "dev" with a subordinate ID range, lingering and delegated controllers.
+# Needs root and 3 GB of disk.
 #
 # TCG=1 adds a kernel and an initrd for QEMU. GUESTPKGS=a,b adds packages; use a cache of its own for that.
 set -euo pipefail
@@ -62,7 +63,8 @@ for unit in apt-daily.timer apt-daily-upgrade.timer dpkg-db-backup.timer e2scrub
 done
 cat >/usr/local/sbin/vmjob <<'JOB'
 #!/bin/sh
-# The second disk is a tar archive with ./cmd and its files. The third receives out/, with the exit code in .rc.
+# The second disk is a tar archive with ./cmd and its files. The third receives out/, with the exit code in
+# .rc.
 if [ -b /dev/ubdb ]; then
     input=/dev/ubdb output=/dev/ubdc console=/dev/ttyS0
 else

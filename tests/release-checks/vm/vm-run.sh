@@ -1,10 +1,13 @@
 #!/bin/bash
-# Runs a command in a throw-away guest: vm-run.sh [-e uml|tcg] [-i IN] [-o OUT] [-m MIB] [-t SECONDS] -- COMMAND...
+# Runs a command in a throw-away guest: vm-run.sh [-e uml|tcg] [-i IN] [-o OUT] [-m MIB] [-t SECONDS] --
+# COMMAND...
 #
-# Copies the folder IN to ~dev/job, runs COMMAND there as the unprivileged user "dev", copies ~dev/job/out to OUT, and exits
-# with the command's code, or 125 if the guest gave no result. vm-image.sh describes the guest. Needs root.
+# Copies the folder IN to ~dev/job, runs COMMAND there as the unprivileged user "dev", copies ~dev/job/out to
+# OUT, and exits with the command's code, or 125 if the guest gave no result. vm-image.sh describes the guest.
+# Needs root.
 #
-# uml (User-Mode Linux, the default) boots fastest but lacks nftables and cpuset; tcg is QEMU without acceleration.
+# uml (User-Mode Linux, the default) boots fastest but lacks nftables and cpuset; tcg is QEMU without
+# acceleration.
 set -euo pipefail
 engine=uml input='' output='' memory=1024 limit=600
 while getopts e:i:o:m:t: option; do
@@ -44,7 +47,8 @@ if [ "$engine" = uml ]; then
         systemd-sysusers.service; do
         parameters+=("systemd.mask=$unit")
     done
-    # UML forks a host process per guest process; the PID namespace ends them all. TMPDIR holds the guest's memory.
+    # UML forks a host process per guest process; the PID namespace ends them all. TMPDIR holds the guest's
+    # memory.
     TMPDIR=/dev/shm HOME=$work timeout -k 5 "$limit" unshare --mount --pid --fork --kill-child --mount-proc \
         linux.uml "mem=${memory}M" "umid=u$$" "ubd0=$work/cow,$cache/root.img" "ubd1r=$work/in.tar" "ubd2=$work/out.raw" \
         root=/dev/ubda rw con=null con0=null,fd:2 ssl=null ssl0=null,fd:1 "${parameters[@]}" </dev/null 2>"$work/log" || true

@@ -1,5 +1,6 @@
 #!/bin/bash
-# with-binfmt.sh COMMAND...: runs a command in a user namespace in which QEMU executes arm64 programs. The host's binfmt_misc is unchanged.
+# with-binfmt.sh COMMAND...: runs a command in a user namespace in which QEMU executes arm64 programs. The
+# host's binfmt_misc is unchanged.
 set -euo pipefail
 # Only a process outside the namespace can map more than one ID.
 coproc holder { exec unshare --user sh -c 'echo $$; read -r _'; }

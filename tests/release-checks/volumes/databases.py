@@ -135,7 +135,8 @@ class Load:
 
     def __init__(self, databases, interval):
         self.databases, self.interval = databases, interval
-        # A time after each row's commit, by the clock of the database's machine, which also dates its standby copy.
+        # A time after each row's commit, by the clock of the database's machine, which also dates its standby
+        # copy.
         self.times = {engine: {} for engine in ENGINES}
         self.ended = threading.Event()
         for engine in ENGINES:

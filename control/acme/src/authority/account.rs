@@ -27,7 +27,8 @@ async fn load(api: &dyn Api, settings: &Settings) -> Result<State<Registration>,
     .await
 }
 
-/// Returns the account, which it registers or updates if necessary. Of concurrent registrations, all but one fail.
+/// Returns the account, which it registers or updates if necessary. Of concurrent registrations, all but one
+/// fail.
 pub async fn open(api: &dyn Api, settings: &Settings, transport: &Transport) -> Result<Account, Error> {
     let mut state = load(api, settings).await?;
     let builder = Account::builder_with_http(Box::new(transport.clone()));

@@ -1,4 +1,5 @@
-//! The steps of an order. Each starts from the state that the CA reports, so a new leader can repeat them all.
+//! The steps of an order. Each starts from the state that the CA reports, so a new leader can repeat them
+//! all.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -64,7 +65,8 @@ pub async fn start_validation(order: &mut Order) -> Result<(), Error> {
     Ok(())
 }
 
-/// Waits for the validation, submits a signing request for `key`, and returns the chain in PEM. The caller must set a timeout.
+/// Waits for the validation, submits a signing request for `key`, and returns the chain in PEM. The caller
+/// must set a timeout.
 pub async fn complete(
     order: &mut Order,
     transport: &Transport,

@@ -16,7 +16,8 @@ use crate::{
 };
 
 const CONFIG_MAPS: ResourceName<'static> = core("configmaps");
-/// The longest wait for the nodes' ports. A node that never listens must not block the order, because DNS may not point to it.
+/// The longest wait for the nodes' ports. A node that never listens must not block the order, because DNS may
+/// not point to it.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Replaces the challenge answers of a namespace. Every node serves them when this returns.

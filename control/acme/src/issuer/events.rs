@@ -19,7 +19,8 @@ pub enum Reason {
     OrderFailed,
 }
 
-/// Records an event unless it exists. Its name follows from its content, so a lasting fault has one event under all leaders.
+/// Records an event unless it exists. Its name follows from its content, so a lasting fault has one event
+/// under all leaders.
 pub async fn record(api: &dyn Api, subjects: &[Reference], reason: Reason, message: &str) {
     for subject in subjects {
         let name = format!("acme.{:.32}", digest(format!("{} {message}", subject.uid)));

@@ -16,7 +16,8 @@ use crate::{
 pub const ORDERS_PER_HOUR: usize = 10;
 const HOUR: Duration = Duration::from_hours(1);
 const WEEK: Duration = Duration::from_hours(7 * 24);
-/// The delay after the first failure. It quadruples with each failure, which makes four attempts in the first hour.
+/// The delay after the first failure. It quadruples with each failure, which makes four attempts in the first
+/// hour.
 const FIRST_DELAY: Duration = Duration::from_mins(1);
 const MAX_DELAY: Duration = Duration::from_hours(12);
 /// An order that makes no progress is replaced after this time.
@@ -38,7 +39,8 @@ pub struct Ledger {
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Entry {
-    /// The hosts that the CA has certified. A host that is no longer requested has the time at which that began.
+    /// The hosts that the CA has certified. A host that is no longer requested has the time at which that
+    /// began.
     held: BTreeMap<String, Option<Timestamp>>,
     renew_at: Option<Timestamp>,
     pub order: Option<PendingOrder>,
@@ -123,7 +125,8 @@ impl Ledger {
         self.secrets.entry(secret.to_owned()).or_default()
     }
 
-    /// Returns the goal of a request. A namespace keeps a contested host that it held before, so a newcomer cannot stop renewals.
+    /// Returns the goal of a request. A namespace keeps a contested host that it held before, so a newcomer
+    /// cannot stop renewals.
     pub fn goal<'a>(&self, directory: &str, secret: &'a str, request: &'a Request) -> Goal<'a> {
         let is_held = |host: &String| self.secrets.values().any(|entry| entry.held.contains_key(host));
         let mut hosts = request.hosts.clone();
@@ -137,7 +140,8 @@ impl Ledger {
         }
     }
 
-    /// Decides what to do for a Secret that holds `leaf`. Counts the attempt if the result is [`Step::Order`].
+    /// Decides what to do for a Secret that holds `leaf`. Counts the attempt if the result is
+    /// [`Step::Order`].
     pub fn step(
         &mut self,
         goal: &Goal<'_>,
@@ -148,7 +152,8 @@ impl Ledger {
         let entry = self.secrets.entry(goal.secret.to_owned()).or_default();
         entry.order.take_if(|order| order.goal != goal.id);
         if let Some(leaf) = leaf.filter(|leaf| leaf.hosts.is_superset(&goal.hosts)) {
-            // A recorded time after the leaf's expiry, or beside a pending order, belongs to a certificate that is not in the Secret.
+            // A recorded time after the leaf's expiry, or beside a pending order, belongs to a certificate
+            // that is not in the Secret.
             let recorded = entry
                 .renew_at
                 .filter(|time| *time < leaf.not_after && entry.order.is_none());
@@ -206,7 +211,8 @@ impl Ledger {
         entry
             .held
             .extend(goal.hosts.iter().map(|host| (host.clone(), None)));
-        // Renewal waits for at least half of the remaining lifetime, or a certificate that is dated far back would be due at once.
+        // Renewal waits for at least half of the remaining lifetime, or a certificate that is dated far back
+        // would be due at once.
         entry.renew_at = Some(leaf.renew_at.max(now + leaf.not_after.duration_since(now) / 2));
         if let Some(order) = &mut entry.order
             && order.is_chargeable

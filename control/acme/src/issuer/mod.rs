@@ -28,7 +28,8 @@ use crate::{
 };
 
 const ATTEMPT_TIMEOUT: Duration = Duration::from_mins(3);
-/// The longest time between turns. A recheck notices a clock that has jumped, and repeats the events that have expired.
+/// The longest time between turns. A recheck notices a clock that has jumped, and repeats the events that
+/// have expired.
 const RECHECK_INTERVAL: Duration = Duration::from_mins(10);
 
 pub struct Issuer {
@@ -105,7 +106,8 @@ impl Turn<'_> {
             )
             .await;
         }
-        // A pending order goes first: the CA may be validating it, and another order would replace its answers.
+        // A pending order goes first: the CA may be validating it, and another order would replace its
+        // answers.
         let mut requests = Vec::from_iter(&requests.by_secret);
         requests.sort_by_key(|(secret, _)| !self.ledger.value.has_order(secret));
         let mut next = now + RECHECK_INTERVAL;

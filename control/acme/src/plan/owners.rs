@@ -63,7 +63,8 @@ impl<'a> Owners<'a> {
         self.claims.get(host).into_iter().flatten().copied()
     }
 
-    /// Returns the Ingress that owns a host: the first to name it, unless a wildcard came earlier and is not shared.
+    /// Returns the Ingress that owns a host: the first to name it, unless a wildcard came earlier and is not
+    /// shared.
     pub fn ingress(&self, host: &str) -> Option<&'a Source> {
         let wildcard = wildcards(host).next().unwrap_or_else(|| "*".to_owned());
         let above = self.claims(&wildcard).find(|source| source.is_ingress());
@@ -77,8 +78,9 @@ impl<'a> Owners<'a> {
             .or(above)
     }
 
-    /// Returns an object of another namespace that uses the host, and may have been first. The order of claims is known only among
-    /// Ingresses: the age of a Gateway proves nothing, because an edit can add a host.
+    /// Returns an object of another namespace that uses the host, and may have been first. The order of
+    /// claims is known only among Ingresses: the age of a Gateway proves nothing, because an edit can add a
+    /// host.
     pub fn rival(&self, applicant: &Source, host: &str) -> Option<&'a Source> {
         let names = wildcards(host).chain([host.to_owned()]);
         let gateways = names

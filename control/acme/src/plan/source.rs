@@ -181,7 +181,8 @@ impl Source {
         (self.late_claims.get(Claim::Host(host)), self.seniority())
     }
 
-    /// Whether `namespace` is the object's own, one that its annotation lists, or that of a Gateway to which it is attached.
+    /// Whether `namespace` is the object's own, one that its annotation lists, or that of a Gateway to which
+    /// it is attached.
     pub fn shares_with(&self, namespace: &str) -> bool {
         let parents = match &self.role {
             Role::Route { parents } => parents.as_slice(),
@@ -280,7 +281,8 @@ fn listeners(object: &Value, role: Role) -> Source {
     Source::new(object, role, hosts.collect(), entries)
 }
 
-/// Summarizes a ListenerSet. One that its Gateway allows counts even if it is not accepted, because it may only lack its certificate.
+/// Summarizes a ListenerSet. One that its Gateway allows counts even if it is not accepted, because it may
+/// only lack its certificate.
 fn listener_set(object: &Value) -> Option<Source> {
     let accepted = list(object, "status.conditions")
         .iter()

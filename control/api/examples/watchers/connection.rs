@@ -29,7 +29,8 @@ pub struct Api {
 impl Api {
     pub fn new(url: &str, token: &str) -> anyhow::Result<Self> {
         let mut provider = default_provider();
-        // This is the order that Go clients, and so most Kubernetes clients, use on CPUs with AES instructions.
+        // This is the order that Go clients, and so most Kubernetes clients, use on CPUs with AES
+        // instructions.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,
             cipher_suite::TLS13_AES_256_GCM_SHA384,

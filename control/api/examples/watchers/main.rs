@@ -5,18 +5,20 @@
 //! ```
 //! Watchers accept gzip, as Go clients do by default, unless the form is `plain`.
 //!
-//! Fifty pods are created in the namespace, as `kubectl run` makes them and a kubelet reports them (nothing is padded); then the
-//! status of one after the other changes, sent over 25 connections, and a change says when it was sent.
+//! Fifty pods are created in the namespace, as `kubectl run` makes them and a kubelet reports them (nothing
+//! is padded); then the status of one after the other changes, sent over 25 connections, and a change says
+//! when it was sent.
 //!
-//! A sample of 20 watchers is decrypted and read event by event: each must see every change once, and those of a pod in order. Latency
-//! is measured on them, from before a change is sent until the watcher has it. The other watchers have the kernel discard their
-//! encrypted bytes, because real ones would read on their own machines, whereas here they share CPUs with the server. The benchmark
-//! checks that each receives as many bytes as a sampled watcher, and no more than framing adds, and reports how long after the last
-//! change the slowest finished.
+//! A sample of 20 watchers is decrypted and read event by event: each must see every change once, and those
+//! of a pod in order. Latency is measured on them, from before a change is sent until the watcher has it. The
+//! other watchers have the kernel discard their encrypted bytes, because real ones would read on their own
+//! machines, whereas here they share CPUs with the server. The benchmark checks that each receives as many
+//! bytes as a sampled watcher, and no more than framing adds, and reports how long after the last change the
+//! slowest finished.
 //!
-//! Prints `watchers EVENTS P50_MS P99_MS LAST_MS RATE EVENT_BYTES SENT_BYTES`, where `RATE` is the achieved changes per second, and
-//! `SENT_BYTES` the size of an event on the wire, compressed or not. `tests/bench/store` runs it. The server's certificate is not
-//! verified.
+//! Prints `watchers EVENTS P50_MS P99_MS LAST_MS RATE EVENT_BYTES
+//! SENT_BYTES`, where `RATE` is the achieved changes per second, and `SENT_BYTES` the size of an event on the
+//! wire, compressed or not. `tests/bench/store` runs it. The server's certificate is not verified.
 
 mod connection;
 mod pods;
@@ -37,7 +39,8 @@ use receive::{Accept, Counted, Form, Sampled, Wanted, count};
 
 /// Watchers that are read and checked.
 const SAMPLE: usize = 20;
-/// Connections that changes are sent over; divides the number of pods, so that one pod's come from one connection.
+/// Connections that changes are sent over; divides the number of pods, so that one pod's come from one
+/// connection.
 const WRITERS: usize = 25;
 /// The timeout for the outstanding events after the last change.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);

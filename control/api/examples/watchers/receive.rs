@@ -199,7 +199,8 @@ pub struct Count {
 #[derive(Clone, Copy, Default)]
 pub struct Wanted {
     pub plain: usize,
-    /// The compressed size. It is approximate, because watchers differ in which events are compressed together.
+    /// The compressed size. It is approximate, because watchers differ in which events are compressed
+    /// together.
     pub packed: usize,
 }
 
@@ -228,8 +229,9 @@ impl Count {
     }
 }
 
-/// Polls all connections until each has received `wanted` bytes, once that is known, and a moment longer, because duplicates
-/// would follow at once. Nothing blocks on a connection, so the server's sends cause no wakeups.
+/// Polls all connections until each has received `wanted` bytes, once that is known, and a moment longer,
+/// because duplicates would follow at once. Nothing blocks on a connection, so the server's sends cause no
+/// wakeups.
 pub fn count(watchers: Vec<Counted>, wanted: &watch::Receiver<Option<Wanted>>) -> anyhow::Result<Vec<Count>> {
     let now = Instant::now();
     let count = |watcher: &Counted| Count {

@@ -1,5 +1,5 @@
-//! Fills a Secret that is annotated with a ServiceAccount with a token of that account (Kubernetes, "Manually create a long-lived
-//! API token for a ServiceAccount").
+//! Fills a Secret that is annotated with a ServiceAccount with a token of that account (Kubernetes, "Manually
+//! create a long-lived API token for a ServiceAccount").
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -10,7 +10,8 @@ use crate::{
     storage::{Storage, meta},
 };
 
-/// The lifetime of a token is effectively unlimited: the token ends with its Secret, its account or its signing key.
+/// The lifetime of a token is effectively unlimited: the token ends with its Secret, its account or its
+/// signing key.
 const LIFETIME_SECONDS: i64 = 1 << 32;
 
 /// Puts a token into the Secret, unless it has a valid one signed by the current key.

@@ -57,7 +57,8 @@ pub(crate) struct Attributes<'a> {
     pub(crate) payload: Option<Payload<'a>>,
     /// The options of a delete.
     pub(crate) options: Option<&'a Value>,
-    /// The client's values of metadata fields that the server has overwritten. Kubernetes does so only after mutating admission.
+    /// The client's values of metadata fields that the server has overwritten. Kubernetes does so only after
+    /// mutating admission.
     pub(crate) sent_metadata: &'a [(&'a str, Value)],
 }
 
@@ -119,7 +120,8 @@ impl<'a> Attributes<'a> {
         }
     }
 
-    /// Whether webhooks and policies see this request. They never see their own configuration, so a broken one can be deleted.
+    /// Whether webhooks and policies see this request. They never see their own configuration, so a broken
+    /// one can be deleted.
     pub(super) fn is_extensible(&self) -> bool {
         let is_configuration =
             self.resource.group == "admissionregistration.k8s.io" && self.resource.custom.is_none();
@@ -147,7 +149,8 @@ impl<'a> Attributes<'a> {
     }
 }
 
-/// The name of an object in a refusal, which may come before its name is generated. Source: `extractResourceName` in Kubernetes.
+/// The name of an object in a refusal, which may come before its name is generated. Source:
+/// `extractResourceName` in Kubernetes.
 pub(super) fn name_or_prefix(object: &Value) -> &str {
     match meta::name(object) {
         "" => meta::text(object, "metadata.generateName"),

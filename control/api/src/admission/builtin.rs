@@ -200,7 +200,8 @@ fn writes_spec(operation: Operation) -> bool {
     )
 }
 
-/// Keeps pods off a new Node until the node controller has seen that it is ready. Source: `TaintNodesByCondition` in Kubernetes.
+/// Keeps pods off a new Node until the node controller has seen that it is ready. Source:
+/// `TaintNodesByCondition` in Kubernetes.
 fn taint_not_ready(node: &mut Value) {
     const KEY: &str = "node.kubernetes.io/not-ready";
     let mut taints = list(node, "spec.taints").to_vec();

@@ -1,5 +1,5 @@
-//! CertificateSigningRequests: the requester's identity, and who may approve and sign (Kubernetes, `CertificateApproval`,
-//! `CertificateSigning` and `CertificateSubjectRestriction`).
+//! CertificateSigningRequests: the requester's identity, and who may approve and sign (Kubernetes,
+//! `CertificateApproval`, `CertificateSigning` and `CertificateSubjectRestriction`).
 
 use serde_json::{Value, json};
 use skiff_auth::User;
@@ -50,7 +50,8 @@ pub(super) fn date_conditions(attributes: &Attributes<'_>, object: &mut Value) {
     }
 }
 
-/// Refuses a request for `system:masters`, and an approval or signature by a user without that verb on the signer.
+/// Refuses a request for `system:masters`, and an approval or signature by a user without that verb on the
+/// signer.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     if !is_request(attributes.resource) {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Checks the switch that makes NetworkPolicies apply to cluster DNS, and warns of policies that rely on its being off.
+//! Checks the switch that makes NetworkPolicies apply to cluster DNS, and warns of policies that rely on its
+//! being off.
 
 use std::net::IpAddr;
 
@@ -18,7 +19,8 @@ use crate::{
     storage::{Storage, meta, sleep::annotation},
 };
 
-/// Keeps the switch through a write that omits it, such as `kubectl replace`, which would otherwise exempt DNS without a word.
+/// Keeps the switch through a write that omits it, such as `kubectl replace`, which would otherwise exempt
+/// DNS without a word.
 pub(super) fn keep_switch(attributes: &Attributes<'_>, object: &mut Value) {
     if attributes.resource.is("", "namespaces")
         && meta::name(object) == NAMESPACE
@@ -82,7 +84,8 @@ pub(super) fn warning(attributes: &Attributes<'_>, policy: &Value) -> Option<Str
     })
 }
 
-/// Returns the addresses by which an `ipBlock` names cluster DNS: that of its Service, and one of the pod range.
+/// Returns the addresses by which an `ipBlock` names cluster DNS: that of its Service, and one of the pod
+/// range.
 fn resolver_addresses(storage: &Storage) -> Vec<IpAddr> {
     let of_service = || {
         let service = storage.peek("", "services", NAMESPACE, SERVICE)?;

@@ -8,7 +8,8 @@ use super::Attributes;
 use crate::{status::Status, storage::meta};
 
 const LABEL: &str = "resource.kubernetes.io/admin-access";
-/// The lists in a ResourceClaim or its template whose items can ask for admin access, each with the field that asks.
+/// The lists in a ResourceClaim or its template whose items can ask for admin access, each with the field
+/// that asks.
 const REQUESTS: [(&str, &str); 3] = [
     ("spec.devices.requests", "exactly.adminAccess"),
     ("spec.spec.devices.requests", "exactly.adminAccess"),

@@ -1,4 +1,5 @@
-//! Prevents users from granting permissions that they do not hold (Kubernetes, "Privilege escalation prevention and bootstrapping").
+//! Prevents users from granting permissions that they do not hold (Kubernetes, "Privilege escalation
+//! prevention and bootstrapping").
 
 use serde_json::{Value, json};
 use skiff_auth::Attributes;
@@ -51,8 +52,8 @@ pub(super) fn check(
             let kind = meta::text(new, "roleRef.kind");
             let role = meta::text(new, "roleRef.name");
             let plural = if kind == "Role" { "roles" } else { "clusterroles" };
-            // The role is read from the store, because the policy is rebuilt in the background and may lack a role that was just created or
-            // widened.
+            // The role is read from the store, because the policy is rebuilt in the background and may lack a
+            // role that was just created or widened.
             let stored = storage.peek(GROUP, plural, if kind == "Role" { namespace } else { "" }, role);
             let rules = stored.and_then(|stored| match stored.get("aggregationRule") {
                 Some(_) => policy.role_rules(kind, namespace, role),
@@ -91,8 +92,8 @@ pub(super) fn check(
     Err(Status::forbidden(resource, meta::name(new), &why))
 }
 
-/// Whether a change touches only the fields of garbage collection. Any other may grant something, even a label, which aggregates a
-/// role into others. Source: `IsOnlyMutatingGCFields` in Kubernetes.
+/// Whether a change touches only the fields of garbage collection. Any other may grant something, even a
+/// label, which aggregates a role into others. Source: `IsOnlyMutatingGCFields` in Kubernetes.
 fn changes_only_gc_fields(new: &Value, old: &Value) -> bool {
     let rest = |object: &Value| {
         let mut object = object.clone();

@@ -138,7 +138,8 @@ impl Conditions {
         Self(list(owner, "matchConditions").iter().map(compile).collect())
     }
 
-    /// Whether all conditions hold. One that is false outweighs any that fail, whose first error is returned otherwise.
+    /// Whether all conditions hold. One that is false outweighs any that fail, whose first error is returned
+    /// otherwise.
     pub(super) fn hold(&self, input: Input<'_>) -> Result<bool, ExpressionError> {
         if self.0.is_empty() {
             return Ok(true);

@@ -18,10 +18,12 @@ use super::{default_class, ingress_claims::route_warnings, middlewares};
 use crate::{status::Status, storage::Storage};
 
 pub(super) const GROUP: &str = "networking.k8s.io";
-/// The most annotation warnings. With names of usual length, this many fit the limit on the warnings of a response.
+/// The most annotation warnings. With names of usual length, this many fit the limit on the warnings of a
+/// response.
 const MAX_WARNINGS: usize = 40;
 
-/// Gives a new Ingress that names no class the default class. A third-party default comes first, whatever its age.
+/// Gives a new Ingress that names no class the default class. A third-party default comes first, whatever its
+/// age.
 pub(super) fn assign_class(storage: &Storage, resource: &Resource, object: &mut Value) -> Result<(), Status> {
     if !resource.is(GROUP, "ingresses") || class_name(object).is_some() {
         return Ok(());
@@ -111,7 +113,8 @@ fn missing_class_warning(storage: &Storage, ingress: &Value) -> Option<String> {
     ))
 }
 
-/// Warns about the unimplemented annotations of other controllers, starting with the annotations that close routes.
+/// Warns about the unimplemented annotations of other controllers, starting with the annotations that close
+/// routes.
 fn annotation_warnings(ingress: &Value) -> Vec<String> {
     let all = ingress["metadata"]["annotations"]
         .as_object()

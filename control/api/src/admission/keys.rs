@@ -1,8 +1,9 @@
 //! Says who may write each of skiff's own annotations, labels, finalizers and conditions, and enforces it.
 //!
-//! A tenant is a user with the role `edit` or `admin` in a namespace. Controllers and agents have more rights than that, so they may
-//! act only on keys that a tenant cannot write, or that ask for nothing beyond the writer's rights. A forbidden change is discarded
-//! and not refused, because exported manifests carry these keys, and must apply again.
+//! A tenant is a user with the role `edit` or `admin` in a namespace. Controllers and agents have more rights
+//! than that, so they may act only on keys that a tenant cannot write, or that ask for nothing beyond the
+//! writer's rights. A forbidden change is discarded and not refused, because exported manifests carry these
+//! keys, and must apply again.
 //!
 //! The test `safety::keys` fails if the source code names a key that [`KEYS`] lacks.
 
@@ -18,11 +19,14 @@ use crate::{
 /// The rule for a group of keys. Resources are given by their plural, and are in the core group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Writer {
-    /// Any writer of the object may set the key. It acts only within the object's namespace, or on what its writer could do directly.
+    /// Any writer of the object may set the key. It acts only within the object's namespace, or on what its
+    /// writer could do directly.
     Anyone,
-    /// The creator of a pod may set the annotation. It runs a command, so to change it later needs `pods/exec`.
+    /// The creator of a pod may set the annotation. It runs a command, so to change it later needs
+    /// `pods/exec`.
     PodExec,
-    /// On this resource, only the controller with this ServiceAccount and cluster administrators write the annotation.
+    /// On this resource, only the controller with this ServiceAccount and cluster administrators write the
+    /// annotation.
     Controller(&'static str, &'static str),
     /// On this resource, only the API server writes the annotation.
     Server(&'static str),
@@ -47,7 +51,8 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/sleep-ignore-user-agents",
             "skiff.dev/keeps-data-at-zero",
             "skiff.dev/cluster-access",
-            // These keys are settings and requests of claims. A repository lists the namespaces that may use it.
+            // These keys are settings and requests of claims. A repository lists the namespaces that may use
+            // it.
             "skiff.dev/volume-request",
             "skiff.dev/volume-scan",
             "skiff.dev/snapshot",
@@ -63,12 +68,13 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/backup-keep-paused",
             "skiff.dev/backup-verify-schedule",
             "skiff.dev/creation-id",
-            // These keys are settings of Ingresses and Gateways, and the first also of Services. They count only for the hosts and
-            // addresses that the namespace owns.
+            // These keys are settings of Ingresses and Gateways, and the first also of Services. They count
+            // only for the hosts and addresses that the namespace owns.
             "skiff.dev/shared-with",
             "skiff.dev/acme",
             "skiff.dev/acme-retry",
-            // These keys let the ACME controller replace a Secret, and must survive its restore. The limits are counted in `kube-system`.
+            // These keys let the ACME controller replace a Secret, and must survive its restore. The limits
+            // are counted in `kube-system`.
             "skiff.dev/acme-sha256",
             "skiff.dev/acme-directory",
             // These keys only delay the successor or the deletion of the pod that has them.
@@ -76,7 +82,8 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/volume-move",
             // This finalizer only delays the deletion of its VolumeSnapshot.
             "skiff.dev/volume-snapshot",
-            // This key of an event only decides how long `skiff why` shows the event, which its writer could also delete.
+            // This key of an event only decides how long `skiff why` shows the event, which its writer could
+            // also delete.
             "skiff.dev/lasts-until",
         ],
     ),

@@ -1,4 +1,5 @@
-//! LimitRanges (Kubernetes, `LimitRanger`): defaults for the containers of new pods, bounds for pods and claims.
+//! LimitRanges (Kubernetes, `LimitRanger`): defaults for the containers of new pods, bounds for pods and
+//! claims.
 
 use std::sync::Arc;
 

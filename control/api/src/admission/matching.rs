@@ -42,7 +42,8 @@ impl Matcher {
         }
     }
 
-    /// Reads a policy's `matchConstraints` or a binding's `matchResources`. Without rules, it matches every resource.
+    /// Reads a policy's `matchConstraints` or a binding's `matchResources`. Without rules, it matches every
+    /// resource.
     pub(super) fn of_policy(config: &Value) -> Self {
         let mut matcher = Self::new(config, "resourceRules");
         matcher.rules.take_if(|rules| rules.is_empty());

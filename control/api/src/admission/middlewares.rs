@@ -42,7 +42,8 @@ impl Lookup for Stored<'_> {
     }
 }
 
-/// Returns the warning for an Ingress in `namespace` with this value of the annotation, unless its Middlewares only redirect.
+/// Returns the warning for an Ingress in `namespace` with this value of the annotation, unless its
+/// Middlewares only redirect.
 pub(super) fn warning(
     storage: &Storage,
     namespace: &str,

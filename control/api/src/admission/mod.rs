@@ -1,5 +1,6 @@
-//! The admission chain: [`Chain::mutate`] completes an object, the strategy validates it, and [`Chain::validate`] judges the final
-//! result. In each phase the plugins of `builtin.rs` run first, then the admission policies, and then the webhooks.
+//! The admission chain: [`Chain::mutate`] completes an object, the strategy validates it, and
+//! [`Chain::validate`] judges the final result. In each phase the plugins of `builtin.rs` run first, then the
+//! admission policies, and then the webhooks.
 
 mod account_token;
 mod attributes;
@@ -67,8 +68,8 @@ impl Chain {
         }
     }
 
-    /// Runs the mutating phase. If a policy or webhook changes the object, the built-in plugins run once more, and so do
-    /// the policies and webhooks that ask for it.
+    /// Runs the mutating phase. If a policy or webhook changes the object, the built-in plugins run once
+    /// more, and so do the policies and webhooks that ask for it.
     pub(crate) async fn mutate(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
         mutate_built_in(attributes, object).await?;
         if !attributes.is_extensible() {
@@ -94,7 +95,8 @@ impl Chain {
         self.ingress_claims.record(attributes, object).await
     }
 
-    /// Runs the validating phase over the object that would be stored. Returns the warnings of the built-in plugins.
+    /// Runs the validating phase over the object that would be stored. Returns the warnings of the built-in
+    /// plugins.
     pub(crate) async fn validate(
         &self,
         attributes: &Attributes<'_>,

@@ -31,7 +31,8 @@ const NODE_LABELS: [&str; 11] = [
 /// A node may also set every label in these domains.
 const NODE_LABEL_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 
-/// With an owner that does not exist a node would have its Node collected, and could register again without its taints and labels.
+/// With an owner that does not exist a node would have its Node collected, and could register again without
+/// its taints and labels.
 const NODE_FIELDS: [&str; 1] = ["metadata.ownerReferences"];
 /// Fields of a pod's status that say which claims the pod, and so its node, may use.
 const CLAIM_FIELDS: [&str; 2] = [
@@ -65,7 +66,8 @@ pub(super) fn check_create(ctx: &RequestContext, resource: &Resource, object: &V
     check_name(node, resource, object)
 }
 
-/// Lets a node request certificates only for its own pods, with their true identity, and from the signers that they name.
+/// Lets a node request certificates only for its own pods, with their true identity, and from the signers
+/// that they name.
 pub(super) fn check_pod_certificate(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     let node = attributes
         .ctx
@@ -148,7 +150,8 @@ fn changed_field(fields: &[&'static str], new: &Value, old: &Value) -> Option<&'
         .find(|field| !same(get(new, field), get(old, field)))
 }
 
-/// Takes a node's key from its certificate. A node that could name another key could have that one revoked instead of its own.
+/// Takes a node's key from its certificate. A node that could name another key could have that one revoked
+/// instead of its own.
 pub(super) fn fill_key(ctx: &RequestContext, resource: &Resource, object: &mut Value) {
     if resource.is("", "nodes") && ctx.user.node().is_some() && !ctx.key.is_empty() {
         object["metadata"]["annotations"][NODE_KEY] = ctx.key.as_str().into();

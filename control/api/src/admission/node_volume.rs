@@ -1,4 +1,5 @@
-//! NodeRestriction for volumes and claims: a node reports on the directories of its own volumes and on expansions, and changes nothing else.
+//! NodeRestriction for volumes and claims: a node reports on the directories of its own volumes and on
+//! expansions, and changes nothing else.
 
 use serde_json::Value;
 use skiff_formats::json::carry;
@@ -22,7 +23,8 @@ pub(super) enum Refusal {
     BeyondOwner { node: String },
 }
 
-/// Lets a node that is a member of a volume write its own report. The volume's owner may also do what [`check_owner`] allows.
+/// Lets a node that is a member of a volume write its own report. The volume's owner may also do what
+/// [`check_owner`] allows.
 pub(super) fn check_update(node: &str, new: &Value, old: &Value) -> Result<(), Refusal> {
     let labels = &old["metadata"]["labels"];
     if labels[format!("{MEMBER_PREFIX}{node}")].is_null() {

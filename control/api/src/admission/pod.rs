@@ -1,4 +1,5 @@
-//! Default tolerations and priority (Kubernetes, `DefaultTolerationSeconds` and `Priority`), and the size of a pod.
+//! Default tolerations and priority (Kubernetes, `DefaultTolerationSeconds` and `Priority`), and the size of
+//! a pod.
 
 use serde_json::{Value, json};
 
@@ -10,10 +11,12 @@ const CRITICAL: [(&str, i64); 2] = [
     ("system-node-critical", 2_000_001_000),
 ];
 
-/// The most containers of a pod, and the most volumes. A quota counts pods, but a node's memory, mounts and time grow with these counts.
+/// The most containers of a pod, and the most volumes. A quota counts pods, but a node's memory, mounts and
+/// time grow with these counts.
 const MAX_PARTS: usize = 256;
 
-/// Refuses a pod that gets more containers or volumes than [`MAX_PARTS`]. A stored pod with more can still be updated.
+/// Refuses a pod that gets more containers or volumes than [`MAX_PARTS`]. A stored pod with more can still be
+/// updated.
 pub(super) fn check_size(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     if !attributes.resource.is("", "pods") {
         return Ok(());
@@ -128,7 +131,8 @@ pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> 
     Ok(())
 }
 
-/// Keeps the results of [`resolve_priority`] in an update that omits them, so that a pod can be replaced by its manifest.
+/// Keeps the results of [`resolve_priority`] in an update that omits them, so that a pod can be replaced by
+/// its manifest.
 pub(super) fn keep_priority(new: &mut Value, old: &Value) {
     for path in ["spec.priority", "spec.preemptionPolicy"] {
         if !skiff_formats::json::has(new, path) {
@@ -137,8 +141,8 @@ pub(super) fn keep_priority(new: &mut Value, old: &Value) {
     }
 }
 
-/// Makes a node agent's status patch valid. Agents compute the QoS class themselves, and their patches merge a new address into a list
-/// without deleting the one that it replaces.
+/// Makes a node agent's status patch valid. Agents compute the QoS class themselves, and their patches merge
+/// a new address into a list without deleting the one that it replaces.
 pub(super) fn correct_agent_status(new: &mut Value, old: &Value) {
     skiff_formats::json::carry("status.qosClass", old, new);
     for field in ["status.podIPs", "status.hostIPs"] {
@@ -148,7 +152,8 @@ pub(super) fn correct_agent_status(new: &mut Value, old: &Value) {
                 .retain(|address| families.insert(skiff_formats::json::text(address, "ip").contains(':')));
         }
     }
-    // A patch of a single address can leave the other family's address first, so the primary address is moved to the front.
+    // A patch of a single address can leave the other family's address first, so the primary address is moved
+    // to the front.
     let primary = new["status"]["hostIP"].clone();
     skiff_formats::json::list_mut(new, "status.hostIPs").sort_by_key(|address| address["ip"] != primary);
 }

@@ -1,8 +1,10 @@
-//! ResourceQuota admission. A write that raises usage also updates `status.used` of its quotas, in one transaction and on
-//! condition of their revisions, so no two writers on any servers can take the same headroom.
+//! ResourceQuota admission. A write that raises usage also updates `status.used` of its quotas, in one
+//! transaction and on condition of their revisions, so no two writers on any servers can take the same
+//! headroom.
 //!
-//! A quota that a writer has not seen cannot be among its conditions. So creating a quota or changing its spec also rewrites
-//! the Namespace unchanged, and every write that may raise usage is conditional on the Namespace's revision.
+//! A quota that a writer has not seen cannot be among its conditions. So creating a quota or changing its
+//! spec also rewrites the Namespace unchanged, and every write that may raise usage is conditional on the
+//! Namespace's revision.
 
 use std::{
     collections::HashMap,
@@ -35,8 +37,8 @@ const QUOTAS: &str = "resourcequotas";
 /// Longest time that a write competes with others for its quotas.
 const CONTENTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One lock for each namespace with charged writes under way. Correctness does not need it: it keeps a burst on one server from
-/// filling the log with transactions of which all but one would conflict.
+/// One lock for each namespace with charged writes under way. Correctness does not need it: it keeps a burst
+/// on one server from filling the log with transactions of which all but one would conflict.
 #[derive(Default)]
 pub(crate) struct Locks(parking_lot::Mutex<HashMap<String, Weak<Mutex<()>>>>);
 
@@ -75,11 +77,12 @@ impl Write<'_> {
         self.storage.retry_if_stale(|| self.charges()).await.map(drop)
     }
 
-    /// Commits the write's transaction together with its charges. The transaction of a create must be conditional on the Namespace.
+    /// Commits the write's transaction together with its charges. The transaction of a create must be
+    /// conditional on the Namespace.
     ///
     /// # Errors
-    /// The outer error is the refusal of a quota, or of a webhook or policy on its status. The inner error is the store's, and never a
-    /// conflict on a charged quota.
+    /// The outer error is the refusal of a quota, or of a webhook or policy on its status. The inner error is
+    /// the store's, and never a conflict on a charged quota.
     pub(crate) async fn commit(&self, mut txn: Txn) -> Result<Result<Committed, Error>, Status> {
         self.fence(&mut txn)?;
         let result = match self.storage.retry_if_stale(|| self.charges()).await {
@@ -142,7 +145,8 @@ impl Write<'_> {
             .then_some(evaluator)
     }
 
-    /// Orders this write with changes to the quotas of its namespace: see the module header. Call it before the quotas are read.
+    /// Orders this write with changes to the quotas of its namespace: see the module header. Call it before
+    /// the quotas are read.
     fn fence(&self, txn: &mut Txn) -> Result<(), Status> {
         let changes_quota =
             self.resource.is("", QUOTAS) && self.old.is_none_or(|old| old["spec"] != self.new["spec"]);
@@ -177,8 +181,8 @@ impl Write<'_> {
         Ok(())
     }
 
-    /// Shows charges to the validating policies and webhooks of `resourcequotas/status`, and returns their transaction. Operators
-    /// enforce quotas that span namespaces by refusing such an update.
+    /// Shows charges to the validating policies and webhooks of `resourcequotas/status`, and returns their
+    /// transaction. Operators enforce quotas that span namespaces by refusing such an update.
     async fn admit(&self, charges: Vec<Charge>) -> Result<Txn, Status> {
         let user = User::authenticated("system:apiserver", &["system:masters"]);
         let ctx = RequestContext::internal(user, "");
@@ -204,7 +208,8 @@ impl Write<'_> {
             // An unreadable quota refuses the write; skipping it would lift its limits.
             let stored = self.storage.parse(&entry)?;
             let mut quota = stored.clone();
-            // Without the quota controller, nothing would release a charge. kube-apiserver enforces only the limits in the status.
+            // Without the quota controller, nothing would release a charge. kube-apiserver enforces only the
+            // limits in the status.
             if !self.storage.profile().has_additions {
                 Arc::make_mut(&mut quota)["spec"]["hard"] = stored["status"]["hard"].clone();
             }

@@ -1,4 +1,5 @@
-//! A request as webhooks and policies see it: the `AdmissionRequest`, in the version that their rule has matched.
+//! A request as webhooks and policies see it: the `AdmissionRequest`, in the version that their rule has
+//! matched.
 
 use serde_json::{Value, json};
 use skiff_resources::Resource;
@@ -92,8 +93,8 @@ pub(super) async fn request(
     Ok(request)
 }
 
-/// Builds the `AdmissionRequest` of the mutating phase. Kubernetes gives a new object its uid and creation time only after it, and
-/// webhooks recognize a new object by their absence.
+/// Builds the `AdmissionRequest` of the mutating phase. Kubernetes gives a new object its uid and creation
+/// time only after it, and webhooks recognize a new object by their absence.
 pub(super) async fn mutating_request(
     attributes: &Attributes<'_>,
     matched: &Resource,
@@ -150,8 +151,8 @@ pub(super) fn layout<'a>(
     }
 }
 
-/// Turns the mutated `object` of an `AdmissionRequest` into the next state of `before`: pruned, in the shape of the request, and
-/// defaulted.
+/// Turns the mutated `object` of an `AdmissionRequest` into the next state of `before`: pruned, in the shape
+/// of the request, and defaulted.
 pub(super) async fn accept_mutation(
     attributes: &Attributes<'_>,
     matched: &Resource,

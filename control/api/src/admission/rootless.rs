@@ -1,8 +1,8 @@
-//! Warnings about objects that need root, in a cluster whose nodes are all rootless, and about `hostUsers: false`, which a rootless
-//! node ignores.
+//! Warnings about objects that need root, in a cluster whose nodes are all rootless, and about
+//! `hostUsers: false`, which a rootless node ignores.
 //!
-//! A user namespace can mount tmpfs, binds and FUSE, but no network filesystem or disk, and its capabilities do not count in the
-//! host's network namespace. Source: user_namespaces(7).
+//! A user namespace can mount tmpfs, binds and FUSE, but no network filesystem or disk, and its capabilities
+//! do not count in the host's network namespace. Source: user_namespaces(7).
 
 use serde_json::Value;
 use skiff_formats::json::{flag, get, has, list, text};
@@ -15,8 +15,9 @@ const NFS: &str = "mounting NFS";
 const DISKS: &str = "mounting disks";
 const BLOCK: &str = "a raw block volume";
 
-/// CSI drivers that are known to need root: the end of the driver's name, the end of its image's repository, and the reason. A pod's
-/// spec cannot tell, because drivers that work rootless ask for the same mounts and privileges.
+/// CSI drivers that are known to need root: the end of the driver's name, the end of its image's repository,
+/// and the reason. A pod's spec cannot tell, because drivers that work rootless ask for the same mounts and
+/// privileges.
 const DRIVERS: [(&str, &str, &str); 14] = [
     ("nfs.csi.k8s.io", "/nfsplugin", NFS),
     ("smb.csi.k8s.io", "/smbplugin", "mounting SMB"),
@@ -66,7 +67,8 @@ pub(super) fn asks_for_own_users(spec: &Value) -> bool {
     spec["hostUsers"] == false
 }
 
-/// Returns whether a rootless node could run a pod with this spec. The answer is yes if the nodes cannot be read.
+/// Returns whether a rootless node could run a pod with this spec. The answer is yes if the nodes cannot be
+/// read.
 pub(super) fn may_run_rootless(storage: &Storage, spec: &Value) -> bool {
     let nodes = storage.resource("", "v1", "nodes");
     let Some((_, nodes)) = nodes.and_then(|nodes| storage.all(nodes, "").ok()) else {

@@ -1,4 +1,5 @@
-//! Gives a new pod the overhead, node selector and tolerations of its RuntimeClass (Kubernetes, `RuntimeClass` admission).
+//! Gives a new pod the overhead, node selector and tolerations of its RuntimeClass (Kubernetes,
+//! `RuntimeClass` admission).
 
 use serde_json::Value;
 use skiff_resources::{

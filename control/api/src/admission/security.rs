@@ -52,8 +52,8 @@ pub(super) fn check(
         .collect())
 }
 
-/// Describes the violations of a pod or a template. The standards let a pod with `hostUsers: false` run as root and unmask `/proc`,
-/// which is safe only on a node that honours that field.
+/// Describes the violations of a pod or a template. The standards let a pod with `hostUsers: false` run as
+/// root and unmask `/proc`, which is safe only on a node that honours that field.
 fn violations(storage: &Storage, standard: &Standard, pod: &Value) -> Option<String> {
     let found = standard.violations(pod);
     if found.is_some() || !rootless::asks_for_own_users(&pod["spec"]) {

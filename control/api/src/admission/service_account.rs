@@ -1,5 +1,5 @@
-//! Every pod runs as a service account and, unless it declines, gets its token, the cluster's CA and its namespace
-//! at the well-known path (Kubernetes, `ServiceAccount` admission).
+//! Every pod runs as a service account and, unless it declines, gets its token, the cluster's CA and its
+//! namespace at the well-known path (Kubernetes, `ServiceAccount` admission).
 
 use serde_json::{Value, json};
 use skiff_resources::Resource;
@@ -11,7 +11,8 @@ use crate::{
 };
 
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// The lifetime of a projected token. Kubernetes requests an hour and seven seconds, which distinguishes these tokens from others.
+/// The lifetime of a projected token. Kubernetes requests an hour and seven seconds, which distinguishes
+/// these tokens from others.
 const TOKEN_SECONDS: i64 = 3607;
 
 pub(super) fn admit(storage: &Storage, resource: &Resource, pod: &mut Value) -> Result<(), Status> {

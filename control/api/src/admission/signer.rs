@@ -1,4 +1,5 @@
-//! Permissions on signers: `attest` for a ClusterTrustBundle, and `sign` for the status of a PodCertificateRequest.
+//! Permissions on signers: `attest` for a ClusterTrustBundle, and `sign` for the status of a
+//! PodCertificateRequest.
 
 use serde_json::Value;
 use skiff_resources::value::{get, same, text};
@@ -8,8 +9,8 @@ use crate::{profile::Plugin, status::Status};
 
 const GROUP: &str = "certificates.k8s.io";
 
-/// Refuses a write in the name of a signer by a user without the verb on it. Changes of metadata alone need none, so that an object
-/// can be finalized.
+/// Refuses a write in the name of a signer by a user without the verb on it. Changes of metadata alone need
+/// none, so that an object can be finalized.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     let changes = |field| {
         attributes

@@ -35,8 +35,8 @@ const KEYS: [&str; 9] = [
     SCALES,
 ];
 
-/// Keeps a Service's condition as stored, and records what the user who opts in may scale. Wakes a workload whose spec changes, so
-/// that its rollout runs now.
+/// Keeps a Service's condition as stored, and records what the user who opts in may scale. Wakes a workload
+/// whose spec changes, so that its rollout runs now.
 pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
     let resource = attributes.resource;
     let old = attributes.old.unwrap_or(&Value::Null);
@@ -60,8 +60,8 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
         return set_annotation(object, SAVED_REPLICAS, saved);
     }
     if annotation(object, SAVED_REPLICAS).is_some_and(|written| Some(written) != saved) {
-        // Saved replicas that a client supplies, as in an exported manifest, become `replicas` at once, so that policies and webhooks judge
-        // them.
+        // Saved replicas that a client supplies, as in an exported manifest, become `replicas` at once, so
+        // that policies and webhooks judge them.
         if saved_replicas(object).is_some() && !attributes.storage.has_scalable_owner(object) {
             return restore(resource, object);
         }
@@ -82,7 +82,8 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
     }
 }
 
-/// Refuses changed settings that are invalid or not permitted, and returns warnings about settings without effect.
+/// Refuses changed settings that are invalid or not permitted, and returns warnings about settings without
+/// effect.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<Vec<String>, Status> {
     let resource = attributes.resource;
     let old = attributes.old.unwrap_or(&Value::Null);

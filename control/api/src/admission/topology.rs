@@ -8,7 +8,8 @@ use super::attributes::Attributes;
 
 const LABELS: [&str; 2] = [ZONE, "topology.kubernetes.io/region"];
 
-/// Labels a Binding, whose labels pass to its pod, or a new pod that names its node. The node's values replace those of the object.
+/// Labels a Binding, whose labels pass to its pod, or a new pod that names its node. The node's values
+/// replace those of the object.
 pub(super) fn copy_labels(attributes: &Attributes<'_>, object: &mut Value) {
     if !attributes.creates("pods") {
         return;

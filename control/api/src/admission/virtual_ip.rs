@@ -8,7 +8,8 @@ use skiff_formats::json::{list, text};
 use super::attributes::Attributes;
 use crate::{members::VIRTUAL_IP_PREFIX, status::Status};
 
-/// Refuses a Service that newly names a virtual IP. One that named it before can still be changed and finalized.
+/// Refuses a Service that newly names a virtual IP. One that named it before can still be changed and
+/// finalized.
 pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     if !attributes.resource.is("", "services") {
         return Ok(());

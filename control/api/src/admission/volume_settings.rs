@@ -1,5 +1,5 @@
-//! Checks the built-in provisioner's annotations on claims, and its parameters in classes. Only changed values are checked, so that a
-//! stored object stays writable.
+//! Checks the built-in provisioner's annotations on claims, and its parameters in classes. Only changed
+//! values are checked, so that a stored object stays writable.
 
 use jiff::Timestamp;
 use serde_json::Value;

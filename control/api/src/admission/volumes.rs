@@ -1,4 +1,5 @@
-//! Admission of claims and volumes (Kubernetes' `DefaultStorageClass`, `StorageObjectInUseProtection` and `PersistentVolumeClaimResize`).
+//! Admission of claims and volumes (Kubernetes' `DefaultStorageClass`, `StorageObjectInUseProtection` and
+//! `PersistentVolumeClaimResize`).
 
 use std::sync::Arc;
 
@@ -59,7 +60,8 @@ pub(super) fn class_named(storage: &Storage, name: &str) -> Result<Option<Arc<Va
     Ok(class_alias::resolve(name, &classes(storage)?).cloned())
 }
 
-/// Warns of an unbound claim for a class of kind or k3s that nothing provides. Other classes often exist only in PersistentVolumes.
+/// Warns of an unbound claim for a class of kind or k3s that nothing provides. Other classes often exist only
+/// in PersistentVolumes.
 pub(super) fn alias_warning(storage: &Storage, resource: &Resource, object: &Value) -> Option<String> {
     if !resource.is("", "persistentvolumeclaims") || !text(object, "spec.volumeName").is_empty() {
         return None;
@@ -100,7 +102,8 @@ pub(super) fn date_phase(resource: &Resource, part: Part, new: &mut Value, old: 
     }
 }
 
-/// Refuses to grow a claim unless its class allows expansion. Validation has already refused to grow an unbound claim.
+/// Refuses to grow a claim unless its class allows expansion. Validation has already refused to grow an
+/// unbound claim.
 pub(super) fn check_resize(
     storage: &Storage,
     resource: &Resource,

@@ -25,7 +25,8 @@ use crate::{
 
 /// For a request that holds a worker of a controller.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
-/// After a timeout, requests to that APIService fail at once for this long, which leaves the workers to other kinds.
+/// After a timeout, requests to that APIService fail at once for this long, which leaves the workers to other
+/// kinds.
 const BREAKER_OPEN: Duration = Duration::from_secs(30);
 /// The limit on a response, which may be a whole list.
 const MAX_RESPONSE: Limit = Limit::mebibytes(32);
@@ -60,7 +61,8 @@ impl ExtensionResource {
     }
 }
 
-/// Appends a segment, unless it is empty. A reference can have any name, and must not lead the request to another path.
+/// Appends a segment, unless it is empty. A reference can have any name, and must not lead the request to
+/// another path.
 pub(super) fn push_segment(path: &mut String, segment: &str) -> Result<(), Status> {
     if !names::path_segment(segment).is_empty() {
         return Err(Status::bad_request(format!("invalid resource name {segment:?}")));
@@ -82,7 +84,8 @@ pub struct Extensions {
 }
 
 impl Extensions {
-    /// The resources that each APIService had at its last successful probe, so an outage does not make its objects look absent.
+    /// The resources that each APIService had at its last successful probe, so an outage does not make its
+    /// objects look absent.
     pub fn resources(&self) -> Arc<Vec<ExtensionResource>> {
         self.aggregator.collectable.borrow().clone()
     }
@@ -94,10 +97,12 @@ impl Extensions {
         })
     }
 
-    /// Sends a request as `user` for an object or, without a name, for a list. The body of a PATCH is a JSON merge patch.
+    /// Sends a request as `user` for an object or, without a name, for a list. The body of a PATCH is a JSON
+    /// merge patch.
     ///
     /// # Errors
-    /// The Status that the server answers with; 503 if it is unavailable, times out or answers with anything else.
+    /// The Status that the server answers with; 503 if it is unavailable, times out or answers with anything
+    /// else.
     pub async fn request(
         &self,
         user: &User,
@@ -194,7 +199,8 @@ pub(super) fn timed_out(service: &ApiService) -> Status {
     Status::unavailable(format!("APIService {:?} timed out", service.name()))
 }
 
-/// The object of a successful response. Only a Status can say that an object is absent: a bare 404 may come from a wrong server.
+/// The object of a successful response. Only a Status can say that an object is absent: a bare 404 may come
+/// from a wrong server.
 pub(super) async fn read(response: Response<Incoming>) -> Result<Value, Status> {
     let code = response.status();
     let body = MAX_RESPONSE.read(response.into_body()).await;

@@ -33,8 +33,8 @@ struct Follower {
 }
 
 impl Extensions {
-    /// Follows the metadata of all objects of a resource as `user`, listing again after every failure. Never ends. Yields nothing
-    /// for a resource that cannot be watched.
+    /// Follows the metadata of all objects of a resource as `user`, listing again after every failure. Never
+    /// ends. Yields nothing for a resource that cannot be watched.
     pub fn follow(
         &self,
         user: User,

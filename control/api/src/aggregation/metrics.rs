@@ -16,14 +16,16 @@ use crate::{
     status::Status,
 };
 
-/// The timeout of a query. Adapters query other systems, which may be slow, and kube-apiserver allows a request this long.
+/// The timeout of a query. Adapters query other systems, which may be slow, and kube-apiserver allows a
+/// request this long.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Best first. The fields that the autoscaler reads are the same in all.
 const VERSIONS: [&str; 3] = ["v1", "v1beta2", "v1beta1"];
 
 impl Extensions {
-    /// Gets a path below the best served version of a metrics API group, as `user`. Empty parameters are left out.
+    /// Gets a path below the best served version of a metrics API group, as `user`. Empty parameters are left
+    /// out.
     ///
     /// # Errors
     /// 404 for an unknown metric or object; 503 if the group is not served, or its server is unavailable.

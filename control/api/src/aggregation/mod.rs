@@ -1,7 +1,8 @@
 //! API aggregation: the APIServices, and the discovery documents of their servers.
 //!
-//! Requests only read what is here. `monitor` fills it in the background, `publish` tells extension API servers whom to trust,
-//! and `handlers::stream::aggregated` proxies. Controllers use `client`, `follow` and `metrics`.
+//! Requests only read what is here. `monitor` fills it in the background, `publish` tells extension API
+//! servers whom to trust, and `handlers::stream::aggregated` proxies. Controllers use `client`, `follow` and
+//! `metrics`.
 
 mod client;
 mod follow;
@@ -144,7 +145,8 @@ impl Aggregator {
         self.discovered.read().get(name).cloned()
     }
 
-    /// The path below `/openapi/v3/` and the hash of the document of each APIService that is available and has one.
+    /// The path below `/openapi/v3/` and the hash of the document of each APIService that is available and
+    /// has one.
     pub(crate) fn openapi_documents(&self, storage: &Storage) -> Vec<(String, String)> {
         let services = self.services(storage);
         let hashes = self.openapi_hashes.read();

@@ -1,4 +1,5 @@
-//! Probes each APIService in a task of its own, so that a slow one delays no other, and keeps its `Available` condition.
+//! Probes each APIService in a task of its own, so that a slow one delays no other, and keeps its `Available`
+//! condition.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -78,7 +79,8 @@ fn has_same_spec(a: &Value, b: &Value) -> bool {
 }
 
 impl Monitor {
-    /// Whether a change calls for a probe at once: a new spec, or a new condition that contradicts this server's last probe.
+    /// Whether a change calls for a probe at once: a new spec, or a new condition that contradicts this
+    /// server's last probe.
     fn needs_probe(&self, old: &ApiService, new: &ApiService) -> bool {
         let passed = new.is_local() || self.aggregator.resources(new.name()).is_some();
         !has_same_spec(&old.0, &new.0)
@@ -142,7 +144,8 @@ impl Monitor {
             .send_if_modified(|current| std::mem::replace(current, resources.clone()) != resources);
     }
 
-    /// Notes the hash of the OpenAPI document. A failure keeps the last one, and has no effect on availability.
+    /// Notes the hash of the OpenAPI document. A failure keeps the last one, and has no effect on
+    /// availability.
     async fn check_openapi(&self, service: &ApiService) {
         let hashes = &self.aggregator.openapi_hashes;
         match probe::openapi_hash(&self.registry, &self.dialer, service).await {

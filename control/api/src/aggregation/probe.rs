@@ -65,7 +65,8 @@ pub(super) async fn run(storage: &Storage, dialer: &Dialer, service: &ApiService
     })
 }
 
-/// Returns the hash under which the server's OpenAPI v3 index lists the group and version of an APIService; empty if it gives none.
+/// Returns the hash under which the server's OpenAPI v3 index lists the group and version of an APIService;
+/// empty if it gives none.
 pub(super) async fn openapi_hash(
     storage: &Storage,
     dialer: &Dialer,

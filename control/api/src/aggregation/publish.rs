@@ -1,4 +1,5 @@
-//! The ConfigMap `extension-apiserver-authentication`, from which extension API servers learn how to authenticate requests.
+//! The ConfigMap `extension-apiserver-authentication`, from which extension API servers learn how to
+//! authenticate requests.
 
 use std::time::Duration;
 

@@ -16,7 +16,8 @@ use serde_json::Value;
 use skiff_tasks::Tasks;
 use skiff_tasks::shares::{Allowance, Charge};
 
-/// The most bytes of queued events. Events beyond a tenant's share are dropped and counted, so that requests never wait for the disk.
+/// The most bytes of queued events. Events beyond a tenant's share are dropped and counted, so that requests
+/// never wait for the disk.
 const QUEUE_BYTES: usize = 64 << 20;
 
 /// An event as a line of JSON, and its part of the queue.

@@ -1,7 +1,8 @@
 //! The audit log (Kubernetes, "Auditing"; audit.k8s.io/v1): one JSON line per event, filtered by the policy.
 //!
-//! The main path: `Audit::begin` when a request arrives → `Trail::identified` after authentication, which evaluates the policy →
-//! `Trail::ended` with the response, or the trail's drop if the client has disconnected → `log` (a thread that writes and rotates).
+//! The main path: `Audit::begin` when a request arrives → `Trail::identified` after authentication, which
+//! evaluates the policy → `Trail::ended` with the response, or the trail's drop if the client has
+//! disconnected → `log` (a thread that writes and rotates).
 
 mod log;
 mod policy;
@@ -107,9 +108,11 @@ impl Audit {
     }
 }
 
-/// The limit on a field of `objectRef`. No valid name is longer, and a refused request must not fill the log at the level `Metadata`.
+/// The limit on a field of `objectRef`. No valid name is longer, and a refused request must not fill the log
+/// at the level `Metadata`.
 const MAX_REFERENCE_BYTES: usize = 512;
-/// The largest protobuf body that is logged in canonical form, which can take a thousand times its size in memory.
+/// The largest protobuf body that is logged in canonical form, which can take a thousand times its size in
+/// memory.
 const MAX_CANONICAL_BYTES: usize = 32 << 10;
 
 /// Receives the body of a request, and keeps as much as the policy logs.
@@ -131,7 +134,8 @@ impl Tap {
         self.tapped.lock().body = self.keeps_body.then(|| body.clone());
     }
 
-    /// Records the identity of the decoded object, since the path of a create has no name. Source: `LogRequestObject` in Kubernetes.
+    /// Records the identity of the decoded object, since the path of a create has no name. Source:
+    /// `LogRequestObject` in Kubernetes.
     pub(crate) fn decoded(&self, object: &Value) {
         let reference = ["name", "uid", "resourceVersion"]
             .into_iter()
@@ -157,7 +161,8 @@ struct UserAudit {
     impersonated: Option<Value>,
 }
 
-/// The audit trail of one request. Its end is always logged, because a client's disconnect does not undo the request.
+/// The audit trail of one request. Its end is always logged, because a client's disconnect does not undo the
+/// request.
 pub(crate) struct Trail {
     audit: Arc<Audit>,
     info: RequestInfo,

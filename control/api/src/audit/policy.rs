@@ -43,7 +43,8 @@ pub enum PolicyError {
 
 const STAGES: [&str; 4] = ["RequestReceived", "ResponseStarted", "ResponseComplete", "Panic"];
 
-/// An audit policy. Unknown fields are refused, as in Kubernetes: a rule with a misspelled condition would match everything.
+/// An audit policy. Unknown fields are refused, as in Kubernetes: a rule with a misspelled condition would
+/// match everything.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct Policy {
@@ -206,8 +207,9 @@ impl Policy {
                 omit_managed_fields: false,
             };
         };
-        // A catch-all rule must not log secrets: only a rule that names their resource does. A non-resource path cannot be named that way,
-        // and may return the cluster's keys; Kubernetes logs only the bodies of resources.
+        // A catch-all rule must not log secrets: only a rule that names their resource does. A non-resource
+        // path cannot be named that way, and may return the cluster's keys; Kubernetes logs only the bodies
+        // of resources.
         let level = if !info.is_resource || holds_secrets(info) && !rule.names(info) {
             rule.level.min(Level::Metadata)
         } else {

@@ -1,10 +1,12 @@
 //! Per-tenant budgets for the memory and connections that requests hold.
 //!
-//! Flow control bounds how many requests run. It does not bound their size, nor how long a client takes to read a response. A tenant
-//! is a user, or all ServiceAccounts of one namespace, because a user who may edit a namespace can create any number of those.
+//! Flow control bounds how many requests run. It does not bound their size, nor how long a client takes to
+//! read a response. A tenant is a user, or all ServiceAccounts of one namespace, because a user who may edit
+//! a namespace can create any number of those.
 //!
-//! A [`Reservation`] is granted while its pool is not full, so a pool holds at most its limit plus one request, and no request is too
-//! large to run. The pools are separate, so that a large list on a slow link delays no write and no watch.
+//! A [`Reservation`] is granted while its pool is not full, so a pool holds at most its limit plus one
+//! request, and no request is too large to run. The pools are separate, so that a large list on a slow link
+//! delays no write and no watch.
 
 pub(crate) mod parsed;
 pub(crate) mod relayed;
@@ -27,7 +29,8 @@ use crate::status::Status;
 
 /// Bytes in each memory pool of a tenant.
 pub(crate) const POOL_BYTES: usize = 64 << 20;
-/// The size below which a response is not counted. The limits on seats, streams and connections bound such responses.
+/// The size below which a response is not counted. The limits on seats, streams and connections bound such
+/// responses.
 pub(crate) const SMALL: usize = 16 << 10;
 /// The parsed size of YAML or protobuf is taken to be this multiple of its length.
 const PARSED_PER_BYTE: usize = 32;
@@ -255,8 +258,8 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    /// Sets the amount. An empty reservation first waits until the pool is not full; one that holds something never waits, so
-    /// reservations cannot deadlock.
+    /// Sets the amount. An empty reservation first waits until the pool is not full; one that holds something
+    /// never waits, so reservations cannot deadlock.
     ///
     /// # Errors
     /// 429 if it has waited too long, or too many wait.

@@ -1,8 +1,9 @@
 //! The budget of requests that wait without a known user, and so have no tenant to charge.
 //!
-//! [`Strangers::serve`] wraps the whole work of a request, so it covers every wait: for an issuer's keys, for the store, for a seat or
-//! for the body of a join. A request that never waits is never charged, so a flood locks out no token that can be verified at once.
-//! When there is no room, the address that holds the most gives way, so floods from several addresses lock out no join either.
+//! [`Strangers::serve`] wraps the whole work of a request, so it covers every wait: for an issuer's keys, for
+//! the store, for a seat or for the body of a join. A request that never waits is never charged, so a flood
+//! locks out no token that can be verified at once. When there is no room, the address that holds the most
+//! gives way, so floods from several addresses lock out no join either.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -26,7 +27,8 @@ use skiff_tasks::shares::{Allowance, Charge};
 use super::SMALL;
 use crate::status::Status;
 
-/// The bytes that all such requests may hold, and also the bytes of unsent refusals. One address gets half of each.
+/// The bytes that all such requests may hold, and also the bytes of unsent refusals. One address gets half of
+/// each.
 const BYTES: usize = 32 << 20;
 /// The memory of a request besides its head and body. It bounds the number of waiting requests.
 const REQUEST_BYTES: usize = 16 << 10;
@@ -36,8 +38,8 @@ const FIELD_BYTES: usize = 128;
 const TARGET_COPIES: usize = 8;
 /// The most of a body that an HTTP/2 client can send while nothing reads it.
 pub(crate) const HTTP2_WINDOW: u32 = 1 << 20;
-/// Buffer limit of an HTTP/1 connection, for unsent response data and for a request's headers. Buffered watch events are mostly
-/// shared between connections.
+/// Buffer limit of an HTTP/1 connection, for unsent response data and for a request's headers. Buffered watch
+/// events are mostly shared between connections.
 pub(crate) const HTTP1_BUFFER: usize = 128 << 10;
 
 /// The memory that requests without a known user hold, by client address.
@@ -81,8 +83,8 @@ impl Waiting {
         Some(eviction)
     }
 
-    /// Evicts the oldest request of the address that holds the most, if `address` holds nothing or would still hold less with `cost`
-    /// more. Returns whether it did.
+    /// Evicts the oldest request of the address that holds the most, if `address` holds nothing or would
+    /// still hold less with `cost` more. Returns whether it did.
     fn make_room(&mut self, address: &str, cost: usize) -> bool {
         let least = self.clients.get(address).map_or(0, |own| own.bytes + cost);
         let heaviest = self.clients.iter().max_by_key(|(_, client)| client.bytes);
@@ -179,7 +181,8 @@ impl Strangers {
     /// Runs `work`, and charges its sender from the first wait until the user is known.
     ///
     /// # Errors
-    /// Those of `work`, or 429 in place of a wait for which the sender's share has no room, or has none any more.
+    /// Those of `work`, or 429 in place of a wait for which the sender's share has no room, or has none any
+    /// more.
     pub(crate) async fn serve<T>(
         &self,
         sender: &Stranger,
@@ -205,8 +208,8 @@ impl Strangers {
         .await
     }
 
-    /// Charges a refusal of `length` bytes if it is long. A 403 repeats the request's path, and no tenant's pool counts it. The caller
-    /// keeps the charge until the refusal has been sent.
+    /// Charges a refusal of `length` bytes if it is long. A 403 repeats the request's path, and no tenant's
+    /// pool counts it. The caller keeps the charge until the refusal has been sent.
     ///
     /// # Errors
     /// 429 if the client's share has no room.

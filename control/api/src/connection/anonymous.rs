@@ -1,7 +1,7 @@
 //! Limits the number and the memory of the connections that have not made an authenticated request yet.
 //!
-//! At a limit, the oldest connection is closed. Refusing the new one instead would let an unauthenticated client lock all others out,
-//! whereas a real client authenticates long before it is the oldest.
+//! At a limit, the oldest connection is closed. Refusing the new one instead would let an unauthenticated
+//! client lock all others out, whereas a real client authenticates long before it is the oldest.
 
 use std::{
     collections::BTreeMap,

@@ -1,7 +1,8 @@
-//! Counts the bytes of a response until its connection has sent them, and finds clients that have stopped reading.
+//! Counts the bytes of a response until its connection has sent them, and finds clients that have stopped
+//! reading.
 //!
-//! hyper does not poll the body of a stalled response, and keeps the frames that it has taken. So each frame reports when it is
-//! dropped, and the only way to free a stalled response is to close its connection.
+//! hyper does not poll the body of a stalled response, and keeps the frames that it has taken. So each frame
+//! reports when it is dropped, and the only way to free a stalled response is to close its connection.
 
 use std::{
     pin::Pin,
@@ -48,7 +49,8 @@ struct State {
 }
 
 impl State {
-    /// Returns the time since which the client has read nothing. A stream may pause, as a log in a pager does, until the pool is full.
+    /// Returns the time since which the client has read nothing. A stream may pause, as a log in a pager
+    /// does, until the pool is full.
     fn stalled_since(&self) -> Option<Instant> {
         let may_pause =
             self.is_stream && (self.reservation.amount() == 0 || !self.reservation.is_pool_full());

@@ -1,9 +1,12 @@
-//! The threads that serve connections. Each has a runtime of its own and keeps a connection from its handshake to its end.
+//! The threads that serve connections. Each has a runtime of its own and keeps a connection from its
+//! handshake to its end.
 //!
-//! A work-stealing runtime wakes a second worker whenever a task becomes ready, in case there are more. For a client that waits
-//! for each response there are none, and the wakeups cost a tenth of its request's CPU time.
+//! A work-stealing runtime wakes a second worker whenever a task becomes ready, in case there are more. For a
+//! client that waits for each response there are none, and the wakeups cost a tenth of its request's CPU
+//! time.
 //!
-//! The price is that a shard's connections wait for each other. So work that grows with the cluster is done [`Shards::aside`].
+//! The price is that a shard's connections wait for each other. So work that grows with the cluster is done
+//! [`Shards::aside`].
 
 use std::{io, num::NonZeroUsize, panic, sync::Arc, thread};
 
@@ -14,8 +17,9 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 const MAX_SHARDS: usize = 4;
 /// A shard alternates between the tasks that its sockets have woken, and those that other threads have woken.
 ///
-/// The latter are requests under way, which have got their seats or whose write is committed. By default tokio gives them one turn in 31.
-/// An overloaded shard would then spend its time on refusing new requests, while those that hold the seats never finish.
+/// The latter are requests under way, which have got their seats or whose write is committed. By default
+/// tokio gives them one turn in 31. An overloaded shard would then spend its time on refusing new requests,
+/// while those that hold the seats never finish.
 const REMOTE_TASK_INTERVAL: u32 = 2;
 
 /// A thread for each processor, and the runtime that the rest of the server shares.
@@ -43,7 +47,8 @@ impl Shards {
         })
     }
 
-    /// Runs a connection on the shard that has the fewest. Its socket must be registered by the future, not before.
+    /// Runs a connection on the shard that has the fewest. Its socket must be registered by the future, not
+    /// before.
     pub fn serve(&self, connection: impl Future<Output = ()> + Send + 'static) {
         let least = self.shards.iter().min_by_key(|shard| Arc::strong_count(shard));
         let shard = least.expect("there is one at least");
@@ -56,7 +61,8 @@ impl Shards {
         });
     }
 
-    /// Runs `work` on the shared runtime, and aborts it if this future is dropped. Returns `None` if that runtime has ended.
+    /// Runs `work` on the shared runtime, and aborts it if this future is dropped. Returns `None` if that
+    /// runtime has ended.
     ///
     /// # Panics
     /// When `work` does.
@@ -80,7 +86,8 @@ pub(crate) async fn run_on<T: Send + 'static>(
 }
 
 fn start_shard(number: usize, end: CancellationToken) -> io::Result<Handle> {
-    // The runtime is built on its own thread. Otherwise a failed spawn would drop it here, inside another runtime, which is not allowed.
+    // The runtime is built on its own thread. Otherwise a failed spawn would drop it here, inside another
+    // runtime, which is not allowed.
     let (sender, receiver) = std::sync::mpsc::channel();
     let build = || {
         Builder::new_current_thread()

@@ -1,7 +1,8 @@
 //! The timeouts of client connections.
 //!
-//! A connection has one deadline. It is suspended while an authorized request of a known user is open, and starts again
-//! when the last one ends. Nothing else moves it: not bytes, not pings, not anonymous or refused requests.
+//! A connection has one deadline. It is suspended while an authorized request of a known user is open, and
+//! starts again when the last one ends. Nothing else moves it: not bytes, not pings, not anonymous or refused
+//! requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +15,8 @@ use crate::{
     status::Status,
 };
 
-/// Timeouts of client connections. None of them limits a watch, a followed log or an upgraded stream whose client reads.
+/// Timeouts of client connections. None of them limits a watch, a followed log or an upgraded stream whose
+/// client reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
     /// For the TLS handshake. Default: 10 s.
@@ -96,7 +98,8 @@ impl Hold {
         }
     }
 
-    /// Counts the request as open. The first such request also counts the connection against its user's budget.
+    /// Counts the request as open. The first such request also counts the connection against its user's
+    /// budget.
     ///
     /// # Errors
     /// 429 if the user has too many connections.

@@ -1,6 +1,7 @@
 //! Reads the JSON answers of webhooks and extension servers in bounded memory.
 //!
-//! A limit on bytes is not enough: parsed, `[{"":0},…]` takes a hundred times its length. So the parsed size is estimated first.
+//! A limit on bytes is not enough: parsed, `[{"":0},…]` takes a hundred times its length. So the parsed size
+//! is estimated first.
 
 use bytes::Bytes;
 use http_body::Body;
@@ -44,7 +45,8 @@ impl Limit {
         }
     }
 
-    /// Raises the limit by a multiple of the review's size, because many webhooks send the review back with their response.
+    /// Raises the limit by a multiple of the review's size, because many webhooks send the review back with
+    /// their response.
     pub(crate) const fn plus_request_times(self, request_multiple: usize) -> Self {
         Self {
             request_multiple,

@@ -1,7 +1,7 @@
 //! Reads a TLS connection that ends without `close_notify` as Go does.
 //!
-//! Python's `http.server` ends a body without a length that way. A truncation is still noticed: by HTTP if the body has a length or
-//! chunks, and otherwise by the JSON parser.
+//! Python's `http.server` ends a body without a length that way. A truncation is still noticed: by HTTP if
+//! the body has a length or chunks, and otherwise by the JSON parser.
 
 use std::{
     io,

@@ -1,7 +1,9 @@
-//! Connections from the API server to Services and URLs, for webhooks, conversion, aggregated APIs and the proxy subresources.
+//! Connections from the API server to Services and URLs, for webhooks, conversion, aggregated APIs and the
+//! proxy subresources.
 //!
-//! A rootless server has no route to pods. `resolve` picks a ready pod of a Service, and `port_forward` reaches it through the tunnel
-//! of its node. `tls` runs over that stream, and `pool` keeps connections for the next request.
+//! A rootless server has no route to pods. `resolve` picks a ready pod of a Service, and `port_forward`
+//! reaches it through the tunnel of its node. `tls` runs over that stream, and `pool` keeps connections for
+//! the next request.
 
 mod answer;
 mod json;
@@ -90,7 +92,8 @@ impl Remote {
     }
 }
 
-/// Resolves `.` and `..`, and drops repeated and trailing slashes. Kubernetes passes a webhook's path through Go's `path.Join`.
+/// Resolves `.` and `..`, and drops repeated and trailing slashes. Kubernetes passes a webhook's path through
+/// Go's `path.Join`.
 fn clean_path(path: &str) -> String {
     let mut segments = Vec::new();
     for segment in path.split('/') {
@@ -152,8 +155,8 @@ impl Dialer {
         Ok(Box::new(holding(self.node(node).await?, permit)))
     }
 
-    /// Opens a stream to a backend, with TLS if `tls` has the expected name and whom to trust. A pod that refuses the connection
-    /// may show only later: the stream ends, and the [`Refusal`] has the reason.
+    /// Opens a stream to a backend, with TLS if `tls` has the expected name and whom to trust. A pod that
+    /// refuses the connection may show only later: the stream ends, and the [`Refusal`] has the reason.
     pub(crate) async fn connect(
         &self,
         backend: &Backend,
@@ -227,7 +230,8 @@ impl Dialer {
     ) -> Result<Response<Incoming>, Status> {
         let backend = resolve::remote(storage, remote)?;
         let failed = |error: &dyn std::fmt::Display| unreachable(&backend.to_string(), error);
-        // Some servers build their own URL from this header, so it leaves out the default port as a browser does.
+        // Some servers build their own URL from this header, so it leaves out the default port as a browser
+        // does.
         let authority = remote.authority();
         let host = if remote.service.is_none() && remote.port == 443 {
             &remote.host

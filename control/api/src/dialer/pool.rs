@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use super::{Backend, Trust};
 use crate::{front_proxy::Identity, response::Body};
 
-/// A connection is closed after one to two of these without a request: sooner than most servers would, so that a request seldom meets
-/// their close.
+/// A connection is closed after one to two of these without a request: sooner than most servers would, so
+/// that a request seldom meets their close.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_IDLE_PER_KEY: usize = 32;
 

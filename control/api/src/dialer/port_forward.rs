@@ -1,7 +1,8 @@
-//! A connection to a port of a pod, through its node: a port-forward over a WebSocket with two channels (data, error),
-//! which looks like a plain stream here.
+//! A connection to a port of a pod, through its node: a port-forward over a WebSocket with two channels
+//! (data, error), which looks like a plain stream here.
 //!
-//! The parameter `podIP` makes the agent dial the pod's address instead of its loopback. Agents before 0.3.0 ignore it.
+//! The parameter `podIP` makes the agent dial the pod's address instead of its loopback. Agents before 0.3.0
+//! ignore it.
 
 use std::sync::Arc;
 
@@ -34,7 +35,8 @@ impl Refusal {
     }
 }
 
-/// Opens the port-forward. If the pod refuses the connection, the stream ends later and the [`Refusal`] has the reason.
+/// Opens the port-forward. If the pod refuses the connection, the stream ends later and the [`Refusal`] has
+/// the reason.
 ///
 /// # Errors
 /// As [`Dialer::node_for`], and 502 when the node does not take the port-forward.

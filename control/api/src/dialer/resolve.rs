@@ -120,8 +120,8 @@ pub(crate) fn port_name<'a>(service: &'a Value, asked: &'a str) -> Result<&'a st
     }
 }
 
-/// A random ready endpoint of a Service. Addresses that are not pods count only with [`Reach::PodsAndHosts`]: anyone who can write
-/// Endpoints could otherwise reach this server's network.
+/// A random ready endpoint of a Service. Addresses that are not pods count only with [`Reach::PodsAndHosts`]:
+/// anyone who can write Endpoints could otherwise reach this server's network.
 pub(crate) fn endpoint(
     storage: &Storage,
     service: &Value,

@@ -1,4 +1,5 @@
-//! Limits the streams that one namespace or one peer has in a node's tunnel, so that they leave room for webhooks and for each other.
+//! Limits the streams that one namespace or one peer has in a node's tunnel, so that they leave room for
+//! webhooks and for each other.
 
 use std::{
     collections::HashMap,
@@ -11,7 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::status::Status;
 
 const STREAMS_PER_NAMESPACE: usize = 256;
-/// The streams per peer. A peer needs one; the rest leaves room for streams that it has lost and that are not closed yet.
+/// The streams per peer. A peer needs one; the rest leaves room for streams that it has lost and that are not
+/// closed yet.
 const STREAMS_PER_PEER: usize = 8;
 const TRANSFERS_PER_USER: usize = 64;
 

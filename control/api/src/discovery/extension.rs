@@ -32,7 +32,8 @@ pub(super) fn find<'a>(extensions: &'a [Extension], group: &str, version: &str) 
         .find(|extension| extension.group == group && extension.version == version)
 }
 
-/// Adds the extensions to the catalog's groups and versions, and sorts by priority. Built-in ones stay first, in their order.
+/// Adds the extensions to the catalog's groups and versions, and sorts by priority. Built-in ones stay first,
+/// in their order.
 pub(super) fn merge(names: &mut Vec<(String, Vec<String>)>, extensions: &[Extension]) {
     for Extension { group, version, .. } in extensions.iter().filter(|extension| !extension.is_local) {
         match names.iter_mut().find(|(name, _)| name == group) {
@@ -104,7 +105,8 @@ impl Extension {
     }
 }
 
-/// Only the strings of a list: one value of the wrong type would make clients reject the document of all groups.
+/// Only the strings of a list: one value of the wrong type would make clients reject the document of all
+/// groups.
 fn strings(listed: &Value, field: &str) -> Value {
     list(listed, field)
         .iter()

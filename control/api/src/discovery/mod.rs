@@ -1,5 +1,5 @@
-//! Discovery: `/version`, and `/api` and `/apis` in the legacy and the aggregated form (`APIGroupDiscoveryList`), with
-//! entity tags. Built once per catalog and state of the APIServices.
+//! Discovery: `/version`, and `/api` and `/apis` in the legacy and the aggregated form
+//! (`APIGroupDiscoveryList`), with entity tags. Built once per catalog and state of the APIServices.
 
 mod extension;
 
@@ -115,7 +115,8 @@ impl Discovery {
         }
     }
 
-    /// Answers `/api`, `/apis`, `/api/v1`, `/apis/{group}`, `/apis/{group}/{version}`; `None` for other paths.
+    /// Answers `/api`, `/apis`, `/api/v1`, `/apis/{group}`, `/apis/{group}/{version}`; `None` for other
+    /// paths.
     pub(crate) fn answer(
         &self,
         path: &str,

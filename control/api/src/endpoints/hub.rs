@@ -1,5 +1,6 @@
-//! The task that owns the endpoint index. The task starts with the first subscription. If it falls behind the store's history or panics, it
-//! logs that and ends, and so do all streams. The nodes then open their streams again, which starts a new task.
+//! The task that owns the endpoint index. The task starts with the first subscription. If it falls behind the
+//! store's history or panics, it logs that and ends, and so do all streams. The nodes then open their streams
+//! again, which starts a new task.
 
 use std::panic::AssertUnwindSafe;
 
@@ -52,8 +53,8 @@ impl Hub {
         }
     }
 
-    /// Adds a stream, whose first batch reflects everything that the store had applied at the call. Returns `None` if the task ends
-    /// meanwhile.
+    /// Adds a stream, whose first batch reflects everything that the store had applied at the call. Returns
+    /// `None` if the task ends meanwhile.
     pub(super) async fn subscribe(&self, node: &str, subscription: Subscription) -> Option<Subscriber> {
         let start = || {
             let (sender, commands) = mpsc::unbounded_channel();
@@ -73,7 +74,8 @@ impl Hub {
     }
 }
 
-/// Runs the hub's task and logs why it ended. A panic does not end the server, because the task reads what tenants write.
+/// Runs the hub's task and logs why it ended. A panic does not end the server, because the task reads what
+/// tenants write.
 async fn log_end(task: impl Future<Output = Result<(), skiff_store::Error>>) {
     match AssertUnwindSafe(task).catch_unwind().await {
         Ok(Ok(())) => {}

@@ -1,4 +1,5 @@
-//! Finds the slices of a key, and the streams of a slice. A change costs one parse, and one step for each stream that selects it.
+//! Finds the slices of a key, and the streams of a slice. A change costs one parse, and one step for each
+//! stream that selects it.
 
 use std::{
     borrow::Cow,
@@ -15,8 +16,8 @@ use tokio::sync::watch;
 
 use super::line::Line;
 
-/// The most streams of one node. An agent needs one. A stream beyond the limit ends the oldest, which bounds the memory that a node can
-/// take.
+/// The most streams of one node. An agent needs one. A stream beyond the limit ends the oldest, which bounds
+/// the memory that a node can take.
 const MAX_STREAMS_PER_NODE: usize = 2;
 
 /// The hash of a subscription key. A collision only sends a node more than it needs.
@@ -50,7 +51,8 @@ struct Outbox {
     signal: watch::Sender<()>,
 }
 
-/// The changes that a stream has yet to send. They are merged, so a slow client costs no more than its slices.
+/// The changes that a stream has yet to send. They are merged, so a slow client costs no more than its
+/// slices.
 pub(super) struct Inbox {
     pub id: StreamId,
     unsent: Arc<Mutex<Batch>>,
@@ -84,7 +86,8 @@ impl Index {
         if let Some(json) = json
             && let Some(terms) = terms(&json)
         {
-            // The ID is a hash of the content, so that it also tells slices apart after a restore has reused revisions.
+            // The ID is a hash of the content, so that it also tells slices apart after a restore has reused
+            // revisions.
             let id = hash(&json);
             let line = Arc::new(Line::new(id, json));
             for &term in &terms {
@@ -165,8 +168,8 @@ impl Outbox {
     }
 }
 
-/// Hashes a key or a slice. Servers of the same build agree on the hash. If others do not, a node that moves between them gets its slices
-/// again.
+/// Hashes a key or a slice. Servers of the same build agree on the hash. If others do not, a node that moves
+/// between them gets its slices again.
 fn hash(bytes: impl AsRef<[u8]>) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(bytes.as_ref());

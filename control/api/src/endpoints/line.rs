@@ -1,4 +1,5 @@
-//! The line that adds one revision of a slice. It is encoded and compressed when the first node needs it, and once for all nodes.
+//! The line that adds one revision of a slice. It is encoded and compressed when the first node needs it, and
+//! once for all nodes.
 
 use std::sync::{LazyLock, OnceLock};
 
@@ -33,7 +34,8 @@ impl Line {
         self.json.len()
     }
 
-    /// Appends the line with the whole slice, for agents up to 0.3.0, which do not accept gzip. The slice is neither parsed nor cached.
+    /// Appends the line with the whole slice, for agents up to 0.3.0, which do not accept gzip. The slice is
+    /// neither parsed nor cached.
     pub fn append_plain(&self, out: &mut Vec<u8>) {
         self.append(out, &self.json);
     }
@@ -54,7 +56,8 @@ impl Line {
     }
 }
 
-/// Removes the bookkeeping of a slice and the UIDs of its pods. Those are random, so they would be most of the compressed line.
+/// Removes the bookkeeping of a slice and the UIDs of its pods. Those are random, so they would be most of
+/// the compressed line.
 fn reduced(json: &[u8]) -> serde_json::Result<Vec<u8>> {
     let mut slice: Value = serde_json::from_slice(json)?;
     keep(

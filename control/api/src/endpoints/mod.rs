@@ -1,4 +1,5 @@
-//! Streams to each node the EndpointSlices that it has asked for. `skiff_protocol::endpoints` describes the lines.
+//! Streams to each node the EndpointSlices that it has asked for. `skiff_protocol::endpoints` describes the
+//! lines.
 //!
 //! ```text
 //! store ─► hub (one watch) ─► index (key ─► slices, outboxes) ─► outbox ─► response

@@ -13,8 +13,9 @@ use crate::{
     storage::Storage,
 };
 
-/// Moves a bearer token from the WebSocket subprotocols, where browsers send it, to `Authorization`. Nodes and pods must not see it.
-/// A malformed one becomes an empty token, which fails unless the client has a certificate.
+/// Moves a bearer token from the WebSocket subprotocols, where browsers send it, to `Authorization`. Nodes
+/// and pods must not see it. A malformed one becomes an empty token, which fails unless the client has a
+/// certificate.
 pub(crate) fn take_websocket_token(headers: &mut HeaderMap) {
     let (tokens, others) = subprotocols::split(headers);
     let token = match tokens[..] {

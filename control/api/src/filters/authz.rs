@@ -10,14 +10,15 @@ use crate::{
     storage::authz,
 };
 
-/// Catches up on RBAC after a start, because roles may have changed while this member was down. Until then the roles must be as fresh as
-/// the request: local ones for a stale read, current ones for everything else.
+/// Catches up on RBAC after a start, because roles may have changed while this member was down. Until then
+/// the roles must be as fresh as the request: local ones for a stale read, current ones for everything else.
 pub(super) async fn learn_roles(app: &App, info: &RequestInfo, query: &Query) -> Result<(), Status> {
     let is_read = matches!(info.verb, "get" | "list" | "watch") && info.subresource.is_empty();
     let at_least = match info.is_resource {
         true if is_read => query.number("resourceVersion")?,
         true => None,
-        // Non-resource paths must not wait: they include health checks, and the traffic between members that restores the quorum.
+        // Non-resource paths must not wait: they include health checks, and the traffic between members that
+        // restores the quorum.
         false => Some(0),
     };
     app.registry.fresh(at_least).await?;

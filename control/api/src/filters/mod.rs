@@ -1,4 +1,5 @@
-//! The filters that every request passes before the router: audit, authentication, impersonation, authorization and flow control.
+//! The filters that every request passes before the router: audit, authentication, impersonation,
+//! authorization and flow control.
 
 mod authn;
 mod authz;
@@ -52,7 +53,8 @@ pub(crate) async fn handle(
     respond(app, request, peer, hold).instrument(span).await
 }
 
-/// Creates the span of a request. It holds neither the query nor a header, because both may carry credentials.
+/// Creates the span of a request. It holds neither the query nor a header, because both may carry
+/// credentials.
 fn request_span<B>(request: &Request<B>) -> Span {
     tracing::info_span!(
         "request",
@@ -170,7 +172,8 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
                     Err(status) => response = failure(&status),
                 }
             }
-            // hyper closes the connection unless the rest of the body has arrived, and a client must not reuse it.
+            // hyper closes the connection unless the rest of the body has arrived, and a client must not
+            // reuse it.
             if has_http1_body && !is_read.load(Ordering::Relaxed) {
                 response
                     .headers_mut()
@@ -230,7 +233,8 @@ async fn admit(
     authn::take_websocket_token(request.headers_mut());
     // A joining node has no identity yet: the join token in the body authenticates it.
     let is_open = join::is_open(&info) || members::is_open(&info);
-    // A node whose certificate has expired may still probe the server's health, which it does before it renews.
+    // A node whose certificate has expired may still probe the server's health, which it does before it
+    // renews.
     let has_credentials = is_open
         || certificate.is_some()
         || peer.is_node()

@@ -24,16 +24,17 @@ use crate::{
 /// The client of a connection.
 pub(crate) struct Peer {
     pub(crate) address: SocketAddr,
-    /// The client's identity for the leader, if its reads may be relayed there. It is `None` for a client that another member has relayed,
-    /// so that no read can circle.
+    /// The client's identity for the leader, if its reads may be relayed there. It is `None` for a client
+    /// that another member has relayed, so that no read can circle.
     pub(crate) relay_as: Option<super::leader::Client>,
-    /// The user of the client's certificate, if there is one. A verified certificate without a name is an error, and does not fall back to
-    /// anonymous.
+    /// The user of the client's certificate, if there is one. A verified certificate without a name is an
+    /// error, and does not fall back to anonymous.
     user: Result<Option<Arc<User>>, Status>,
     /// The key and issuer of its certificate.
     pub(super) certificate: Certificate,
-    /// The start of the certificate's validity, if that was still to come at the handshake. Until then the certificate serves only to renew
-    /// itself. Each request compares the time again, because the wrong clock may be ours.
+    /// The start of the certificate's validity, if that was still to come at the handshake. Until then the
+    /// certificate serves only to renew itself. Each request compares the time again, because the wrong clock
+    /// may be ours.
     postdated_to: Option<i64>,
     /// The count of revocations at which a node's key was last found to hold its name.
     admitted_at: AtomicU64,
@@ -55,8 +56,9 @@ impl Peer {
             self.check(app).await?;
             return Ok(user);
         }
-        // An agent must find a healthy server before it can renew, and does that as an anonymous client. A postdated certificate
-        // fails the probe, because an agent with the right time would never renew it, and must use another server.
+        // An agent must find a healthy server before it can renew, and does that as an anonymous client. A
+        // postdated certificate fails the probe, because an agent with the right time would never renew it,
+        // and must use another server.
         if health::is_health(&info.path) && !is_postdated {
             return Ok(None);
         }
@@ -74,8 +76,8 @@ impl Peer {
         Ok(user)
     }
 
-    /// Refuses a certificate that is revoked, or whose key does not hold its node name. The registration is read once per
-    /// connection, and again after each revocation or join.
+    /// Refuses a certificate that is revoked, or whose key does not hold its node name. The registration is
+    /// read once per connection, and again after each revocation or join.
     async fn check(&self, app: &App) -> Result<(), Status> {
         let (Some(members), false) = (&app.members, self.certificate.key.is_empty()) else {
             return Ok(());
@@ -83,7 +85,8 @@ impl Peer {
         let refusal = members.refused(&self.certificate);
         if let Some(node) = &self.certificate.node {
             let count = *members.revocations().borrow();
-            // The registration of a revoked node is read too, because that node must learn that it has a successor.
+            // The registration of a revoked node is read too, because that node must learn that it has a
+            // successor.
             if refusal.is_some() || self.admitted_at.load(Ordering::Relaxed) != count {
                 let is_connected = Box::pin(async { app.dialer.node(&node.name).await.is_ok() });
                 members.admit_node(&self.certificate, is_connected).await?;
@@ -99,7 +102,8 @@ impl Peer {
         Ok(())
     }
 
-    /// Resolves when the connection must be closed. A connection that was never admitted stays open, so that its client is told why.
+    /// Resolves when the connection must be closed. A connection that was never admitted stays open, so that
+    /// its client is told why.
     pub(crate) async fn revoked(&self, app: &App) {
         self.is_admitted.wait().await;
         app.revoked(&self.certificate).await;

@@ -62,7 +62,8 @@ pub(super) struct Config {
 }
 
 impl Config {
-    /// Takes FlowSchemas and priority levels, each sorted by name. A FlowSchema whose level is missing is ignored.
+    /// Takes FlowSchemas and priority levels, each sorted by name. A FlowSchema whose level is missing is
+    /// ignored.
     fn new(objects: [Objects; 2]) -> Self {
         let [schemas, levels] = &objects;
         let mut schemas: Vec<_> = schemas.iter().collect();

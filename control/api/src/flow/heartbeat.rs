@@ -1,5 +1,5 @@
-//! Gives each node its own seats for its heartbeat. Unlike kubelets, agents list all Nodes, and the default FlowSchemas would queue
-//! heartbeats behind those lists.
+//! Gives each node its own seats for its heartbeat. Unlike kubelets, agents list all Nodes, and the default
+//! FlowSchemas would queue heartbeats behind those lists.
 
 use std::{collections::HashSet, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! API Priority and Fairness.
 //!
-//! A FlowSchema assigns each request to a priority level and a flow (`config`). The request then waits for seats of its level, in
-//! a queue that is served fairly with the others (`seats`), or is refused with 429.
+//! A FlowSchema assigns each request to a priority level and a flow (`config`). The request then waits for
+//! seats of its level, in a queue that is served fairly with the others (`seats`), or is refused with 429.
 //!
 //! Source: Kubernetes, "API Priority and Fairness".
 

@@ -1,13 +1,16 @@
-//! Decides which requests run: seats per priority level, borrowing between levels, and fair queuing within one.
+//! Decides which requests run: seats per priority level, borrowing between levels, and fair queuing within
+//! one.
 //!
-//! A level may always fill its nominal seats. Beyond those it borrows seats that other levels lend and do not use. Running requests
-//! are never interrupted, so the total is exceeded for a moment when a lender needs its seats back.
+//! A level may always fill its nominal seats. Beyond those it borrows seats that other levels lend and do not
+//! use. Running requests are never interrupted, so the total is exceeded for a moment when a lender needs its
+//! seats back.
 //!
-//! A flow joins the shortest of a few queues that its hash selects (shuffle sharding), so a flood fills only those. The next request
-//! comes from the queue that has been given the fewest seats.
+//! A flow joins the shortest of a few queues that its hash selects (shuffle sharding), so a flood fills only
+//! those. The next request comes from the queue that has been given the fewest seats.
 //!
-//! Fair queuing is not enough against a tenant whose requests hang in a webhook, or who has a flow for each of many ServiceAccounts. So a
-//! level that queues has a reserve of a quarter of its seats, on which tenants with few requests run while the level is full.
+//! Fair queuing is not enough against a tenant whose requests hang in a webhook, or who has a flow for each
+//! of many ServiceAccounts. So a level that queues has a reserve of a quarter of its seats, on which tenants
+//! with few requests run while the level is full.
 
 use std::{
     collections::{HashMap, VecDeque, hash_map::Entry},
@@ -17,7 +20,8 @@ use std::{
 
 use tokio::sync::oneshot;
 
-/// The largest part of a level that one request takes, as in Kubernetes. A wider one would make all others wait for it.
+/// The largest part of a level that one request takes, as in Kubernetes. A wider one would make all others
+/// wait for it.
 const MAX_WIDTH_PERCENT: usize = 15;
 /// A tenant with this many requests in a level, running or waiting, cannot use its reserve.
 const RESERVE_PER_TENANT: usize = 4;
@@ -93,7 +97,8 @@ pub(super) struct Seats {
 }
 
 impl Seats {
-    /// Applies new settings. A removed level finishes its requests, lends nothing, and is dropped by a later call.
+    /// Applies new settings. A removed level finishes its requests, lends nothing, and is dropped by a later
+    /// call.
     pub fn configure(&mut self, limits: &[Limits]) {
         self.levels.retain(|level| !level.requests.is_empty());
         for level in &mut self.levels {

@@ -29,7 +29,8 @@ fn checks(app: &App, root: &str) -> Vec<Check> {
         let store = app.registry.store();
         let has_leader = store.leadership().borrow().leader.is_some();
         checks.push(check("store", has_leader, "no leader is known"));
-        // The failed `disk` check sends clients that need to write to other members, which may still be writable.
+        // The failed `disk` check sends clients that need to write to other members, which may still be
+        // writable.
         checks.push(("disk", store.write_error()));
         checks.push(check(
             "poststarthook/bootstrap",

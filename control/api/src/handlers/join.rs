@@ -1,8 +1,9 @@
-//! Node joins (`POST /skiff/v1/join`, with a token) and certificate renewals (`POST /skiff/v1/renew`, with the node's
-//! certificate).
+//! Node joins (`POST /skiff/v1/join`, with a token) and certificate renewals (`POST /skiff/v1/renew`, with
+//! the node's certificate).
 //!
 //! The JSON requests are `{"token", "node", "csr", "address", "source"}` and `{"csr"}`. The response is
-//! `{"certificate", "authorities", "cluster"}`: the node's certificate and the CAs to trust in PEM, and the cluster's settings.
+//! `{"certificate", "authorities", "cluster"}`: the node's certificate and the CAs to trust in PEM, and the
+//! cluster's settings.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -121,7 +122,8 @@ fn clash(nodes: &[Arc<Value>], request: &JoinRequest, key: &str, seen_as: IpAddr
     if known_key.is_some_and(|known| known != key) {
         return Some(name_is_taken(&request.node).message);
     }
-    // A node behind NAT may share its address: private addresses repeat from site to site, and peers identify a node by its key.
+    // A node behind NAT may share its address: private addresses repeat from site to site, and peers identify
+    // a node by its key.
     if request.is_behind_nat(seen_as) {
         return None;
     }

@@ -1,4 +1,5 @@
-//! `/skiff/v1/raft` and `/skiff/v1/members`: streams between members, and an administrator's requests about them.
+//! `/skiff/v1/raft` and `/skiff/v1/members`: streams between members, and an administrator's requests about
+//! them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,5 @@
-//! Tells nodes when to read the TLS Secrets of Ingresses again. `skiff_protocol::ingress::secret_changes` describes the stream.
+//! Tells nodes when to read the TLS Secrets of Ingresses again. `skiff_protocol::ingress::secret_changes`
+//! describes the stream.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,7 +17,8 @@ use crate::{
     status::Status,
 };
 
-/// The longest silence. A line without changes moves the client's revision on, so that it can resume after a compaction.
+/// The longest silence. A line without changes moves the client's revision on, so that it can resume after a
+/// compaction.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// The least time between two lines, which bounds what a busy cluster sends to each node.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
@@ -55,7 +57,8 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     Ok(response)
 }
 
-/// Waits for changes. `skip` is the length of a key before its namespace. Returns `None` if the watch cannot go on.
+/// Waits for changes. `skip` is the length of a key before its namespace. Returns `None` if the watch cannot
+/// go on.
 async fn next_line(watch: &mut Watch, skip: usize) -> Option<Bytes> {
     tokio::time::sleep(MIN_INTERVAL).await;
     let mut buckets = BTreeSet::new();

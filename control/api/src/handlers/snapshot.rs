@@ -1,5 +1,5 @@
-//! `/skiff/v1/snapshot`: the whole store of a running member as a file. Restricted to administrators, because it holds
-//! everything.
+//! `/skiff/v1/snapshot`: the whole store of a running member as a file. Restricted to administrators, because
+//! it holds everything.
 
 use std::io::{self, BufWriter, Write};
 
@@ -22,7 +22,8 @@ pub(crate) async fn answer(app: &App, headers: &http::HeaderMap) -> Result<Respo
     let (pieces, body) = mpsc::channel::<Bytes>(4);
     tokio::task::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(CHUNK_BYTES, Pieces(pieces));
-        // The write fails when the client disconnects. A truncated file is detectable, because it lacks its end marker.
+        // The write fails when the client disconnects. A truncated file is detectable, because it lacks its
+        // end marker.
         if let Err(error) = snapshot.write(&mut out).and_then(|()| out.flush()) {
             tracing::debug!(%error, "a snapshot was not taken to its end");
         }

@@ -1,4 +1,5 @@
-//! Access to backup repositories. A node gets the key and permits for a volume that it owns, and a user a list of backups.
+//! Access to backup repositories. A node gets the key and permits for a volume that it owns, and a user a
+//! list of backups.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,7 +29,8 @@ use crate::{
     storage::authz,
 };
 
-/// The most concurrent listings of one repository. This bounds their memory, and the threads that a hung filesystem can hold.
+/// The most concurrent listings of one repository. This bounds their memory, and the threads that a hung
+/// filesystem can hold.
 const LISTINGS_PER_REPOSITORY: usize = 3;
 const LIST_TIMEOUT: Duration = Duration::from_secs(55);
 

@@ -105,7 +105,8 @@ impl Handshake {
     }
 }
 
-/// Splits a piece of a watch into one message per event: JSON lines as text, length-prefixed protobuf frames as binary.
+/// Splits a piece of a watch into one message per event: JSON lines as text, length-prefixed protobuf frames
+/// as binary.
 pub(super) fn watch_events(mut piece: Bytes, protobuf: bool) -> Vec<Message> {
     if !protobuf {
         return String::from_utf8_lossy(&piece)

@@ -25,7 +25,8 @@ pub(super) trait Record: Serialize + DeserializeOwned {
 /// The record of a tag or of a name with a digest, stored under that name.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Name {
-    /// The image's digest; `None` for a removed tag. Nodes forget only removed tags, because a name is also unknown after a restore.
+    /// The image's digest; `None` for a removed tag. Nodes forget only removed tags, because a name is also
+    /// unknown after a restore.
     pub digest: Option<String>,
     pub set: Timestamp,
 }
@@ -62,9 +63,11 @@ pub(super) struct Image {
     pub blobs: BTreeSet<Blob>,
     /// The [`Name`]s that lead to this image.
     pub names: BTreeSet<String>,
-    /// The repositories that keep the image without a tag: it was pushed there by digest, and not for an index.
+    /// The repositories that keep the image without a tag: it was pushed there by digest, and not for an
+    /// index.
     pub kept_in: BTreeSet<String>,
-    /// The ID of the image's pin on the nodes. Each record has a new one, so a late unpin cannot hit an image that was pushed again.
+    /// The ID of the image's pin on the nodes. Each record has a new one, so a late unpin cannot hit an image
+    /// that was pushed again.
     pub pin: String,
     /// The nodes that have pinned the image, and whether each still had all blobs when last asked.
     pub copies: BTreeMap<String, bool>,

@@ -1,4 +1,5 @@
-//! Keeps each cluster image on two nodes. This module only adds copies: the surplus copy of a node that returns stays.
+//! Keeps each cluster image on two nodes. This module only adds copies: the surplus copy of a node that
+//! returns stays.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,7 +54,8 @@ pub(super) fn is_at_risk(service: &ImageService, image: &Image) -> bool {
     !image.is_dangling() && available(service, image).len() < holders::node_count(service).clamp(1, WANTED)
 }
 
-/// Pins an image on one more node, and returns that node. Tries even without a source, because a renamed node still has the blobs.
+/// Pins an image on one more node, and returns that node. Tries even without a source, because a renamed node
+/// still has the blobs.
 pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String> {
     let sources = available(service, image);
     let mut targets = holders::candidates(service).ok()?;
@@ -109,7 +111,8 @@ pub(crate) async fn maintain(service: &ImageService) {
     }
 }
 
-/// Copies the images at risk. `failed` has the attempts not to repeat, each with the number of nodes that were ready.
+/// Copies the images at risk. `failed` has the attempts not to repeat, each with the number of nodes that
+/// were ready.
 async fn repair(
     service: &ImageService,
     at_risk: &Gauge,
@@ -147,7 +150,8 @@ async fn note(service: &ImageService, seen: &Image, node: &str, is_whole: bool) 
             return Ok(());
         };
         image.copies.insert(node.into(), is_whole);
-        // The copies of deleted Nodes are forgotten only when enough others exist, because a deleted Node may come back with the last copy.
+        // The copies of deleted Nodes are forgotten only when enough others exist, because a deleted Node may
+        // come back with the last copy.
         if available(service, &image).len() >= WANTED {
             image.copies.retain(|node, _| holders::exists(service, node));
         }

@@ -1,4 +1,5 @@
-//! The OCI distribution API (distribution-spec 1.1, without referrers). Blobs stream to and from nodes; a server stores none.
+//! The OCI distribution API (distribution-spec 1.1, without referrers). Blobs stream to and from nodes; a
+//! server stores none.
 
 use std::sync::atomic::Ordering;
 

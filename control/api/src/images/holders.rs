@@ -67,7 +67,8 @@ pub(super) fn is_ready(service: &ImageService, node: &str) -> bool {
         .is_some_and(|node| has_condition(&node, "Ready", "True"))
 }
 
-/// Whether a node is deleted or silent. A node that is not ready yet is not lost, because it may already pull.
+/// Whether a node is deleted or silent. A node that is not ready yet is not lost, because it may already
+/// pull.
 pub(super) fn is_lost(service: &ImageService, node: &str) -> bool {
     service
         .storage
@@ -98,7 +99,8 @@ pub(super) fn count_outdated(service: &ImageService) -> Result<usize, Status> {
     Ok(nodes(service)?.filter(|node| is_outdated(node)).count())
 }
 
-/// Returns the ready nodes, best first. The order is stable, so that an image lands where its base layers are.
+/// Returns the ready nodes, best first. The order is stable, so that an image lands where its base layers
+/// are.
 pub(super) fn candidates(service: &ImageService) -> Result<Vec<String>, Status> {
     let mut nodes: Vec<_> = nodes(service)?
         .filter(|node| has_condition(node, "Ready", "True") && !is_outdated(node))

@@ -1,7 +1,9 @@
-//! Cluster images: their names are in the store, and their blobs on two nodes. The main path starts at [`answer`], and for a push goes on
-//! in `distribution.rs` and `push.rs`. docs/internals/images.md has the design.
+//! Cluster images: their names are in the store, and their blobs on two nodes. The main path starts at
+//! [`answer`], and for a push goes on in `distribution.rs` and `push.rs`. docs/internals/images.md has the
+//! design.
 //!
-//! A holder is a node that has an image's blobs, a pin keeps a holder from deleting them, and a copy is one holder's pinned set.
+//! A holder is a node that has an image's blobs, a pin keeps a holder from deleting them, and a copy is one
+//! holder's pinned set.
 
 mod catalog;
 mod copies;

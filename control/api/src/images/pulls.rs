@@ -1,7 +1,8 @@
-//! Remembers what registries have answered, so that nodes can get an image from each other while its registry is down.
+//! Remembers what registries have answered, so that nodes can get an image from each other while its registry
+//! is down.
 //!
-//! One node's report is enough to record who may read a digest, because that node could hand out the image anyway. A tag is recorded only
-//! as `witnesses.rs` confirms it. docs/internals/images.md has the reasoning.
+//! One node's report is enough to record who may read a digest, because that node could hand out the image
+//! anyway. A tag is recorded only as `witnesses.rs` confirms it. docs/internals/images.md has the reasoning.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +41,8 @@ impl Record for Tag {
     const PREFIX: &'static str = "/skiff-image-pulls/tags/";
 }
 
-/// The readers and holders of an image, stored under `REPOSITORY@DIGEST`. Both lists have their oldest entry first.
+/// The readers and holders of an image, stored under `REPOSITORY@DIGEST`. Both lists have their oldest entry
+/// first.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Pulled {
     /// See [`Tag::namespace`].
@@ -65,7 +67,8 @@ impl Pulled {
     }
 }
 
-/// Appends an entry to a list of at most `limit`, which loses its first. Returns false if the list has the entry already.
+/// Appends an entry to a list of at most `limit`, which loses its first. Returns false if the list has the
+/// entry already.
 fn push_new(list: &mut Vec<String>, entry: &str, limit: usize) -> bool {
     if list.iter().any(|known| known == entry) {
         return false;
@@ -196,7 +199,8 @@ fn note(
     Ok(())
 }
 
-/// Withdraws the grants of refused credentials: after a 401 or 403 in the whole repository, and after a 404 for the requested image.
+/// Withdraws the grants of refused credentials: after a 401 or 403 in the whole repository, and after a 404
+/// for the requested image.
 async fn revoke(store: &Store, PullReport { name, access, .. }: &PullReport) -> Result<(), Status> {
     if access.denied.is_empty() && access.not_found.is_empty() {
         return Ok(());
@@ -243,8 +247,8 @@ fn make_room<R: Record>(store: &Store, edit: &mut Edit) -> Result<(), Status> {
     Ok(())
 }
 
-/// Selects the oldest sixteenth of the records of the namespace that has the most, so that a tenant displaces only its own. `records`
-/// come with their namespaces, oldest first.
+/// Selects the oldest sixteenth of the records of the namespace that has the most, so that a tenant displaces
+/// only its own. `records` come with their namespaces, oldest first.
 fn surplus<T>(records: impl Iterator<Item = (String, T)>) -> Vec<T> {
     let mut by_namespace: BTreeMap<String, Vec<T>> = BTreeMap::new();
     for (namespace, record) in records {

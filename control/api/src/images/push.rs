@@ -88,8 +88,8 @@ pub(super) async fn put(
     ))
 }
 
-/// Parses a manifest. For an index, also returns the digests of the manifests that the repository has: `docker save` leaves out the
-/// platforms that it has not pulled.
+/// Parses a manifest. For an index, also returns the digests of the manifests that the repository has:
+/// `docker save` leaves out the platforms that it has not pulled.
 fn describe(
     store: &Store,
     name: &str,
@@ -170,7 +170,8 @@ fn describe(
     Ok((image, parts))
 }
 
-/// Pins an image on the node that took its uploads. Blobs that the client skipped, or sent while another node was best, are copied.
+/// Pins an image on the node that took its uploads. Blobs that the client skipped, or sent while another node
+/// was best, are copied.
 async fn pin_first(service: &ImageService, link: &mut Link<'_>, image: &Image) -> Result<(), Status> {
     let images = catalog::images(service.storage.store())?;
     let mut sources = copies::holders_of(

@@ -37,7 +37,8 @@ pub(super) fn unknown(name: &str) -> Status {
     Status::new(404, "MANIFEST_UNKNOWN", format!("{name}: not found"))
 }
 
-/// Removes a tag or, for a name with a digest, the repository's tags of that digest. The image goes too unless something needs it.
+/// Removes a tag or, for a name with a digest, the repository's tags of that digest. The image goes too
+/// unless something needs it.
 pub(super) async fn name(service: &ImageService, name: &str) -> Result<(), Status> {
     let store = service.storage.store();
     let untag = catalog::update(store, |edit| {
@@ -123,7 +124,8 @@ async fn expire_tombstones(store: &Store) -> Result<(), Status> {
     Ok(())
 }
 
-/// Returns the key prefixes of [`USERS`] and of all custom resources, from any of which an operator may create pods later.
+/// Returns the key prefixes of [`USERS`] and of all custom resources, from any of which an operator may
+/// create pods later.
 fn user_prefixes(store: &Store) -> Result<Vec<Bytes>, Status> {
     let definitions = key::prefix("apiextensions.k8s.io", "customresourcedefinitions", Some(""));
     let stored = catalog::entries(store, definitions.clone())?;

@@ -148,7 +148,8 @@ fn full_name(repository: &str, reference: &str) -> Result<String, Status> {
     }
 }
 
-/// Runs before authentication: refuses an engine on another machine, and turns an engine's password into a bearer token.
+/// Runs before authentication: refuses an engine on another machine, and turns an engine's password into a
+/// bearer token.
 pub(crate) fn prepare(
     service: &ImageService,
     path: &str,

@@ -12,11 +12,12 @@ use crate::status::Status;
 
 /// The most nodes that are recorded for a blob. Later nodes cost no write.
 const MAX_NODES: usize = 31;
-/// The most blobs that are recorded. At the limit the oldest records are deleted, and their blobs are downloaded once more.
+/// The most blobs that are recorded. At the limit the oldest records are deleted, and their blobs are
+/// downloaded once more.
 const MAX_BLOBS: usize = 4096;
 
-/// The nodes that have a blob or are receiving it, in the order of their requests, as a binary tree below the first.
-/// A node reads only from an earlier one, so no two wait for each other.
+/// The nodes that have a blob or are receiving it, in the order of their requests, as a binary tree below the
+/// first. A node reads only from an earlier one, so no two wait for each other.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Sources(Vec<String>);
 
@@ -25,8 +26,8 @@ impl Record for Sources {
 }
 
 impl Sources {
-    /// Gives `node` its place in the tree. A node whose source has failed keeps its place; a known node that makes a first request has lost
-    /// its copy, and gets a new place.
+    /// Gives `node` its place in the tree. A node whose source has failed keeps its place; a known node that
+    /// makes a first request has lost its copy, and gets a new place.
     fn enlist(&mut self, node: &str, failed: Option<&str>, random: usize) -> Turn {
         self.0.retain(|known| known != failed.unwrap_or(node));
         let place = self

@@ -1,4 +1,5 @@
-//! Confirms the digest that a node reports for a registry's tag. A witness is a node that the server asks to resolve the tag again.
+//! Confirms the digest that a node reports for a registry's tag. A witness is a node that the server asks to
+//! resolve the tag again.
 
 use std::{sync::Arc, time::Duration};
 
@@ -37,13 +38,15 @@ enum Witnesses {
     Workers(Vec<String>),
 }
 
-/// Whether a node shares a server's data directory, and so can read the store and the cluster's keys. A node cannot give itself the label.
+/// Whether a node shares a server's data directory, and so can read the store and the cluster's keys. A node
+/// cannot give itself the label.
 fn is_beside_server(node: &Value) -> bool {
     let metadata = &node["metadata"];
     metadata["labels"][CONTROL_PLANE].is_string() && metadata["annotations"][SERVER].is_string()
 }
 
-/// Chooses the witnesses of a report. The oldest workers are chosen, so that nodes that join later cannot confirm each other.
+/// Chooses the witnesses of a report. The oldest workers are chosen, so that nodes that join later cannot
+/// confirm each other.
 fn choose(reporter: &str, mut nodes: Vec<Arc<Value>>) -> Witnesses {
     if nodes
         .iter()
@@ -65,7 +68,8 @@ fn choose(reporter: &str, mut nodes: Vec<Arc<Value>>) -> Witnesses {
     }
 }
 
-/// Returns the pod of a report. It must be on the reporting node and use the image, so that a node cannot direct witnesses elsewhere.
+/// Returns the pod of a report. It must be on the reporting node and use the image, so that a node cannot
+/// direct witnesses elsewhere.
 pub(super) fn pod_of(service: &ImageService, node: &str, report: &PullReport) -> Result<Arc<Value>, Status> {
     let pod = service.storage.peek("", "pods", &report.namespace, &report.pod);
     let is_fit = |pod: &Arc<Value>| {

@@ -1,7 +1,8 @@
 //! A client's TCP socket, below TLS, which counts what it reads while the connection is anonymous.
 //!
-//! An anonymous connection reads in short turns. HTTP/2 parses all that it can read, and compressed headers grow a hundredfold, before
-//! the task of any request can charge or refuse it. Turns bound that memory, however many connections have input.
+//! An anonymous connection reads in short turns. HTTP/2 parses all that it can read, and compressed headers
+//! grow a hundredfold, before the task of any request can charge or refuse it. Turns bound that memory,
+//! however many connections have input.
 
 use std::{
     io::{self, IoSlice},
@@ -20,7 +21,8 @@ use crate::connection::anonymous::Meter;
 
 /// The most bytes of one turn.
 const TURN_BYTES: usize = 16 << 10;
-/// The turns that may run at once. A turn ends after one round of its thread's tasks, so a client cannot prolong it.
+/// The turns that may run at once. A turn ends after one round of its thread's tasks, so a client cannot
+/// prolong it.
 static TURNS: Semaphore = Semaphore::const_new(8);
 
 pub(super) struct Metered {

@@ -39,28 +39,34 @@ use crate::{
     tunnels::holding,
 };
 
-/// The TCP keepalive settings, which detect within a minute that a client or member has lost power or network. A connection that is only
-/// read would otherwise stay open forever.
+/// The TCP keepalive settings, which detect within a minute that a client or member has lost power or
+/// network. A connection that is only read would otherwise stay open forever.
 const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
     .with_retries(3);
 /// Limit on the path, query and headers of an HTTP/2 request: as much as HTTP/1 takes.
 const HTTP2_HEADERS: u32 = HTTP1_BUFFER as u32;
-/// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
+/// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a
+/// shared deadline expires.
 const HTTP2_STREAMS: u32 = 250;
-/// Limit on unsent TLS records, which connections cannot share. Half the size costs 10 % more CPU on large responses; more saves nothing.
+/// Limit on unsent TLS records, which connections cannot share. Half the size costs 10 % more CPU on large
+/// responses; more saves nothing.
 const TLS_BUFFER: usize = 64 << 10;
-/// Limit on the bytes that the kernel has yet to send to a node. On a slow link, the answer to a heartbeat queues behind them.
+/// Limit on the bytes that the kernel has yet to send to a node. On a slow link, the answer to a heartbeat
+/// queues behind them.
 const NODE_UNSENT: u32 = 32 << 10;
 /// Pause after an accept that failed, or found too few descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// File descriptors reserved for the store, which needs one for its next file, and for this server's outgoing connections.
+/// File descriptors reserved for the store, which needs one for its next file, and for this server's outgoing
+/// connections.
 const RESERVED_FDS: u64 = 64;
-/// Upper bound of [`connection_share`], for hosts whose descriptor limit would allow more connections than their memory.
+/// Upper bound of [`connection_share`], for hosts whose descriptor limit would allow more connections than
+/// their memory.
 const MAX_CONNECTION_SHARE: u64 = 16_384;
 
-/// Returns how many connections one tenant may have, and all anonymous clients together: a quarter of the descriptors.
+/// Returns how many connections one tenant may have, and all anonymous clients together: a quarter of the
+/// descriptors.
 pub(crate) fn connection_share() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     (limit / 4).min(MAX_CONNECTION_SHARE) as usize
@@ -203,7 +209,8 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
             if let Some(meter) = &meter {
                 meter.settle();
             }
-            // The future is boxed, or its memory would stay with the connection, which a watch keeps open for hours.
+            // The future is boxed, or its memory would stay with the connection, which a watch keeps open for
+            // hours.
             let mut answer = Box::pin(filters::handle(app.clone(), request, &remote, &mut hold)).await;
             if answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
                 remote.is_upgraded.store(true, Ordering::Relaxed);

@@ -1,7 +1,9 @@
-//! Ends a node's upgraded connection when the node stops acknowledging, as after its router has lost the NAT mapping.
+//! Ends a node's upgraded connection when the node stops acknowledging, as after its router has lost the NAT
+//! mapping.
 //!
-//! Keepalive does not run while data is in flight, and the kernel retransmits for 15 minutes. Other nodes would keep sending their pods'
-//! packets into the streams that the connection relays. Watches are not checked, because a large cluster has too many for a timer each.
+//! Keepalive does not run while data is in flight, and the kernel retransmits for 15 minutes. Other nodes
+//! would keep sending their pods' packets into the streams that the connection relays. Watches are not
+//! checked, because a large cluster has too many for a timer each.
 
 use std::{
     io::{self, IoSlice},
@@ -18,8 +20,8 @@ use tokio_rustls::server::TlsStream;
 use super::Metered;
 use crate::filters::Peer;
 
-/// How long a node may leave data unacknowledged. A running agent closes its end sooner, and one on a paused machine redials when it
-/// resumes.
+/// How long a node may leave data unacknowledged. A running agent closes its end sooner, and one on a paused
+/// machine redials when it resumes.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A connection from a node.

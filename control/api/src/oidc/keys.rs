@@ -1,7 +1,8 @@
 //! Discovers an issuer, and keeps its keys current.
 //!
-//! One task makes all requests to the issuer. Only a token with an unknown key waits for it, so an issuer that is down delays no other
-//! request. Such a token keeps only its text, and its request is charged to [`Strangers`](crate::budget::strangers::Strangers).
+//! One task makes all requests to the issuer. Only a token with an unknown key waits for it, so an issuer
+//! that is down delays no other request. Such a token keeps only its text, and its request is charged to
+//! [`Strangers`](crate::budget::strangers::Strangers).
 
 use std::{
     sync::{
@@ -125,7 +126,8 @@ impl IssuerKeys {
         authenticator.verify(token, &keys, meta::now())
     }
 
-    /// Returns the user of the token of `attempt`; `None` if `token` is no JWT. An unknown key causes a fetch.
+    /// Returns the user of the token of `attempt`; `None` if `token` is no JWT. An unknown key causes a
+    /// fetch.
     pub(super) async fn conclude(
         &self,
         attempt: Attempt,

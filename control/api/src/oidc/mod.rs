@@ -1,4 +1,5 @@
-//! OpenID Connect: authenticates the tokens of the configured issuers, and follows changes of `--authentication-config`.
+//! OpenID Connect: authenticates the tokens of the configured issuers, and follows changes of
+//! `--authentication-config`.
 
 mod keys;
 
@@ -57,7 +58,8 @@ pub enum ConfigError {
     /// The AuthenticationConfiguration is not valid.
     #[error("--authentication-config {0:?}")]
     InvalidFile(PathBuf, #[source] FileError),
-    /// A reloaded AuthenticationConfiguration has another `anonymous` section, which kube-apiserver refuses too.
+    /// A reloaded AuthenticationConfiguration has another `anonymous` section, which kube-apiserver refuses
+    /// too.
     #[error("a change of `anonymous` in --authentication-config {0:?} needs a restart of the server")]
     AnonymousChanged(PathBuf),
 }
@@ -147,7 +149,8 @@ impl Oidc {
         Ok(())
     }
 
-    /// Replaces the authenticators. An unchanged issuer keeps its keys, so a reload during its outage locks nobody out.
+    /// Replaces the authenticators. An unchanged issuer keeps its keys, so a reload during its outage locks
+    /// nobody out.
     fn replace(&self, authenticators: Vec<Authenticator>) {
         let before = self.issuers.load_full();
         let with_keys = |new: Authenticator| {
@@ -192,8 +195,8 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
     fs::read(path)
 }
 
-/// Waits until the file differs from `known`, which is `None` while it is unreadable, and updates that. A change counts once two reads
-/// agree, because a half-written file may be valid and lack its last rules.
+/// Waits until the file differs from `known`, which is `None` while it is unreadable, and updates that. A
+/// change counts once two reads agree, because a half-written file may be valid and lack its last rules.
 async fn next_change(path: &Path, known: &mut Option<Vec<u8>>) -> Result<Vec<u8>, ConfigError> {
     let mut previous = known.clone();
     loop {

@@ -1,7 +1,8 @@
 //! The lists of Nodes and of Services that every node reads, redacted and compressed once for all of them.
 //!
-//! No two lists have the same revision, but most of their items are the same. So a list is cut into *runs* of items, and each run is
-//! cached as one part of a gzip stream. The keys decide where a run ends, so a new or changed object leaves the other runs as they are.
+//! No two lists have the same revision, but most of their items are the same. So a list is cut into *runs* of
+//! items, and each run is cached as one part of a gzip stream. The keys decide where a run ends, so a new or
+//! changed object leaves the other runs as they are.
 
 use std::hash::{DefaultHasher, Hasher as _};
 

@@ -1,12 +1,14 @@
 //! The view that a node has of other nodes, their pods, and Services.
 //!
-//! Network policies need the labels, addresses and named ports of every pod, so the Node authorizer lets a node read all
-//! pods. The node gets those fields only, unless it asks for its own pods or RBAC allows it to read pods.
+//! Network policies need the labels, addresses and named ports of every pod, so the Node authorizer lets a
+//! node read all pods. The node gets those fields only, unless it asks for its own pods or RBAC allows it to
+//! read pods.
 //!
-//! Every node also watches all Nodes, for the tunnel. It gets what the tunnel needs, and no event for a change of anything
-//! else: otherwise each status report would be sent to every node.
+//! Every node also watches all Nodes, for the tunnel. It gets what the tunnel needs, and no event for a
+//! change of anything else: otherwise each status report would be sent to every node.
 //!
-//! A node's view of Services leaves out the bookkeeping of their writers, which is about half of each Service.
+//! A node's view of Services leaves out the bookkeeping of their writers, which is about half of each
+//! Service.
 
 mod lists;
 
@@ -52,7 +54,8 @@ pub(crate) fn applies(
     field_selector: &str,
 ) -> bool {
     if resource.is("", "services") {
-        // An uncompressed list is not shared between nodes, so sending the stored bytes is cheaper than redacting them.
+        // An uncompressed list is not shared between nodes, so sending the stored bytes is cheaper than
+        // redacting them.
         let is_shared = call.info.verb == "watch"
             || (matches!(shape, Shape::Object) && takes_gzip(call.request.headers()));
         return is_shared && node_without_role(storage, call).is_some();

@@ -91,8 +91,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Binds many pods, as many as possible in one transaction. One result per binding, in order. The labels that admission
-    /// gives a Binding are copied to its pod.
+    /// Binds many pods, as many as possible in one transaction. One result per binding, in order. The labels
+    /// that admission gives a Binding are copied to its pod.
     pub async fn bind_many(&self, ctx: &RequestContext, bindings: &[Binding]) -> Vec<Result<(), Status>> {
         let mut results: Vec<Option<Result<(), Status>>> = vec![None; bindings.len()];
         let resource = match self.pods() {
@@ -144,7 +144,8 @@ impl Registry {
                             results[index] = Some(Ok(()));
                         }
                     }
-                    // One pod has changed. All pods are planned again, and that one either still binds or fails.
+                    // One pod has changed. All pods are planned again, and that one either still binds or
+                    // fails.
                     Err(skiff_store::Error::Conflict { .. }) => {}
                     Err(error) => {
                         let status = Status::from(error);

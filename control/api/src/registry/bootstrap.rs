@@ -1,4 +1,5 @@
-//! The bootstrap objects of every cluster: namespaces, roles and bindings, priority classes, and the service `kubernetes`.
+//! The bootstrap objects of every cluster: namespaces, roles and bindings, priority classes, and the service
+//! `kubernetes`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,8 +27,8 @@ pub(super) fn context() -> RequestContext {
     )
 }
 
-/// Creates missing objects and reconciles roles. Retries until it succeeds, which can take a while at a start without
-/// quorum.
+/// Creates missing objects and reconciles roles. Retries until it succeeds, which can take a while at a start
+/// without quorum.
 pub(crate) async fn run(registry: &Registry, advertise: SocketAddr) {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(5));
     while let Err(error) = everything(registry, advertise).await {
@@ -46,7 +47,8 @@ async fn everything(registry: &Registry, advertise: SocketAddr) -> Result<(), St
     ensure_service(registry, advertise).await
 }
 
-/// Returns a namespace of a new cluster. An existing one is never changed, so an older cluster's policies go on exempting DNS.
+/// Returns a namespace of a new cluster. An existing one is never changed, so an older cluster's policies go
+/// on exempting DNS.
 fn namespace(registry: &Registry, name: &str) -> Value {
     let mut namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
     if name == cluster_dns::NAMESPACE && registry.profile().has_additions {
@@ -129,7 +131,8 @@ pub(super) async fn ensure(registry: &Registry, object: Value) -> Result<(), Sta
     }
 }
 
-/// Creates the service `kubernetes` at the first service address and, in a single-member cluster, its endpoint.
+/// Creates the service `kubernetes` at the first service address and, in a single-member cluster, its
+/// endpoint.
 async fn ensure_service(registry: &Registry, advertise: SocketAddr) -> Result<(), Status> {
     let cidr = registry.ranges.service_cidr.v4;
     let first = std::net::Ipv4Addr::from(u32::from(cidr.network()) + 1);
@@ -147,9 +150,9 @@ async fn ensure_service(registry: &Registry, advertise: SocketAddr) -> Result<()
 }
 
 impl Registry {
-    /// Publishes the API servers as the endpoints of the service `kubernetes`. Servers on another port than the first get
-    /// their own slice, since a slice has one list of ports. Also publishes the trusted CAs (see [`AUTHORITIES`]), or keeps
-    /// the stored ones if none are given.
+    /// Publishes the API servers as the endpoints of the service `kubernetes`. Servers on another port than
+    /// the first get their own slice, since a slice has one list of ports. Also publishes the trusted CAs
+    /// (see [`AUTHORITIES`]), or keeps the stored ones if none are given.
     ///
     /// # Errors
     /// 503 without quorum; 409 after a concurrent write, which may have stored something else.
@@ -239,8 +242,8 @@ impl Registry {
     }
 }
 
-/// Writes a server-generated object without validation: on a machine without a network the server has a loopback address,
-/// which no client may set.
+/// Writes a server-generated object without validation: on a machine without a network the server has a
+/// loopback address, which no client may set.
 async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Result<(), Status> {
     let key = target.key();
     let live = registry.store().get(&key);

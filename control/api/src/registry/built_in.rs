@@ -1,6 +1,6 @@
-//! Built-in objects that clients expect but the server can work without: the ServiceCIDR `kubernetes`, the Service `kube-dns`, the
-//! IngressClass `skiff`, and the flow control configuration. Unlike those of `bootstrap`, a failure to create them does not keep the
-//! server from becoming ready.
+//! Built-in objects that clients expect but the server can work without: the ServiceCIDR `kubernetes`, the
+//! Service `kube-dns`, the IngressClass `skiff`, and the flow control configuration. Unlike those of
+//! `bootstrap`, a failure to create them does not keep the server from becoming ready.
 
 use std::{net::Ipv4Addr, time::Duration};
 
@@ -25,7 +25,8 @@ const DEFAULT_RANGE: &str = "kubernetes";
 const DNS_OFFSET: u32 = 10;
 const NETWORKING: &str = "networking.k8s.io";
 
-/// Creates the objects again after their deletion, while this server is the leader, until the future is dropped.
+/// Creates the objects again after their deletion, while this server is the leader, until the future is
+/// dropped.
 pub(crate) async fn keep(registry: &Registry, disabled: &[Component], class_aliases: Option<bool>) {
     loop {
         tokio::time::sleep(INTERVAL).await;
@@ -35,7 +36,8 @@ pub(crate) async fn keep(registry: &Registry, disabled: &[Component], class_alia
     }
 }
 
-/// Creates the objects that do not exist, and logs failures. If `class_aliases` is given, also marks the built-in classes accordingly.
+/// Creates the objects that do not exist, and logs failures. If `class_aliases` is given, also marks the
+/// built-in classes accordingly.
 pub(crate) async fn create_missing(registry: &Registry, disabled: &[Component], class_aliases: Option<bool>) {
     let ranges = registry.ranges.service_cidr;
     let mut objects = flow_control::built_in();
@@ -81,8 +83,8 @@ pub(crate) async fn create_missing(registry: &Registry, disabled: &[Component], 
     }
 }
 
-/// Returns the built-in IngressClass unless it exists. It is not the default if some Ingress names no class, because another
-/// controller may be serving that one.
+/// Returns the built-in IngressClass unless it exists. It is not the default if some Ingress names no class,
+/// because another controller may be serving that one.
 fn missing_ingress_class(registry: &Registry) -> Option<Value> {
     if registry
         .peek(NETWORKING, "ingressclasses", "", ingress::BUILT_IN_CLASS)
@@ -103,7 +105,8 @@ fn missing_ingress_class(registry: &Registry) -> Option<Value> {
     )
 }
 
-/// Sets whether a class stands in for the classes of kind and k3s. The setting is stored, so it holds for all servers and in backups.
+/// Sets whether a class stands in for the classes of kind and k3s. The setting is stored, so it holds for all
+/// servers and in backups.
 async fn mark_aliases(
     registry: &Registry,
     (group, plural): (&str, &str),

@@ -16,15 +16,16 @@ fn type_of(object: &Value) -> Option<Type> {
 
 /// Puts an object in the stored shape into canonical form. Kinds without a built-in type are left alone.
 ///
-/// A write calls it twice: before the defaults, which must see a zero as unset, and after admission and the strategy,
-/// which add fields.
+/// A write calls it twice: before the defaults, which must see a zero as unset, and after admission and the
+/// strategy, which add fields.
 pub(super) fn normalize(object: &mut Value) {
     if let Some(ty) = type_of(object) {
         skiff_schema::canonicalize(object, ty);
     }
 }
 
-/// Returns a stored object in canonical form, for comparison with an update. Copies only one that is not yet in it.
+/// Returns a stored object in canonical form, for comparison with an update. Copies only one that is not yet
+/// in it.
 pub(super) fn of(stored: &Arc<Value>) -> Arc<Value> {
     let mut object = stored.clone();
     if type_of(stored).is_some_and(|ty| !skiff_schema::is_canonical(stored, ty)) {
@@ -35,8 +36,9 @@ pub(super) fn of(stored: &Arc<Value>) -> Arc<Value> {
 
 /// Keeps the stored form of a pod template that an update does not change. `old` is [`of`] `stored`.
 ///
-/// The controllers of 0.1.0 compare the templates of a Deployment and its ReplicaSets literally. They may still lead
-/// during an upgrade or after a rollback, and would start a rollout if only one of the two were normalized.
+/// The controllers of 0.1.0 compare the templates of a Deployment and its ReplicaSets literally. They may
+/// still lead during an upgrade or after a rollback, and would start a rollout if only one of the two were
+/// normalized.
 pub(super) fn keep_stored_template(stored: &Arc<Value>, old: &Arc<Value>, new: &mut Value) {
     if !Arc::ptr_eq(stored, old)
         && let (Some(as_stored), Some(template)) = (stored.pointer(TEMPLATE), new.pointer_mut(TEMPLATE))

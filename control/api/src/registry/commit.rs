@@ -16,7 +16,8 @@ use crate::{
 /// Attempts of a write that keeps losing to other writers.
 pub(super) const RETRIES: usize = 32;
 
-/// A planned write: the response `A` if there is nothing to write, or a transaction and the data `W` for its response.
+/// A planned write: the response `A` if there is nothing to write, or a transaction and the data `W` for its
+/// response.
 pub(super) enum Plan<A, W> {
     Nothing(A),
     Write(Txn, W),
@@ -28,8 +29,8 @@ pub(super) enum Outcome<A, W> {
     Written(Committed, W),
 }
 
-/// The retry loop of an update or delete: plan from [`Attempts::entry`], and pass the plan to [`Attempts::commit`] until that returns
-/// an outcome.
+/// The retry loop of an update or delete: plan from [`Attempts::entry`], and pass the plan to
+/// [`Attempts::commit`] until that returns an outcome.
 pub(super) struct Attempts<'a> {
     storage: &'a Storage,
     target: &'a Target<'a>,
@@ -85,7 +86,8 @@ impl<'a> Attempts<'a> {
         answer.map(|answer| Some(Outcome::Nothing(answer)))
     }
 
-    /// Commits a transaction, with the quota charges of an update. Returns `None` if it must be planned again.
+    /// Commits a transaction, with the quota charges of an update. Returns `None` if it must be planned
+    /// again.
     pub(super) async fn write(
         &mut self,
         mut txn: Txn,
@@ -164,7 +166,8 @@ impl Written {
             });
         }
         let bytes = codec.bytes(resource, &entry, entry.mod_revision)?;
-        // A new object's status is usually written soon, and an object that has changed once often changes again.
+        // A new object's status is usually written soon, and an object that has changed once often changes
+        // again.
         let is_kept = !created || resource.subresources.iter().any(|part| part.name == "status");
         let value = codec.stored(&entry, object, is_kept);
         Ok(Self {
@@ -197,7 +200,8 @@ impl Written {
     }
 }
 
-/// Whether a deleted object can be removed: it has no finalizer, no remaining grace period, and nothing that its strategy waits for.
+/// Whether a deleted object can be removed: it has no finalizer, no remaining grace period, and nothing that
+/// its strategy waits for.
 pub(super) fn is_to_be_removed(resource: &Resource, object: &Value) -> bool {
     let metadata = &object["metadata"];
     meta::deleting(object)

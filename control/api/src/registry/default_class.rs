@@ -1,4 +1,5 @@
-//! Creates the default StorageClass once in a cluster's life, so that an administrator can change or delete it for good.
+//! Creates the default StorageClass once in a cluster's life, so that an administrator can change or delete
+//! it for good.
 
 use bytes::Bytes;
 use serde_json::json;

@@ -1,5 +1,5 @@
-//! Delete: grace periods, finalizers, propagation, preconditions. Source: apiserver `registry/rest/delete.go`,
-//! `registry/generic/registry/store.go`.
+//! Delete: grace periods, finalizers, propagation, preconditions. Source: apiserver
+//! `registry/rest/delete.go`, `registry/generic/registry/store.go`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -152,10 +152,11 @@ const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
 /// The number of objects of a collection that are deleted concurrently, sharing log writes.
 const DELETE_CONCURRENCY: usize = 32;
-/// The size above which the objects of a collection are deleted one at a time, because each is held in its parsed form.
+/// The size above which the objects of a collection are deleted one at a time, because each is held in its
+/// parsed form.
 const LARGE_OBJECT: usize = 64 << 10;
-/// Kubernetes marks and removes a pod without a grace period in two writes, and operators' tests need their controller to read the pod
-/// in between. This pause stands for the second write's trip to etcd.
+/// Kubernetes marks and removes a pod without a grace period in two writes, and operators' tests need their
+/// controller to read the pod in between. This pause stands for the second write's trip to etcd.
 const TERMINATING_PAUSE: Duration = Duration::from_millis(20);
 
 impl Registry {
@@ -188,7 +189,8 @@ impl Registry {
         }
     }
 
-    /// Makes one write of a delete. Also returns the UID of a pod that is only marked, and that a second step must remove.
+    /// Makes one write of a delete. Also returns the UID of a pod that is only marked, and that a second step
+    /// must remove.
     async fn delete_step(
         &self,
         ctx: &RequestContext,
@@ -308,8 +310,8 @@ impl Registry {
         ))
     }
 
-    /// Deletes everything that is selected; returns it, as it was, in a list, and a warning about unreadable objects
-    /// that were left because the selector needs their content.
+    /// Deletes everything that is selected; returns it, as it was, in a list, and a warning about unreadable
+    /// objects that were left because the selector needs their content.
     ///
     /// # Errors
     /// The first failure that is not "already gone".
@@ -369,7 +371,8 @@ fn answer(resource: &Resource, old: &Value, bytes: Bytes, gone: bool) -> Deleted
     Deleted { bytes, gone }
 }
 
-/// Marks an object as terminating: sets the finalizers of the propagation policy, the timestamp and the grace period.
+/// Marks an object as terminating: sets the finalizers of the propagation policy, the timestamp and the grace
+/// period.
 fn mark(resource: &Resource, object: &mut Value, options: &DeleteOptions) {
     let policy = options
         .propagation
@@ -431,8 +434,8 @@ fn grace(resource: &Resource, object: &Value, asked: Option<i64>) -> i64 {
     }
 }
 
-/// The policy of a delete that names none. ReplicationControllers and Jobs orphan their pods, unless an earlier delete or a
-/// finalizer has chosen already.
+/// The policy of a delete that names none. ReplicationControllers and Jobs orphan their pods, unless an
+/// earlier delete or a finalizer has chosen already.
 fn default_propagation(resource: &Resource, object: &Value) -> Option<Propagation> {
     let is_chosen = || meta::deleting(object) || meta::finalizers(object).contains(&FOREGROUND);
     (resource.rules.orphans_by_default && !is_chosen()).then_some(Propagation::Orphan)

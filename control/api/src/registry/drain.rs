@@ -5,7 +5,8 @@
 //!                                      └► no move is possible ──► DRAIN_SEEN ─────────────────┘
 //! ```
 //!
-//! The drain's own eviction stops the pod. If the controller did, the drain's next attempt would hit a replacement of the same name.
+//! The drain's own eviction stops the pod. If the controller did, the drain's next attempt would hit a
+//! replacement of the same name.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;

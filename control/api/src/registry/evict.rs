@@ -1,4 +1,5 @@
-//! Eviction: a delete that checks the disruption budgets first. Source: `pkg/registry/core/pod/storage/eviction.go`.
+//! Eviction: a delete that checks the disruption budgets first. Source:
+//! `pkg/registry/core/pod/storage/eviction.go`.
 
 use serde_json::{Value, json};
 use skiff_resources::{Part, selector::LabelSelector};
@@ -31,7 +32,8 @@ impl Registry {
                 .parse()
                 .unwrap_or_default();
             options.preconditions.check(target, &pod, revision)?;
-            // The node's right is checked first, so that a user who may not delete the pod cannot charge the budget.
+            // The node's right is checked first, so that a user who may not delete the pod cannot charge the
+            // budget.
             if self.runs(Plugin::NodeRestriction) {
                 admission::node::check_delete(ctx, target.resource, &pod)?;
             }
@@ -70,7 +72,8 @@ impl Registry {
         }
         if !ctx.dry_run && !meta::deleting(pod) {
             self.mark_evicted(ctx, target, &options.preconditions).await?;
-            // Marking the pod has checked the preconditions. A marked pod is deleted regardless of later changes.
+            // Marking the pod has checked the preconditions. A marked pod is deleted regardless of later
+            // changes.
             options.preconditions.resource_version = None;
         }
         self.delete(ctx, target, &options).await?;
@@ -115,7 +118,8 @@ impl Registry {
         .map(drop)
     }
 
-    /// Charges the disruption budget. Returns false if the pod is unready and may be evicted without a charge.
+    /// Charges the disruption budget. Returns false if the pod is unready and may be evicted without a
+    /// charge.
     async fn take_from_budget(
         &self,
         ctx: &RequestContext,
@@ -283,7 +287,8 @@ mod tests {
         let seen = write("False").await;
         let revision = registry.store().revision();
         let mut evicting = std::pin::pin!(registry.evict_seen(&ctx, &target, &seen, &options));
-        // One poll usually ends at the mark. It gets further if the store's thread answers first, and then no pod may be left to change.
+        // One poll usually ends at the mark. It gets further if the store's thread answers first, and then no
+        // pod may be left to change.
         if let std::task::Poll::Ready(evicted) = futures::poll!(&mut evicting) {
             evicted.unwrap();
         } else {

@@ -40,8 +40,8 @@ impl Preconditions {
     }
 }
 
-/// Checks the uid that a PUT or a Binding gives, if any. `stored` is `None` if the object does not exist. Source:
-/// `InterpretUpdateError` in Kubernetes turns the store's error into a conflict.
+/// Checks the uid that a PUT or a Binding gives, if any. `stored` is `None` if the object does not exist.
+/// Source: `InterpretUpdateError` in Kubernetes turns the store's error into a conflict.
 pub(super) fn check_uid(target: &Target<'_>, wanted: &str, stored: Option<&Value>) -> Result<(), Status> {
     let uid = stored.map_or("", meta::uid);
     if wanted.is_empty() || wanted == uid {
@@ -54,7 +54,8 @@ pub(super) fn check_uid(target: &Target<'_>, wanted: &str, stored: Option<&Value
     Err(Status::conflict(target.resource, target.name, &why))
 }
 
-/// Turns a client's object into the stored shape: fills in apiVersion and kind, and refuses others than the row's.
+/// Turns a client's object into the stored shape: fills in apiVersion and kind, and refuses others than the
+/// row's.
 pub(crate) fn to_storage(resource: &Resource, object: &mut Value) -> Result<(), Status> {
     fill_type(resource, object)?;
     if !resource.strategy.is_storage_form() {
@@ -138,7 +139,8 @@ pub(super) fn check_identity(target: &Target<'_>, object: &Value) -> Result<(), 
     Ok(())
 }
 
-/// Refuses a client's custom object without its `kind` and `apiVersion`. Only built-in kinds get them by default.
+/// Refuses a client's custom object without its `kind` and `apiVersion`. Only built-in kinds get them by
+/// default.
 pub(crate) fn check_custom_type(resource: &Resource, object: &Value) -> Result<(), Status> {
     match [meta::text(object, "kind"), meta::text(object, "apiVersion")] {
         _ if resource.custom.is_none() => Ok(()),

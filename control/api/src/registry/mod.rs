@@ -1,8 +1,8 @@
 //! The generic registry: every write of every kind, for HTTP requests and for controllers in this process.
 //!
-//! The main path of a write: `create`, `update` or `delete` (metadata, defaults, managed fields, mutating admission, strategy,
-//! validating admission) → `allocate` (service addresses and ports) → the codec of [`Storage`] → one transaction on the store, retried
-//! by `commit`.
+//! The main path of a write: `create`, `update` or `delete` (metadata, defaults, managed fields, mutating
+//! admission, strategy, validating admission) → `allocate` (service addresses and ports) → the codec of
+//! [`Storage`] → one transaction on the store, retried by `commit`.
 
 mod allocate;
 mod bind;
@@ -52,7 +52,8 @@ pub use crate::{
     storage::{Change, Follower, List, Object, Target},
 };
 
-/// Write access to the API's objects. Reads are those of the [`Storage`] that it dereferences to. Cheap to clone.
+/// Write access to the API's objects. Reads are those of the [`Storage`] that it dereferences to. Cheap to
+/// clone.
 #[derive(Clone)]
 pub struct Registry {
     storage: Storage,

@@ -77,7 +77,8 @@ fn from_storage<'a>(target: &Target<'_>, object: &'a Value) -> Cow<'a, Value> {
     Cow::Owned(object)
 }
 
-/// Returns the error for a patch with a malformed result. Kubernetes puts the whole patched object before the reason.
+/// Returns the error for a patch with a malformed result. Kubernetes puts the whole patched object before the
+/// reason.
 fn invalid(why: &str) -> Status {
     let error = invalid_value("patch", why);
     Status::invalid_kind("", "", "", &[error])
@@ -111,7 +112,8 @@ pub(super) fn check_type(format: PatchFormat, old: &Value, new: &mut Value) -> R
     Ok(())
 }
 
-/// Checks a patched object against its type, and treats unknown fields as the client asked. Returns the warnings.
+/// Checks a patched object against its type, and treats unknown fields as the client asked. Returns the
+/// warnings.
 ///
 /// # Errors
 /// 422 for a value of the wrong type.
@@ -129,7 +131,8 @@ pub(super) fn check_fields(
     body::strict(problems, ctx.field_validation, &invalid)
 }
 
-/// Runs `check` on a patched object without its large unchanged parts, which were checked before they were stored.
+/// Runs `check` on a patched object without its large unchanged parts, which were checked before they were
+/// stored.
 fn without_unchanged<T>(
     old: &Value,
     new: &mut Value,
@@ -248,7 +251,8 @@ impl Registry {
         self.apply_value(ctx, target, part, applied, patch.force).await
     }
 
-    /// Refuses undeclared fields in an apply configuration, regardless of `fieldValidation`: an unknown field cannot be owned.
+    /// Refuses undeclared fields in an apply configuration, regardless of `fieldValidation`: an unknown field
+    /// cannot be owned.
     fn declared(&self, target: &Target<'_>, applied: &mut Value) -> Result<(), Status> {
         let resource = target.resource;
         let api_version = api_version_of(resource);

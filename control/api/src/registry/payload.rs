@@ -1,4 +1,5 @@
-//! Admission of requests whose body is not the object itself: a Scale, Binding, Eviction or TokenRequest, or the options of a stream.
+//! Admission of requests whose body is not the object itself: a Scale, Binding, Eviction or TokenRequest, or
+//! the options of a stream.
 
 use serde_json::Value;
 
@@ -16,7 +17,8 @@ pub(crate) struct Mutated<'a> {
 }
 
 impl Mutated<'_> {
-    /// Runs the validating phase. Returns the context for the writes that follow, which webhooks and policies do not see again.
+    /// Runs the validating phase. Returns the context for the writes that follow, which webhooks and policies
+    /// do not see again.
     pub(crate) async fn validate(self, body: &Value, old: Option<&Value>) -> Result<RequestContext, Status> {
         let attributes = Attributes {
             old,
@@ -31,7 +33,8 @@ impl Mutated<'_> {
 }
 
 impl Registry {
-    /// Passes the body of a subresource through both phases of admission, and returns the result of [`Mutated::validate`].
+    /// Passes the body of a subresource through both phases of admission, and returns the result of
+    /// [`Mutated::validate`].
     pub(crate) async fn admit_payload(
         &self,
         ctx: &RequestContext,
@@ -44,7 +47,8 @@ impl Registry {
         mutated.validate(body, old).await
     }
 
-    /// Passes the body of a subresource through mutating webhooks and policies. `old` is the previous Scale of an update.
+    /// Passes the body of a subresource through mutating webhooks and policies. `old` is the previous Scale
+    /// of an update.
     pub(crate) async fn mutate_payload<'a>(
         &'a self,
         ctx: &'a RequestContext,

@@ -1,4 +1,5 @@
-//! The writes of scale to zero. Each is one transaction over Services and workloads, and leaves their managed fields alone.
+//! The writes of scale to zero. Each is one transaction over Services and workloads, and leaves their managed
+//! fields alone.
 
 use std::{borrow::Cow, collections::HashSet, sync::Arc};
 
@@ -24,8 +25,8 @@ const CALLERS: [(&str, &str); 4] = [
 ];
 
 impl Registry {
-    /// Commits a transition, and returns the Services that it changed. Webhooks and policies see each change of replicas as an update
-    /// of `scale`, and may refuse it.
+    /// Commits a transition, and returns the Services that it changed. Webhooks and policies see each change
+    /// of replicas as an update of `scale`, and may refuse it.
     ///
     /// # Errors
     /// 409 if an object has changed, 403 for a Service that must not sleep, and the errors of an update.
@@ -181,7 +182,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Refuses to drain a Service that the servers call. No node counts a server's calls, and a sleeping webhook could prevent its own pod.
+    /// Refuses to drain a Service that the servers call. No node counts a server's calls, and a sleeping
+    /// webhook could prevent its own pod.
     fn refuse_if_dialed(&self, service: &Target<'_>) -> Result<(), Status> {
         let needle = format!(r#""namespace":"{}""#, service.namespace);
         for row in CALLERS
@@ -228,8 +230,8 @@ fn apply(change: &ServiceChange, service: &mut Value) {
     sleep::set_condition(service, condition.as_ref());
 }
 
-/// Returns the object to which a patch applies. A patch that states replicas sees a sleeping workload as if it were awake, so it has the
-/// same conflicts, and zero stops the workload.
+/// Returns the object to which a patch applies. A patch that states replicas sees a sleeping workload as if
+/// it were awake, so it has the same conflicts, and zero stops the workload.
 pub(super) fn patch_base<'a>(resource: &Resource, mut old: Cow<'a, Value>, patch: &Value) -> Cow<'a, Value> {
     if sleep::replicas(resource, patch).is_some() && sleep::saved_replicas(&old).is_some() {
         sleep::restore(resource, old.to_mut());

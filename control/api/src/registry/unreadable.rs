@@ -37,8 +37,8 @@ impl Registry {
         }
     }
 
-    /// Plans the deletion of an unreadable object. Its finalizers and grace period are unknown, so it goes at once.
-    /// Returns the transaction and the object to answer with.
+    /// Plans the deletion of an unreadable object. Its finalizers and grace period are unknown, so it goes at
+    /// once. Returns the transaction and the object to answer with.
     pub(super) fn plan_unreadable_delete(
         &self,
         ctx: &RequestContext,
@@ -50,7 +50,8 @@ impl Registry {
         let mut object =
             placeholder(resource, entry).ok_or_else(|| Status::not_found(resource, target.name))?;
         options.preconditions.check(target, &object, entry.mod_revision)?;
-        // Only the check of nodes applies. Even a built-in namespace may go, because it cannot be repaired otherwise.
+        // Only the check of nodes applies. Even a built-in namespace may go, because it cannot be repaired
+        // otherwise.
         admission::node::check_delete(ctx, resource, &object)?;
         if options.propagation == Some(Propagation::Orphan) {
             let why = "it cannot be read, so it cannot wait for its dependents to be orphaned: remove the ownerReferences \

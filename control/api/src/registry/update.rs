@@ -35,7 +35,8 @@ struct Planned {
 }
 
 impl Registry {
-    /// Replaces an object (or one part of it). `object.metadata.resourceVersion`, where given, is a precondition.
+    /// Replaces an object (or one part of it). `object.metadata.resourceVersion`, where given, is a
+    /// precondition.
     ///
     /// # Errors
     /// 404, 409 `Conflict`, 422, 403.
@@ -86,7 +87,8 @@ impl Registry {
             |old| {
                 check_uid(target, &uid, Some(old))?;
 
-                // A second try, which needs its own copy, happens only for updates without a revision and where others may have written.
+                // A second try, which needs its own copy, happens only for updates without a revision and
+                // where others may have written.
                 let next = if again { object.clone() } else { object.take() };
                 next.ok_or_else(|| Status::modified(resource, target.name))
             },
@@ -200,7 +202,8 @@ impl Registry {
         }
 
         let (is_unchanged, to_store) = if resource.custom.is_some() {
-            // Compared as stored: writing a custom object back unchanged moves it to the storage version and saves its defaults.
+            // Compared as stored: writing a custom object back unchanged moves it to the storage version and
+            // saves its defaults.
             let to_store = self.in_storage_version(resource, &new).await?;
             (is_same(&stored, &to_store), to_store)
         } else {
@@ -237,7 +240,8 @@ impl Registry {
         Ok(Plan::Write(txn, Planned { old, new, warnings }))
     }
 
-    /// Runs defaults, field tracking, admission and the strategy over a changed object. Returns the warnings, and a Service's allocation.
+    /// Runs defaults, field tracking, admission and the strategy over a changed object. Returns the warnings,
+    /// and a Service's allocation.
     async fn admit_update(
         &self,
         update: &Update<'_>,
@@ -284,7 +288,8 @@ impl Registry {
     }
 }
 
-/// Checks the name, resourceVersion, uid and finalizers of a changed object, and restores the metadata that no update may change.
+/// Checks the name, resourceVersion, uid and finalizers of a changed object, and restores the metadata that
+/// no update may change.
 fn check_metadata(
     target: &Target<'_>,
     part: Part,

@@ -115,8 +115,8 @@ impl Syntax {
     }
 }
 
-/// Parses an object of a type (`api_version`, `kind`). Unknown fields are dropped with a warning (`Warn`), refused (`Strict`) or
-/// dropped silently (`Ignore`). Returns the object and the warnings.
+/// Parses an object of a type (`api_version`, `kind`). Unknown fields are dropped with a warning (`Warn`),
+/// refused (`Strict`) or dropped silently (`Ignore`). Returns the object and the warnings.
 ///
 /// # Errors
 /// 400, worded as Kubernetes words it.
@@ -182,7 +182,8 @@ pub fn strict(
     }
 }
 
-/// Parses YAML (or JSON, which is YAML). Returns the value and the warnings about duplicate keys and further documents.
+/// Parses YAML (or JSON, which is YAML). Returns the value and the warnings about duplicate keys and further
+/// documents.
 ///
 /// # Errors
 /// 400 when it does not parse, or has such a problem under strict validation.

@@ -47,8 +47,8 @@ pub struct RequestInfo {
     pub name: String,
     /// The path after the subresource (`proxy/…`), without the leading slash.
     pub rest: String,
-    /// The name a list or watch is restricted to by `fieldSelector=metadata.name=…`, else empty: such a request
-    /// is authorized like one for the object.
+    /// The name a list or watch is restricted to by `fieldSelector=metadata.name=…`, else empty: such a
+    /// request is authorized like one for the object.
     pub selected_name: String,
     /// The `labelSelector` of a list or watch, else empty.
     pub label_selector: String,

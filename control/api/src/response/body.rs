@@ -27,7 +27,8 @@ impl Body {
         Self::Full(Some(bytes.into()))
     }
 
-    /// Keeps `charge` until the connection has sent or dropped the bytes of a buffered body, which may be after it has dropped the body.
+    /// Keeps `charge` until the connection has sent or dropped the bytes of a buffered body, which may be
+    /// after it has dropped the body.
     pub(crate) fn keep_until_sent(&mut self, charge: impl Send + 'static) {
         struct Charged<T> {
             bytes: Bytes,

@@ -41,7 +41,8 @@ pub(super) fn to_protobuf(json: &Bytes) -> Result<Bytes, Status> {
     encoded.map(Bytes::from).map_err(Status::internal)
 }
 
-/// Converts JSON to YAML. The document, or one of its items, stays JSON, which is YAML too, if indentation would multiply its size.
+/// Converts JSON to YAML. The document, or one of its items, stays JSON, which is YAML too, if indentation
+/// would multiply its size.
 pub(super) fn to_yaml(json: &Bytes) -> Bytes {
     let convert = || {
         let (head, items) = split(json).ok()?;

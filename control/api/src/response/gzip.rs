@@ -1,15 +1,18 @@
-//! Shared gzip compression for bytes that many clients receive: the frames of watches, and what nodes list and subscribe to.
+//! Shared gzip compression for bytes that many clients receive: the frames of watches, and what nodes list
+//! and subscribe to.
 //!
-//! With a thousand watchers the cost is per byte: each is encrypted, copied and sent a thousand times. So their frames are compressed once
-//! for all of them. Each watcher still has its own gzip stream, assembled from independently compressed parts:
+//! With a thousand watchers the cost is per byte: each is encrypted, copied and sent a thousand times. So
+//! their frames are compressed once for all of them. Each watcher still has its own gzip stream, assembled
+//! from independently compressed parts:
 //! ```text
 //!   header │ part │ part │ … │ last block, checksum and length
 //! ```
-//! A part is deflate (RFC 1951) without back-references to earlier parts. It ends with an empty block, at which a reader flushes its output.
-//! The checksum of the stream (RFC 1952) is combined from those of the parts.
+//! A part is deflate (RFC 1951) without back-references to earlier parts. It ends with an empty block, at
+//! which a reader flushes its output. The checksum of the stream (RFC 1952) is combined from those of the
+//! parts.
 //!
-//! One gzip member per part would need no combined checksum, but some readers, including Go's, deliver the end of a member only when the
-//! next one begins.
+//! One gzip member per part would need no combined checksum, but some readers, including Go's, deliver the
+//! end of a member only when the next one begins.
 
 use std::{io::Write as _, sync::Arc};
 
@@ -73,7 +76,8 @@ impl Compressor {
         self.0.write_all(plain)?;
         self.0.flush()?;
         let length = self.0.get_ref().len();
-        // The encoder terminates its stream on a reset. The truncation removes that end, because the watcher's stream continues.
+        // The encoder terminates its stream on a reset. The truncation removes that end, because the
+        // watcher's stream continues.
         let mut bytes = self.0.reset(Vec::with_capacity(length))?;
         bytes.truncate(length);
         // Caches weigh a part by its length.
@@ -89,7 +93,8 @@ impl Stream {
         self.begin(part.bytes.clone())
     }
 
-    /// Returns the next chunk for unshared frames. They are not compressed, which would cost more than it saves.
+    /// Returns the next chunk for unshared frames. They are not compressed, which would cost more than it
+    /// saves.
     pub(crate) fn add_plain(&mut self, plain: &[u8]) -> Bytes {
         self.check.update(plain);
         self.begin(stored(plain).into())

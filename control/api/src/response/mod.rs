@@ -27,7 +27,8 @@ use crate::{
 /// Bodies from this size on are compressed when the client can read that. Kubernetes: 128 KiB.
 const GZIP_FROM: usize = 128 << 10;
 
-/// Warnings stop after this many bytes or this many headers: clients refuse a response whose head is too large.
+/// Warnings stop after this many bytes or this many headers: clients refuse a response whose head is too
+/// large.
 const WARNING_BYTES: usize = 6 << 10;
 const MOST_WARNINGS: usize = 64;
 
@@ -91,7 +92,8 @@ fn quote(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-/// Adds the `ETag` to the response for a document that varies by `Accept`. `None` stands for 304 Not Modified.
+/// Adds the `ETag` to the response for a document that varies by `Accept`. `None` stands for 304 Not
+/// Modified.
 pub(crate) fn with_etag(modified: Option<Response<Body>>, etag: &str) -> Response<Body> {
     let mut response = modified.unwrap_or_else(|| {
         let mut response = Response::new(Body::empty());
@@ -147,8 +149,8 @@ pub(crate) fn json_lines(lines: impl Stream<Item = Bytes> + Send + 'static) -> R
     plain(Body::stream(lines), "application/json")
 }
 
-/// Returns how long a stream without a timeout lasts: 30 to 60 minutes, as a watch in Kubernetes. Its client is then authorized
-/// again, and the random part spreads the reconnects.
+/// Returns how long a stream without a timeout lasts: 30 to 60 minutes, as a watch in Kubernetes. Its client
+/// is then authorized again, and the random part spreads the reconnects.
 pub(crate) fn stream_lifetime() -> Duration {
     Duration::from_secs(1800).mul_f64(1.0 + rand::random::<f64>())
 }
@@ -197,7 +199,8 @@ pub(crate) fn takes_gzip(headers: &HeaderMap) -> bool {
 }
 
 fn compress(bytes: Bytes) -> (Bytes, bool) {
-    // The lowest compression level suffices for a link that is slower than memory, and saves the server's CPU.
+    // The lowest compression level suffices for a link that is slower than memory, and saves the server's
+    // CPU.
     let mut encoder =
         flate2::write::GzEncoder::new(Vec::with_capacity(bytes.len() / 4), flate2::Compression::fast());
     match encoder.write_all(&bytes).and_then(|()| encoder.finish()) {

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use crate::budget::parsed::after_string;
 
-/// Indentation may make a document this many times larger, plus [`SLACK`]. Deep nesting could otherwise multiply it by a hundred.
+/// Indentation may make a document this many times larger, plus [`SLACK`]. Deep nesting could otherwise
+/// multiply it by a hundred.
 pub(super) const MAX_GROWTH: usize = 4;
 const SLACK: usize = 64 << 10;
 
@@ -33,7 +34,8 @@ pub(super) fn indent(json: Bytes) -> Bytes {
     out.into()
 }
 
-/// Visits the pieces of the indented text. A piece that starts a line comes with the number of spaces before it.
+/// Visits the pieces of the indented text. A piece that starts a line comes with the number of spaces before
+/// it.
 fn each_token(json: &[u8], mut visit: impl FnMut(Option<usize>, &[u8])) {
     let mut at = 0;
     let mut depth = 0_usize;

@@ -6,8 +6,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-/// How long a client may read nothing before the rest of its response is dropped. Otherwise stalled clients could pin any number of old
-/// revisions.
+/// How long a client may read nothing before the rest of its response is dropped. Otherwise stalled clients
+/// could pin any number of old revisions.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A value that is consumed in chunks, and dropped when the consumer stalls.

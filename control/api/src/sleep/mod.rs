@@ -1,4 +1,5 @@
-//! The servers' exchanges with nodes about Services that sleep: demands come in, and questions about activity go out.
+//! The servers' exchanges with nodes about Services that sleep: demands come in, and questions about activity
+//! go out.
 
 mod activity;
 mod policy;
@@ -29,7 +30,8 @@ use policy::Client;
 const MAX_DEMAND_BYTES: usize = 1024;
 /// The most attempts of a wake that loses to other writers. The node repeats its demand anyway.
 const ATTEMPTS: usize = 8;
-/// How long a wake waits for its replicas to be admitted and stored. A node cancels its demand after three seconds.
+/// How long a wake waits for its replicas to be admitted and stored. A node cancels its demand after three
+/// seconds.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROXY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -111,11 +113,11 @@ async fn wake(
     Ok(Verdict::Hold)
 }
 
-/// Commits a wake under the sleep controller's name, so that admission sees one user whether this server or the controller restores the
-/// replicas.
+/// Commits a wake under the sleep controller's name, so that admission sees one user whether this server or
+/// the controller restores the replicas.
 ///
-/// If the replicas cannot be restored in time, the Service still becomes Waking. The controller then retries, and records a failure in an
-/// event.
+/// If the replicas cannot be restored in time, the Service still becomes Waking. The controller then retries,
+/// and records a failure in an event.
 async fn commit(registry: &Registry, namespace: &str, mut transition: Transition) -> Result<Verdict, Status> {
     let user = User::authenticated(
         "system:serviceaccount:kube-system:sleep-controller",

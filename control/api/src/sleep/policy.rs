@@ -1,5 +1,5 @@
-//! Decides whether a client may wake a Service. Nodes compile NetworkPolicies into the addresses of running pods, so this evaluates
-//! them for one connection to a pod like those that the Service had.
+//! Decides whether a client may wake a Service. Nodes compile NetworkPolicies into the addresses of running
+//! pods, so this evaluates them for one connection to a pod like those that the Service had.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -112,7 +112,8 @@ fn policy_prefix(namespace: Option<&str>) -> bytes::Bytes {
     prefix("networking.k8s.io", "networkpolicies", namespace)
 }
 
-/// Returns whether the client has an address of its node's pods. The first two addresses of a range belong to the node itself.
+/// Returns whether the client has an address of its node's pods. The first two addresses of a range belong to
+/// the node itself.
 fn is_pod_address(storage: &Storage, client: Client<'_>) -> Result<bool, Status> {
     let node = storage.try_peek("", "nodes", "", client.node)?;
     let node = node.ok_or_else(|| Status::unavailable("the node is not registered"))?;
@@ -125,8 +126,8 @@ fn is_pod_address(storage: &Storage, client: Client<'_>) -> Result<bool, Status>
     }))
 }
 
-/// Returns the pods that the client may be, and `None` if it may be no pod. A pod can connect before its address is in its status, and
-/// `skiff exec` has an address in the pod range.
+/// Returns the pods that the client may be, and `None` if it may be no pod. A pod can connect before its
+/// address is in its status, and `skiff exec` has an address in the pod range.
 fn identities(storage: &Storage, client: Client<'_>) -> Result<Vec<Option<Arc<Value>>>, Status> {
     let mut possible = vec![None];
     if !is_pod_address(storage, client)? {

@@ -24,7 +24,8 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Authorizer {
     policy: ArcSwap<Policy>,
-    /// Held from reading the roles until the policy is installed, so that an older policy never replaces a newer one.
+    /// Held from reading the roles until the policy is installed, so that an older policy never replaces a
+    /// newer one.
     building: Mutex<()>,
 }
 

@@ -1,4 +1,5 @@
-//! The set of served resources. Discovery, OpenAPI, the router and the controllers that look at every kind follow it.
+//! The set of served resources. Discovery, OpenAPI, the router and the controllers that look at every kind
+//! follow it.
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -1,7 +1,8 @@
 //! Converts between objects and stored bytes.
 //!
-//! The layout of stored bytes is fixed: `{"apiVersion":…,"kind":…,"metadata":{"resourceVersion":"<spliced>",…},…}`,
-//! so that the place of the revision is known without searching. Secrets are sealed: see `seal.rs`.
+//! The layout of stored bytes is fixed:
+//! `{"apiVersion":…,"kind":…,"metadata":{"resourceVersion":"<spliced>",…},…}`, so that the place of the
+//! revision is known without searching. Secrets are sealed: see `seal.rs`.
 //!
 //! Every object passes here on its way to and from the store, and [`verify`] is applied in both directions.
 
@@ -82,7 +83,8 @@ impl Codec {
         self.proposal(resource, key, bytes, at)
     }
 
-    /// Encodes a change of a stored object, as [`encode`](Self::encode) does. `change` may be shown only the selected fields.
+    /// Encodes a change of a stored object, as [`encode`](Self::encode) does. `change` may be shown only the
+    /// selected fields.
     pub(crate) fn amend(
         &self,
         resource: &Resource,
@@ -95,7 +97,8 @@ impl Codec {
             return self.encode(resource, &entry.key, &change(parse_stored(&json)?)?);
         };
         let excerpt = change(excerpt)?;
-        // Verifying the excerpt is enough: each field is sound or not by itself, and the other fields were verified when they were read.
+        // Verifying the excerpt is enough: each field is sound or not by itself, and the other fields were
+        // verified when they were read.
         let (changed, _) = verified_layout(resource, &entry.key, &excerpt)?;
         let mut out = Vec::with_capacity(json.len() + changed.len());
         let at = rest.join_into(&mut out, &excerpt);
@@ -148,7 +151,8 @@ impl Codec {
         self.verified.withdraw(&entry.key);
     }
 
-    /// An object whose only fault is in its managed fields is served without them: they are bookkeeping, which clients may reset.
+    /// An object whose only fault is in its managed fields is served without them: they are bookkeeping,
+    /// which clients may reset.
     fn verify_or_repair(&self, key: &[u8], revision: Revision, json: Bytes) -> Result<Bytes, DecodeError> {
         if self.verified.contains(key, revision) || self.verified.was_proposed(key, &json) {
             return Ok(json);
@@ -253,7 +257,8 @@ fn verified_layout(resource: &Resource, key: &[u8], object: &Value) -> Result<(B
     Ok((bytes, at))
 }
 
-/// Checks that JSON is an object of the kind that is stored under `key`, and that every client can read it. Returns why not.
+/// Checks that JSON is an object of the kind that is stored under `key`, and that every client can read it.
+/// Returns why not.
 fn verify(key: &[u8], json: &[u8]) -> Result<(), DecodeError> {
     skiff_schema::verify(json, stored_type(key, json)?).map_err(DecodeError::Schema)
 }

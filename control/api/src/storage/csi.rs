@@ -7,8 +7,8 @@ use skiff_formats::json::{has, list, text};
 
 use super::{Storage, meta};
 
-/// The fields of a CSI volume that name a Secret for its node. The other Secrets are for the driver's controller, and stay hidden from
-/// nodes.
+/// The fields of a CSI volume that name a Secret for its node. The other Secrets are for the driver's
+/// controller, and stay hidden from nodes.
 const NODE_SECRETS: [&str; 3] = [
     "nodeStageSecretRef",
     "nodePublishSecretRef",
@@ -26,7 +26,8 @@ pub(super) fn claim_names(pod: &Value) -> impl Iterator<Item = String> {
 }
 
 impl Storage {
-    /// Returns the CSI volume of a claim. The volume must name the claim too, because a tenant can put any `volumeName` in a claim.
+    /// Returns the CSI volume of a claim. The volume must name the claim too, because a tenant can put any
+    /// `volumeName` in a claim.
     pub(super) fn csi_volume(&self, namespace: &str, name: &str) -> Option<Arc<Value>> {
         let claim = self.peek("", "persistentvolumeclaims", namespace, name)?;
         let volume = self.peek("", "persistentvolumes", "", text(&claim, "spec.volumeName"))?;
@@ -38,7 +39,8 @@ impl Storage {
         claim_names(pod).filter_map(|name| self.csi_volume(meta::namespace(pod), &name))
     }
 
-    /// Whether a PersistentVolume of a pod on `node` needs this Secret there. The pod may be in another namespace.
+    /// Whether a PersistentVolume of a pod on `node` needs this Secret there. The pod may be in another
+    /// namespace.
     pub(super) fn is_csi_secret(&self, node: &str, namespace: &str, name: &str) -> bool {
         let needs_it = |volume: Arc<Value>| {
             let mut references = NODE_SECRETS.iter().map(|field| &volume["spec"]["csi"][field]);

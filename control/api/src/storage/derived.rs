@@ -9,7 +9,8 @@ use skiff_store::Revision;
 use super::Storage;
 use crate::status::Status;
 
-/// Caches the value, and computes it again when any object has changed. It is as current as this member's store.
+/// Caches the value, and computes it again when any object has changed. It is as current as this member's
+/// store.
 pub(crate) struct Derived<T> {
     group: &'static str,
     plural: &'static str,

@@ -1,7 +1,8 @@
-//! The key files of a member: `secrets.key`, which has the key that encrypts, and the file of former keys beside it.
+//! The key files of a member: `secrets.key`, which has the key that encrypts, and the file of former keys
+//! beside it.
 //!
-//! Data sealed with a former key stays readable, because the history and snapshots contain it. The former keys are written
-//! first, so that a crash between the two files loses none.
+//! Data sealed with a former key stays readable, because the history and snapshots contain it. The former
+//! keys are written first, so that a crash between the two files loses none.
 
 use std::{
     fs, io,

@@ -1,7 +1,7 @@
 //! In-process watches: a list followed by changes, with an automatic relist after falling behind.
 //!
-//! Objects are delivered as their stored JSON, which costs no extra memory: of some 100 000 pods, a consumer holds only the fields that it
-//! extracts.
+//! Objects are delivered as their stored JSON, which costs no extra memory: of some 100 000 pods, a consumer
+//! holds only the fields that it extracts.
 
 use std::{time::Duration, vec};
 
@@ -15,7 +15,8 @@ use crate::status::Status;
 /// One change.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// A list of all objects follows, up to [`Synced`](Self::Synced). A follower gets this at the start and after falling behind.
+    /// A list of all objects follows, up to [`Synced`](Self::Synced). A follower gets this at the start and
+    /// after falling behind.
     Listing,
     /// Created or changed, or listed.
     Applied(Bytes),
@@ -43,9 +44,9 @@ const LIST_BATCH: usize = 256;
 const EVENT_BATCH: usize = 4096;
 
 impl Storage {
-    /// Follows the objects of a resource, in all namespaces, whose JSON satisfies `wanted`. The JSON is compact and quotes within strings
-    /// are escaped, so a member can be searched for as `"name":`. An object that stops matching is delivered once more. Encrypted objects
-    /// and deletions are always delivered.
+    /// Follows the objects of a resource, in all namespaces, whose JSON satisfies `wanted`. The JSON is
+    /// compact and quotes within strings are escaped, so a member can be searched for as `"name":`. An object
+    /// that stops matching is delivered once more. Encrypted objects and deletions are always delivered.
     pub fn follow(&self, resource: &Resource, wanted: fn(&str) -> bool) -> Follower {
         Follower {
             storage: self.clone(),
@@ -58,8 +59,8 @@ impl Storage {
 }
 
 impl Follower {
-    /// Returns the next available changes in order, which may be none if `wanted` rejects them all; `None` when the store is closed. Cancel
-    /// safe.
+    /// Returns the next available changes in order, which may be none if `wanted` rejects them all; `None`
+    /// when the store is closed. Cancel safe.
     pub async fn next(&mut self) -> Option<Vec<Change>> {
         loop {
             let Some(watch) = &mut self.watch else {

@@ -75,8 +75,8 @@ impl List {
         out.freeze()
     }
 
-    /// Returns the bytes of [`to_bytes`](Self::to_bytes) as lazily built chunks, and their total length. The first chunk can be sent at
-    /// once, and the list is never in memory twice.
+    /// Returns the bytes of [`to_bytes`](Self::to_bytes) as lazily built chunks, and their total length. The
+    /// first chunk can be sent at once, and the list is never in memory twice.
     pub(crate) fn into_pieces(
         self,
         api_version: &str,
@@ -135,7 +135,8 @@ impl List {
     }
 }
 
-/// Removes `apiVersion` and `kind` from the items. To avoid a copy, an item then starts with the comma after them, which [`append`] replaces.
+/// Removes `apiVersion` and `kind` from the items. To avoid a copy, an item then starts with the comma after
+/// them, which [`append`] replaces.
 fn strip_types(resource: &Resource, items: &mut [Object]) {
     let head = format!(
         r#"{{"apiVersion":"{}","kind":"{}""#,

@@ -1,7 +1,8 @@
-//! The read side of the API: the catalog of resources, stored objects and their bytes, and the RBAC policy. Admission, watches and
-//! filters depend on this alone; writes go through [`Registry`](crate::Registry).
+//! The read side of the API: the catalog of resources, stored objects and their bytes, and the RBAC policy.
+//! Admission, watches and filters depend on this alone; writes go through [`Registry`](crate::Registry).
 //!
-//! Reads copy the stored bytes. `codec` verifies, encrypts and parses them, and `unreadable` deals with those that fail verification.
+//! Reads copy the stored bytes. `codec` verifies, encrypts and parses them, and `unreadable` deals with those
+//! that fail verification.
 
 pub(crate) mod authz;
 mod catalog;
@@ -57,7 +58,8 @@ use crate::{
     status::Status,
 };
 
-/// Redacted Nodes by key. Every agent lists all Nodes when it starts, and each is then parsed once instead of once per agent.
+/// Redacted Nodes by key. Every agent lists all Nodes when it starts, and each is then parsed once instead of
+/// once per agent.
 type NodeCache =
     parking_lot::Mutex<std::collections::HashMap<bytes::Bytes, (skiff_store::Revision, bytes::Bytes)>>;
 
@@ -141,7 +143,8 @@ impl Storage {
         skiff_resources::find_kind(api_version, kind)
     }
 
-    /// Runs a check, and once more after a read barrier if it refuses: this member may not have applied the object that it misses.
+    /// Runs a check, and once more after a read barrier if it refuses: this member may not have applied the
+    /// object that it misses.
     pub(crate) async fn retry_if_stale<T>(
         &self,
         mut check: impl FnMut() -> Result<T, Status>,

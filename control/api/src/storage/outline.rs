@@ -26,8 +26,8 @@ pub(super) struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    /// Splits an object into an excerpt with only the selected fields, and the rest. Returns `None` for an object with other top-level
-    /// fields.
+    /// Splits an object into an excerpt with only the selected fields, and the rest. Returns `None` for an
+    /// object with other top-level fields.
     pub(super) fn split(json: &'a [u8], selection: Selection) -> Option<(Value, Self)> {
         let mut rest: Self = serde_json::from_str(std::str::from_utf8(json).ok()?).ok()?;
         rest.metadata.remove("resourceVersion");

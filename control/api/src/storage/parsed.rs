@@ -1,5 +1,5 @@
-//! The cache of parsed objects. An object is shared while any reader holds it, and the cache itself holds the most recent
-//! ones.
+//! The cache of parsed objects. An object is shared while any reader holds it, and the cache itself holds the
+//! most recent ones.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -23,7 +23,8 @@ impl Origin {
     fn limit(self) -> usize {
         match self {
             Self::Read => 1 << 20,
-            // Once an object has left the CPU caches, copying and freeing it costs more than parsing it again.
+            // Once an object has left the CPU caches, copying and freeing it costs more than parsing it
+            // again.
             Self::Written => 64 << 10,
         }
     }
@@ -51,7 +52,8 @@ struct Recent {
 struct CacheEntry {
     revision: Revision,
     value: Weak<Value>,
-    /// Keeps the object alive while it is recent. The next revision of its key drops it, while it is still in the CPU caches.
+    /// Keeps the object alive while it is recent. The next revision of its key drops it, while it is still in
+    /// the CPU caches.
     held: Option<Arc<Value>>,
 }
 

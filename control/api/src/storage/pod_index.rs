@@ -1,7 +1,7 @@
 //! Finds the pods of a node through the store's secondary index.
 //!
-//! The index does not parse pods. It takes every JSON member called `nodeName`, so a label of that name files a pod under a second
-//! node. That is harmless, because every reader checks `spec.nodeName` afterwards.
+//! The index does not parse pods. It takes every JSON member called `nodeName`, so a label of that name files
+//! a pod under a second node. That is harmless, because every reader checks `spec.nodeName` afterwards.
 
 use std::sync::{Arc, LazyLock};
 
@@ -49,7 +49,8 @@ struct SpecOnly {
 }
 
 impl Storage {
-    /// Returns the specs of a node's pods in a namespace, but parses only the pods that contain `name` as a string.
+    /// Returns the specs of a node's pods in a namespace, but parses only the pods that contain `name` as a
+    /// string.
     pub(super) fn specs_naming<'a>(
         &'a self,
         node: &'a str,

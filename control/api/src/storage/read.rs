@@ -48,7 +48,8 @@ struct Continue {
     since: Option<i64>,
 }
 
-/// How long a list can be continued at its revision. Kubernetes compacts a revision after five to ten minutes.
+/// How long a list can be continued at its revision. Kubernetes compacts a revision after five to ten
+/// minutes.
 const CONTINUE_SECONDS: i64 = 450;
 
 impl Continue {
@@ -66,7 +67,8 @@ impl Continue {
     }
 }
 
-/// A list lets other tasks run after this many objects, since it shares its threads with Raft and the controllers.
+/// A list lets other tasks run after this many objects, since it shares its threads with Raft and the
+/// controllers.
 const YIELD_EVERY: usize = 256;
 /// How long a reader waits for a future revision. Kubernetes: 3 s.
 const FUTURE_REVISION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,8 +107,9 @@ impl Storage {
 
     /// Every object of a resource in a namespace (empty: everywhere), parsed. The read is linearizable.
     ///
-    /// An unreadable object is represented by a placeholder with its type and name, so that callers do not take it for absent
-    /// and can delete it. Custom objects come as they are stored, so that a broken conversion webhook cannot stall the caller.
+    /// An unreadable object is represented by a placeholder with its type and name, so that callers do not
+    /// take it for absent and can delete it. Custom objects come as they are stored, so that a broken
+    /// conversion webhook cannot stall the caller.
     ///
     /// # Errors
     /// 503 without a quorum.
@@ -185,8 +188,8 @@ impl Storage {
             .await
     }
 
-    /// Lists objects as [`list`](Self::list) does, but first reserves the memory for the objects that have to be converted, decrypted or
-    /// expanded.
+    /// Lists objects as [`list`](Self::list) does, but first reserves the memory for the objects that have to
+    /// be converted, decrypted or expanded.
     pub(crate) async fn list_within(
         &self,
         resource: &Resource,
@@ -298,7 +301,8 @@ impl Storage {
         }
     }
 
-    /// Adds the memory for a copy of each entry to a reservation, and converts custom objects to the version of `resource`.
+    /// Adds the memory for a copy of each entry to a reservation, and converts custom objects to the version
+    /// of `resource`.
     pub(crate) async fn copied(
         &self,
         resource: &Resource,
@@ -321,7 +325,8 @@ impl Storage {
         Ok(self.scan_stored(prefix)?.map(StoredEntry::into_entry))
     }
 
-    /// Returns the entries of [`scan`](Self::scan) as they are stored. A reader that may meet Events must not expand them all at once.
+    /// Returns the entries of [`scan`](Self::scan) as they are stored. A reader that may meet Events must not
+    /// expand them all at once.
     pub(crate) fn scan_stored(&self, prefix: Bytes) -> Result<Page<StoredEntry>, skiff_store::Error> {
         self.store().stored_range(&Range {
             prefix,
@@ -340,15 +345,16 @@ impl Storage {
         Ok((page.revision, values.collect()))
     }
 
-    /// Returns every object as [`all`](Self::all) does, but fails on an unreadable one, because leaving out a rule would lift it.
+    /// Returns every object as [`all`](Self::all) does, but fails on an unreadable one, because leaving out a
+    /// rule would lift it.
     pub(crate) fn all_rules(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
         let page = self.scan(prefix(resource, namespace))?;
         page.entries.iter().map(|entry| self.parse(entry)).collect()
     }
 }
 
-/// The prefix of the keys that a selector can match: a single name makes it the object's key (and of names that
-/// begin with it, which the selector refuses).
+/// The prefix of the keys that a selector can match: a single name makes it the object's key (and of names
+/// that begin with it, which the selector refuses).
 pub(crate) fn narrowed(resource: &Resource, namespace: &str, selector: &Selector) -> Bytes {
     match selector.fields.exact("metadata.name") {
         Some(name) if !namespace.is_empty() || !resource.namespaced => key(resource, namespace, name),

@@ -1,17 +1,17 @@
-//! Encryption of Secrets at rest: AES-256-GCM, with the entry's store key as associated data. To seal is to encrypt in this way, and to
-//! open is to decrypt.
+//! Encryption of Secrets at rest: AES-256-GCM, with the entry's store key as associated data. To seal is to
+//! encrypt in this way, and to open is to decrypt.
 //!
 //! ```text
 //! byte 1, with the key of the file:   1 | where the revision goes (4 bytes, big endian) | nonce (12) | cipher text
 //! byte 2, with a key of the cluster:  2 | number of the key (4) | where the revision goes (4) | nonce (12) | cipher text
 //! ```
-//! Cluster keys are stored at `/skiff/secrets-keys/<n>`, sealed with the file key, which all members have. The store's ordering
-//! delivers a key to every member before any value that is sealed with it. The newest key seals; older ones stay for snapshots
-//! and the history.
+//! Cluster keys are stored at `/skiff/secrets-keys/<n>`, sealed with the file key, which all members have.
+//! The store's ordering delivers a key to every member before any value that is sealed with it. The newest
+//! key seals; older ones stay for snapshots and the history.
 //!
-//! A new file key is distributed through the store too, at `/skiff/next-secrets-file`, sealed with the previous one. It reaches
-//! every member before any value that it seals. Each member writes it to its file, and once all have, it is deleted from the
-//! store.
+//! A new file key is distributed through the store too, at `/skiff/next-secrets-file`, sealed with the
+//! previous one. It reaches every member before any value that it seals. Each member writes it to its file,
+//! and once all have, it is deleted from the store.
 
 use std::collections::HashMap;
 
@@ -33,7 +33,8 @@ const BY_NUMBER: u8 = 2;
 pub const DATA_KEYS_PREFIX: &str = "/skiff/secrets-keys/";
 const NEWEST: &[u8] = b"/skiff/newest-secrets-key";
 const NEXT_FILE: &[u8] = b"/skiff/next-secrets-file";
-/// The most passes over all Secrets. Secrets that are written during a pass may have the old key, and need another pass.
+/// The most passes over all Secrets. Secrets that are written during a pass may have the old key, and need
+/// another pass.
 const PASSES: usize = 10;
 
 /// Seals and opens.
@@ -189,8 +190,8 @@ impl Storage {
         Ok(Op::Put(Bytes::from_static(NEXT_FILE), plain(sealed)))
     }
 
-    /// Adopts the pending file key from the store, if there is one. The key is on disk when this returns, and seals from then on. Values
-    /// sealed with former keys stay readable.
+    /// Adopts the pending file key from the store, if there is one. The key is on disk when this returns, and
+    /// seals from then on. Values sealed with former keys stay readable.
     ///
     /// # Errors
     /// Fails when the key cannot be opened or written.
@@ -224,8 +225,8 @@ impl Storage {
         self.seal_secrets(self.seal().newest()).await.map(drop)
     }
 
-    /// Generates a new cluster key and seals all Secrets with it. Returns their number. After an interruption the rest stay
-    /// readable with the old key, and the next call generates another key.
+    /// Generates a new cluster key and seals all Secrets with it. Returns their number. After an interruption
+    /// the rest stay readable with the old key, and the next call generates another key.
     ///
     /// # Errors
     /// 503 without quorum, or when secrets are written faster than they can be sealed.
@@ -246,7 +247,8 @@ impl Storage {
         self.seal_secrets(number).await
     }
 
-    /// Seals all secrets with the newest key, which has this number. Those whose key is lost stay as they are.
+    /// Seals all secrets with the newest key, which has this number. Those whose key is lost stay as they
+    /// are.
     async fn seal_secrets(&self, number: u32) -> Result<usize, Status> {
         let secrets = self
             .resource("", "v1", "secrets")

@@ -11,8 +11,9 @@ use skiff_sleep_plan::{Workload, WorkloadRef};
 use super::{Storage, key, meta, prefix};
 use crate::status::Status;
 
-/// The annotation of a Service that lists, separated by commas, the resources that the user who opted in to sleep may scale. Sleep scales
-/// no others. The annotation is absent if that user may scale all, or opted in under an earlier release.
+/// The annotation of a Service that lists, separated by commas, the resources that the user who opted in to
+/// sleep may scale. Sleep scales no others. The annotation is absent if that user may scale all, or opted in
+/// under an earlier release.
 pub(crate) const SCALES: &str = "skiff.dev/sleep-scales";
 
 /// Returns the name of a resource in [`SCALES`].
@@ -122,14 +123,16 @@ impl Storage {
         })
     }
 
-    /// Whether an object's controller is of a kind with replicas. Some such controllers copy their annotations to their dependents.
+    /// Whether an object's controller is of a kind with replicas. Some such controllers copy their
+    /// annotations to their dependents.
     pub(crate) fn has_scalable_owner(&self, object: &Value) -> bool {
         WorkloadRef::controller(&object["metadata"]["ownerReferences"])
             .and_then(|owner| self.resource_of(&owner))
             .is_some_and(|owner| owner.strategy.scale().is_some())
     }
 
-    /// Reads an owner of pods as this member has it. `None` unless it is stored in this namespace with the reference's UID.
+    /// Reads an owner of pods as this member has it. `None` unless it is stored in this namespace with the
+    /// reference's UID.
     pub fn workload(&self, namespace: &str, reference: &WorkloadRef) -> Option<Workload> {
         let resource = self.resource_of(reference)?;
         let object = self

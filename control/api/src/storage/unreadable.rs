@@ -1,7 +1,9 @@
-//! Stored objects that cannot be read: corrupt, not of their type, nested too deeply, or sealed with a lost key.
+//! Stored objects that cannot be read: corrupt, not of their type, nested too deeply, or sealed with a lost
+//! key.
 //!
-//! `codec` refuses to store such an object, but older versions did not. Lists and watches leave it out, GET and updates
-//! fail with the remedy, and a delete works on a placeholder. A node asks for placeholders in its lists.
+//! `codec` refuses to store such an object, but older versions did not. Lists and watches leave it out, GET
+//! and updates fail with the remedy, and a delete works on a placeholder. A node asks for placeholders in its
+//! lists.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -131,7 +133,8 @@ pub(crate) fn warning(entries: &[Entry]) -> Option<String> {
     })
 }
 
-/// The JSON without `metadata.managedFields`, if it has them. Raw values are skipped without a recursion limit.
+/// The JSON without `metadata.managedFields`, if it has them. Raw values are skipped without a recursion
+/// limit.
 pub(crate) fn without_managed_fields(json: &[u8]) -> Option<Value> {
     let mut object: BTreeMap<String, &RawValue> = serde_json::from_slice(json).ok()?;
     let mut metadata: BTreeMap<String, &RawValue> =
@@ -142,8 +145,8 @@ pub(crate) fn without_managed_fields(json: &[u8]) -> Option<Value> {
     skiff_schema::parse_json(&serde_json::to_vec(&object).ok()?).ok()
 }
 
-/// Whether an entry's only fault is that it is too deep for a list or a watch event. Release 0.1.0 stored such objects and served
-/// them by name.
+/// Whether an entry's only fault is that it is too deep for a list or a watch event. Release 0.1.0 stored
+/// such objects and served them by name.
 pub(crate) fn is_readable_alone(resource: &Resource, entry: &Entry) -> bool {
     let ty = resource.schema.ty();
     resource.strategy.is_storage_form()
@@ -166,7 +169,8 @@ fn uid_in(json: &[u8]) -> Option<Cow<'_, str>> {
     Some(serde_json::from_slice::<Object<'_>>(json).ok()?.metadata.uid)
 }
 
-/// Stands for an unreadable object where it must not be taken for absent: its type, name, revision and, if legible, uid.
+/// Stands for an unreadable object where it must not be taken for absent: its type, name, revision and, if
+/// legible, uid.
 pub(crate) fn placeholder(resource: &Resource, entry: &Entry) -> Option<Value> {
     let at = Location::of(&entry.key)?;
     let resource = at.built_in().unwrap_or(resource);
@@ -188,7 +192,8 @@ pub(crate) fn placeholder(resource: &Resource, entry: &Entry) -> Option<Value> {
     Some(object)
 }
 
-/// Adds marked placeholders of the objects that a list has left out, so that a node does not take them for deleted.
+/// Adds marked placeholders of the objects that a list has left out, so that a node does not take them for
+/// deleted.
 pub(crate) fn add_placeholders(resource: &Resource, list: &mut List) {
     for entry in &list.unreadable {
         let Some(mut object) = placeholder(resource, entry) else {

@@ -21,7 +21,8 @@ pub(crate) struct Verified {
     /// The two newest sound revisions, oldest first: a watch event has the object before and after.
     sound: Mutex<HashMap<u64, [Revision; 2]>>,
     logged: Mutex<HashSet<(u64, Revision)>>,
-    /// Sound values without a revision yet. Watchers often read a write before its writer learns the revision.
+    /// Sound values without a revision yet. Watchers often read a write before its writer learns the
+    /// revision.
     proposed: Mutex<VecDeque<(u64, Value)>>,
 }
 
@@ -66,7 +67,8 @@ impl Verified {
         }
     }
 
-    /// Whether `json` is a remembered proposal for this key, byte for byte except for the digits of its revision.
+    /// Whether `json` is a remembered proposal for this key, byte for byte except for the digits of its
+    /// revision.
     pub(crate) fn was_proposed(&self, key: &[u8], json: &[u8]) -> bool {
         let hash = self.hasher.hash_one(key);
         let revision_in = |value: &Value| {

@@ -1,6 +1,7 @@
 //! `custom.metrics.k8s.io`: the traffic of Services, Ingresses and pods, summed over all nodes.
 //!
-//! The path is `namespaces/{namespace}/{resource}/{name}/{metric}`, and the name `*` stands for all that a label selector matches.
+//! The path is `namespaces/{namespace}/{resource}/{name}/{metric}`, and the name `*` stands for all that a
+//! label selector matches.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -61,7 +62,8 @@ pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Re
     let objects = usage
         .select((group, plural), &info.namespace, name, query)
         .await?;
-    // These metrics have no labels, and a selector that is ignored would return more traffic than was asked for.
+    // These metrics have no labels, and a selector that is ignored would return more traffic than was asked
+    // for.
     let selector = LabelSelector::parse(query.get("metricLabelSelector").unwrap_or_default())?;
     if !selector.matches_labels(None) {
         return Err(not_found(format!(
@@ -100,7 +102,8 @@ pub(super) async fn read(usage: &Usage, info: &RequestInfo, query: &Query) -> Re
     )
 }
 
-/// Returns the nodes' reports. Fails if a Ready node is missing, because a sum without its traffic would scale down under load.
+/// Returns the nodes' reports. Fails if a Ready node is missing, because a sum without its traffic would
+/// scale down under load.
 async fn collect<R: Report>(
     scraper: &Scraper<R>,
     nodes: &[Arc<Value>],

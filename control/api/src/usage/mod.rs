@@ -1,7 +1,7 @@
 //! The built-in metrics APIs: `metrics.k8s.io` (`resource`) and `custom.metrics.k8s.io` (`custom`).
 //!
-//! Nothing runs until a request comes. `scrape` then fetches reports from the nodes concerned, and keeps them for a moment.
-//! A group is not served while an APIService sends any of its versions to another server.
+//! Nothing runs until a request comes. `scrape` then fetches reports from the nodes concerned, and keeps them
+//! for a moment. A group is not served while an APIService sends any of its versions to another server.
 
 mod custom;
 mod resource;
@@ -131,7 +131,8 @@ impl Usage {
         }
     }
 
-    /// The stored objects that a request is about: the one called `name`, or without a name those that its selectors match.
+    /// The stored objects that a request is about: the one called `name`, or without a name those that its
+    /// selectors match.
     async fn select(
         &self,
         (group, plural): (&str, &str),

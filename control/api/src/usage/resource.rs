@@ -99,7 +99,8 @@ struct Period {
 }
 
 impl Stats {
-    /// The period of the sample and its `usage`. Values are checked, because one malformed item makes clients reject a whole list.
+    /// The period of the sample and its `usage`. Values are checked, because one malformed item makes clients
+    /// reject a whole list.
     fn usage(&self) -> Option<(Period, Value)> {
         let cpu = self.cpu.as_ref()?;
         let time = cpu.time.parse::<jiff::Timestamp>().ok()?.as_second();
@@ -195,7 +196,8 @@ fn pod_metrics(pod: &Value, summary: &Summary) -> Option<Value> {
             Some((period, json!({"name": name, "usage": usage})))
         });
     let (periods, containers): (Vec<Period>, Vec<Value>) = measured.unzip();
-    // It begins no later than that of any container, so the autoscaler can tell whether it includes the start-up.
+    // It begins no later than that of any container, so the autoscaler can tell whether it includes the
+    // start-up.
     let period = Period {
         end: periods.iter().map(|period| period.end).min()?,
         length: periods.iter().map(|period| period.length).max()?,

@@ -23,7 +23,8 @@ const MAX_REPORT_BYTES: usize = 16 << 20;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The time between the two samples of a rate, when there is no earlier one.
 const MIN_WINDOW: Duration = Duration::from_secs(1);
-/// A rate begins at the newest sample that is at least this old. Below the autoscaler's period, so that is its previous sample.
+/// A rate begins at the newest sample that is at least this old. Below the autoscaler's period, so that is
+/// its previous sample.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Older samples are dropped, and so is the history of a node that no request has asked for.
 const MAX_WINDOW: Duration = Duration::from_secs(60);

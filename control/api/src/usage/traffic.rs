@@ -26,7 +26,8 @@ pub(super) struct Counter {
     in_flight: u64,
 }
 
-/// The counters of each subject, by port or route. They are kept apart, because each can be reset or removed alone.
+/// The counters of each subject, by port or route. They are kept apart, because each can be reset or removed
+/// alone.
 #[derive(Default)]
 pub(super) struct Counters(HashMap<Subject, HashMap<String, Counter>>);
 
@@ -38,7 +39,8 @@ impl Counters {
     }
 }
 
-/// The report of the Service proxy. Unused ports and backends are left out, since every node lists all of the cluster.
+/// The report of the Service proxy. Unused ports and backends are left out, since every node lists all of the
+/// cluster.
 pub(super) struct Connections(Counters);
 
 /// The report of the Ingress.
@@ -154,8 +156,8 @@ impl Report for Requests {
 }
 
 impl<R: AsRef<Counters>> Span<R> {
-    /// The increase per second; `None` if the node does not list the subject. A counter that was reset adds nothing, and a new one
-    /// began at zero.
+    /// The increase per second; `None` if the node does not list the subject. A counter that was reset adds
+    /// nothing, and a new one began at zero.
     pub(super) fn rate(&self, subject: &Subject) -> Option<f64> {
         let earlier = R::as_ref(&self.earlier).0.get(subject);
         let increase = |(series, now): (&String, &Counter)| {

@@ -50,8 +50,8 @@ impl Form {
         }
     }
 
-    /// Returns the feed of watchers with identical frames, if they can be shared. Tables cannot, because they contain
-    /// ages.
+    /// Returns the feed of watchers with identical frames, if they can be shared. Tables cannot, because they
+    /// contain ages.
     pub(super) fn feed(&self, prefix: &Bytes, options: &ListOptions) -> Option<FeedKey> {
         (matches!(self.view.shape, Shape::Object) && !self.is_custom()).then(|| FeedKey {
             resource: self.row(),
@@ -67,7 +67,8 @@ impl Form {
         self.resource.custom.is_some()
     }
 
-    /// Converts changes of custom objects to the watched version. Only a selector looks into the previous state.
+    /// Converts changes of custom objects to the watched version. Only a selector looks into the previous
+    /// state.
     pub(super) async fn present(&self, events: &mut [Event]) -> Result<(), Status> {
         let mut entries = Vec::new();
         for event in events {
@@ -149,8 +150,8 @@ impl Form {
             (false, false) => return,
         };
         if self.protobuf && self.view.is_plain() && value.is_none() {
-            // Feeds with other selectors or prefixes share this frame. The frame of an object that left the selection is not shared,
-            // because it is specific to this feed.
+            // Feeds with other selectors or prefixes share this frame. The frame of an object that left the
+            // selection is not shared, because it is specific to this feed.
             let key = FrameKey {
                 resource: self.row(),
                 kind,

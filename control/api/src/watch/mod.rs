@@ -1,7 +1,7 @@
 //! Watches over HTTP: one frame per change, bookmarks in between.
 //!
-//! New events are sent as one chunk, whose bytes are shared by all identical watches (`shared.rs`). A watcher owns only its position
-//! and the chunk in flight, even if its client is slow.
+//! New events are sent as one chunk, whose bytes are shared by all identical watches (`shared.rs`). A watcher
+//! owns only its position and the chunk in flight, even if its client is slow.
 
 mod form;
 mod shared;
@@ -41,10 +41,12 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 const CHUNK_BYTES: usize = 32 << 10;
 /// The chunk size before compression, which shrinks it to a tenth.
 const GZIP_CHUNK_BYTES: usize = 256 << 10;
-/// The objects to scan before yielding to the thread's other connections: a selector may skip nearly all of them.
+/// The objects to scan before yielding to the thread's other connections: a selector may skip nearly all of
+/// them.
 const SCAN_BATCH: usize = 256;
 
-/// How long a watch outlives its resource, so that it still delivers the deletions that preceded that of the definition.
+/// How long a watch outlives its resource, so that it still delivers the deletions that preceded that of the
+/// definition.
 const RETIRED_GRACE: Duration = Duration::from_secs(1);
 
 /// The parameters of a watch.
@@ -93,7 +95,8 @@ struct Running {
 /// Starts a watch. Its frames end with the timeout, with an `ERROR` frame, or when the server stops.
 ///
 /// # Errors
-/// 400 for malformed selectors, 504 for a future revision. A revision that is too old is an `ERROR` frame, as in Kubernetes.
+/// 400 for malformed selectors, 504 for a future revision. A revision that is too old is an `ERROR` frame, as
+/// in Kubernetes.
 pub(crate) async fn start(
     storage: &Storage,
     shared: &Arc<Shared>,

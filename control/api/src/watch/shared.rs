@@ -1,11 +1,12 @@
 //! Shares encoded frames between identical watches.
 //!
-//! A **feed** is the set of watchers with the same prefix, selectors and form. A **span** is a feed's frames for the changes after a
-//! revision: the first watcher that needs it builds it, and the others get the same bytes. Watchers are notified in rounds, which keeps
-//! their positions equal. The most recent spans are cached.
+//! A **feed** is the set of watchers with the same prefix, selectors and form. A **span** is a feed's frames
+//! for the changes after a revision: the first watcher that needs it builds it, and the others get the same
+//! bytes. Watchers are notified in rounds, which keeps their positions equal. The most recent spans are
+//! cached.
 //!
-//! A late or new watcher builds a span only up to the start of a cached one, and shares from there. Otherwise it would stay out of step
-//! until it has caught up, and its unshared work would delay the others too.
+//! A late or new watcher builds a span only up to the start of a cached one, and shares from there. Otherwise
+//! it would stay out of step until it has caught up, and its unshared work would delay the others too.
 
 use std::{
     collections::HashMap,
@@ -24,13 +25,15 @@ use crate::{
     response::gzip::{Compressor, Part},
 };
 
-/// The cache size in bytes, for plain and for compressed spans each. At a thousand pod changes per second, that holds a quarter of a second
-/// of plain spans and about seven seconds of compressed ones. A watcher that lags further builds its own.
+/// The cache size in bytes, for plain and for compressed spans each. At a thousand pod changes per second,
+/// that holds a quarter of a second of plain spans and about seven seconds of compressed ones. A watcher that
+/// lags further builds its own.
 const SPANS: usize = 1 << 20;
 /// The cache size for protobuf frames, which several feeds may need for one change.
 const FRAMES: usize = 256 << 10;
-/// The number of watchers in a feed at which compressing costs less than sending plain frames. Earlier watchers stay uncompressed, and at
-/// a thousand changes per second each of them is sent as much as some thirty compressed ones.
+/// The number of watchers in a feed at which compressing costs less than sending plain frames. Earlier
+/// watchers stay uncompressed, and at a thousand changes per second each of them is sent as much as some
+/// thirty compressed ones.
 const MIN_GZIP_WATCHERS: usize = 16;
 
 /// The properties that all watchers of a feed share.
@@ -73,7 +76,8 @@ pub(crate) struct Shared {
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
     next_feed: AtomicU64,
     plain: Spans,
-    /// The compressed spans. They have their own cache, because plain spans are ten times as large and far cheaper to rebuild.
+    /// The compressed spans. They have their own cache, because plain spans are ten times as large and far
+    /// cheaper to rebuild.
     compressed: Spans,
     frames: Mutex<Recent<FrameKey, Bytes>>,
     compressor: Mutex<Compressor>,

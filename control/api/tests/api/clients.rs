@@ -1,5 +1,5 @@
-//! Behaviour that client libraries rely on, one per test: discovery and OpenAPI, list versions, errors, identities,
-//! sizes. The numbers in messages and codes are those of kube-apiserver.
+//! Behaviour that client libraries rely on, one per test: discovery and OpenAPI, list versions, errors,
+//! identities, sizes. The numbers in messages and codes are those of kube-apiserver.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};

@@ -1,6 +1,7 @@
 //! The integration tests of the API server, in one binary so that the server is linked once.
 //!
-//! A test that changes process-wide state, such as a resource limit, needs a target of its own: see `descriptors.rs` and `streams.rs`.
+//! A test that changes process-wide state, such as a resource limit, needs a target of its own: see
+//! `descriptors.rs` and `streams.rs`.
 
 mod clients;
 mod in_process;

@@ -1,6 +1,7 @@
 //! Replays generated requests, and expects the answers that kube-apiserver 1.34 gave.
 //!
-//! `tests/compare/differential api --record FILE` writes the requests and answers. The masks are those of `tests/compare/api/server.py`.
+//! `tests/compare/differential api --record FILE` writes the requests and answers. The masks are those of
+//! `tests/compare/api/server.py`.
 
 use std::{collections::BTreeSet, sync::LazyLock};
 

@@ -1,5 +1,5 @@
-//! Writes under namespace and cluster rules: LimitRanges, terminating namespaces, disruption budgets and server-side
-//! apply of a scale; and protobuf responses.
+//! Writes under namespace and cluster rules: LimitRanges, terminating namespaces, disruption budgets and
+//! server-side apply of a scale; and protobuf responses.
 
 use serde_json::{Value, json};
 
@@ -51,7 +51,8 @@ async fn limit_ranges_fill_in_defaults_and_refuse_what_lies_outside() -> anyhow:
     Ok(())
 }
 
-/// Kubernetes generates names between mutating and validating admission. Source: `extractResourceName` and `AdmissionToValidateObjectFunc`.
+/// Kubernetes generates names between mutating and validating admission. Source: `extractResourceName` and
+/// `AdmissionToValidateObjectFunc`.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_names_the_prefix_of_a_name_until_the_name_is_made() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;

@@ -44,8 +44,8 @@ fn seen(frame: &Value) -> (String, usize) {
     (kind.to_owned(), number.unwrap_or(usize::MAX))
 }
 
-/// Returns the events that a watcher of a form must see from `first` on. Each object's changes move it in and out of the
-/// selection in pairs.
+/// Returns the events that a watcher of a form must see from `first` on. Each object's changes move it in and
+/// out of the selection in pairs.
 fn expected(form: usize, first: usize) -> Vec<(String, usize)> {
     let selected = |number: usize| number / 2 % 2 == 1;
     let see = |number: usize| match form {

@@ -1,7 +1,8 @@
-//! The roles and bindings every Kubernetes cluster starts with (Kubernetes, "Default roles and role bindings").
+//! The roles and bindings every Kubernetes cluster starts with (Kubernetes, "Default roles and role
+//! bindings").
 //!
-//! A rule is written `verbs @ groups : resources`, or `verbs @ /paths`; `core` is the empty group, `R`, `W` and `RW`
-//! stand for the read verbs, the write verbs, and both.
+//! A rule is written `verbs @ groups : resources`, or `verbs @ /paths`; `core` is the empty group, `R`, `W`
+//! and `RW` stand for the read verbs, the write verbs, and both.
 
 mod add_ons;
 
@@ -82,7 +83,8 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "W @ policy : poddisruptionbudgets",
             "RW @ coordination.k8s.io : leases",
             "W @ resource.k8s.io : resourceclaims resourceclaimtemplates",
-            // The `extensions` group is not served, but charts name it in Roles, and users can only grant what they hold.
+            // The `extensions` group is not served, but charts name it in Roles, and users can only grant
+            // what they hold.
             "W @ extensions : daemonsets deployments deployments/rollback deployments/scale ingresses networkpolicies \
              replicasets replicasets/scale replicationcontrollers/scale",
         ],
@@ -110,7 +112,8 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
              replicationcontrollers/scale",
         ],
     ),
-    // The charts of metrics-server create `system:aggregated-metrics-reader`, and Helm refuses to take over an existing object.
+    // The charts of metrics-server create `system:aggregated-metrics-reader`, and Helm refuses to take over
+    // an existing object.
     (
         "system:skiff:metrics-reader",
         "view",
@@ -122,7 +125,8 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
              services/requests_per_second",
         ],
     ),
-    // This role is unbound, because the Node authorizer authorizes nodes. Administrators may bind it themselves.
+    // This role is unbound, because the Node authorizer authorizes nodes. Administrators may bind it
+    // themselves.
     (
         "system:node",
         "",
@@ -560,8 +564,8 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[&str])] = &[
     ),
 ];
 
-/// ClusterRoles, ClusterRoleBindings, Roles and RoleBindings to create at start, and to reconcile (unless annotated
-/// `rbac.authorization.kubernetes.io/autoupdate: "false"`) at every start.
+/// ClusterRoles, ClusterRoleBindings, Roles and RoleBindings to create at start, and to reconcile (unless
+/// annotated `rbac.authorization.kubernetes.io/autoupdate: "false"`) at every start.
 pub fn objects() -> Vec<Value> {
     let mut objects: Vec<Value> = CLUSTER_ROLES
         .iter()
@@ -574,7 +578,8 @@ pub fn objects() -> Vec<Value> {
             role
         })
         .collect();
-    // Each of these roles aggregates the next: `admin` includes the rules of `edit`, and `edit` those of `view`.
+    // Each of these roles aggregates the next: `admin` includes the rules of `edit`, and `edit` those of
+    // `view`.
     for (name, taken_in_by) in [("admin", None), ("edit", Some("admin")), ("view", Some("edit"))] {
         let mut role = object("ClusterRole", "", name);
         if let Some(by) = taken_in_by {

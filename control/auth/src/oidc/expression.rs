@@ -77,7 +77,8 @@ impl Expression {
     }
 }
 
-/// Types claims as kube-apiserver does: every number is a `double`, and every object a map whose keys may be escaped.
+/// Types claims as kube-apiserver does: every number is a `double`, and every object a map whose keys may be
+/// escaped.
 struct ClaimSchema;
 
 impl Schema for ClaimSchema {

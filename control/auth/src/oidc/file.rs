@@ -1,5 +1,6 @@
-//! Reads and validates the file of `--authentication-config`. The rules are those of `ValidateAuthenticationConfiguration` in
-//! k8s.io/apiserver. An unknown or repeated key is an error, because it may be a rule that its author relies on.
+//! Reads and validates the file of `--authentication-config`. The rules are those of
+//! `ValidateAuthenticationConfiguration` in k8s.io/apiserver. An unknown or repeated key is an error, because
+//! it may be a rule that its author relies on.
 
 use std::{collections::HashSet, sync::LazyLock};
 
@@ -283,7 +284,8 @@ fn read_user_rules(rules: &Field<'_>, mapping: &mut Mapping) -> Result<(), FileE
     Ok(())
 }
 
-/// Whether an expression makes the user name from an e-mail address whose verification no expression looks at.
+/// Whether an expression makes the user name from an e-mail address whose verification no expression looks
+/// at.
 fn trusts_unverified_email(mapping: &Mapping) -> bool {
     let Source::Expression(username) = &mapping.username else {
         return false;

@@ -70,7 +70,8 @@ impl Mapping {
                 user.extra.insert(key.clone(), values);
             }
         }
-        // The rules see the user without `system:authenticated`, so that one of them can forbid every group of the system.
+        // The rules see the user without `system:authenticated`, so that one of them can forbid every group
+        // of the system.
         let shown =
             json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
         for (rule, message) in &self.user_rules {

@@ -1,5 +1,6 @@
-//! OpenID Connect ID tokens, judged as in kube-apiserver (OpenID Connect Core 1.0, section 3.1.3.7). An [`Authenticator`] comes from the
-//! `--oidc-*` flags (`flags.rs`) or from an AuthenticationConfiguration (`file.rs`). The API server fetches the issuer's keys.
+//! OpenID Connect ID tokens, judged as in kube-apiserver (OpenID Connect Core 1.0, section 3.1.3.7). An
+//! [`Authenticator`] comes from the `--oidc-*` flags (`flags.rs`) or from an AuthenticationConfiguration
+//! (`file.rs`). The API server fetches the issuer's keys.
 
 mod expression;
 mod file;
@@ -83,8 +84,8 @@ pub enum OidcError {
 
 /// A token whose signature has not been checked.
 ///
-/// Its claims can take a hundred times the memory of its text, and anyone can send one. It is not `Send`, so that no request can keep it
-/// while it waits.
+/// Its claims can take a hundred times the memory of its text, and anyone can send one. It is not `Send`, so
+/// that no request can keep it while it waits.
 pub struct Unverified<'a> {
     header: Value,
     claims: Value,
@@ -131,7 +132,8 @@ impl Authenticator {
             .iter()
             .find(|name| token.header["alg"] == **name);
         keys.verify(token, algorithm.ok_or(OidcError::Algorithm)?)?;
-        // The rules run after the signature, so that a forged token can neither guess their values nor spend their time.
+        // The rules run after the signature, so that a forged token can neither guess their values nor spend
+        // their time.
         self.mapping.user(&token.claims)
     }
 

@@ -1,4 +1,5 @@
-//! RBAC: an index of roles and bindings, rebuilt when one of them changes (Kubernetes, "Using RBAC Authorization").
+//! RBAC: an index of roles and bindings, rebuilt when one of them changes (Kubernetes, "Using RBAC
+//! Authorization").
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -54,8 +55,8 @@ struct Grant {
 }
 
 impl Policy {
-    /// Builds the index from Role, ClusterRole, RoleBinding and ClusterRoleBinding objects, and resolves aggregated
-    /// ClusterRoles. Objects that do not parse grant nothing.
+    /// Builds the index from Role, ClusterRole, RoleBinding and ClusterRoleBinding objects, and resolves
+    /// aggregated ClusterRoles. Objects that do not parse grant nothing.
     pub fn build<'a>(objects: impl Iterator<Item = &'a Value>) -> Self {
         let mut policy = Self::default();
         let mut cluster_roles = BTreeMap::new();
@@ -177,8 +178,8 @@ impl Policy {
         )
     }
 
-    /// Returns the first rule of `wanted` (the rules of a role to be created or bound) that the user does not hold, which
-    /// would make the write an escalation.
+    /// Returns the first rule of `wanted` (the rules of a role to be created or bound) that the user does not
+    /// hold, which would make the write an escalation.
     pub fn escalates(&self, user: &User, namespace: &str, wanted: &[Rule]) -> Option<Rule> {
         if user.is_in("system:masters") {
             return None;
@@ -213,8 +214,8 @@ impl Policy {
     }
 }
 
-/// Rules that expand to more single permissions than this count as not held: granting them takes `escalate` or `bind`. A few
-/// kilobytes of rules can expand to billions.
+/// Rules that expand to more single permissions than this count as not held: granting them takes `escalate`
+/// or `bind`. A few kilobytes of rules can expand to billions.
 const MAX_COMBINATIONS: usize = 100_000;
 
 impl PolicyRule {
@@ -341,8 +342,8 @@ fn rules_of(role: &Value) -> Vec<PolicyRule> {
         .collect()
 }
 
-/// Returns the rules of a ClusterRole with those that it aggregates, recursively: `admin` includes `edit`, which includes
-/// `view`. `seen` ends cycles.
+/// Returns the rules of a ClusterRole with those that it aggregates, recursively: `admin` includes `edit`,
+/// which includes `view`. `seen` ends cycles.
 fn resolve<'a>(
     name: &'a str,
     roles: &BTreeMap<&'a str, &'a Value>,

@@ -1,7 +1,8 @@
 //! Authorization checks: `authorizer.group('apps').resource('deployments').check('create').allowed()`.
 //!
-//! A check under construction is a struct of the attributes set so far. Its hidden [`HOST`] field borrows the caller's
-//! [`Authorizer`]. Only `'static` values can be downcast, so the host is called by indexing it with the check.
+//! A check under construction is a struct of the attributes set so far. Its hidden [`HOST`] field borrows the
+//! caller's [`Authorizer`]. Only `'static` values can be downcast, so the host is called by indexing it with
+//! the check.
 
 use std::fmt;
 

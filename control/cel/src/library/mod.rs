@@ -1,7 +1,8 @@
 //! The functions of Kubernetes' CEL environment.
 //!
-//! Those defined here are registered first and accept any argument types, so they take precedence over the `cel`
-//! crate's. That replaces the few of its functions whose work the size of their arguments does not bound.
+//! Those defined here are registered first and accept any argument types, so they take precedence over the
+//! `cel` crate's. That replaces the few of its functions whose work the size of their arguments does not
+//! bound.
 
 pub(crate) mod authorizer;
 pub(crate) mod formats;

@@ -155,7 +155,8 @@ const PATH_ESCAPES: &AsciiSet = &CONTROLS
     .add(b'|')
     .add(b'}');
 
-/// An absolute URL or an absolute path, as Go splits it. The `url` crate would normalize the host, port and path.
+/// An absolute URL or an absolute path, as Go splits it. The `url` crate would normalize the host, port and
+/// path.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Url {
     scheme: String,

@@ -1,4 +1,5 @@
-//! The string functions whose work or result can exceed the size of their arguments. Indexes count code points.
+//! The string functions whose work or result can exceed the size of their arguments. Indexes count code
+//! points.
 
 use cel::ExecutionError;
 use cel::common::types::Kind;

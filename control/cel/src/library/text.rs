@@ -1,5 +1,5 @@
-//! Formats values as text where Kubernetes' `string()` and `%s` differ from the `cel` crate's. `rewrite` inserts the calls to these
-//! functions.
+//! Formats values as text where Kubernetes' `string()` and `%s` differ from the `cel` crate's. `rewrite`
+//! inserts the calls to these functions.
 
 use cel::ExecutionError;
 use cel::common::types::{CelBytes, CelDouble, CelDuration, CelString, CelTimestamp, CelType, Kind};

@@ -1,8 +1,9 @@
 //! Shrinks the Unicode classes of a pattern.
 //!
-//! The `regex` crate compiles a class into a byte automaton, once for each repetition, so `\p{L}{1,256}` takes over 10 MiB. But a
-//! pattern tells only a few groups of characters apart. One representative stands for each group, in the pattern and in the text.
-//! It has the UTF-8 length of its group, so the offsets of a match hold in the original text. ASCII stands for itself.
+//! The `regex` crate compiles a class into a byte automaton, once for each repetition, so `\p{L}{1,256}`
+//! takes over 10 MiB. But a pattern tells only a few groups of characters apart. One representative stands
+//! for each group, in the pattern and in the text. It has the UTF-8 length of its group, so the offsets of a
+//! match hold in the original text. ASCII stands for itself.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -30,7 +31,8 @@ impl Alphabet {
         if sets.iter().all(|set| set.len() < LARGE_CLASS_RANGES) {
             return None;
         }
-        // `edges` holds the sets that begin or end at each character. An interval also begins where the UTF-8 length changes.
+        // `edges` holds the sets that begin or end at each character. An interval also begins where the UTF-8
+        // length changes.
         let mut edges: BTreeMap<char, Membership> = [('\u{80}', 0), ('\u{800}', 0), ('\u{10000}', 0)].into();
         for (bit, set) in sets.iter().enumerate() {
             for range in set {

@@ -1,7 +1,7 @@
 //! Translates Go's RE2 syntax into that of the `regex` crate.
 
-/// In Go, Perl classes are ASCII, classes have neither nesting nor set operators, a brace that starts no repetition is literal, and
-/// `\Q…\E` quotes.
+/// In Go, Perl classes are ASCII, classes have neither nesting nor set operators, a brace that starts no
+/// repetition is literal, and `\Q…\E` quotes.
 pub(super) fn translate(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len());
     let mut rest = pattern;

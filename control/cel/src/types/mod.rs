@@ -25,11 +25,12 @@ pub struct RuleScope<'a> {
 }
 
 impl RuleScope<'_> {
-    /// Checks an expression, and returns the type of its result. That is [`Output::Other`] for `dyn`, which no rule may return.
+    /// Checks an expression, and returns the type of its result. That is [`Output::Other`] for `dyn`, which
+    /// no rule may return.
     ///
     /// # Errors
-    /// Bad syntax, a schema without a type, a field that the schema does not declare, arguments that fit no overload, or an
-    /// invalid literal.
+    /// Bad syntax, a schema without a type, a field that the schema does not declare, arguments that fit no
+    /// overload, or an invalid literal.
     pub fn check(self, source: &str) -> Result<Output, CompileError> {
         let mut subject = schema::type_of(self.schema).ok_or_else(|| {
             CompileError("rule declared on schema that does not support validation rules".into())

@@ -13,7 +13,8 @@ static RESOURCE: LazyLock<Value> = LazyLock::new(|| {
     json!({"type": "object", "properties": {"apiVersion": text, "kind": text, "metadata": metadata}})
 });
 
-/// Returns the CEL type of a schema, or `None` for what rules cannot see: a value without a type, and a list or map of such values.
+/// Returns the CEL type of a schema, or `None` for what rules cannot see: a value without a type, and a list
+/// or map of such values.
 pub(super) fn type_of(schema: &Value) -> Option<Type<'_>> {
     if schema["x-kubernetes-int-or-string"] == true {
         return Some(Type::Dyn);
@@ -36,7 +37,8 @@ pub(super) fn type_of(schema: &Value) -> Option<Type<'_>> {
     })
 }
 
-/// Returns the type of an object's property. A resource's own `metadata` counts only if it declares all of [`RESOURCE`].
+/// Returns the type of an object's property. A resource's own `metadata` counts only if it declares all of
+/// [`RESOURCE`].
 pub(super) fn property<'a>(schema: &'a Value, is_resource: bool, name: &str) -> Option<Type<'a>> {
     let implicit = RESOURCE["properties"]
         .get(name)

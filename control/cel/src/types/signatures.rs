@@ -48,8 +48,8 @@ pub(super) fn is_declared(name: &str) -> bool {
     SIGNATURES.contains_key(name)
 }
 
-/// Returns the result type of a call, or `None` if no overload fits. A method's name has a leading dot, and its target is the first
-/// argument.
+/// Returns the result type of a call, or `None` if no overload fits. A method's name has a leading dot, and
+/// its target is the first argument.
 pub(super) fn resolve<'a>(name: &str, arguments: &[Type<'a>]) -> Option<Type<'a>> {
     let Some(overloads) = SIGNATURES.get(name) else {
         return Some(Type::Unknown);

@@ -15,7 +15,8 @@ fn check(source: &str) -> Result<Output, CompileError> {
 /// `tests/compare/record_rules.py` records the answers.
 #[test]
 fn rules_get_the_answers_of_kubernetes() {
-    /// Kubernetes' messages about the expansion of a macro, a pattern or a format clause, which skiff words differently.
+    /// Kubernetes' messages about the expansion of a macro, a pattern or a format clause, which skiff words
+    /// differently.
     const REWORDED: [&str; 5] = [
         "'_?_:_'",
         "@mapInsert",

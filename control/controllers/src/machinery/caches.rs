@@ -42,7 +42,8 @@ pub trait Cached: Object {
 }
 
 impl Caches {
-    /// Like [`Cache::listen`], for a listener that also reads the caches. It holds them weakly, because they own the listener.
+    /// Like [`Cache::listen`], for a listener that also reads the caches. It holds them weakly, because they
+    /// own the listener.
     pub fn listen<T: Cached>(
         self: &Arc<Self>,
         listener: impl Fn(&Self, Option<&Arc<T>>, Option<&Arc<T>>) + Send + Sync + 'static,

@@ -123,8 +123,8 @@ impl Client {
         self.take::<T>(created)
     }
 
-    /// Writes the difference between `old`, which must be as the API gave it, and `new`; refused by the API when
-    /// the object has changed since. `None`: there is no difference.
+    /// Writes the difference between `old`, which must be as the API gave it, and `new`; refused by the API
+    /// when the object has changed since. `None`: there is no difference.
     pub async fn patch<T: Cached>(
         &self,
         old: &T,
@@ -256,7 +256,8 @@ pub fn conversion<T: Object>(source: serde_json::Error) -> Error {
     Error::Conversion { resource, source }
 }
 
-/// Returns the [`difference`] of two objects. Builds JSON trees only of the top-level fields that differ, mostly the status or none.
+/// Returns the [`difference`] of two objects. Builds JSON trees only of the top-level fields that differ,
+/// mostly the status or none.
 fn typed_difference<T: serde::Serialize + PartialEq>(old: &T, new: &T) -> serde_json::Result<Option<Value>> {
     type Fields<'a> = BTreeMap<String, &'a RawValue>;
     if old == new {

@@ -40,8 +40,8 @@ pub fn seconds(now: Timestamp) -> Time {
     Time(Timestamp::from_second(now.as_second()).unwrap_or(now))
 }
 
-/// The time left until `seconds` after `since`, or `None` once that is reached. At most a day, so that any value of a user's makes
-/// a valid timer.
+/// The time left until `seconds` after `since`, or `None` once that is reached. At most a day, so that any
+/// value of a user's makes a valid timer.
 pub fn remaining(since: Timestamp, seconds: i64, now: Timestamp) -> Option<Duration> {
     let left = SignedDuration::from_secs(seconds).saturating_sub(now.duration_since(since));
     left.is_positive()

@@ -9,10 +9,11 @@ use super::{Metrics, Worker};
 /// Pause before a controller that panicked outside a reconcile runs again.
 const RESTART_DELAY: Duration = Duration::from_secs(5);
 
-/// A control loop on the leader. Its constructor registers its cache listeners; `registration.rs` lists all of them.
+/// A control loop on the leader. Its constructor registers its cache listeners; `registration.rs` lists all
+/// of them.
 pub trait Controller: Send + Sync + 'static {
-    /// Works until the future is dropped. Starts once the shared caches are synced, and again after a panic, so it must not
-    /// rely on having seen earlier events. Most controllers only call [`Worker::process`].
+    /// Works until the future is dropped. Starts once the shared caches are synced, and again after a panic,
+    /// so it must not rely on having seen earlier events. Most controllers only call [`Worker::process`].
     fn run(&self, worker: &Worker) -> impl Future<Output = ()> + Send;
 }
 
@@ -21,8 +22,9 @@ pub async fn supervise(controller: impl Controller, worker: Worker) {
     run_again_after_panic(&worker, || controller.run(&worker)).await;
 }
 
-/// Runs a loop that is not a registered controller, and restarts, logs and counts it as one when it panics. Such a loop reads what
-/// tenants write, so its panic must not end the API server, without which nobody could delete the object that causes it.
+/// Runs a loop that is not a registered controller, and restarts, logs and counts it as one when it panics.
+/// Such a loop reads what tenants write, so its panic must not end the API server, without which nobody could
+/// delete the object that causes it.
 pub async fn supervise_loop<F: Future<Output = ()>>(
     name: &'static str,
     metrics: Metrics,

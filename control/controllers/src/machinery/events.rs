@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::{Client, Clock, Object, resource_of, seconds};
 use crate::{Api, PatchKind};
 
-/// The most Events that wait to be written. Beyond it the namespace with the most loses one, because Events must never slow
-/// their sender.
+/// The most Events that wait to be written. Beyond it the namespace with the most loses one, because Events
+/// must never slow their sender.
 const QUEUE_CAPACITY: usize = 4096;
 /// Events written at the same time.
 const WRITERS: Limits = Limits::new(16);
@@ -67,8 +67,8 @@ impl Recorder {
         reason: &'static str,
         message: String,
     ) {
-        // The component is `From` in `kubectl describe`. The scheduler appears under its profile's name, and evictions under a separate
-        // controller's.
+        // The component is `From` in `kubectl describe`. The scheduler appears under its profile's name, and
+        // evictions under a separate controller's.
         let component = match (client.name, reason) {
             ("kube-scheduler", _) => "default-scheduler",
             ("daemon-set-controller", _) => "daemonset-controller",

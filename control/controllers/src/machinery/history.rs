@@ -1,7 +1,8 @@
 //! The template history of a StatefulSet or DaemonSet: one ControllerRevision per distinct pod template.
 //!
-//! A revision's `data` is a strategic merge patch that replaces the owner's template; `kubectl rollout undo` sends it unchanged.
-//! Templates are compared decoded, never by hash, so a revision that another implementation named is reused.
+//! A revision's `data` is a strategic merge patch that replaces the owner's template; `kubectl rollout undo`
+//! sends it unchanged. Templates are compared decoded, never by hash, so a revision that another
+//! implementation named is reused.
 
 use std::sync::Arc;
 
@@ -77,8 +78,8 @@ fn holds_template(revision: &ControllerRevision, owner: &impl Revisioned) -> boo
     template_of(revision).is_some_and(|held| held == *wanted || form(&held) == form(wanted))
 }
 
-/// Returns a template as this release would store it. An earlier one may have kept zero values or lacked a default, and neither may
-/// start a rollout.
+/// Returns a template as this release would store it. An earlier one may have kept zero values or lacked a
+/// default, and neither may start a rollout.
 pub fn comparable(metadata: Option<&ObjectMeta>, spec: Option<&PodSpec>) -> Value {
     let mut object = json!({"template": {"metadata": metadata, "spec": spec}});
     if let Some(ty) = skiff_schema::lookup("v1", "PodTemplate") {
@@ -115,7 +116,8 @@ fn new_revision<O: Revisioned>(owner: &O, number: i64, collisions: Option<i32>) 
 }
 
 impl Client {
-    /// Makes the owner's template its latest revision: creates one, or renumbers an older one after a rollback.
+    /// Makes the owner's template its latest revision: creates one, or renumbers an older one after a
+    /// rollback.
     ///
     /// Returns `None` if the revision is missing and the owner or its namespace is being deleted.
     pub async fn sync_history<O: Revisioned>(&self, owner: &O) -> Result<Option<History>, Error> {
@@ -174,8 +176,8 @@ impl Client {
         }
     }
 
-    /// Ends a reconcile whose step had the outcome `stepped`: writes the status of `new`, truncates the history, and returns when
-    /// to run again. The status is written even if the step failed.
+    /// Ends a reconcile whose step had the outcome `stepped`: writes the status of `new`, truncates the
+    /// history, and returns when to run again. The status is written even if the step failed.
     pub async fn finish_reconcile<O: Revisioned>(
         &self,
         (old, new): (&O, &O),
@@ -199,7 +201,8 @@ impl Client {
         }
     }
 
-    /// Deletes the oldest revisions that are not `in_use`, down to the owner's limit. A negative limit keeps all.
+    /// Deletes the oldest revisions that are not `in_use`, down to the owner's limit. A negative limit keeps
+    /// all.
     async fn truncate_history(
         &self,
         owner: &impl Revisioned,

@@ -29,8 +29,8 @@ pub fn namespaces(caches: &Caches, queue: &Arc<Queue<Key>>) {
     });
 }
 
-/// Queues the controlling parent of each child that changes or is deleted. For a child without a controller, queues the parents in its
-/// namespace that select it, since they may adopt it.
+/// Queues the controlling parent of each child that changes or is deleted. For a child without a controller,
+/// queues the parents in its namespace that select it, since they may adopt it.
 pub fn keys_of_parents<P: Cached, C: Cached>(
     caches: &Arc<Caches>,
     queue: &Arc<Queue<Key>>,

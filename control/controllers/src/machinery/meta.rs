@@ -44,7 +44,8 @@ pub struct OwnerReference<'a> {
 }
 
 impl<'a> Meta<'a> {
-    /// Parses the metadata of an object, and stops there. In the store's bytes, nearly everything else comes after it.
+    /// Parses the metadata of an object, and stops there. In the store's bytes, nearly everything else comes
+    /// after it.
     pub fn of(json: &'a [u8]) -> Result<Self, serde_json::Error> {
         let mut metadata = None;
         let whole = serde_json::Deserializer::from_slice(json).deserialize_map(Search(&mut metadata));

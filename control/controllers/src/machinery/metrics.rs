@@ -100,7 +100,8 @@ impl Metrics {
         registry.register_collector(Box::new(self.exported.clone()));
     }
 
-    /// Serves a collector, in place of any other, until the result is dropped. A former leader thus reports no stale values.
+    /// Serves a collector, in place of any other, until the result is dropped. A former leader thus reports
+    /// no stale values.
     pub(crate) fn export(&self, collector: Arc<dyn Collector>) -> Arc<dyn Collector> {
         *self.exported.0.lock() = Some(Arc::downgrade(&collector));
         collector

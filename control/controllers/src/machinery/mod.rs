@@ -1,8 +1,9 @@
-//! The parts that all controllers share: one cache per resource, a keyed queue, a write-through client, and Events.
+//! The parts that all controllers share: one cache per resource, a keyed queue, a write-through client, and
+//! Events.
 //!
-//! The path of a change: [`cache`] (fed by the watch and by own writes) → listeners → [`queue`] → [`runner`] (never two runs for one key) → a
-//! controller's `plan` and `act` → [`client`] → API and, at once, the cache again. Because a controller reads its own writes, it does not
-//! need Kubernetes' expectations.
+//! The path of a change: [`cache`] (fed by the watch and by own writes) → listeners → [`queue`] → [`runner`]
+//! (never two runs for one key) → a controller's `plan` and `act` → [`client`] → API and, at once, the cache
+//! again. Because a controller reads its own writes, it does not need Kubernetes' expectations.
 
 pub mod amounts;
 pub mod cache;
@@ -40,5 +41,6 @@ pub use runner::{Outcome, Worker};
 pub use scalable::Scalable;
 pub use skiff_protocol::events::Severity;
 
-/// How long changes coalesce where latency does not matter. The first change after a quiet period is handled at once.
+/// How long changes coalesce where latency does not matter. The first change after a quiet period is handled
+/// at once.
 pub const COALESCE_DELAY: Duration = Duration::from_millis(20);

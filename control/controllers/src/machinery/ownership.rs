@@ -1,5 +1,5 @@
-//! Adoption and release: a controller adopts objects that match its selector and have no controller, and releases those that it owns and that
-//! no longer match.
+//! Adoption and release: a controller adopts objects that match its selector and have no controller, and
+//! releases those that it owns and that no longer match.
 
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ pub fn claims<O: Object, T: Object>(owner: &O, wanted: &LabelSelector, candidate
 }
 
 impl Client {
-    /// Adopts and releases objects by `wanted`, and returns those that `owner` then controls. Only `eligible` orphans are adopted.
+    /// Adopts and releases objects by `wanted`, and returns those that `owner` then controls. Only `eligible`
+    /// orphans are adopted.
     pub async fn claim_selected<O: Cached, T: Cached>(
         &self,
         owner: &O,
@@ -57,8 +58,9 @@ impl Client {
         self.claim(owner, claims(owner, wanted, candidates)).await
     }
 
-    /// Applies claims, and returns the objects owned afterwards. Adoption first checks with a live read that the owner exists: one that was
-    /// deleted and recreated must not adopt objects that the garbage collector is deleting.
+    /// Applies claims, and returns the objects owned afterwards. Adoption first checks with a live read that
+    /// the owner exists: one that was deleted and recreated must not adopt objects that the garbage collector
+    /// is deleting.
     pub async fn claim<O: Cached, T: Cached>(
         &self,
         owner: &O,

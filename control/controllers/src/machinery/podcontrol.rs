@@ -55,7 +55,8 @@ pub fn api_message(error: &Error) -> String {
 }
 
 impl Client {
-    /// Creates pods in batches, and stops after the first batch with an error, since quota or admission would refuse the rest too.
+    /// Creates pods in batches, and stops after the first batch with an error, since quota or admission would
+    /// refuse the rest too.
     pub async fn create_pods(&self, owner: &impl Object, pods: Vec<&Pod>) -> Created {
         let mut created = Created::default();
         for batch in pods.chunks(BATCH) {

@@ -1,6 +1,7 @@
 //! A queue of keys: each at most once, never while it is being worked on, again later after a failure.
 //!
-//! Namespaces take turns, and one whose reconciles hang leaves workers for the others. [`skiff_tasks::shares`] has the rule.
+//! Namespaces take turns, and one whose reconciles hang leaves workers for the others.
+//! [`skiff_tasks::shares`] has the rule.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -25,7 +26,8 @@ const PACED_FROM: u32 = 200;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
 pub trait QueueKey: Clone + Eq + Hash {
-    /// Returns the namespace whose share of the workers the key uses. All keys without one have a single share.
+    /// Returns the namespace whose share of the workers the key uses. All keys without one have a single
+    /// share.
     fn tenant(&self) -> &str;
 }
 
@@ -111,7 +113,8 @@ impl<K: QueueKey> Queue<K> {
         queue
     }
 
-    /// Creates a queue for objects that have no namespace but belong to one. `owner` is called each time that a key is queued.
+    /// Creates a queue for objects that have no namespace but belong to one. `owner` is called each time that
+    /// a key is queued.
     pub fn with_owners(owner: impl Fn(&K) -> Option<String> + Send + 'static) -> Self {
         let queue = Self::default();
         queue.state.lock().owner = Box::new(owner);
@@ -125,8 +128,8 @@ impl<K: QueueKey> Queue<K> {
         }
     }
 
-    /// Delays the next run of a key whose current run reads many objects. Otherwise each change of one of its n pods would cost a
-    /// run over all n.
+    /// Delays the next run of a key whose current run reads many objects. Otherwise each change of one of its
+    /// n pods would cost a run over all n.
     pub fn pace(&self, key: &K, objects: usize) {
         let objects = u32::try_from(objects).unwrap_or(u32::MAX);
         if objects >= PACED_FROM {
@@ -149,7 +152,8 @@ impl<K: QueueKey> Queue<K> {
         self.changed.notify_one();
     }
 
-    /// Sets the number of workers, starts to count into `metrics`, and queues again the keys that a previous consumer left unfinished.
+    /// Sets the number of workers, starts to count into `metrics`, and queues again the keys that a previous
+    /// consumer left unfinished.
     pub(super) fn attach(&self, workers: usize, metrics: &QueueMetrics) {
         let mut state = self.state.lock();
         state.ready.limits.total = workers;
@@ -210,8 +214,8 @@ impl<K: QueueKey> Queue<K> {
         self.changed.notify_one();
     }
 
-    /// Ends a run that failed: it will run again after a delay that doubles with each failure in a row. Returns how
-    /// many there were.
+    /// Ends a run that failed: it will run again after a delay that doubles with each failure in a row.
+    /// Returns how many there were.
     pub fn failed(&self, key: K) -> u32 {
         let mut state = self.state.lock();
         let count = {

@@ -30,10 +30,11 @@ impl Worker {
         }
     }
 
-    /// Reconciles the keys of `queue`, never one key twice at once. The keys that `all` returns are added at the start and on a slow
-    /// timer.
+    /// Reconciles the keys of `queue`, never one key twice at once. The keys that `all` returns are added at
+    /// the start and on a slow timer.
     ///
-    /// Up to `parallel` keys run at a time. Unless that is 1, namespaces with no running key get [further workers](skiff_tasks::shares::Limits).
+    /// Up to `parallel` keys run at a time. Unless that is 1, namespaces with no running key get
+    /// [further workers](skiff_tasks::shares::Limits).
     pub async fn process<K, Fut>(
         &self,
         queue: &Queue<K>,

@@ -27,8 +27,8 @@ pub struct Amounts {
     pub other: BTreeMap<String, i64>,
 }
 
-/// The cap on a pod's request, 256 TiB. It keeps the sum of a node's pods exact, even with pods that named the node and can never run
-/// there.
+/// The cap on a pod's request, 256 TiB. It keeps the sum of a node's pods exact, even with pods that named
+/// the node and can never run there.
 const MAX_REQUEST: i64 = 1 << 48;
 
 impl Amounts {

@@ -18,7 +18,8 @@ use super::{
 };
 use crate::machinery::{Object, selector};
 
-/// A search ends with this many nodes that fit, and the next goes on from there, so a pod costs the same in a cluster of any size.
+/// A search ends with this many nodes that fit, and the next goes on from there, so a pod costs the same in a
+/// cluster of any size.
 const SAMPLE: usize = 100;
 
 /// A node for a pod, and volumes for its unbound claims.

@@ -1,4 +1,5 @@
-//! Filters nodes by their CSI drivers and the number of volumes that each can attach, as kube-scheduler's NodeVolumeLimits does.
+//! Filters nodes by their CSI drivers and the number of volumes that each can attach, as kube-scheduler's
+//! NodeVolumeLimits does.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,8 @@ pub const NOT_INSTALLED: &str = "CSI driver is not installed on the node";
 #[derive(Clone, Default)]
 pub struct VolumeDelta {
     users: BTreeMap<VolumeId, i64>,
-    /// Whether attachments without a pod count as gone. Preemption waits for them, or it would take a new victim during each detach.
+    /// Whether attachments without a pod count as gone. Preemption waits for them, or it would take a new
+    /// victim during each detach.
     pub after_detach: bool,
 }
 
@@ -106,14 +108,16 @@ impl<'a> PodDrivers<'a> {
     }
 }
 
-/// Identifies the CSI volume of a claim. A volume that is yet to be provisioned is identified by the claim's UID.
+/// Identifies the CSI volume of a claim. A volume that is yet to be provisioned is identified by the claim's
+/// UID.
 fn volume_id(caches: &Caches, namespace: &str, claim: &str) -> Option<VolumeId> {
     let claim = caches.claims.get(namespace, claim)?;
     if let Some(volume) = caches.volumes.get("", matching::volume_name(&claim)) {
         return VolumeId::of(&volume);
     }
     let class = matching::class_named(caches, matching::claim_class(&claim))?;
-    // Provisioners that are not CSI drivers, skiff's among them, have a slash in their name, which a driver cannot have.
+    // Provisioners that are not CSI drivers, skiff's among them, have a slash in their name, which a driver
+    // cannot have.
     (!class.provisioner.contains('/')).then(|| VolumeId {
         driver: class.provisioner.clone(),
         handle: claim.uid().into(),

@@ -97,8 +97,8 @@ impl<'a> PodContext<'a> {
         self.volumes.assign(node).map(drop)
     }
 
-    /// Checks the rules about other pods after `delta`, with and without the pods of at least its priority that are nominated for the node:
-    /// those need their room, but may never arrive to satisfy an affinity.
+    /// Checks the rules about other pods after `delta`, with and without the pods of at least its priority
+    /// that are nominated for the node: those need their room, but may never arrive to satisfy an affinity.
     pub fn fits_among_pods(&self, node: &Node, state: &NodeState, delta: &Delta) -> Result<(), Vec<Reason>> {
         let mut with_nominated = None;
         for (uid, nominated) in self.nominations.on(node.name()) {
@@ -252,7 +252,8 @@ pub fn required_terms(spec: &PodSpec) -> Option<&[NodeSelectorTerm]> {
     Some(&required.node_selector_terms)
 }
 
-/// Returns the only nodes that can match, if every term of the required node affinity names nodes, as for a DaemonSet's pods.
+/// Returns the only nodes that can match, if every term of the required node affinity names nodes, as for a
+/// DaemonSet's pods.
 pub fn named_nodes(spec: &PodSpec) -> Option<BTreeSet<&str>> {
     let mut names = BTreeSet::new();
     for term in required_terms(spec)? {

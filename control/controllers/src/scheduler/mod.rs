@@ -1,8 +1,9 @@
 //! Scheduler: finds a node for every pod without one.
 //!
-//! One task owns all state: the [`snapshot`] of nodes and the [`pending`] pods. It applies changes, places all pods that are due ([`filter`],
-//! then [`score`]), assumes them as bound at once, and binds those of a namespace in one call, during which the next batch collects. An unschedulable pod
-//! waits for a change ([`message`] says why).
+//! One task owns all state: the [`snapshot`] of nodes and the [`pending`] pods. It applies changes, places
+//! all pods that are due ([`filter`], then [`score`]), assumes them as bound at once, and binds those of a
+//! namespace in one call, during which the next batch collects. An unschedulable pod waits for a change
+//! ([`message`] says why).
 //!
 //! ```text
 //! pending ─► choose ─► fits ─► assumed ─► claims bound (reservations) ─► bind
@@ -137,7 +138,8 @@ impl Scheduler {
     }
 }
 
-/// Returns the span of the work on one pod, in the form of a controller's reconcile. It is a root, so that two never nest.
+/// Returns the span of the work on one pod, in the form of a controller's reconcile. It is a root, so that
+/// two never nest.
 fn span(pod: &Pod) -> tracing::Span {
     tracing::info_span!(parent: None, "reconcile", controller = "scheduler", key = %pod.key())
 }

@@ -39,8 +39,8 @@ struct Waiting {
 pub struct Pending {
     pods: HashMap<String, Waiting>,
     arrivals: u64,
-    /// The parked pods that may fit once others are placed, by [`prerequisites::key`]. The pods of one controller share a key, so a
-    /// placement checks few of them.
+    /// The parked pods that may fit once others are placed, by [`prerequisites::key`]. The pods of one
+    /// controller share a key, so a placement checks few of them.
     by_prerequisite: HashMap<String, HashSet<String>>,
 }
 
@@ -70,7 +70,8 @@ impl Pending {
         self.pods.insert(pod.uid().to_owned(), waiting);
     }
 
-    /// Takes back a pod whose binding failed after `attempts` earlier failures. It is tried again after the back-off.
+    /// Takes back a pod whose binding failed after `attempts` earlier failures. It is tried again after the
+    /// back-off.
     pub fn requeue(&mut self, pod: &Arc<Pod>, attempts: u32, now: Instant) {
         self.offer(pod.clone(), now);
         if let Some(waiting) = self.pods.get_mut(pod.uid()) {
@@ -91,7 +92,8 @@ impl Pending {
         }
     }
 
-    /// Makes the users of these claims due now; with `storage_changed`, also the pods that lack a volume or class.
+    /// Makes the users of these claims due now; with `storage_changed`, also the pods that lack a volume or
+    /// class.
     pub fn activate_for_storage(&mut self, claims: &HashSet<Key>, storage_changed: bool, now: Instant) {
         for waiting in self.pods.values_mut() {
             let uses_one =
@@ -137,7 +139,8 @@ impl Pending {
         });
     }
 
-    /// Records that a pass has skipped a pod that is due. The next pass takes it before the pods of its priority that were tried.
+    /// Records that a pass has skipped a pod that is due. The next pass takes it before the pods of its
+    /// priority that were tried.
     pub fn defer(&mut self, uid: &str, now: Instant) {
         if let Some(waiting) = self.pods.get_mut(uid) {
             waiting.deferred.get_or_insert(now);

@@ -1,4 +1,5 @@
-//! Chooses the lower-priority pods to delete for a pod that fits nowhere. No I/O: [`report`](super::report) carries the choice out.
+//! Chooses the lower-priority pods to delete for a pod that fits nowhere. No I/O: [`report`](super::report)
+//! carries the choice out.
 
 use std::{cmp::Reverse, collections::HashSet, sync::Arc};
 
@@ -17,15 +18,17 @@ pub const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 /// A node on which the pod fits once some pods are gone.
 pub struct Candidate<'a> {
     pub node: &'a Node,
-    /// The pods to delete, with their UIDs. Pods that are already terminating are only waited for, and not listed.
+    /// The pods to delete, with their UIDs. Pods that are already terminating are only waited for, and not
+    /// listed.
     pub victims: Vec<(&'a str, &'a Placed)>,
     /// Number of victims that a PodDisruptionBudget does not allow.
     violations: usize,
 }
 
 impl Candidate<'_> {
-    /// Orders candidates as Kubernetes does, the best first: fewest budget violations, lowest top priority among the victims, lowest sum of
-    /// priorities, fewest victims, latest start of the most important victim.
+    /// Orders candidates as Kubernetes does, the best first: fewest budget violations, lowest top priority
+    /// among the victims, lowest sum of priorities, fewest victims, latest start of the most important
+    /// victim.
     pub fn cost(&self) -> impl Ord + use<> {
         let victims = || self.victims.iter().map(|(_, pod)| pod);
         let top = victims().map(|pod| (pod.priority, Reverse(started(pod)))).max();
@@ -52,8 +55,9 @@ pub struct Preemption<'a> {
 }
 
 impl Preemption<'_> {
-    /// Finds a minimal set of victims on a node: removes all pods of lower priority, then puts back each that leaves enough room. Those that a
-    /// budget protects go back first, then the others by importance; terminating pods stay out.
+    /// Finds a minimal set of victims on a node: removes all pods of lower priority, then puts back each that
+    /// leaves enough room. Those that a budget protects go back first, then the others by importance;
+    /// terminating pods stay out.
     pub fn on_node<'n>(&self, node: &'n Node, state: &'n NodeState) -> Result<Candidate<'n>, Vec<Reason>> {
         let wanted = self.wanted;
         let pods = state.pods.iter().map(|(uid, pod)| (uid.as_str(), &**pod));

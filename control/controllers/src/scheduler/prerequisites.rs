@@ -1,5 +1,5 @@
-//! Finds the pods whose placement can make a pending pod fit: those that its required affinity selects, and those that its spread constraints
-//! count, because filling one domain lets the next take more.
+//! Finds the pods whose placement can make a pending pod fit: those that its required affinity selects, and
+//! those that its spread constraints count, because filling one domain lets the next take more.
 
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::LabelSelector};
 

@@ -1,4 +1,5 @@
-//! Writes the outcome of a failed attempt: the pod's `PodScheduled` condition and nominated node, then the deletion of its victims.
+//! Writes the outcome of a failed attempt: the pod's `PodScheduled` condition and nominated node, then the
+//! deletion of its victims.
 //!
 //! The nomination comes first, so that a new leader keeps the room that the victims free.
 

@@ -1,7 +1,8 @@
 //! Pods that have a node and wait for their claims to be bound.
 //!
-//! The choices are held here from the moment they are made, so that the next pod sees them before they are written. They are then written
-//! as a volume's `claimRef` or a claim's `selected-node` annotation, where the binder, provisioners and the next leader find them.
+//! The choices are held here from the moment they are made, so that the next pod sees them before they are
+//! written. They are then written as a volume's `claimRef` or a claim's `selected-node` annotation, where the
+//! binder, provisioners and the next leader find them.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -90,7 +91,8 @@ impl Reservation {
         })
     }
 
-    /// Returns whether every claim is bound to a volume that the node reaches, or an error if that will not happen.
+    /// Returns whether every claim is bound to a volume that the node reaches, or an error if that will not
+    /// happen.
     pub fn check(&self, caches: &Caches, now: Instant) -> Result<bool, BindError> {
         let mut is_ready = self.is_written;
         if self.is_written {

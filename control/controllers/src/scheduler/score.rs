@@ -1,4 +1,5 @@
-//! Scores the nodes that can take a pod. Each rule gives 0 to 100 points, times its weight (Kubernetes' default weights).
+//! Scores the nodes that can take a pod. Each rule gives 0 to 100 points, times its weight (Kubernetes'
+//! default weights).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,7 +55,8 @@ pub fn score(
 ) -> Vec<i64> {
     let mut totals: Vec<i64> = nodes.iter().map(|(_, state)| resources(wanted, state)).collect();
     let mut raw = Vec::with_capacity(nodes.len());
-    // The node with the highest number gets all points, and the lowest none. A negative weight favours the lowest.
+    // The node with the highest number gets all points, and the lowest none. A negative weight favours the
+    // lowest.
     let mut add = |weight: i64, number: &dyn Fn(&Node, &NodeState) -> i64| {
         raw.clear();
         raw.extend(nodes.iter().map(|(node, state)| number(node, state)));

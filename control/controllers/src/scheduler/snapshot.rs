@@ -1,5 +1,5 @@
-//! The scheduler's view of nodes and their pods, including assumed pods whose binding is in flight. It is updated incrementally, never
-//! copied.
+//! The scheduler's view of nodes and their pods, including assumed pods whose binding is in flight. It is
+//! updated incrementally, never copied.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -23,7 +23,8 @@ pub type HostPort = (String, String, i32);
 pub struct NodeState {
     /// `None`: pods name it, but it does not exist (yet, or any more).
     pub node: Option<Arc<Node>>,
-    /// Whether the node has a taint or is cordoned. Most pods need nothing else from the Node object, which is slow to reach in memory.
+    /// Whether the node has a taint or is cordoned. Most pods need nothing else from the Node object, which
+    /// is slow to reach in memory.
     pub is_tainted: bool,
     pub allocatable: Amounts,
     pub max_pods: i64,

@@ -1,4 +1,5 @@
-//! Pod affinity, anti-affinity and topology spread constraints. The counts are computed once per pod; each node then needs only lookups.
+//! Pod affinity, anti-affinity and topology spread constraints. The counts are computed once per pod; each
+//! node then needs only lookups.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -96,7 +97,8 @@ impl<'a> Term<'a> {
             None => {}
         }
         let mut selector = with_match_keys(&term.label_selector, &term.match_label_keys, owner);
-        // A `NotIn` requirement in the selector may be the user's own, so those of `mismatchLabelKeys` are always added.
+        // A `NotIn` requirement in the selector may be the user's own, so those of `mismatchLabelKeys` are
+        // always added.
         for key in term.mismatch_label_keys.iter().flatten() {
             require(&mut selector, key, "NotIn", owner);
         }
@@ -331,7 +333,8 @@ impl<'a> Topology<'a> {
             .sum()
     }
 
-    /// Returns the number of matching pods in a node's domains of the preferred spread constraints; `None` without such constraints.
+    /// Returns the number of matching pods in a node's domains of the preferred spread constraints; `None`
+    /// without such constraints.
     pub fn spread_count(&self, node: &Node) -> Option<i64> {
         let soft = self.spread.iter().filter(|s| !s.is_required);
         let counts = soft.map(|s| {
@@ -356,8 +359,8 @@ impl Spread<'_> {
     }
 }
 
-/// Returns a selector with the pod's values of its `matchLabelKeys`. The API server merges them into a new pod, and that value holds even
-/// if the label changes. Only pods from releases up to 0.2.0 are merged here.
+/// Returns a selector with the pod's values of its `matchLabelKeys`. The API server merges them into a new
+/// pod, and that value holds even if the label changes. Only pods from releases up to 0.2.0 are merged here.
 fn with_match_keys(
     stored: &Option<LabelSelector>,
     keys: &Option<Vec<String>>,

@@ -30,7 +30,8 @@ pub struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// Builds a snapshot without the pods `leaving`, whose `claims` move with them. Reads all pods of the cluster.
+    /// Builds a snapshot without the pods `leaving`, whose `claims` move with them. Reads all pods of the
+    /// cluster.
     pub fn new(caches: &'a Caches, leaving: &[Arc<Pod>], claims: &[&str]) -> Self {
         let mut snapshot = Snapshot::default();
         for node in caches.nodes.all() {
@@ -41,7 +42,8 @@ impl<'a> Trial<'a> {
             .filter(|pod| !pods::is_terminal(pod) && !pod.is_terminating())
             .collect();
         if returning.is_empty() {
-            // A terminating pod needs room too, because a StatefulSet replaces its pod only once that is gone.
+            // A terminating pod needs room too, because a StatefulSet replaces its pod only once that is
+            // gone.
             returning.extend(
                 leaving
                     .iter()

@@ -1,4 +1,5 @@
-//! Filters nodes by a pod's PersistentVolumeClaims, as kube-scheduler's VolumeBinding, VolumeRestrictions and VolumeZone do.
+//! Filters nodes by a pod's PersistentVolumeClaims, as kube-scheduler's VolumeBinding, VolumeRestrictions and
+//! VolumeZone do.
 
 use std::sync::Arc;
 
@@ -163,7 +164,8 @@ impl PodVolumes {
         Ok(())
     }
 
-    /// Checks that the node reaches every bound volume, and chooses a static volume or provisioning for each unbound claim.
+    /// Checks that the node reaches every bound volume, and chooses a static volume or provisioning for each
+    /// unbound claim.
     pub fn assign(&self, node: &Node) -> Result<Vec<Assignment>, Vec<Reason>> {
         for volume in &self.bound {
             match volume {
@@ -276,8 +278,9 @@ impl DelayedClaim {
     }
 }
 
-/// Returns the storage pools with room for a claim, if its driver reports capacity. Other claims in progress are not subtracted, because
-/// only the driver knows their size. A driver that runs out asks for another node.
+/// Returns the storage pools with room for a claim, if its driver reports capacity. Other claims in progress
+/// are not subtracted, because only the driver knows their size. A driver that runs out asks for another
+/// node.
 fn pools_with_room(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,

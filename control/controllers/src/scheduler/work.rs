@@ -49,8 +49,8 @@ pub struct Work {
     pub reservations: Reservations,
     /// UIDs of preemption victims that are still on their nodes.
     pub evicted: HashSet<String>,
-    /// The pods and their nodes for the next calls of `bind`. Each namespace has its own batch, because a call waits for the webhooks of
-    /// all its pods.
+    /// The pods and their nodes for the next calls of `bind`. Each namespace has its own batch, because a
+    /// call waits for the webhooks of all its pods.
     pub batches: HashMap<String, Vec<(Arc<Pod>, String)>>,
     pub tasks: JoinSet<Done>,
     /// The last node that the previous search looked at.
@@ -109,7 +109,8 @@ impl Work {
         match pod {
             Some(pod) if !pods::node_name(&pod).is_empty() => {
                 let node = pods::node_name(&pod);
-                // If another client has bound the pod to a different node, the room that was assumed becomes free.
+                // If another client has bound the pod to a different node, the room that was assumed becomes
+                // free.
                 let moved = self.assumed.remove(uid).is_some_and(|ours| ours.node != node);
                 self.reservations.remove(uid);
                 self.place(&pod, node, now) || moved
@@ -175,8 +176,9 @@ impl Work {
         }
     }
 
-    /// Tries the pods that are due, the highest priority first. Once the pods of a namespace have taken the time `slice`, its other pods
-    /// wait for the next pass, so that a flood does not delay the pods that arrive meanwhile.
+    /// Tries the pods that are due, the highest priority first. Once the pods of a namespace have taken the
+    /// time `slice`, its other pods wait for the next pass, so that a flood does not delay the pods that
+    /// arrive meanwhile.
     pub fn place_due(&mut self, slice: Duration) {
         let now = Instant::now();
         let mut spent: HashMap<&str, Duration> = HashMap::new();
@@ -240,7 +242,8 @@ impl Work {
         });
     }
 
-    /// Ends a node's nominations below a priority, since their room may now be taken. The pods' next attempt corrects their status.
+    /// Ends a node's nominations below a priority, since their room may now be taken. The pods' next attempt
+    /// corrects their status.
     fn displace_nominated(&mut self, node: &str, priority: i32, now: Instant) {
         let lower = self
             .nominations

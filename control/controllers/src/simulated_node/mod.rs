@@ -1,4 +1,5 @@
-//! A node for tests (`docs/guides/envtest.md`). It writes what an agent would write, but runs no container and stores no volume.
+//! A node for tests (`docs/guides/envtest.md`). It writes what an agent would write, but runs no container
+//! and stores no volume.
 
 mod status;
 
@@ -20,13 +21,15 @@ use crate::{
 };
 
 const NAME: &str = "simulated";
-/// The addresses of the node and its pods are in the range for benchmarks (RFC 2544), which is not routed on the Internet.
+/// The addresses of the node and its pods are in the range for benchmarks (RFC 2544), which is not routed on
+/// the Internet.
 const ADDRESS: &str = "198.19.0.1";
 const POD_RANGE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 /// The number of usable addresses in the pods' range, which is a /16.
 const POD_ADDRESSES: u32 = 65_534;
 
-/// The controller. A key with a namespace is a pod's, one with only a name is a volume's, and the empty key is the node's.
+/// The controller. A key with a namespace is a pod's, one with only a name is a volume's, and the empty key
+/// is the node's.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,

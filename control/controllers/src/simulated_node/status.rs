@@ -1,4 +1,5 @@
-//! The status of a pod on the simulated node. It changes only with the pod's spec, readiness gates and deletion, so a test can set it.
+//! The status of a pod on the simulated node. It changes only with the pod's spec, readiness gates and
+//! deletion, so a test can set it.
 
 use k8s_openapi::{
     api::core::v1::{

@@ -1,4 +1,5 @@
-//! Reads and writes the records on a provisioned PersistentVolume, for the provisioner, the placement controller and the scheduler.
+//! Reads and writes the records on a provisioned PersistentVolume, for the provisioner, the placement
+//! controller and the scheduler.
 
 use std::collections::BTreeMap;
 
@@ -131,7 +132,8 @@ pub fn fill_source(placement: &Placement) -> Option<&str> {
     }
 }
 
-/// Combines the claim's annotations with the class's parameters, which the provisioner has copied to the volume.
+/// Combines the claim's annotations with the class's parameters, which the provisioner has copied to the
+/// volume.
 pub fn settings(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
@@ -158,16 +160,16 @@ pub fn is_retention_paused(claim: &PersistentVolumeClaim, volume: &PersistentVol
     paused.is_some() && paused == retention(claim.annotations(), volume.annotations())
 }
 
-/// Pauses the retention of a claim in a restored state, because a user may have changed it since. `inherited` has the
-/// annotations of the claim's volume, or the parameters of its class.
+/// Pauses the retention of a claim in a restored state, because a user may have changed it since. `inherited`
+/// has the annotations of the claim's volume, or the parameters of its class.
 pub fn pause_retention(claim: &mut Annotations, inherited: &Annotations) {
     if let Some(text) = retention(claim, inherited).cloned() {
         claim.insert(RETENTION_PAUSED.into(), text);
     }
 }
 
-/// Records a bound volume's place among those of its claim's name. The UID of the namespace `kube-system` identifies the
-/// cluster.
+/// Records a bound volume's place among those of its claim's name. The UID of the namespace `kube-system`
+/// identifies the cluster.
 pub fn stamp_succession(volume: &mut PersistentVolume, caches: &Caches) {
     let succession = || {
         let claim = matching::claim_ref(volume).filter(|claim| claim.uid.is_some())?;
@@ -221,7 +223,8 @@ pub fn pin(volume: &mut PersistentVolume, node: &Node) -> Option<()> {
     Some(())
 }
 
-/// Writes the records and member labels, and drops the reports of other nodes. A volume that has never needed any gets none.
+/// Writes the records and member labels, and drops the reports of other nodes. A volume that has never needed
+/// any gets none.
 pub fn store(volume: &mut PersistentVolume, status: &Status, notes: &Notes) {
     if !is_placed(volume) && status.placement == Placement::default() {
         return;
@@ -243,9 +246,10 @@ pub fn store(volume: &mut PersistentVolume, status: &Status, notes: &Notes) {
     annotations.insert(NOTES.into(), encode(notes));
 }
 
-/// Withdraws the orders that were pending for a volume in a restored state, because they may have been carried out or revoked since. Also
-/// starts a survey of the volume's copies. The arguments are the annotations of the volume and of its claim, and whether the
-/// cluster has a backup repository, which then is part of the survey.
+/// Withdraws the orders that were pending for a volume in a restored state, because they may have been
+/// carried out or revoked since. Also starts a survey of the volume's copies. The arguments are the
+/// annotations of the volume and of its claim, and whether the cluster has a backup repository, which then is
+/// part of the survey.
 pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations, has_repository: bool) {
     let request = decode::<Request>(claim, REQUEST).ok().flatten();
     let is_ours = names_our_provisioner(volume);

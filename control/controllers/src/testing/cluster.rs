@@ -132,7 +132,8 @@ impl Cluster {
         self.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
     }
 
-    /// Simulates one step of the agents: bound pods become ready, and terminating ones are removed. Returns whether anything changed.
+    /// Simulates one step of the agents: bound pods become ready, and terminating ones are removed. Returns
+    /// whether anything changed.
     pub fn agents(&self, can_start: impl Fn(&Pod) -> bool) -> bool {
         let mut changed = false;
         for pod in self.api.all::<Pod>() {

@@ -7,7 +7,8 @@ use super::Cluster;
 const MINUTE: Duration = Duration::from_secs(60);
 
 impl Cluster {
-    /// Makes a change, lets the controllers die after some writes, and starts them again. Returns whether they had finished.
+    /// Makes a change, lets the controllers die after some writes, and starts them again. Returns whether
+    /// they had finished.
     pub async fn killed(&mut self, writes: i64, change: impl FnOnce(&Self)) -> bool {
         const SETTLE: Duration = Duration::from_secs(3);
         self.api.die_after(Some(writes));
@@ -20,8 +21,8 @@ impl Cluster {
     }
 }
 
-/// Applies `change` to the cluster from `start`, kills the controllers after 1, 2, 3 … writes and restarts them. Asserts that
-/// `outcome` always equals that of an undisturbed run, and returns it.
+/// Applies `change` to the cluster from `start`, kills the controllers after 1, 2, 3 … writes and restarts
+/// them. Asserts that `outcome` always equals that of an undisturbed run, and returns it.
 pub async fn kill_at_every_write<T: PartialEq + Debug>(
     start: impl AsyncFn() -> Cluster,
     change: impl Fn(&Cluster),

@@ -1,5 +1,5 @@
-//! An in-memory API server with the behaviour that controllers depend on: revisions, conflicts, watch, generateName, graceful deletion and
-//! finalizers. It can be made to fail between any two writes.
+//! An in-memory API server with the behaviour that controllers depend on: revisions, conflicts, watch,
+//! generateName, graceful deletion and finalizers. It can be made to fail between any two writes.
 
 pub mod cluster;
 pub mod crash;

@@ -1,4 +1,5 @@
-//! Tests one rule for all controllers together: namespaces whose writes hang do not change what happens to another's objects.
+//! Tests one rule for all controllers together: namespaces whose writes hang do not change what happens to
+//! another's objects.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,7 +23,8 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// More objects of a kind than its controller has workers.
 const FLOOD: usize = 34;
 
-/// Stores an object of every kind that a controller acts on. Node `silent` stops its heartbeats, and `gone` does not exist.
+/// Stores an object of every kind that a controller acts on. Node `silent` stops its heartbeats, and `gone`
+/// does not exist.
 fn populate(api: &MemoryApi, namespace: &str, number: usize) {
     let put = |group: &str, plural: &str, name: &str, mut object: Value| {
         object["metadata"]["name"] = json!(format!("{name}-{number}"));
@@ -117,7 +119,8 @@ fn populate(api: &MemoryApi, namespace: &str, number: usize) {
     put("", "events", "expired", json!({"involvedObject": {}}));
 }
 
-/// Lists the fields of a value. Numbers in texts are left out, because UIDs, times and addresses differ between runs.
+/// Lists the fields of a value. Numbers in texts are left out, because UIDs, times and addresses differ
+/// between runs.
 fn fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
     match value {
         Value::Object(object) => object
@@ -130,7 +133,8 @@ fn fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Runs the controllers for two minutes, and returns the fields of the objects of `blue`. The names of `neighbours` sort first.
+/// Runs the controllers for two minutes, and returns the fields of the objects of `blue`. The names of
+/// `neighbours` sort first.
 async fn outcome(neighbours: &[usize]) -> BTreeSet<String> {
     let mut cluster = Cluster::new();
     cluster.has_gateway = true;

@@ -14,7 +14,8 @@ const MAX_PATTERNS: usize = 128;
 /// A node's memory for one condition, without its strings.
 const CONDITION_BYTES: usize = 96;
 
-/// Remembers which regular expressions of a route are valid, because compiling them is the slow part of resolving it.
+/// Remembers which regular expressions of a route are valid, because compiling them is the slow part of
+/// resolving it.
 #[derive(Default)]
 pub struct Patterns {
     validity: HashMap<String, bool>,
@@ -23,7 +24,8 @@ pub struct Patterns {
 }
 
 impl Patterns {
-    /// Checks a route's expressions, and subtracts their cost from `slice`. Returns false if `slice` runs out first.
+    /// Checks a route's expressions, and subtracts their cost from `slice`. Returns false if `slice` runs out
+    /// first.
     pub fn prepare(&mut self, kind: Kind, route: &spec::Route, slice: &mut usize) -> bool {
         for one in route.rules.iter().flat_map(|rule| &rule.matches) {
             if *slice == 0 {
@@ -144,7 +146,8 @@ pub fn cost_of_patterns(route: &spec::Route) -> usize {
     route.rules.iter().flat_map(|rule| &rule.matches).map(cost).sum()
 }
 
-/// Estimates a node's memory for the conditions of a match that it holds `copies` times, apart from regular expressions.
+/// Estimates a node's memory for the conditions of a match that it holds `copies` times, apart from regular
+/// expressions.
 pub fn cost(one: &Match, copies: usize) -> usize {
     let named = one
         .headers

@@ -55,13 +55,15 @@ pub struct Binding {
     pub item: Option<(Arc<str>, Bytes)>,
     /// An estimate of the route's memory on a node, in bytes.
     pub cost: usize,
-    /// The part of `cost` for regular expressions. If they fit, they are compiled and charged, even if the whole route does not fit.
+    /// The part of `cost` for regular expressions. If they fit, they are compiled and charged, even if the
+    /// whole route does not fit.
     pub pattern_cost: usize,
     /// Whether the namespace had no room for the route, which then has no item.
     pub is_over_limit: bool,
 }
 
-/// Attaches a route to its parents' listeners, and resolves its rules. `room` is the rest of its namespace's limit, in bytes.
+/// Attaches a route to its parents' listeners, and resolves its rules. `room` is the rest of its namespace's
+/// limit, in bytes.
 pub fn bind(
     scope: Scope<'_>,
     kind: Kind,
@@ -90,7 +92,8 @@ pub fn bind(
     if binding.parents.is_empty() {
         return binding;
     }
-    // Invalid expressions count too, so that the limit also bounds the time that a namespace takes to resolve.
+    // Invalid expressions count too, so that the limit also bounds the time that a namespace takes to
+    // resolve.
     binding.pattern_cost = cost_of_patterns(&route.spec);
     binding.cost = binding.pattern_cost;
     if binding.cost > room {
@@ -165,8 +168,8 @@ pub fn late_claims(route: &Object<spec::Route>) -> &str {
         .map_or("", String::as_str)
 }
 
-/// Returns the namespaces whose Ingresses keep each of `hosts`. A name that the route gets through a wildcard inherits that wildcard's
-/// namespaces.
+/// Returns the namespaces whose Ingresses keep each of `hosts`. A name that the route gets through a wildcard
+/// inherits that wildcard's namespaces.
 fn senior_namespaces(route: &Object<spec::Route>, hosts: &[String]) -> BTreeMap<String, Vec<String>> {
     let mut seniors = BTreeMap::<_, Vec<_>>::new();
     for (claimed, namespace) in RouteRecord::parse(late_claims(route)).0 {

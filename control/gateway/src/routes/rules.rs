@@ -1,4 +1,5 @@
-//! Resolves the filters and backends of rules. A part that cannot be honoured makes its requests fail; it is never skipped.
+//! Resolves the filters and backends of rules. A part that cannot be honoured makes its requests fail; it is
+//! never skipped.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -89,7 +90,8 @@ pub fn resolve(
             rules.push(Rule { matches, ..rule });
         }
     }
-    // If a dropped match belonged to an access rule, all rules fail. They would otherwise serve the requests that it was meant to stop.
+    // If a dropped match belonged to an access rule, all rules fail. They would otherwise serve the requests
+    // that it was meant to stop.
     if has_lost_guard {
         resolver.findings.has_valid_rule = false;
         rules
@@ -157,7 +159,8 @@ impl RuleResolver<'_> {
                 ("URLRewrite", _) => spec.url_rewrite.filter(is_valid_url).map(Filter::Rewrite),
                 ("CORS", _) => spec.cors.map(Filter::Cors),
                 ("RequestMirror", Some(mirror)) => {
-                    // An invalid mirror is skipped, the one exception that the specification makes: requests go on without their copies.
+                    // An invalid mirror is skipped, the one exception that the specification makes: requests
+                    // go on without their copies.
                     let Some(target) = self.target(&mirror.backend_ref) else {
                         continue;
                     };
@@ -193,7 +196,8 @@ impl RuleResolver<'_> {
         })
     }
 
-    /// Resolves a backend. Returns `None` if the port's TLS policy is invalid, which the status of the policy reports.
+    /// Resolves a backend. Returns `None` if the port's TLS policy is invalid, which the status of the policy
+    /// reports.
     fn try_target(&mut self, reference: &Reference) -> Result<Option<Target>, Fault> {
         let Scope {
             objects, policies, ..
@@ -263,7 +267,8 @@ fn is_valid_url(edits: &UrlEdits, matches: &[Match]) -> bool {
         })
 }
 
-/// Parses a duration such as `1m30s`. GEP-2257 limits Go's syntax to integers of five digits, and to units of a millisecond or more.
+/// Parses a duration such as `1m30s`. GEP-2257 limits Go's syntax to integers of five digits, and to units of
+/// a millisecond or more.
 fn duration(text: Option<&str>) -> Result<Option<Duration>, Fault> {
     let Some(text) = text else {
         return Ok(None);

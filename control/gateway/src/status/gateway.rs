@@ -26,8 +26,8 @@ pub struct NodeState {
 }
 
 impl Resolution {
-    /// Returns the changes to the statuses of a Gateway and its ListenerSets. `allocation` says why the Gateway did not get its requested
-    /// address, and `now` is in RFC 3339.
+    /// Returns the changes to the statuses of a Gateway and its ListenerSets. `allocation` says why the
+    /// Gateway did not get its requested address, and `now` is in RFC 3339.
     pub fn gateway_updates(
         &self,
         gateway: &Gateway,

@@ -1,4 +1,5 @@
-//! Builds statuses. Other controllers' entries and conditions stay, and a transition time changes only with its condition's status.
+//! Builds statuses. Other controllers' entries and conditions stay, and a transition time changes only with
+//! its condition's status.
 
 mod class;
 mod gateway;

@@ -33,7 +33,8 @@ pub fn of_route(
     with_entries(kind, &route.meta, &route.status(), entries.collect(), now)
 }
 
-/// Returns the update of a policy's status. `gateways` has the keys of the Gateways with a route to one of the policy's Services.
+/// Returns the update of a policy's status. `gateways` has the keys of the Gateways with a route to one of
+/// the policy's Services.
 pub fn of_policy(
     object: &Object<spec::Policy>,
     policy: &Policy,
@@ -62,7 +63,8 @@ pub fn of_policy(
     )
 }
 
-/// Returns an update that replaces skiff's entries in place. Two controllers that each moved their own to the end would never stop writing.
+/// Returns an update that replaces skiff's entries in place. Two controllers that each moved their own to the
+/// end would never stop writing.
 fn with_entries(
     kind: Kind,
     meta: &Meta,

@@ -70,8 +70,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         Ok(())
     }
 
-    /// Fails the proposals of terms before that of the last applied entry, without waiting for their timeout. The log is ordered by
-    /// term, so such a proposal is lost, unless it was in transit to a leader and is proposed there later.
+    /// Fails the proposals of terms before that of the last applied entry, without waiting for their timeout.
+    /// The log is ordered by term, so such a proposal is lost, unless it was in transit to a leader and is
+    /// proposed there later.
     pub(super) fn fail_lost_proposals(&mut self) {
         let term = self.applied.term;
         let reason =
@@ -94,9 +95,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 let votes = members.voters.contains(&self.member);
                 let learns = members.learners.contains(&self.member);
                 self.raw.mut_store().set_members(members);
-                // A leader that has removed itself steps down: raft 0.7 would use its own progress, which is gone, at the next
-                // acknowledgement. Any removed member also forgets its leader: it does not campaign, so it would never notice the
-                // loss.
+                // A leader that has removed itself steps down: raft 0.7 would use its own progress, which is
+                // gone, at the next acknowledgement. Any removed member also forgets its leader: it does not
+                // campaign, so it would never notice the loss.
                 let raft = &mut self.raw.raft;
                 if !votes && (raft.state == StateRole::Leader || !learns) {
                     raft.become_follower(raft.term, raft::INVALID_ID);
@@ -139,7 +140,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 }
 
-/// Applies a membership change entry. `Ok(Err(_))` means that every member rejects the change, and it has no effect.
+/// Applies a membership change entry. `Ok(Err(_))` means that every member rejects the change, and it has no
+/// effect.
 pub(crate) fn change_members<T: Storage>(
     raw: &mut RawNode<T>,
     entry: &Entry,

@@ -1,4 +1,5 @@
-//! Checkpoints, which allow log compaction, and snapshots, which replace the log of a member that is far behind.
+//! Checkpoints, which allow log compaction, and snapshots, which replace the log of a member that is far
+//! behind.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -19,8 +20,8 @@ use crate::{
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(10);
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Starts restoring the received snapshot of the `Ready` with this number. Once the snapshot is on disk, in order with the other
-    /// writes, the writer reports `last` and sends `messages`.
+    /// Starts restoring the received snapshot of the `Ready` with this number. Once the snapshot is on disk,
+    /// in order with the other writes, the writer reports `last` and sends `messages`.
     pub(super) fn restore(
         &mut self,
         now: Now,
@@ -51,8 +52,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         self.restoring = Some((number, at));
     }
 
-    /// Makes the persisted snapshot the current state. Raft must learn that its `Ready` is persisted before it learns that the
-    /// snapshot is applied.
+    /// Makes the persisted snapshot the current state. Raft must learn that its `Ready` is persisted before
+    /// it learns that the snapshot is applied.
     pub(super) fn install(&mut self, persisted: u64) {
         if let Some((_, at)) = self.restoring.take_if(|(number, _)| *number <= persisted) {
             self.machine.install(&at);
@@ -115,8 +116,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             return;
         }
         self.log_bytes = self.log_bytes.saturating_sub(bytes);
-        // Slightly lagging members should get entries, not a snapshot, so the entries cached for them stay on disk too. A member
-        // that was sent a snapshot since the last checkpoint needs the entries after it.
+        // Slightly lagging members should get entries, not a snapshot, so the entries cached for them stay on
+        // disk too. A member that was sent a snapshot since the last checkpoint needs the entries after it.
         let index = at
             .index
             .min(store.first_cached() - 1)

@@ -1,15 +1,16 @@
-//! Early elections. A member that knows there is no leader campaigns after a few random ticks instead of the election timeout, unless
-//! a leader appears first.
+//! Early elections. A member that knows there is no leader campaigns after a few random ticks instead of the
+//! election timeout, unless a leader appears first.
 //!
-//! - **The leader's process has exited.** Raft infers a dead leader from silence, which takes time. The host of an exited process
-//!   reports it at once: it closes the process's connections and refuses new ones. A follower that sees this forgets its leader, so
-//!   that it grants votes before the timeout has passed.
-//! - **The vote was split.** Two simultaneous candidates vote for themselves and reject each other. If the third member is the one that is
-//!   gone, neither can win, and both learn that from the rejection.
+//! - **The leader's process has exited.** Raft infers a dead leader from silence, which takes time. The host
+//!   of an exited process reports it at once: it closes the process's connections and refuses new ones. A
+//!   follower that sees this forgets its leader, so that it grants votes before the timeout has passed.
+//! - **The vote was split.** Two simultaneous candidates vote for themselves and reject each other. If the
+//!   third member is the one that is gone, neither can win, and both learn that from the rejection.
 //! - **A candidate's log is behind a voter's.** The voter rejects it, and could win itself.
 //!
-//! The guess about a process may be wrong: a live leader is then followed again at its next heartbeat, or loses an unnecessary
-//! election. No write is lost and no read is stale: reads ask a majority, and do not rely on a leader lease.
+//! The guess about a process may be wrong: a live leader is then followed again at its next heartbeat, or
+//! loses an unnecessary election. No write is lost and no read is stale: reads ask a majority, and do not
+//! rely on a leader lease.
 
 use raft::{INVALID_ID, StateRole, eraftpb::MessageType};
 use rand::RngExt;
@@ -17,7 +18,8 @@ use rand::RngExt;
 use super::Core;
 use crate::{core::LogDisk, machine::StateMachine};
 
-/// The longest delay before an early campaign. Two members that draw the same delay usually still differ by the phase of their ticks.
+/// The longest delay before an early campaign. Two members that draw the same delay usually still differ by
+/// the phase of their ticks.
 const MAX_DELAY_TICKS: usize = 6;
 
 pub(super) struct EarlyElection {
@@ -28,7 +30,8 @@ pub(super) struct EarlyElection {
 }
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Forgets the leader and schedules an early campaign, if `member`, whose process has exited, was the leader.
+    /// Forgets the leader and schedules an early campaign, if `member`, whose process has exited, was the
+    /// leader.
     pub(super) fn ended(&mut self, member: u64) {
         let raft = &mut self.raw.raft;
         // A member that is restoring a snapshot takes no part in elections.
@@ -48,7 +51,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         });
     }
 
-    /// Schedules a campaign if the message that Raft has just stepped shows that this term's election will fail.
+    /// Schedules a campaign if the message that Raft has just stepped shows that this term's election will
+    /// fail.
     pub(super) fn note_failed_election(&mut self, kind: MessageType, term: u64, refused: bool) {
         let raft = &self.raw.raft;
         let failed = match kind {

@@ -11,7 +11,8 @@ use crate::{
 };
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
-    /// Fails all pending proposals without waiting for their timeout, because there is no telling when space will be freed.
+    /// Fails all pending proposals without waiting for their timeout, because there is no telling when space
+    /// will be freed.
     pub(super) fn give_up_on_a_full_disk(&mut self) {
         let reason = format!("{NO_SPACE}; the write may still be applied once space is freed");
         self.fail_all_proposals(&Error::Unavailable(reason));
@@ -29,9 +30,10 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Transfers leadership away from a full disk. A leader that cannot write applies nothing, which stalls everything that
-    /// runs on the leader although the other members could go on. The transfer waits until a majority has persisted the entries
-    /// that this member has no space for: earlier, no member could be elected, and reads would have no leader.
+    /// Transfers leadership away from a full disk. A leader that cannot write applies nothing, which stalls
+    /// everything that runs on the leader although the other members could go on. The transfer waits until a
+    /// majority has persisted the entries that this member has no space for: earlier, no member could be
+    /// elected, and reads would have no leader.
     pub(super) fn hand_over_from_a_full_disk(&mut self) {
         let raft = &self.raw.raft;
         let committed = raft.raft_log.committed;

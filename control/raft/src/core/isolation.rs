@@ -1,12 +1,15 @@
-//! Detects that this member's messages are not getting through. Its proposals are then lost, and its clients could use another member.
+//! Detects that this member's messages are not getting through. Its proposals are then lost, and its clients
+//! could use another member.
 //!
-//! A partition may be one-way. A leader that no majority answers detects it after the configured election timeout; check-quorum makes
-//! it step down within twice that. A follower that receives from its leader but cannot reach it detects it from the heartbeats: their
-//! commit index is capped at what the leader knows this member to have, so it stalls below what this member has acknowledged.
+//! A partition may be one-way. A leader that no majority answers detects it after the configured election
+//! timeout; check-quorum makes it step down within twice that. A follower that receives from its leader but
+//! cannot reach it detects it from the heartbeats: their commit index is capped at what the leader knows this
+//! member to have, so it stalls below what this member has acknowledged.
 //!
-//! An isolated member refuses new writes and reads at once, until it has contact again. It continues with everything else: this is
-//! about client latency, not safety. A leader that gets no responses may still reach its followers, which then hold no election, so it
-//! asks each in turn to take over. A follower whose leader is silent stops forwarding proposals and keeps them for the next leader.
+//! An isolated member refuses new writes and reads at once, until it has contact again. It continues with
+//! everything else: this is about client latency, not safety. A leader that gets no responses may still reach
+//! its followers, which then hold no election, so it asks each in turn to take over. A follower whose leader
+//! is silent stops forwarding proposals and keeps them for the next leader.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::atomic::Ordering};
 
@@ -73,8 +76,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 isolation.answered.insert(message.from, isolation.ticks);
             }
             MessageType::MsgHeartbeat if message.term >= raft.term => {
-                // The heartbeat's commit index also lags while this member's disk is slow, and under steady writes while its link is. A
-                // full disk may never catch up, so its clients are sent elsewhere too.
+                // The heartbeat's commit index also lags while this member's disk is slow, and under steady
+                // writes while its link is. A full disk may never catch up, so its clients are sent elsewhere
+                // too.
                 let log = &raft.raft_log;
                 let expected = match self.shared.full.load(Ordering::Relaxed) {
                     true => log.committed,
@@ -115,8 +119,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         isolation.is_isolated = !is_answered && !isolation.is_recent(isolation.leads_since);
     }
 
-    /// Asks the followers of an isolated leader to take over, longest log first. Call it after [`tick_isolation`](Self::tick_isolation).
-    /// Raft's own leader transfer does not work here: it waits for the transferee to confirm that it has caught up.
+    /// Asks the followers of an isolated leader to take over, longest log first. Call it after
+    /// [`tick_isolation`](Self::tick_isolation). Raft's own leader transfer does not work here: it waits for
+    /// the transferee to confirm that it has caught up.
     pub(super) fn hand_over_if_isolated(&mut self) {
         let raft = &self.raw.raft;
         if raft.state != StateRole::Leader || !self.isolation.is_isolated {

@@ -1,12 +1,13 @@
-//! The deterministic core of a member: it drives Raft, tracks proposals and reads, applies entries and answers callers.
+//! The deterministic core of a member: it drives Raft, tracks proposals and reads, applies entries and
+//! answers callers.
 //!
 //! The core has no threads, clock or randomness of its own, and touches the disk only to read old entries:
 //! ```text
 //!   inputs   requests, messages, ticks, disk completions, with the time   ──►  Core::take, Core::tick, Core::progress
 //!   outputs  messages, log records, jobs, in order                        ◄──  Core::outputs
 //! ```
-//! The same inputs give the same outputs. `driver.rs` runs it on threads with the real disk and clock; the store's simulation
-//! runs the same core with simulated ones.
+//! The same inputs give the same outputs. `driver.rs` runs it on threads with the real disk and clock; the
+//! store's simulation runs the same core with simulated ones.
 
 pub(crate) mod applying;
 mod checkpoints;
@@ -236,9 +237,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             }
             Request::Read { answer } => self.reads.push(answer),
             Request::Change { change, answer } => self.change(&change, answer),
-            // During a restore, committed but unapplied entries are not in the log, and raft 0.7 panics if it campaigns then. So
-            // this member takes no part in elections until it is done. Nor does it accept another snapshot: on a full disk they
-            // would queue up in memory.
+            // During a restore, committed but unapplied entries are not in the log, and raft 0.7 panics if it
+            // campaigns then. So this member takes no part in elections until it is done. Nor does it accept
+            // another snapshot: on a full disk they would queue up in memory.
             Request::Message(message)
                 if self.restoring.is_some()
                     && matches!(
@@ -359,8 +360,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         self.changes.retain(|_, change| !change.answer.is_closed());
     }
 
-    /// Sets the election timeout from the core's seed and measurements, because Raft would draw it from the thread's RNG. New
-    /// measurements take effect at once, with the fraction that was already drawn.
+    /// Sets the election timeout from the core's seed and measurements, because Raft would draw it from the
+    /// thread's RNG. New measurements take effect at once, with the fraction that was already drawn.
     fn draw_timeout(&mut self, now: Now) {
         let raft = &mut self.raw.raft;
         let what_for = (raft.term, raft.state, raft.leader_id);
@@ -408,8 +409,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             }
         }
         let number = ready.number();
-        // A heartbeat response promises nothing that must be on disk. If it waited for the write, a leader would step down, and
-        // its reads would stall, whenever the disks of a majority are slow.
+        // A heartbeat response promises nothing that must be on disk. If it waited for the write, a leader
+        // would step down, and its reads would stall, whenever the disks of a majority are slow.
         let (heard, mut messages): (Vec<_>, Vec<_>) = ready
             .take_persisted_messages()
             .into_iter()
@@ -423,7 +424,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
         let restore = !snapshot.is_empty();
         if restore {
-            // If the `Ready` also has entries, it counts as persisted, and its messages may be sent, only once the entries are on disk.
+            // If the `Ready` also has entries, it counts as persisted, and its messages may be sent, only
+            // once the entries are on disk.
             let (last, with) = if entries.is_empty() {
                 (number, std::mem::take(&mut messages))
             } else {
@@ -454,8 +456,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         self.apply(committed)
     }
 
-    /// Stops the core and fails all pending requests with `reason`. `checkpoint` asks for a final checkpoint; a running
-    /// checkpoint must have finished first.
+    /// Stops the core and fails all pending requests with `reason`. `checkpoint` asks for a final checkpoint;
+    /// a running checkpoint must have finished first.
     ///
     /// # Errors
     /// The final checkpoint failed; nothing is lost, because the log is kept.

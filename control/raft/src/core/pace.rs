@@ -1,21 +1,25 @@
 //! Adapts the election timeout to measured delays.
 //!
 //! Two things make a timeout too short, which causes elections that are unnecessary or never finish:
-//! - A live leader is silent for that long, because its machine or the network stalls. Each silence that the same leader ends
-//!   is recorded; the longest counts, and decays linearly over [`SILENCE_DECAY_TICKS`]. It is counted in ticks, like Raft's timeout: a
-//!   member that was stalled itself has not ticked, so it does not blame the leader. A silence beyond the maximum timeout is
-//!   a partition, which waiting does not fix; counting it would slow the next failover.
-//! - Votes do not reach the disks in time: a candidate persists its own before it asks, a voter before it answers. Write
-//!   latency is smoothed as RFC 6298 smooths round trips (mean and deviation), so that one slow fsync does not slow the next
-//!   failover. The other members' disks are assumed to be like the local one.
+//! - A live leader is silent for that long, because its machine or the network stalls. Each silence that the
+//!   same leader ends is recorded; the longest counts, and decays linearly over [`SILENCE_DECAY_TICKS`]. It
+//!   is counted in ticks, like Raft's timeout: a member that was stalled itself has not ticked, so it does
+//!   not blame the leader. A silence beyond the maximum timeout is a partition, which waiting does not fix;
+//!   counting it would slow the next failover.
+//! - Votes do not reach the disks in time: a candidate persists its own before it asks, a voter before it
+//!   answers. Write latency is smoothed as RFC 6298 smooths round trips (mean and deviation), so that one
+//!   slow fsync does not slow the next failover. The other members' disks are assumed to be like the local
+//!   one.
 //!
-//! Raft's own timeout, by which a leader without a majority steps down and voters refuse to depose an active leader, stays as
-//! configured. Waiting longer is always safe: safety does not depend on when a member campaigns, and pre-vote and
-//! check-quorum use the configured timeout. An earlier campaign would be rejected, so that is the lower bound.
+//! Raft's own timeout, by which a leader without a majority steps down and voters refuse to depose an active
+//! leader, stays as configured. Waiting longer is always safe: safety does not depend on when a member
+//! campaigns, and pre-vote and check-quorum use the configured timeout. An earlier campaign would be
+//! rejected, so that is the lower bound.
 
 use std::time::Duration;
 
-/// Caps the shortest timeout at this multiple of the configured one, so that a dead leader is eventually detected.
+/// Caps the shortest timeout at this multiple of the configured one, so that a dead leader is eventually
+/// detected.
 pub(super) const MAX_TIMEOUT_FACTOR: usize = 5;
 /// Ticks after which a silence no longer counts: 30 s at 50 ms per tick.
 const SILENCE_DECAY_TICKS: usize = 600;
@@ -91,8 +95,8 @@ impl Pace {
         silence - silence * ago.min(SILENCE_DECAY_TICKS) / SILENCE_DECAY_TICKS
     }
 
-    /// Returns the cap on a latency sample. A longer sample would not raise the timeout, but would decay more slowly; a clock may jump by
-    /// years.
+    /// Returns the cap on a latency sample. A longer sample would not raise the timeout, but would decay more
+    /// slowly; a clock may jump by years.
     fn longest_wait(&self) -> Duration {
         self.tick * u32::try_from(self.most).unwrap_or(u32::MAX)
     }
@@ -104,7 +108,8 @@ impl Pace {
     }
 }
 
-/// Mean and deviation of the samples (RFC 6298, section 2.3). Both start at zero, so the disk counts as fast until measured.
+/// Mean and deviation of the samples (RFC 6298, section 2.3). Both start at zero, so the disk counts as fast
+/// until measured.
 #[derive(Default)]
 struct Smoothed {
     mean: Duration,

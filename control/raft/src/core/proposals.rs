@@ -83,15 +83,17 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         }
     }
 
-    /// Fails the proposals that have been in doubt for `leader_wait`. A proposal that did arrive is applied soon, and a new leader reveals
-    /// a loss; but nothing reveals it while the leader that never saw the proposal stays.
+    /// Fails the proposals that have been in doubt for `leader_wait`. A proposal that did arrive is applied
+    /// soon, and a new leader reveals a loss; but nothing reveals it while the leader that never saw the
+    /// proposal stays.
     pub(super) fn fail_doubted_proposals(&mut self, now: Now) {
         let timeout = self.leader_wait;
         let is_lost = |proposed: &Proposed<S::Output>| {
             let since = proposed.doubted;
             since.is_some_and(|since| now.saturating_sub(since) > timeout)
         };
-        // A dead leader's connection breaks before the election begins, so this timeout expires before that of `give_up_without_leader`.
+        // A dead leader's connection breaks before the election begins, so this timeout expires before that
+        // of `give_up_without_leader`.
         let reason = match self.raw.raft.leader_id {
             raft::INVALID_ID => "the cluster has no leader; it may or may not have happened",
             _ => "the connection to the leader broke; it may or may not have happened",

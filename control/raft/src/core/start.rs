@@ -61,9 +61,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 max_inflight_msgs: 256,
                 check_quorum: true,
                 pre_vote: true,
-                // `batch_append` adds entries to a queued empty append without checking that one's index (raft 0.7,
-                // `is_continuous_ents`). The follower then acknowledges an index it does not have, and a write may be
-                // lost. Proposals are batched before they reach Raft instead.
+                // `batch_append` adds entries to a queued empty append without checking that one's index
+                // (raft 0.7, `is_continuous_ents`). The follower then acknowledges an index it does not have,
+                // and a write may be lost. Proposals are batched before they reach Raft instead.
                 batch_append: false,
                 max_committed_size_per_ready: 8 << 20,
                 ..Default::default()
@@ -114,8 +114,8 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 }
 
-/// Writes a new member's initial state. A group of one starts after an imaginary entry 1 of term 1, so that a member
-/// that joins later with an empty log always learns the membership from a snapshot.
+/// Writes a new member's initial state. A group of one starts after an imaginary entry 1 of term 1, so that a
+/// member that joins later with an empty log always learns the membership from a snapshot.
 fn first_start<D: LogDisk>(config: &Config, log: &D) -> Result<Start, LogError> {
     let mut members = ConfState::default();
     let mut hard = HardState::default();

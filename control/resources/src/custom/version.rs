@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use crate::value::{flag, list, text};
 
-/// The sort key of a version, most preferred first: GA, beta, alpha, each newest first, then other names alphabetically.
+/// The sort key of a version, most preferred first: GA, beta, alpha, each newest first, then other names
+/// alphabetically.
 pub fn priority(version: &str) -> impl Ord + use<> {
     (Reverse(parse(version)), version.to_owned())
 }

@@ -1,4 +1,5 @@
-//! The objects of CSI drivers: CSIDriver, CSINode, CSIStorageCapacity, VolumeAttachment and VolumeAttributesClass.
+//! The objects of CSI drivers: CSIDriver, CSINode, CSIStorageCapacity, VolumeAttachment and
+//! VolumeAttributesClass.
 
 use std::collections::{HashMap, HashSet};
 

@@ -40,7 +40,8 @@ const STATUS_NUMBERS: [&str; 9] = [
 impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {
         make_object(object, "spec.template.spec");
-        // The annotation is set here so that the writer owns it, as in Kubernetes. It gets its real value after admission.
+        // The annotation is set here so that the writer owns it, as in Kubernetes. It gets its real value
+        // after admission.
         if object["metadata"]["annotations"][TEMPLATE_GENERATION].is_null() {
             set_template_generation(object, 0);
         }

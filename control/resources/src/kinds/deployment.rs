@@ -147,7 +147,8 @@ pub(super) fn workload(errors: &mut Errors, object: &Value, kind: &str) {
     let at = path.field("selector");
     let selector = get(spec, "selector");
     match selector {
-        // A DaemonSet without a selector is refused below, because an absent selector does not match the template.
+        // A DaemonSet without a selector is refused below, because an absent selector does not match the
+        // template.
         None if kind == "DaemonSet" => {}
         None => errors.required(&at, ""),
         Some(found) => {
@@ -205,8 +206,8 @@ pub(super) fn replicated_template(errors: &mut Errors, spec: &Value, is_selected
     }
 }
 
-/// Validates an update of a Deployment or ReplicaSet: of its status, with these counts, or of the object, whose
-/// selector is immutable.
+/// Validates an update of a Deployment or ReplicaSet: of its status, with these counts, or of the object,
+/// whose selector is immutable.
 pub(super) fn workload_update(
     kind: &dyn Strategy,
     errors: &mut Errors,

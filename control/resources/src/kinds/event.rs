@@ -135,7 +135,8 @@ impl Strategy for Event {
     }
 
     fn field(&self, object: &Value, path: &str) -> Option<String> {
-        // Read from either shape; the selectable names are those of core/v1, and of `regarding` in the other group.
+        // Read from either shape; the selectable names are those of core/v1, and of `regarding` in the other
+        // group.
         let at = |core: &str| {
             let modern = RENAMED
                 .iter()
@@ -245,8 +246,8 @@ fn source(event: &Value) -> String {
     }
 }
 
-/// Requires the involved object to be in the event's namespace; events of cluster-scoped objects are in `default` or
-/// `kube-system`. An event with `eventTime` may refer to another namespace.
+/// Requires the involved object to be in the event's namespace; events of cluster-scoped objects are in
+/// `default` or `kube-system`. An event with `eventTime` may refer to another namespace.
 fn about(errors: &mut Errors, event: &Value) {
     let own = text(event, "metadata.namespace");
     let theirs = text(event, "involvedObject.namespace");

@@ -54,7 +54,8 @@ impl<'a> Class<'a> {
     }
 }
 
-/// Whether the nodes serve an Ingress that names this class, by [`skiff_protocol::ingress::class::is_built_in`].
+/// Whether the nodes serve an Ingress that names this class, by
+/// [`skiff_protocol::ingress::class::is_built_in`].
 pub fn is_built_in(named: Option<&str>, classes: &[Class<'_>]) -> bool {
     rules::is_built_in(named, classes.iter().map(|class| (class.name, class.fields)))
 }

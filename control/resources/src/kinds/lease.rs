@@ -47,7 +47,8 @@ impl Strategy for Lease {
     }
 }
 
-/// Drops the fields of coordinated leader election, as Kubernetes does by default, unless they are stored already.
+/// Drops the fields of coordinated leader election, as Kubernetes does by default, unless they are stored
+/// already.
 fn drop_coordination(new: &mut Value, old: &Value) {
     for field in ["spec.strategy", "spec.preferredHolder"] {
         if !has(old, field) {

@@ -151,7 +151,8 @@ fn status(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// Requires a certificate for the requested key and lifetime, and times that agree with it. The error names a field of the status.
+/// Requires a certificate for the requested key and lifetime, and times that agree with it. The error names a
+/// field of the status.
 fn issued(spec: &Value, status: &Value) -> Result<(), (&'static str, String)> {
     const CHAIN: &str = "certificateChain";
     let chain = text(status, CHAIN);

@@ -50,8 +50,8 @@ impl Strategy for ResourceQuota {
         metadata::object(errors, new, Scope::Namespaced, names::dns1123_subdomain);
         if part == Part::Status {
             for field in ["status.hard", "status.used"] {
-                // The controller copies `spec.hard` to the status, and an earlier release may have stored invalid entries there. Of such an
-                // entry, only the quantity is checked.
+                // The controller copies `spec.hard` to the status, and an earlier release may have stored
+                // invalid entries there. Of such an entry, only the quantity is checked.
                 for (name, value) in entries(new, field) {
                     let mut stored = Errors::new();
                     if let Some(limit) = old["spec"]["hard"].get(name) {
@@ -111,8 +111,8 @@ impl Strategy for ResourceQuota {
     }
 }
 
-/// Drops the usage that a new spec makes unreliable, so that admission counts it again: all of it for another scope selector,
-/// and that of names which admission no longer keeps up to date.
+/// Drops the usage that a new spec makes unreliable, so that admission counts it again: all of it for another
+/// scope selector, and that of names which admission no longer keeps up to date.
 fn drop_stale_usage(new: &mut Value, old: &Value) {
     let is_same_scope = same(get(new, "spec.scopeSelector"), get(old, "spec.scopeSelector"));
     let hard = new["spec"]["hard"].clone();

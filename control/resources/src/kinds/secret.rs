@@ -137,7 +137,8 @@ fn json_entry(errors: &mut Errors, object: &Value, key: &str) {
     }
 }
 
-/// Returns the first fault in the PEM blocks of a TLS Secret. Does not check that the key fits the certificate.
+/// Returns the first fault in the PEM blocks of a TLS Secret. Does not check that the key fits the
+/// certificate.
 fn key_pair_warning(data: &Value) -> Option<String> {
     const SWITCHED: &str = "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched";
     let [certificates, keys] = ["tls.crt", "tls.key"].map(|key| {

@@ -229,7 +229,8 @@ fn update_strategy(errors: &mut Errors, path: &Path<'_>, strategy: &Value) {
     }
 }
 
-/// Copies the StatefulSet with the volumes that its pods get: one per claim template, then those with other names.
+/// Copies the StatefulSet with the volumes that its pods get: one per claim template, then those with other
+/// names.
 fn with_claim_volumes(object: &Value) -> Value {
     let claims = list(object, "spec.volumeClaimTemplates");
     let claimed = || claims.iter().map(|claim| text(claim, "metadata.name"));

@@ -1,5 +1,6 @@
-//! ResourceQuota arithmetic, shared by admission and the controller: the usage of an object, whether a quota's scopes select it,
-//! and whether it fits. Source: Kubernetes documentation, "Resource Quotas"; the messages are those of its admission plugin.
+//! ResourceQuota arithmetic, shared by admission and the controller: the usage of an object, whether a
+//! quota's scopes select it, and whether it fits. Source: Kubernetes documentation, "Resource Quotas"; the
+//! messages are those of its admission plugin.
 
 mod pods;
 mod scopes;
@@ -98,8 +99,8 @@ impl<'a> Evaluator<'a> {
         names.filter(move |name| self.tracks(name))
     }
 
-    /// Whether an update can change an object's usage or scopes in a way that admission must check. Cheap, and false for the
-    /// status updates of pods.
+    /// Whether an update can change an object's usage or scopes in a way that admission must check. Cheap,
+    /// and false for the status updates of pods.
     pub fn is_affected(self, new: &Value, old: &Value) -> bool {
         match self.core() {
             "pods" | "services" => new["spec"] != old["spec"],
@@ -121,7 +122,8 @@ impl<'a> Evaluator<'a> {
         usage
     }
 
-    /// Sums the objects in a quota's scopes. Has an entry, perhaps zero, for each [`limited`](Self::limited) name.
+    /// Sums the objects in a quota's scopes. Has an entry, perhaps zero, for each [`limited`](Self::limited)
+    /// name.
     pub fn total<V: Borrow<Value>>(self, quota: &Value, objects: &[V], now: i64) -> Amounts {
         let names = self.limited(quota);
         let mut total: Amounts = names.map(|name| (name.to_owned(), Quantity::ZERO)).collect();
@@ -137,7 +139,8 @@ impl<'a> Evaluator<'a> {
         total
     }
 
-    /// The amounts by which a create (no `old`) or an update raises the usage of a quota; empty if it raises none.
+    /// The amounts by which a create (no `old`) or an update raises the usage of a quota; empty if it raises
+    /// none.
     ///
     /// # Errors
     /// The reason for a 403, if a container lacks a request or limit that the quota requires.

@@ -26,7 +26,8 @@ fn is_extended(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/") && !name.contains(super::BY_CLASS)
 }
 
-/// The second since the epoch from which a pod that is stuck in deletion, on a lost node for example, no longer counts.
+/// The second since the epoch from which a pod that is stuck in deletion, on a lost node for example, no
+/// longer counts.
 pub fn released_at(pod: &Value) -> Option<i64> {
     let deleted = age::parse(get(pod, "metadata.deletionTimestamp")?.as_str()?)?;
     let grace = int(pod, "metadata.deletionGracePeriodSeconds")?;
@@ -68,7 +69,8 @@ pub(super) fn usage(pod: &Value, now: i64) -> Amounts {
     usage
 }
 
-/// Replaces the containers' sums with the pod-level amounts at `path`: until a resize is complete, the larger of spec and status.
+/// Replaces the containers' sums with the pod-level amounts at `path`: until a resize is complete, the larger
+/// of spec and status.
 fn apply_pod_level(sums: &mut Amounts, pod: &Value, path: &str) {
     let applied = amounts(get(&pod["status"], path));
     for (name, wanted) in amounts(get(&pod["spec"], path)) {
@@ -84,7 +86,8 @@ fn apply_pod_level(sums: &mut Amounts, pod: &Value, path: &str) {
     }
 }
 
-/// The containers with the resources that they hold: until a resize is complete, the larger of spec and status.
+/// The containers with the resources that they hold: until a resize is complete, the larger of spec and
+/// status.
 fn held(pod: &Value, containers: &str, statuses: &str) -> Vec<Value> {
     let statuses = list(pod, statuses).iter();
     let statuses: HashMap<&str, &Value> = statuses.map(|status| (text(status, "name"), status)).collect();
@@ -103,8 +106,8 @@ fn held(pod: &Value, containers: &str, statuses: &str) -> Vec<Value> {
     list(pod, containers).iter().map(held).collect()
 }
 
-/// Lists the CPU and memory names among `limited` that containers leave unset, as `limits.cpu for: a,b; memory for: a`. A pod
-/// with pod-level resources need not set any.
+/// Lists the CPU and memory names among `limited` that containers leave unset, as
+/// `limits.cpu for: a,b; memory for: a`. A pod with pod-level resources need not set any.
 pub(super) fn unspecified<'a>(pod: &Value, limited: impl Iterator<Item = &'a str>) -> Option<String> {
     let mut pod_level = entries(pod, "spec.resources.requests").chain(entries(pod, "spec.resources.limits"));
     if pod_level.next().is_some() {

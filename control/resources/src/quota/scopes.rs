@@ -7,7 +7,8 @@ use crate::{
     value::{has, list, text},
 };
 
-/// Whether an object of the core resource `plural` is in all scopes of a quota. Only pods and claims are in any scope.
+/// Whether an object of the core resource `plural` is in all scopes of a quota. Only pods and claims are in
+/// any scope.
 pub(super) fn select(quota: &Value, plural: &str, object: &Value) -> bool {
     let holds = |scope: &str, operator: &str, values: &[Value]| match (plural, scope) {
         ("pods", "Terminating") => has(object, "spec.activeDeadlineSeconds"),

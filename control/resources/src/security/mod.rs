@@ -1,5 +1,5 @@
-//! The Pod Security Standards, which namespace labels apply to pods. Sources: Kubernetes, "Pod Security Standards" and "Pod
-//! Security Admission"; the messages are those of `k8s.io/pod-security-admission`.
+//! The Pod Security Standards, which namespace labels apply to pods. Sources: Kubernetes, "Pod Security
+//! Standards" and "Pod Security Admission"; the messages are those of `k8s.io/pod-security-admission`.
 
 mod checks;
 #[cfg(test)]
@@ -47,7 +47,8 @@ pub struct Policy {
 const LATEST: &str = "latest";
 
 impl Policy {
-    /// Reads the labels of a namespace, and returns their errors too. An unknown level is enforced as the strictest one.
+    /// Reads the labels of a namespace, and returns their errors too. An unknown level is enforced as the
+    /// strictest one.
     pub fn of(namespace: &Value) -> (Self, Vec<FieldError>) {
         let mut errors = Errors::new();
         let mut standard = |mode, otherwise| {
@@ -145,7 +146,8 @@ impl fmt::Display for Standard {
 }
 
 impl Standard {
-    /// Describes the violations of a pod or pod template: `PodSecurity "baseline:latest": host namespaces (hostPID=true), …`.
+    /// Describes the violations of a pod or pod template: `PodSecurity "baseline:latest": host namespaces
+    /// (hostPID=true), …`.
     pub fn violations(&self, pod: &Value) -> Option<String> {
         let found = checks::violations(self.level, pod);
         let shown: Vec<String> = found
@@ -155,7 +157,8 @@ impl Standard {
         (!shown.is_empty()).then(|| format!("PodSecurity \"{self}\": {}", shown.join(", ")))
     }
 
-    /// Describes the violations of existing pods when enforcement begins: a heading, then a line for each group of similar pods.
+    /// Describes the violations of existing pods when enforcement begins: a heading, then a line for each
+    /// group of similar pods.
     pub fn violations_of_all<'a>(
         &self,
         namespace: &str,

@@ -100,7 +100,8 @@ impl fmt::Display for Requirement {
     }
 }
 
-/// Requirements that must all hold; without any it selects everything. [`LabelSelector::nothing`] selects nothing.
+/// Requirements that must all hold; without any it selects everything. [`LabelSelector::nothing`] selects
+/// nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LabelSelector {
     requirements: Vec<Requirement>,
@@ -134,8 +135,8 @@ impl LabelSelector {
         })
     }
 
-    /// Reads a LabelSelector object (`matchLabels`, `matchExpressions`). `None` and null select nothing, an empty
-    /// object everything.
+    /// Reads a LabelSelector object (`matchLabels`, `matchExpressions`). `None` and null select nothing, an
+    /// empty object everything.
     ///
     /// # Errors
     /// When an expression is not valid.

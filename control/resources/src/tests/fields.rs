@@ -1,4 +1,5 @@
-//! No field of a PodSpec or a ServiceSpec is silently ignored: each is classified in `fields.txt`, and behaves as it says there.
+//! No field of a PodSpec or a ServiceSpec is silently ignored: each is classified in `fields.txt`, and
+//! behaves as it says there.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -170,7 +171,8 @@ fn assert_names(messages: &[String], path: &str) {
     );
 }
 
-/// Collects the identifiers of the code at `path` outside of comments and tests, in lower case and without underscores.
+/// Collects the identifiers of the code at `path` outside of comments and tests, in lower case and without
+/// underscores.
 fn identifiers(path: &Path, found: &mut BTreeSet<String>) {
     if path.file_name().unwrap().to_string_lossy().contains("tests") {
         return;

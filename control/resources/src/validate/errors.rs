@@ -176,8 +176,8 @@ impl Errors {
         }
     }
 
-    /// Requires one of a few strings if the field is present. In canonical form an empty string is present only where Kubernetes tells it
-    /// from an absent field, so it is refused like any other.
+    /// Requires one of a few strings if the field is present. In canonical form an empty string is present
+    /// only where Kubernetes tells it from an absent field, so it is refused like any other.
     pub fn enumerated(&mut self, path: &Path<'_>, value: Option<&Value>, supported: &[&str]) {
         if let Some(value) = value
             .and_then(Value::as_str)

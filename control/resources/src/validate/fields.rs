@@ -32,7 +32,8 @@ pub(crate) fn choice(errors: &mut Errors, path: &Path<'_>, object: &Value, field
     errors.one_of(&path.field(field), text(object, field), supported);
 }
 
-/// Requires one of a few strings. An absent one is unsupported like any other, where [`choice`] reports it as required.
+/// Requires one of a few strings. An absent one is unsupported like any other, where [`choice`] reports it as
+/// required.
 pub(crate) fn supported(
     errors: &mut Errors,
     path: &Path<'_>,
@@ -133,7 +134,8 @@ pub(crate) fn forbid(errors: &mut Errors, path: &Path<'_>, object: &Value, field
     }
 }
 
-/// Requires a string to follow `rule`. An absent one is invalid like any other, where [`name`] reports it as required.
+/// Requires a string to follow `rule`. An absent one is invalid like any other, where [`name`] reports it as
+/// required.
 pub(crate) fn formatted(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, rule: NameRule) {
     let value = text(object, field);
     errors.invalid_each(&path.field(field), value, rule(value));

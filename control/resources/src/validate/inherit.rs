@@ -1,8 +1,8 @@
-//! Decides which validation errors a controller may copy from a stored pod template, so that a workload from an earlier release can still
-//! replace its pods.
+//! Decides which validation errors a controller may copy from a stored pod template, so that a workload from
+//! an earlier release can still replace its pods.
 //!
-//! Only the errors with which releases up to 0.2.0 ran pods are inherited. Others are refused, because 0.1.0 stored some templates
-//! unvalidated, and a node relies on valid names, paths and resources.
+//! Only the errors with which releases up to 0.2.0 ran pods are inherited. Others are refused, because 0.1.0
+//! stored some templates unvalidated, and a node relies on valid names, paths and resources.
 
 use super::{MAX_ERRORS, errors::is_consequence, ratchet::steps};
 use crate::FieldError;
@@ -37,8 +37,8 @@ const RULES: &[&str] = &[
     "seccomp type in annotation",
 ];
 
-/// The rules that the pod of a valid template can break, after label keys are merged or a LimitRange has added defaults. Each is
-/// the start of a path and of a detail.
+/// The rules that the pod of a valid template can break, after label keys are merged or a LimitRange has
+/// added defaults. Each is the start of a path and of a detail.
 const POD_RULES: [(&str, &str); 4] = [
     ("spec.affinity.", DUPLICATE_KEY),
     ("spec.topologySpreadConstraints[", DUPLICATE_KEY),
@@ -65,8 +65,8 @@ pub(crate) fn are_inherited(errors: &[FieldError], of_owner: &[FieldError]) -> b
     errors.len() < MAX_ERRORS && errors.iter().all(is_inherited)
 }
 
-/// Whether an error is about one of `rules`. Looks only at the last part of the message, because the parts before it quote the user's
-/// value.
+/// Whether an error is about one of `rules`. Looks only at the last part of the message, because the parts
+/// before it quote the user's value.
 fn breaks(error: &FieldError, rules: &[&str]) -> bool {
     let detail = error.message.rsplit(": ").next().unwrap_or_default();
     !detail.contains('"') && rules.iter().any(|rule| detail.starts_with(rule))

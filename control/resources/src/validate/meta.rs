@@ -33,8 +33,8 @@ pub fn object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule)
     }
 }
 
-/// Validates the `metadata` of a custom object, or of one of the few built-in kinds whose finalizers may be bare names such as
-/// `finalizers.example.com`.
+/// Validates the `metadata` of a custom object, or of one of the few built-in kinds whose finalizers may be
+/// bare names such as `finalizers.example.com`.
 pub fn extension_object(errors: &mut Errors, object: &Value, scope: Scope, rule: NameRule) {
     let root = Path::root("metadata");
     let metadata = get(object, "metadata").unwrap_or(&Value::Null);
@@ -77,7 +77,8 @@ fn name_prefix(prefix: &str, rule: NameRule) -> Vec<String> {
     wrong
 }
 
-/// Checks the start of a path segment, which may be `.` or `..`. This rule holds for the `generateName` of every kind.
+/// Checks the start of a path segment, which may be `.` or `..`. This rule holds for the `generateName` of
+/// every kind.
 pub(crate) fn path_prefix(prefix: &str) -> Vec<String> {
     names::path_segment(&format!("{prefix}a"))
 }
@@ -226,7 +227,8 @@ pub fn update(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// Validates the `metadata` in a write to the status of a namespaced kind. Such a write can also change labels, annotations and finalizers.
+/// Validates the `metadata` in a write to the status of a namespaced kind. Such a write can also change
+/// labels, annotations and finalizers.
 pub(crate) fn status_update(errors: &mut Errors, new: &Value, old: &Value) {
     update(errors, new, old);
     object(errors, new, Scope::Namespaced, names::path_segment);

@@ -49,7 +49,8 @@ pub(crate) fn ip(errors: &mut Errors, path: &Path<'_>, value: &str) {
     }
 }
 
-/// Requires at most one IPv4 and one IPv6 item in a list. `field` holds the text of an item, and `noun` names it.
+/// Requires at most one IPv4 and one IPv6 item in a list. `field` holds the text of an item, and `noun` names
+/// it.
 pub(crate) fn one_per_family(errors: &mut Errors, path: &Path<'_>, items: &[Value], field: &str, noun: &str) {
     let ipv6 = items
         .iter()

@@ -1,4 +1,5 @@
-//! The name formats, with Kubernetes' messages. Each function returns the errors, which are empty for a valid name.
+//! The name formats, with Kubernetes' messages. Each function returns the errors, which are empty for a valid
+//! name.
 
 /// Names of most objects.
 pub const SUBDOMAIN_MAX: usize = 253;

@@ -21,8 +21,8 @@ pub fn amount(errors: &mut Errors, path: &Path<'_>, value: &Value) -> Option<Qua
     Some(quantity)
 }
 
-/// Rounds memory and storage up to whole bytes, for a comparison. Releases up to 0.2.0 stored `1.1Gi` that way, and it must still equal
-/// the exact `1.1Gi` of a manifest. They rounded nothing below 1Ki.
+/// Rounds memory and storage up to whole bytes, for a comparison. Releases up to 0.2.0 stored `1.1Gi` that
+/// way, and it must still equal the exact `1.1Gi` of a manifest. They rounded nothing below 1Ki.
 pub(crate) fn whole_bytes(name: &str, amount: Quantity) -> Quantity {
     if matches!(name, "memory" | "ephemeral-storage" | "storage")
         && !amount.is_whole()
@@ -69,7 +69,8 @@ pub(crate) fn container_resource_name(name: &str) -> Vec<String> {
     if !name.contains('/') && !is_standard_for_containers(name) {
         wrong.push("must be a standard resource for containers".into());
     }
-    // A quota names an extended resource with the prefix `requests.`, so the name must stay valid with that prefix.
+    // A quota names an extended resource with the prefix `requests.`, so the name must stay valid with that
+    // prefix.
     if is_extended(name)
         && (name.starts_with("requests.") || !names::qualified_name(&format!("requests.{name}")).is_empty())
     {

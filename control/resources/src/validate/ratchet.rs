@@ -1,7 +1,9 @@
-//! Validation ratcheting: an update may keep the invalid values that an earlier release stored, but may not add any.
+//! Validation ratcheting: an update may keep the invalid values that an earlier release stored, but may not
+//! add any.
 //!
-//! An error is tolerated if writing the stored object back unchanged has the same error. That write changes no immutable field, so
-//! errors about immutability are never tolerated. Valid updates are validated only once.
+//! An error is tolerated if writing the stored object back unchanged has the same error. That write changes
+//! no immutable field, so errors about immutability are never tolerated. Valid updates are validated only
+//! once.
 
 use std::collections::HashMap;
 
@@ -25,8 +27,9 @@ pub(crate) fn update(strategy: &dyn Strategy, part: Part, new: &Value, old: &Val
     if errors.len() < MAX_ERRORS {
         return without_stored(errors, strategy, part, new, old);
     }
-    // The list of errors may be truncated, and so hide a new error. An update that changes only the independent fields is validated on
-    // those alone, so that such an object can still be scaled down and deleted.
+    // The list of errors may be truncated, and so hide a new error. An update that changes only the
+    // independent fields is validated on those alone, so that such an object can still be scaled down and
+    // deleted.
     let with_independent = |from: &Value, mut to: Value| {
         INDEPENDENT.iter().for_each(|field| carry(field, from, &mut to));
         to
@@ -85,7 +88,8 @@ impl<'a> Fault<'a> {
             Value::Array(items) => items.get(step.parse::<usize>().ok()?),
             _ => value.get(step),
         });
-        // These errors may name a collection and quote its faulty member. The other members are free to change.
+        // These errors may name a collection and quote its faulty member. The other members are free to
+        // change.
         let quotes_member = matches!(error.reason, "FieldValueInvalid" | "FieldValueNotSupported");
         Self {
             field: steps(&error.field)

@@ -31,8 +31,8 @@ impl Delta {
     }
 }
 
-/// Returns the `fieldsV1` of the manager that creates these members. The result equals that of [`compare`] with `zero`, but needs no
-/// intermediate sets.
+/// Returns the `fieldsV1` of the manager that creates these members. The result equals that of [`compare`]
+/// with `zero`, but needs no intermediate sets.
 pub(super) fn made<'a>(
     members: impl Iterator<Item = (&'a String, &'a Value)>,
     zero: &Value,
@@ -96,8 +96,8 @@ pub(super) fn compare(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>
     delta
 }
 
-/// Adds the differences between the members of two objects to `delta`. Returns false if there is nothing to descend into. The value then
-/// counts as a leaf, which keeps empty apart from absent.
+/// Adds the differences between the members of two objects to `delta`. Returns false if there is nothing to
+/// descend into. The value then counts as a leaf, which keeps empty apart from absent.
 fn compare_objects(old: Option<&Value>, new: Option<&Value>, shape: Shape<'_>, delta: &mut Delta) -> bool {
     let nothing = Map::new();
     let [Some(old), Some(new)] = [old, new].map(|value| value.map_or(Some(&nothing), Value::as_object))

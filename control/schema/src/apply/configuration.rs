@@ -10,11 +10,12 @@ use super::{
 };
 use crate::{Layout, PatchError};
 
-/// Merges `configuration` into `object` by the rules of server-side apply. Leaves `managedFields` as they are.
+/// Merges `configuration` into `object` by the rules of server-side apply. Leaves `managedFields` as they
+/// are.
 ///
 /// # Errors
-/// `Schema` if the configuration does not fit the schema; `BadRequest` if it would replace an atomic list, map or struct,
-/// which would drop the values that it does not name.
+/// `Schema` if the configuration does not fit the schema; `BadRequest` if it would replace an atomic list,
+/// map or struct, which would drop the values that it does not name.
 pub fn merge_configuration(
     object: &Value,
     configuration: &Value,

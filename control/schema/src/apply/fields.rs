@@ -1,5 +1,5 @@
-//! The `fieldsV1` of one manager, changed in place. An update touches few of its paths, so converting it to a [`FieldSet`] and back
-//! would cost more than the rest of the tracking.
+//! The `fieldsV1` of one manager, changed in place. An update touches few of its paths, so converting it to a
+//! [`FieldSet`] and back would cost more than the rest of the tracking.
 
 use serde_json::{Map, Value};
 
@@ -7,7 +7,8 @@ use super::set::{FieldSet, canonical_edge};
 
 type Node = Map<String, Value>;
 
-/// The key that marks a node with children as a member of the set. A node without children is always a member.
+/// The key that marks a node with children as a member of the set. A node without children is always a
+/// member.
 const MARK: &str = ".";
 
 /// A set of paths, with canonical edges and no needless mark.

@@ -56,8 +56,8 @@ impl Entry {
         self.identity() == other.identity()
     }
 
-    /// Whether the entry's API version may belong to the same kind as `api_version`. Only Events are in two groups, and `extensions` is the
-    /// former group of several kinds.
+    /// Whether the entry's API version may belong to the same kind as `api_version`. Only Events are in two
+    /// groups, and `extensions` is the former group of several kinds.
     pub(super) fn is_convertible_to(&self, api_version: &str) -> bool {
         let [own, other] = [&*self.api_version, api_version].map(|version| match version.split_once('/') {
             None | Some(("events.k8s.io", _)) => "",

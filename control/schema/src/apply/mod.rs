@@ -1,8 +1,8 @@
 //! Server-side apply and the tracking of field owners.
 //!
-//! An object's `metadata.managedFields` lists the fields that each manager has set. [`apply`] merges a configuration into the object,
-//! removes the fields that the manager no longer applies, and refuses to change those of other managers. [`track`] assigns the fields
-//! that any other write changes to its writer.
+//! An object's `metadata.managedFields` lists the fields that each manager has set. [`apply`] merges a
+//! configuration into the object, removes the fields that the manager no longer applies, and refuses to
+//! change those of other managers. [`track`] assigns the fields that any other write changes to its writer.
 //!
 //! Source: "Server-Side Apply" in the Kubernetes documentation.
 
@@ -47,15 +47,16 @@ const UNOWNED_METADATA: &[&str] = &[
 ];
 
 /// Server-side apply. `live` is the stored object (`None`: it will be created), `applied` the configuration.
-/// Returns the merged object with `metadata.managedFields` brought up to date; an apply that changes nothing returns
-/// an object equal to `live`, times included.
+/// Returns the merged object with `metadata.managedFields` brought up to date; an apply that changes nothing
+/// returns an object equal to `live`, times included.
 ///
-/// Which fields count depends on `writer.subresource`: none for `status` of the object itself, none for `spec` of
-/// the sub-resource `status`; the caller resets what the sub-resource may not change.
+/// Which fields count depends on `writer.subresource`: none for `status` of the object itself, none for
+/// `spec` of the sub-resource `status`; the caller resets what the sub-resource may not change.
 ///
 /// # Errors
-/// `Conflicts` when another manager owns a field that would change and `force` is false; `Schema` for duplicate keys,
-/// wrong types and undeclared fields; `BadRequest` for a configuration that carries managedFields.
+/// `Conflicts` when another manager owns a field that would change and `force` is false; `Schema` for
+/// duplicate keys, wrong types and undeclared fields; `BadRequest` for a configuration that carries
+/// managedFields.
 pub fn apply<'a>(
     live: Option<&Value>,
     applied: &Value,
@@ -138,10 +139,10 @@ pub fn apply<'a>(
     Ok(merged)
 }
 
-/// Brings `metadata.managedFields` of `new` up to date after a plain create (`old` is `None`), update or patch.
-/// A client that sends an empty `managedFields: [{}]` resets them; one that sends none keeps the stored ones; through
-/// a sub-resource they can't be changed. An object whose managed fields were reset is not tracked until it is applied
-/// to.
+/// Brings `metadata.managedFields` of `new` up to date after a plain create (`old` is `None`), update or
+/// patch. A client that sends an empty `managedFields: [{}]` resets them; one that sends none keeps the
+/// stored ones; through a sub-resource they can't be changed. An object whose managed fields were reset is
+/// not tracked until it is applied to.
 pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<'a>>, writer: &Writer<'_>) {
     let layout = layout.into();
     let scope = Scope::new(layout, writer);
@@ -153,7 +154,8 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
     if is_reset && old.is_some() {
         return;
     }
-    // A patch, or a client that has read the object, sends an unchanged copy of the stored entries. That counts as sending none.
+    // A patch, or a client that has read the object, sends an unchanged copy of the stored entries. That
+    // counts as sending none.
     let copy = sent.take_if(|sent| Some(&*sent) == stored);
     let stored = || copy.or_else(|| stored.cloned());
     let sent = sent.filter(|_| writer.subresource.is_empty() && !is_reset);
@@ -173,7 +175,8 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
     let sent = sent
         .and_then(|sent| managers::parse(Some(sent)))
         .filter(|entries| !entries.is_empty());
-    // Kubernetes fails to convert a custom object to another group, and then leaves the managed fields as they were.
+    // Kubernetes fails to convert a custom object to another group, and then leaves the managed fields as
+    // they were.
     if matches!(layout, Layout::Custom(_))
         && sent
             .iter()
@@ -207,8 +210,8 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
     put_managed(new, managers::print(entries));
 }
 
-/// Returns the `managedFields` of a new object, whose writer owns every ownable field. A comparison with `zero` gives the same
-/// at several times the cost.
+/// Returns the `managedFields` of a new object, whose writer owns every ownable field. A comparison with
+/// `zero` gives the same at several times the cost.
 fn made_by(writer: &Writer<'_>, object: &Value, zero: &Value, scope: Scope<'_>) -> Option<Value> {
     let shape = scope.shape;
     let is_left_out = |name: &str| {
@@ -316,16 +319,16 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Removes from `merged` the fields that are in `last` but not in `held`: those that this manager no longer applies and no other manager
-/// owns.
+/// Removes from `merged` the fields that are in `last` but not in `held`: those that this manager no longer
+/// applies and no other manager owns.
 fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<'_>) -> Value {
     let all = |value: &Value| walk::with_named_fields(&walk::field_set(value, shape), shape);
     let left = |value: Option<Value>| value.unwrap_or_else(|| Value::Object(serde_json::Map::new()));
     let last = walk::with_named_fields(last, shape);
     let held = walk::with_named_fields(held, shape);
     let everything = all(&merged);
-    // This removes all previously applied fields, then restores the fields that have an owner, and then those that were never applied but
-    // were removed with a parent.
+    // This removes all previously applied fields, then restores the fields that have an owner, and then those
+    // that were never applied but were removed with a parent.
     let bare = left(walk::remove(&merged, &last, shape, Emptied::Null));
     let mut unowned = everything.clone();
     unowned.subtract(&all(&bare));
@@ -333,7 +336,8 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<
     let owned = left(walk::remove(&merged, &unowned, shape, Emptied::Null));
     let mut gone = everything;
     gone.subtract(&all(&owned));
-    // Decoding a built-in object drops the null of an emptied struct and keeps its parent. A custom object would be refused for that null.
+    // Decoding a built-in object drops the null of an emptied struct and keeps its parent. A custom object
+    // would be refused for that null.
     let emptied = if matches!(shape, Shape::BuiltIn(_)) {
         Emptied::Null
     } else {

@@ -4,8 +4,8 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use serde_json::{Map, Value};
 
-/// A set of paths below some node. An edge is named as on the wire: `f:name` (field or map key), `k:{"name":"a"}`
-/// (item of a keyed list), `v:"a"` (item of a set), `i:0`.
+/// A set of paths below some node. An edge is named as on the wire: `f:name` (field or map key),
+/// `k:{"name":"a"}` (item of a keyed list), `v:"a"` (item of a set), `i:0`.
 ///
 /// Invariant: no child is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -124,7 +124,8 @@ impl FieldSet {
     }
 }
 
-/// Normalizes the spelling of an edge. Nearly all edges were written by this code, but a client may send other spellings.
+/// Normalizes the spelling of an edge. Nearly all edges were written by this code, but a client may send
+/// other spellings.
 pub(super) fn canonical_edge(edge: &str) -> Option<Cow<'_, str>> {
     if edge.starts_with("f:") {
         return Some(edge.into());
@@ -179,7 +180,8 @@ fn push_text(edge: &mut String, text: &str) {
     }
 }
 
-/// Appends a step to a path for a message. The length is limited, because a path is copied for everything below it.
+/// Appends a step to a path for a message. The length is limited, because a path is copied for everything
+/// below it.
 pub(super) fn extend_path(path: &str, step: &str) -> String {
     const MAX_PATH_BYTES: usize = 1024;
     let room = MAX_PATH_BYTES.saturating_sub(path.len());

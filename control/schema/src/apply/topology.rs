@@ -1,4 +1,5 @@
-//! The part of a schema that server-side apply needs, for built-in and custom kinds alike: how each value is merged and owned.
+//! The part of a schema that server-side apply needs, for built-in and custom kinds alike: how each value is
+//! merged and owned.
 
 use serde_json::Value;
 
@@ -107,7 +108,8 @@ impl<'a> Shape<'a> {
         )
     }
 
-    /// Returns the name of the expected type if `value` has another. Validation checks the scalars of a custom resource.
+    /// Returns the name of the expected type if `value` has another. Validation checks the scalars of a
+    /// custom resource.
     pub(super) fn mismatch(self, value: &Value) -> Option<&'static str> {
         use facts::Shape as Fact;
         let (fits, expected) = match (self, self.node(value)) {

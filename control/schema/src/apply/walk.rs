@@ -1,7 +1,8 @@
 //! Schema-guided walks over objects: listing, checking, merging and removing fields.
 //!
-//! Source: the merge strategy section of "Server-Side Apply" in the Kubernetes documentation; the behaviour at the
-//! edges (empty containers, order of merged lists) is that of the structured-merge-diff library Kubernetes uses.
+//! Source: the merge strategy section of "Server-Side Apply" in the Kubernetes documentation; the behaviour
+//! at the edges (empty containers, order of merged lists) is that of the structured-merge-diff library
+//! Kubernetes uses.
 
 use std::collections::{HashMap, HashSet};
 
@@ -220,7 +221,8 @@ pub(super) fn with_named_fields(set: &FieldSet, shape: Shape<'_>) -> FieldSet {
     result
 }
 
-/// Returns the errors in an apply configuration: undeclared fields, wrong types, and list items that are duplicated or lack a key.
+/// Returns the errors in an apply configuration: undeclared fields, wrong types, and list items that are
+/// duplicated or lack a key.
 pub(super) fn faults(value: &Value, shape: Shape<'_>) -> Vec<String> {
     let mut faults = Vec::new();
     find_faults(value, shape, "", &mut faults);

@@ -1,5 +1,5 @@
-//! Decodes objects against the schema, as the Kubernetes decoder does. One pass over JSON or a parsed value checks
-//! types, drops unknown fields and nulls, and normalizes quantities, times and base64.
+//! Decodes objects against the schema, as the Kubernetes decoder does. One pass over JSON or a parsed value
+//! checks types, drops unknown fields and nulls, and normalizes quantities, times and base64.
 
 use std::fmt;
 
@@ -384,7 +384,8 @@ impl<'de> Visitor<'de> for Seed<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut source: A) -> Result<Value, A::Error> {
         if let Some((schema, _)) = self.shape.and_then(Shape::union) {
-            // Go decodes a union with a decoder of its own, which drops unknown fields and never reports them.
+            // Go decodes a union with a decoder of its own, which drops unknown fields and never reports
+            // them.
             let reported = self.findings.strict.len();
             let seed = Seed {
                 shape: Some(Shape::Object(schema)),

@@ -15,7 +15,8 @@ pub(crate) const RETAIN: u8 = 4;
 pub(crate) const REPLACE: u8 = 8;
 /// A string, number or boolean that is no pointer in Go and has `omitempty`: zero means absent.
 pub(crate) const OMIT_ZERO: u8 = 16;
-/// A struct that is no pointer in Go, or any field without `omitempty`: absent means zero. A zero time is null.
+/// A struct that is no pointer in Go, or any field without `omitempty`: absent means zero. A zero time is
+/// null.
 pub(crate) const ALWAYS: u8 = 32;
 /// Marks an [`ALWAYS`] field that is a pointer, list or map, whose zero is null.
 pub(crate) const NULL: u8 = 64;
@@ -23,8 +24,8 @@ pub(crate) const NULL: u8 = 64;
 /// The type of a value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Shape {
-    /// Anything, kept untouched (raw extensions, JSON schema values, field sets); with the published name of the
-    /// type, or empty.
+    /// Anything, kept untouched (raw extensions, JSON schema values, field sets); with the published name of
+    /// the type, or empty.
     Any(&'static str),
     String,
     Bool,
@@ -98,7 +99,8 @@ pub(crate) struct Map {
 impl Struct {
     /// The field called `name`.
     pub(crate) fn field(&self, name: &str) -> Option<&'static Field> {
-        // A linear scan is faster than a binary search, because the lengths rule out most names without reading them.
+        // A linear scan is faster than a binary search, because the lengths rule out most names without
+        // reading them.
         self.fields.iter().find(|field| field.name == name)
     }
 
@@ -124,7 +126,8 @@ impl Shape {
         }
     }
 
-    /// For `JSONSchemaPropsOrBool`, `OrArray` and `OrStringArray`: the type of an object, and the shape of any other value.
+    /// For `JSONSchemaPropsOrBool`, `OrArray` and `OrStringArray`: the type of an object, and the shape of
+    /// any other value.
     pub(crate) fn union(self) -> Option<(&'static Struct, Shape)> {
         let Shape::Any(name) = self else {
             return None;
@@ -148,7 +151,8 @@ impl Shape {
         }
     }
 
-    /// The alternative of a [`union`](Self::union) for a value that is not an object. Other shapes are returned as they are.
+    /// The alternative of a [`union`](Self::union) for a value that is not an object. Other shapes are
+    /// returned as they are.
     pub(crate) fn for_non_object(self) -> Shape {
         self.union().map_or(self, |(_, other)| other)
     }

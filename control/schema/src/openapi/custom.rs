@@ -57,7 +57,8 @@ fn add_type_and_metadata(schema: &mut Value, format: Format, metadata: &str) {
     properties["metadata"]["description"] = json!("Standard object's metadata.");
 }
 
-/// Completes embedded resources and, for version 2, removes what that cannot say or what would make kubectl refuse valid objects.
+/// Completes embedded resources and, for version 2, removes what that cannot say or what would make kubectl
+/// refuse valid objects.
 fn adapt(schema: &mut Value, format: Format) {
     if schema["x-kubernetes-embedded-resource"] == true {
         add_type_and_metadata(schema, format, OBJECT_META);

@@ -1,5 +1,5 @@
-//! Writes a version 2 document as the protobuf message `openapi.v2.Document` of the gnostic compiler, which kubectl
-//! before 1.27 and older Helm ask for. Only the parts our documents have.
+//! Writes a version 2 document as the protobuf message `openapi.v2.Document` of the gnostic compiler, which
+//! kubectl before 1.27 and older Helm ask for. Only the parts our documents have.
 //!
 //! Source: gnostic, openapiv2/OpenAPIv2.proto (the field numbers).
 

@@ -1,9 +1,9 @@
-//! The OpenAPI documents: version 3 per group, version 2 as a whole, in JSON and in the protobuf encoding older
-//! clients ask for.
+//! The OpenAPI documents: version 3 per group, version 2 as a whole, in JSON and in the protobuf encoding
+//! older clients ask for.
 //!
-//! Made from the rows of the resource table and the published facts, on request; nothing is kept here. Clients read
-//! from them the schemas for `kubectl explain` and for patches, and which query parameters a verb takes (`kubectl`
-//! leaves validation to the server when the PATCH of a kind has `fieldValidation`).
+//! Made from the rows of the resource table and the published facts, on request; nothing is kept here.
+//! Clients read from them the schemas for `kubectl explain` and for patches, and which query parameters a
+//! verb takes (`kubectl` leaves validation to the server when the PATCH of a kind has `fieldValidation`).
 
 mod custom;
 mod gnostic;

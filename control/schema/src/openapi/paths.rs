@@ -1,4 +1,5 @@
-//! The paths of the API with their operations: the verbs of each resource, and their parameters and responses.
+//! The paths of the API with their operations: the verbs of each resource, and their parameters and
+//! responses.
 
 use std::collections::BTreeSet;
 

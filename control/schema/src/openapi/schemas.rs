@@ -10,7 +10,8 @@ use serde_json::{Map, Value, json};
 use super::{CustomRow, Row, custom, roots::ROOTS};
 use crate::facts::{self, Field, ListKind, MERGE, REPLACE, REQUIRED, RETAIN, Shape, Struct};
 
-/// The version of the OpenAPI format. The versions differ in their references and in the value forms that they can express.
+/// The version of the OpenAPI format. The versions differ in their references and in the value forms that
+/// they can express.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     V2,
@@ -59,7 +60,8 @@ impl Schemas {
         }
     }
 
-    /// Adds a type by a name that may be that of a custom kind, which [`add_custom`](Self::add_custom) has added.
+    /// Adds a type by a name that may be that of a custom kind, which [`add_custom`](Self::add_custom) has
+    /// added.
     pub(super) fn add_named(&mut self, name: &str) {
         if let Some(published) = facts::named(name)
             .map(|of| of.name)

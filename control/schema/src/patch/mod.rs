@@ -9,7 +9,8 @@ use serde_json::Value;
 pub use json::json_patch;
 pub use strategic::strategic_merge_patch;
 
-/// Applies a JSON merge patch (RFC 7386). As in Kubernetes, null members are also dropped from the items of the patch's lists.
+/// Applies a JSON merge patch (RFC 7386). As in Kubernetes, null members are also dropped from the items of
+/// the patch's lists.
 pub fn merge_patch(object: &Value, patch: &Value) -> Value {
     let mut object = object.clone();
     merge(&mut object, patch);

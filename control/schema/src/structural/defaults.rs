@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::Node;
 
-/// The most bytes of JSON that defaults may add, because more could not be stored. Each item of a list gets its own copy of the defaults.
+/// The most bytes of JSON that defaults may add, because more could not be stored. Each item of a list gets
+/// its own copy of the defaults.
 const MAX_ADDED: usize = 3 << 20;
 
 /// The error for defaults that would make an object too large to store.

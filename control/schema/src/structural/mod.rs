@@ -1,7 +1,7 @@
 //! The structural schema of a custom resource, compiled from the `openAPIV3Schema` of its definition.
 //!
-//! It keeps no descriptions, which are most of a definition's bytes. Compilation accepts anything: the validation of a
-//! CustomResourceDefinition refuses what is not structural.
+//! It keeps no descriptions, which are most of a definition's bytes. Compilation accepts anything: the
+//! validation of a CustomResourceDefinition refuses what is not structural.
 
 mod defaults;
 mod prune;
@@ -88,7 +88,8 @@ pub struct Node {
     pub additional: Option<Box<Node>>,
     /// `items`.
     pub items: Option<Box<Node>>,
-    /// The keywords that only validate (`required`, `enum`, `pattern`, `oneOf`, `x-kubernetes-validations` and so on), as written.
+    /// The keywords that only validate (`required`, `enum`, `pattern`, `oneOf`, `x-kubernetes-validations`
+    /// and so on), as written.
     pub constraints: Option<Box<Map<String, Value>>>,
 }
 

@@ -1,4 +1,5 @@
-//! Pruning: drops the fields that the schema does not declare, and decodes the metadata of the object and of embedded ones.
+//! Pruning: drops the fields that the schema does not declare, and decodes the metadata of the object and of
+//! embedded ones.
 
 use std::fmt::Write as _;
 
@@ -16,8 +17,9 @@ impl Structural {
         self.root.prune(object)
     }
 
-    /// As [`Self::prune`], for the configuration of a server-side apply. It keeps the nulls that validation will refuse, and does
-    /// not return unknown fields of objects that declare no properties or lie inside one that preserves unknown fields.
+    /// As [`Self::prune`], for the configuration of a server-side apply. It keeps the nulls that validation
+    /// will refuse, and does not return unknown fields of objects that declare no properties or lie inside
+    /// one that preserves unknown fields.
     ///
     /// # Errors
     /// As [`Self::prune`].

@@ -1,4 +1,5 @@
-//! Very long lists. At this length a quadratic step takes billions of comparisons, and the test does not finish.
+//! Very long lists. At this length a quadratic step takes billions of comparisons, and the test does not
+//! finish.
 
 use serde_json::{Value, json};
 

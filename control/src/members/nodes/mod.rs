@@ -29,12 +29,14 @@ use super::{
     record::{is_removed, refuse},
 };
 
-/// How long a request waits for its key to be recorded. Even without a quorum, nodes must read cached data and keep their tunnels.
+/// How long a request waits for its key to be recorded. Even without a quorum, nodes must read cached data
+/// and keep their tunnels.
 const BIND_TIMEOUT: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 const SWEEP_RETRY: Duration = Duration::from_secs(5);
 
-/// Checks a node's key against the registration of its name, and registers the key if it is entitled to the name.
+/// Checks a node's key against the registration of its name, and registers the key if it is entitled to the
+/// name.
 pub(super) async fn admit(
     store: &Store,
     key: &str,
@@ -92,7 +94,8 @@ pub(super) async fn admit(
     }
 }
 
-/// Checks that the key of an expired certificate holds its node's name. Unlike in [`admit`], the key never gains a name.
+/// Checks that the key of an expired certificate holds its node's name. Unlike in [`admit`], the key never
+/// gains a name.
 pub(super) async fn may_renew(store: &Store, key: &str, certificate: &NodeCertificate) -> Result<(), Status> {
     store.read_barrier().await?;
     let name = Name::read(store, &certificate.name);

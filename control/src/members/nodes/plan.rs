@@ -1,12 +1,14 @@
 //! Decides which key holds a node's name. No clock, no I/O.
 //!
-//! A join through this release writes the registration itself. Other keys are first seen in a request: the key of a node beside a server,
-//! of a join through an older server, or of a join that a restored backup predates.
+//! A join through this release writes the registration itself. Other keys are first seen in a request: the
+//! key of a node beside a server, of a join through an older server, or of a join that a restored backup
+//! predates.
 
 use serde::{Deserialize, Serialize};
 use skiff_auth::authn::{NodeCertificate, Origin};
 
-/// How many displaced keys a registration remembers. A forgotten key still loses, because its certificate is older.
+/// How many displaced keys a registration remembers. A forgotten key still loses, because its certificate is
+/// older.
 const MAX_DISPLACED: usize = 16;
 
 /// The key that holds a node's name. Times are seconds since the epoch.
@@ -15,9 +17,11 @@ const MAX_DISPLACED: usize = 16;
 pub(super) struct Registration {
     /// Hex SHA-256 of the public key.
     pub key: String,
-    /// When the key got the name. A certificate for another key that was issued later comes from a later join.
+    /// When the key got the name. A certificate for another key that was issued later comes from a later
+    /// join.
     pub since: i64,
-    /// Whether the key was copied from the Node and has made no request yet. If so, `since` is the Node's creation time.
+    /// Whether the key was copied from the Node and has made no request yet. If so, `since` is the Node's
+    /// creation time.
     pub is_presumed: bool,
     /// The keys that lost the name, oldest first. None of them gets the name again.
     pub displaced: Vec<String>,
@@ -31,7 +35,8 @@ pub(super) struct NodeFacts {
     /// The annotation `skiff.dev/key`.
     pub key: Option<String>,
     pub created: i64,
-    /// Whether a node beside a server may take over this Node undeleted: its key is revoked, or its server was replaced or restored.
+    /// Whether a node beside a server may take over this Node undeleted: its key is revoked, or its server
+    /// was replaced or restored.
     pub is_abandoned: bool,
 }
 

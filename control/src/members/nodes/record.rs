@@ -1,7 +1,8 @@
-//! Registrations in the store: `/skiff-nodes/<name>`. Earlier releases replicate and keep them without reading them.
+//! Registrations in the store: `/skiff-nodes/<name>`. Earlier releases replicate and keep them without
+//! reading them.
 //!
-//! Registrations are not below [`record::PREFIX`], where each change makes every server check all of its connections again. A write that
-//! needs this check also writes [`RECHECK`].
+//! Registrations are not below [`record::PREFIX`], where each change makes every server check all of its
+//! connections again. A write that needs this check also writes [`RECHECK`].
 
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -15,7 +16,8 @@ use crate::{members::record, role};
 const PREFIX: &str = "/skiff-nodes/";
 const RECHECK: Bytes = Bytes::from_static(b"/skiff/last-node-join");
 
-/// How long a registration outlives its Node, in seconds. All certificates that it concerns have expired by then.
+/// How long a registration outlives its Node, in seconds. All certificates that it concerns have expired by
+/// then.
 const RETENTION: i64 = skiff_auth::authn::NODE_VALIDITY;
 /// The most registrations without a Node that a sweep leaves.
 const MAX_WITHOUT_NODE: usize = 10_000;
@@ -92,8 +94,8 @@ impl<'a> Name<'a> {
         self.commit(self.txn(registration)).await
     }
 
-    /// Writes the registration, unless it or the Node has changed since it was read. Every server then closes the connections of other
-    /// keys.
+    /// Writes the registration, unless it or the Node has changed since it was read. Every server then closes
+    /// the connections of other keys.
     pub async fn transfer(&self, registration: &Registration) -> Result<(), Error> {
         let mut txn = self.txn(registration);
         txn.compare
@@ -153,8 +155,8 @@ fn ignore_conflict(written: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
-/// Deletes the registrations whose Nodes are long gone, and records the Nodes of earlier releases, whose machines may be off.
-/// Any number of servers may run it at once.
+/// Deletes the registrations whose Nodes are long gone, and records the Nodes of earlier releases, whose
+/// machines may be off. Any number of servers may run it at once.
 pub(super) async fn sweep(store: &Store, now: i64) -> Result<(), Error> {
     store.read_barrier().await?;
     let mut missing = Vec::new();

@@ -1,4 +1,5 @@
-//! Client and server of `etcdserverpb.KV/Put` over HTTP/2. Its request has two fields, so it needs no protobuf library.
+//! Client and server of `etcdserverpb.KV/Put` over HTTP/2. Its request has two fields, so it needs no
+//! protobuf library.
 
 use std::convert::Infallible;
 

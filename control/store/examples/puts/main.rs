@@ -1,14 +1,16 @@
-//! Durable puts per second: 1 KiB values that do not compress, 1, 8 and 64 clients, each waiting for its answer.
+//! Durable puts per second: 1 KiB values that do not compress, 1, 8 and 64 clients, each waiting for its
+//! answer.
 //!
 //! ```text
 //! puts member DIRECTORY ID CLIENT_ADDRESS PEER_ADDRESS...     runs one member of a store; prints `ready` when it serves
 //! puts load ADDRESS [SECONDS [RATE]]                          loads such a member, or an etcd
 //! ```
-//! A member serves etcd's gRPC call for puts, so both stores have the same client, protocol and number of processes.
-//! `PEER_ADDRESS` lists all members in the order of their IDs, from 1. Member 1 leads.
+//! A member serves etcd's gRPC call for puts, so both stores have the same client, protocol and number of
+//! processes. `PEER_ADDRESS` lists all members in the order of their IDs, from 1. Member 1 leads.
 //!
-//! `load` prints one line per number of clients: `puts CLIENTS PER_SECOND P50_MS P99_MS`. With a `RATE` (per second, in
-//! total), 64 clients send on a fixed schedule, and latency counts from when a put was due. `tests/bench/store` runs both.
+//! `load` prints one line per number of clients: `puts CLIENTS PER_SECOND P50_MS P99_MS`. With a `RATE` (per
+//! second, in total), 64 clients send on a fixed schedule, and latency counts from when a put was due.
+//! `tests/bench/store` runs both.
 
 mod grpc;
 mod member;

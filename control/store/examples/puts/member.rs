@@ -17,7 +17,8 @@ use skiff_raft::{
 };
 use skiff_store::{Config, FirstStart, Store};
 
-/// Opens member `id` of those at `peers`, and returns when it has caught up. Member 1 leads, and adds the others.
+/// Opens member `id` of those at `peers`, and returns when it has caught up. Member 1 leads, and adds the
+/// others.
 pub async fn open(dir: &Path, id: u64, peers: &[SocketAddr]) -> anyhow::Result<Store> {
     let mut addresses: HashMap<u64, SocketAddr> = (1..).zip(peers.iter().copied()).collect();
     let listener = TcpListener::bind(addresses.remove(&id).context("no PEER_ADDRESS for this ID")?)?;

@@ -1,5 +1,5 @@
-//! A block of the history: a run of consecutive changes. Versions of an object, and objects of a kind, are so alike that a block compresses
-//! to a few percent.
+//! A block of the history: a run of consecutive changes. Versions of an object, and objects of a kind, are so
+//! alike that a block compresses to a few percent.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -10,10 +10,12 @@ use bytes::Bytes;
 
 use crate::{Event, Revision, codec, key::folder, stored::is_compressible};
 
-/// The largest weight of a block that is packed. It is limited because a block is unpacked under the lock on the state.
+/// The largest weight of a block that is packed. It is limited because a block is unpacked under the lock on
+/// the state.
 const MAX_PACKED_BYTES: usize = 4 << 20;
 
-/// A run of events, their compressed form, or both. Reading unpacks the events, and they stay until [`Block::release`].
+/// A run of events, their compressed form, or both. Reading unpacks the events, and they stay until
+/// [`Block::release`].
 pub(super) struct Block {
     events: OnceLock<VecDeque<Event>>,
     packed: Packed,
@@ -24,7 +26,8 @@ pub(super) struct Block {
 /// The compressed form of a block.
 pub(super) enum Packed {
     Untried,
-    /// The block is over the limit, or packing would take more memory than it frees: the values are encrypted or are still in the map.
+    /// The block is over the limit, or packing would take more memory than it frees: the values are encrypted
+    /// or are still in the map.
     TooLarge,
     Zstd {
         bytes: Box<[u8]>,

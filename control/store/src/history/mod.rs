@@ -1,7 +1,8 @@
 //! The recent changes, oldest first, shared by all watchers and by reads at older revisions.
 //!
-//! Invariant: every change with a revision in `(floor, now]` is here. So the state at any revision `r >= floor` can be rebuilt
-//! by undoing the changes after `r`, and a watcher that has seen everything up to `r >= floor` misses nothing.
+//! Invariant: every change with a revision in `(floor, now]` is here. So the state at any revision
+//! `r >= floor` can be rebuilt by undoing the changes after `r`, and a watcher that has seen everything up to
+//! `r >= floor` misses nothing.
 
 mod block;
 
@@ -23,7 +24,8 @@ const BLOCK: u64 = if cfg!(test) { 4 } else { 128 };
 
 #[derive(Default)]
 pub(crate) struct History {
-    /// The blocks, oldest first. No block is empty, and each but the first starts at a number that is a multiple of [`BLOCK`].
+    /// The blocks, oldest first. No block is empty, and each but the first starts at a number that is a
+    /// multiple of [`BLOCK`].
     blocks: VecDeque<Block>,
     /// The number of the oldest event. Events are numbered in order, from 0.
     first: u64,
@@ -65,7 +67,8 @@ impl History {
         block.events().get(at as usize)
     }
 
-    /// Drops the oldest whole revisions until the bounds hold. `forgotten` gets each dropped change, with its number.
+    /// Drops the oldest whole revisions until the bounds hold. `forgotten` gets each dropped change, with its
+    /// number.
     pub fn trim(
         &mut self,
         now: Revision,
@@ -99,7 +102,8 @@ impl History {
         events.filter(move |event| event.revision > revision && event.entry.key.starts_with(prefix))
     }
 
-    /// Unpacks the next block that [`under`](Self::under) would unpack. Returns the revision to go on from, if there was such a block.
+    /// Unpacks the next block that [`under`](Self::under) would unpack. Returns the revision to go on from,
+    /// if there was such a block.
     pub fn unpack_next(&self, revision: Revision, prefix: &[u8]) -> Option<Revision> {
         let block = self
             .blocks_under(revision, prefix)
@@ -148,9 +152,11 @@ impl History {
     }
 }
 
-/// Compresses all blocks but the first and the last, which still change. Returns the weight of the freed events.
+/// Compresses all blocks but the first and the last, which still change. Returns the weight of the freed
+/// events.
 ///
-/// The compressing and freeing happen without the lock, so some blocks of a history that moves on may be missed.
+/// The compressing and freeing happen without the lock, so some blocks of a history that moves on may be
+/// missed.
 pub(crate) fn pack<Guard: DerefMut<Target = History>>(lock: impl Fn() -> Guard) -> usize {
     let count = lock().blocks.len();
     let mut freed = 0;

@@ -1,4 +1,5 @@
-//! The disk of a simulated member: a log and a checkpoint that survive a crash as far as a real disk would let them.
+//! The disk of a simulated member: a log and a checkpoint that survive a crash as far as a real disk would
+//! let them.
 
 use std::{
     io::{self, Write},
@@ -84,7 +85,8 @@ impl SimDisk {
         Some(Image::read(&mut bytes.as_slice()).expect("a checkpoint is old or new, whole"))
     }
 
-    /// Simulates a crash, which may lose unsynced data. The rest counts as synced, since the real log fsyncs on open.
+    /// Simulates a crash, which may lose unsynced data. The rest counts as synced, since the real log fsyncs
+    /// on open.
     pub fn crash(&self, lost: bool) {
         let mut disk = self.0.lock();
         if let Some(before) = disk.before.take()

@@ -77,7 +77,8 @@ pub struct Effects {
 
 fn store_config() -> crate::Config {
     crate::Config {
-        // The limits are small, so that watchers fall behind, logs are compacted and followers need snapshots.
+        // The limits are small, so that watchers fall behind, logs are compacted and followers need
+        // snapshots.
         history_revisions: 60,
         history_bytes: 64 << 10,
         checkpoint_log_bytes: 3 << 10,
@@ -216,8 +217,8 @@ impl Member {
         asked
     }
 
-    /// Completes the disk's current task and queues its report for the core. Returns whether the disk continues with the
-    /// next.
+    /// Completes the disk's current task and queues its report for the core. Returns whether the disk
+    /// continues with the next.
     pub fn written(&mut self) -> bool {
         let Some(run) = &mut self.run else { return false };
         let Some(mut task) = run.writing.take() else {

@@ -1,10 +1,11 @@
-//! Deterministic simulation: three to five members with the real core, state machine and checkpoints, on a simulated network, disk and
-//! clock, under faults. Every response is checked. A seed repeats a run exactly.
+//! Deterministic simulation: three to five members with the real core, state machine and checkpoints, on a
+//! simulated network, disk and clock, under faults. Every response is checked. A seed repeats a run exactly.
 //!
 //! - `world/`: time, network, faults. `member.rs`: the core on a simulated disk (`disk.rs`, `torn.rs`).
 //! - `client.rs`: writes, reads, watches. `truth.rs`: the actual history, and the checks against it.
 //!
-//! `SKIFF_SIM_SEEDS=100000 cargo test -p skiff -p skiff-store --lib simulation` runs more seeds than by default, `SKIFF_SIM_SEED=7` one.
+//! `SKIFF_SIM_SEEDS=100000 cargo test -p skiff -p skiff-store --lib
+//! simulation` runs more seeds than by default, `SKIFF_SIM_SEED=7` one.
 
 mod client;
 mod disk;
@@ -80,7 +81,8 @@ fn nothing_acknowledged_is_lost_and_nobody_is_told_what_did_not_happen() {
     assert!(total.torn > 0 || seeds.count() < 100, "no record was torn");
 }
 
-/// Each write takes up to 1 s, three times the configured election timeout, on all disks, and clients go on writing.
+/// Each write takes up to 1 s, three times the configured election timeout, on all disks, and clients go on
+/// writing.
 #[test]
 fn on_slow_disks_a_leader_is_elected_and_stays() {
     for seed in 0..30 {
@@ -100,8 +102,8 @@ fn when_the_leaders_process_has_ended_the_next_one_leads_within_half_a_second() 
     assert!(soon >= 45, "{times:?}");
 }
 
-/// A leader that receives nothing hands over, and one that cannot send is replaced by an election. The isolated member refuses the
-/// requests that it cannot serve, so that clients try another.
+/// A leader that receives nothing hands over, and one that cannot send is replaced by an election. The
+/// isolated member refuses the requests that it cannot serve, so that clients try another.
 #[test]
 fn after_a_one_way_cut_another_one_leads_soon_and_two_seconds_later_nobody_waits_in_vain() {
     for is_heard in [true, false] {

@@ -1,5 +1,5 @@
-//! Records torn by a power loss. The outcome is tested, not modelled: the member's log is written to real files, only some sectors of
-//! the record are kept, and the real recovery reads it.
+//! Records torn by a power loss. The outcome is tested, not modelled: the member's log is written to real
+//! files, only some sectors of the record are kept, and the real recovery reads it.
 
 use std::{fs, path::Path, thread};
 
@@ -26,7 +26,8 @@ struct Content {
 }
 
 impl Content {
-    /// Reads the log on a fresh thread, which has no cached record of another log or of this one before the tear: see [`open_log`].
+    /// Reads the log on a fresh thread, which has no cached record of another log or of this one before the
+    /// tear: see [`open_log`].
     fn of(log: &impl LogDisk) -> Self {
         thread::scope(|scope| scope.spawn(|| Self::read(log)).join().unwrap())
     }

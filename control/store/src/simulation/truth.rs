@@ -1,10 +1,12 @@
 //! The actual history, by revision, and the checks against it.
 //!
-//! Every write returns its revision and every read has one, so the order of revisions is the witness for linearizability,
-//! and no search for an order (such as Wing and Gong's) is needed. It is a valid witness if
-//! 1. all members apply the same change at each revision, each revision once, none left out ([`Truth::applied`]),
+//! Every write returns its revision and every read has one, so the order of revisions is the witness for
+//! linearizability, and no search for an order (such as Wing and Gong's) is needed. It is a valid witness if
+//! 1. all members apply the same change at each revision, each revision once, none left out
+//!    ([`Truth::applied`]),
 //! 2. each answer matches the state at its revision, and no proposal has two revisions,
-//! 3. an operation's revision is between the newest known at its start and the newest applied at its end ([`Truth::known`]).
+//! 3. an operation's revision is between the newest known at its start and the newest applied at its end
+//!    ([`Truth::known`]).
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -43,8 +43,8 @@ impl Default for State {
 }
 
 impl State {
-    /// Applies a transaction, and passes the changes that concern watchers to `note`. Deterministic except for the
-    /// history's bounds.
+    /// Applies a transaction, and passes the changes that concern watchers to `note`. Deterministic except
+    /// for the history's bounds.
     pub fn apply(
         &mut self,
         txn: Txn,
@@ -181,7 +181,8 @@ impl State {
         if revision == self.revision {
             return Ok(page(&self.map, range, revision));
         }
-        // Undo the later changes in a copy. The cost is the changes under the prefix, plus the walk over the history.
+        // Undo the later changes in a copy. The cost is the changes under the prefix, plus the walk over the
+        // history.
         let mut map = self.map.clone();
         for (key, then) in self.history.undo(revision, &range.prefix) {
             match then {

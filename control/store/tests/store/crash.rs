@@ -1,5 +1,6 @@
-//! Kill -9 at random moments: a child process writes and prints each acknowledgement; the parent kills it, opens the
-//! same directory and compares. `SKIFF_CRASH_ROUNDS` sets the number of rounds, `SKIFF_CRASH_SEED` repeats a run.
+//! Kill -9 at random moments: a child process writes and prints each acknowledgement; the parent kills it,
+//! opens the same directory and compares. `SKIFF_CRASH_ROUNDS` sets the number of rounds, `SKIFF_CRASH_SEED`
+//! repeats a run.
 
 use std::{
     collections::BTreeMap,

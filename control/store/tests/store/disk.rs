@@ -35,7 +35,8 @@ async fn checkpoints_bound_the_log_and_do_not_lose_what_comes_meanwhile() {
     assert_eq!((store.revision(), store.count(b"/")), (513, 10));
 }
 
-/// Returns the bound on disk usage: three times the live data, the log between two checkpoints, and partly filled files (8 MiB each).
+/// Returns the bound on disk usage: three times the live data, the log between two checkpoints, and partly
+/// filled files (8 MiB each).
 fn disk_bound(live: usize, config: &Config) -> u64 {
     3 * live as u64 + config.checkpoint_log_bytes + (24 << 20)
 }
@@ -67,7 +68,8 @@ fn small_window(dir: &Path) -> Config {
     }
 }
 
-/// Grows to 64 MiB, churns, deletes nearly all and churns the rest, 8 writes at a time, and checks each disk after each batch.
+/// Grows to 64 MiB, churns, deletes nearly all and churns the rest, 8 writes at a time, and checks each disk
+/// after each batch.
 async fn grow_churn_and_shrink(members: &[(Store, PathBuf)], config: &Config) {
     let (leader, _) = &members[0];
     let value = noise(0, 256 << 10);
@@ -107,8 +109,8 @@ async fn grow_churn_and_shrink(members: &[(Store, PathBuf)], config: &Config) {
     }
 }
 
-/// Waits until disk usage is at most `bound`, and returns it: log written during a checkpoint is freed when that is done. The last
-/// checkpoint counts twice, as when the next one is written beside it.
+/// Waits until disk usage is at most `bound`, and returns it: log written during a checkpoint is freed when
+/// that is done. The last checkpoint counts twice, as when the next one is written beside it.
 async fn comes_down_to(bound: u64, dir: &Path) -> u64 {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {
@@ -133,7 +135,8 @@ async fn all_at_once<F: Future<Output: Send + 'static> + Send + 'static>(work: i
     }
 }
 
-/// Returns the bytes of the files below the directory. A file that the store removes meanwhile counts as zero.
+/// Returns the bytes of the files below the directory. A file that the store removes meanwhile counts as
+/// zero.
 fn disk_usage(dir: &std::path::Path) -> u64 {
     let mut sum = 0;
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
@@ -256,14 +259,15 @@ async fn a_torn_tail_costs_only_the_record_that_was_being_written() {
     drop(store);
     drop(skiff_store_when_free(dir.path()).await);
     let (path, whole) = last_log_file(dir.path());
-    // Find the ends of the 20th commit and of the one before; later data is from the second opening. The engine's rewrite file has only a
-    // header, of the same length.
+    // Find the ends of the 20th commit and of the one before; later data is from the second opening. The
+    // engine's rewrite file has only a header, of the same length.
     let header = std::fs::metadata(path.with_file_name("0000000000000001.rewrite"))
         .unwrap()
         .len();
     let last = (lengths[18] - header) as usize;
     let end = (lengths[19] - header) as usize;
-    // The cases are reserved space after the data, the record truncated anywhere, and bits flipped anywhere in it.
+    // The cases are reserved space after the data, the record truncated anywhere, and bits flipped anywhere
+    // in it.
     let mut torn = vec![
         [&whole[..end], &[0; 4096]].concat(),
         [&whole[..end], b"half a rec"].concat(),
@@ -294,8 +298,8 @@ async fn a_torn_tail_costs_only_the_record_that_was_being_written() {
     }
 }
 
-/// The file `confirmed` is not fsynced. A power loss may leave any earlier version of it, or none, with the fsynced log and any part
-/// of the rest. Every acknowledged write must survive.
+/// The file `confirmed` is not fsynced. A power loss may leave any earlier version of it, or none, with the
+/// fsynced log and any part of the rest. Every acknowledged write must survive.
 #[tokio::test]
 async fn after_a_loss_of_power_everything_acknowledged_is_there_whatever_became_of_the_note() {
     let dir = tempfile::tempdir().unwrap();
@@ -346,8 +350,8 @@ async fn after_a_loss_of_power_everything_acknowledged_is_there_whatever_became_
     }
 }
 
-/// Corrupts persisted data: bits flipped at the end and in the middle of the newest file, the end truncated, the file emptied. A store
-/// that opened would show less than was acknowledged.
+/// Corrupts persisted data: bits flipped at the end and in the middle of the newest file, the end truncated,
+/// the file emptied. A store that opened would show less than was acknowledged.
 #[tokio::test]
 async fn an_end_of_the_log_that_was_acknowledged_and_is_damaged_is_noticed() {
     let dir = tempfile::tempdir().unwrap();

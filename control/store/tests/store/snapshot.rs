@@ -189,7 +189,8 @@ async fn the_last_of_three_members_goes_on_alone_with_all_it_has() {
     let ahead = store.revision();
     assert_eq!(all(&store), before);
     assert!(ahead > revision + 1_000_000_000);
-    // A client that saw revisions that only the others had must list again, whatever this member writes later.
+    // A client that saw revisions that only the others had must list again, whatever this member writes
+    // later.
     for seen in [revision, revision + 5] {
         let watch = store.watch(b"/", seen).err();
         assert!(matches!(watch, Some(Error::Compacted { .. })), "{watch:?}");

@@ -1,4 +1,5 @@
-//! Cached cluster state. Reading a feed starts its watch or poll; a feed that has not been read for `LINGER` stops.
+//! Cached cluster state. Reading a feed starts its watch or poll; a feed that has not been read for `LINGER`
+//! stops.
 
 mod collection;
 mod kinds;
@@ -95,8 +96,8 @@ pub type Feeds<T> = Arc<Mutex<HashMap<String, Arc<Feed<T>>>>>;
 pub struct Cache {
     /// The client that the feeds use.
     pub api: Api,
-    /// Returns the errors of the manifests folder, if the cluster runs on this machine. The API has only their number, because they may
-    /// quote a Secret.
+    /// Returns the errors of the manifests folder, if the cluster runs on this machine. The API has only
+    /// their number, because they may quote a Secret.
     pub manifest_errors: Option<Arc<dyn Fn() -> Vec<String> + Send + Sync>>,
     changes: watch::Sender<()>,
     collections: Feeds<Collection>,
@@ -182,7 +183,8 @@ impl Cache {
         self.collection(&NODES.collection(""), "", JSON)
     }
 
-    /// Reads a feed that calls `fetch` with `source` at each interval. A different `version` starts a new feed.
+    /// Reads a feed that calls `fetch` with `source` at each interval. A different `version` starts a new
+    /// feed.
     pub fn poll<T, F>(
         &self,
         feeds: &Feeds<T>,

@@ -14,7 +14,8 @@ use crate::{
     views::{Context, open, widgets::rates},
 };
 
-/// Finds the URL that leads to a Service. The search reads more feeds, so it runs only for the lanes on the page.
+/// Finds the URL that leads to a Service. The search reads more feeds, so it runs only for the lanes on the
+/// page.
 type FindUrl<'a> = Box<dyn Fn(&str) -> Option<Url> + 'a>;
 
 /// A rule of an Ingress, or all rules of a Gateway API route that lead to one Service.

@@ -23,7 +23,8 @@ impl<'a> Faults<'a> {
         let mut by_service = HashMap::new();
         for problem in &report.problems {
             let object = &*problem.subject.object;
-            // The map shows a missing Service and failed requests at the rule that has them, and not at all rules of the Ingress.
+            // The map shows a missing Service and failed requests at the rule that has them, and not at all
+            // rules of the Ingress.
             if problem.tone == Tone::Bad && !["MissingService", "RouteErrors"].contains(&&*problem.reason) {
                 by_uid.entry(object.uid()).or_insert(problem);
             }

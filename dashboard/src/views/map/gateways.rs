@@ -14,7 +14,8 @@ use crate::{
 };
 
 const MAX_GATEWAYS: usize = 12;
-/// The most parents shown for a route. Parents and addresses are bounded because each Service of the route gets a copy of them.
+/// The most parents shown for a route. Parents and addresses are bounded because each Service of the route
+/// gets a copy of them.
 const MAX_PARENTS: usize = 2;
 const MAX_ADDRESS_CHARS: usize = 120;
 
@@ -23,7 +24,8 @@ pub struct Gateways(BTreeMap<&'static str, (Resource, Snapshot<Collection>)>);
 
 impl Gateways {
     pub fn read(cx: &Context) -> Self {
-        // Discovery decides what is installed, because most users would get Forbidden, not NotFound, for a list of a missing kind.
+        // Discovery decides what is installed, because most users would get Forbidden, not NotFound, for a
+        // list of a missing kind.
         let kinds = cx.track(cx.cache.cluster.kinds());
         let installed = ROUTE_KINDS.into_iter().chain(["Gateway"]).filter_map(|kind| {
             let resource = &kinds.data.get(GATEWAY_GROUP, kind)?.resource;

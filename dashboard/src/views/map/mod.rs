@@ -1,4 +1,5 @@
-//! The traffic map: one lane per Service, from its routes to its pods on their nodes. Lanes have no crossing edges.
+//! The traffic map: one lane per Service, from its routes to its pods on their nodes. Lanes have no crossing
+//! edges.
 
 mod entrance;
 mod faults;
@@ -74,7 +75,8 @@ fn lanes<'a>(
         }
     }
     let mut lanes: Vec<_> = lanes.into_iter().collect();
-    // Services without pods, such as the API server's, come last. A Service that falls asleep keeps its place.
+    // Services without pods, such as the API server's, come last. A Service that falls asleep keeps its
+    // place.
     lanes.sort_by_key(|(_, lane)| {
         (
             lane.routes.is_empty(),

@@ -61,7 +61,8 @@ pub enum Upload {
 }
 
 impl Upload {
-    /// Returns the length and the value of `Content-MD5`, without which a bucket with Object Lock refuses an upload.
+    /// Returns the length and the value of `Content-MD5`, without which a bucket with Object Lock refuses an
+    /// upload.
     fn measure(&self) -> io::Result<(u64, String)> {
         let mut digest = Md5::new();
         let mut length = 0;
@@ -124,7 +125,8 @@ impl Client {
         })
     }
 
-    /// Sets how long each request is retried. Providers throttle for minutes, which a long job should outlast.
+    /// Sets how long each request is retried. Providers throttle for minutes, which a long job should
+    /// outlast.
     pub fn retry_for(&mut self, time: Duration) {
         self.retry_time = time;
     }

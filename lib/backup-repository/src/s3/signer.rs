@@ -31,7 +31,8 @@ pub struct Signer<'a> {
 }
 
 impl Signer<'_> {
-    /// Returns the URL of an operation. With a `checksum`, an upload must send that value as its `Content-MD5`.
+    /// Returns the URL of an operation. With a `checksum`, an upload must send that value as its
+    /// `Content-MD5`.
     pub fn sign(&self, operation: &Operation, checksum: Option<&str>) -> Result<String, Error> {
         let prefix = self.prefix;
         let mut query = BTreeMap::new();

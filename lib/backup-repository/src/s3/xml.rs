@@ -15,7 +15,8 @@ fn field<'a>(parent: Node<'a, '_>, name: &'static str) -> Option<&'a str> {
     children(parent, name).next()?.text()
 }
 
-/// Adds the entries of a ListObjectsV2 page, and returns the next token. Pruning trusts the list, so anything unexpected gives `None`.
+/// Adds the entries of a ListObjectsV2 page, and returns the next token. Pruning trusts the list, so anything
+/// unexpected gives `None`.
 pub fn parse_page(xml: &[u8], found: &mut Vec<(String, u64)>) -> Option<Option<String>> {
     let document = Document::parse(str::from_utf8(xml).ok()?).ok()?;
     let page = Some(document.root_element()).filter(|root| root.tag_name().name() == "ListBucketResult")?;
@@ -36,7 +37,8 @@ pub fn parse_page(xml: &[u8], found: &mut Vec<(String, u64)>) -> Option<Option<S
     }
 }
 
-/// Returns the code of an error, and the region that it names. The rest may quote the request, and so its signature.
+/// Returns the code of an error, and the region that it names. The rest may quote the request, and so its
+/// signature.
 pub fn parse_error(xml: &[u8]) -> (String, Option<String>) {
     let document = str::from_utf8(xml)
         .ok()

@@ -67,8 +67,8 @@ impl Directory {
             created => created?,
         }
         let dir = open(parent, name)?;
-        // The directory gets the base's mode, because the volume's next owner may run as another user. A failure is ignored, because some
-        // shares have no modes.
+        // The directory gets the base's mode, because the volume's next owner may run as another user. A
+        // failure is ignored, because some shares have no modes.
         rustix::fs::fchmod(
             &dir,
             (rustix::fs::fstat(&self.base)?.st_mode & 0o2777 | 0o700).into(),

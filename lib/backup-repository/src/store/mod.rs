@@ -43,7 +43,8 @@ impl Depth {
 }
 
 impl Store {
-    /// Opens the base, and never creates it. A directory needs no permits, but asks for one before each change, so that a fenced owner stops.
+    /// Opens the base, and never creates it. A directory needs no permits, but asks for one before each
+    /// change, so that a fenced owner stops.
     pub fn open(location: &Location, permits: Permits) -> Result<Self, Error> {
         let medium = match location {
             Location::Directory(path) => Medium::Directory(Directory::open(path)?),
@@ -67,7 +68,8 @@ impl Store {
         matches!(self.medium, Medium::Bucket(_))
     }
 
-    /// Creates the directories that `restic init` does. restic would otherwise create a missing one for its own user, such as root.
+    /// Creates the directories that `restic init` does. restic would otherwise create a missing one for its
+    /// own user, such as root.
     pub fn create_layout(&self, claim_dir: &str) -> Result<(), Error> {
         let Medium::Directory(directory) = &self.medium else {
             return Ok(());

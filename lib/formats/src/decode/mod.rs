@@ -1,8 +1,9 @@
 //! Decodes the objects of the API into the types of `k8s-openapi`, and reports those that cannot be decoded.
 //!
-//! `k8s-openapi` is stricter than Go in two ways: it requires a few times, and it checks the type that an embedded object names.
-//! [`from_str`] and [`from_value`] supply Go's zero time, which the API stores as null again, and ignore the embedded type.
-//! The API's test `safety::decodable` checks for every kind that no other difference exists.
+//! `k8s-openapi` is stricter than Go in two ways: it requires a few times, and it checks the type that an
+//! embedded object names. [`from_str`] and [`from_value`] supply Go's zero time, which the API stores as null
+//! again, and ignore the embedded type. The API's test `safety::decodable` checks for every kind that no
+//! other difference exists.
 //!
 //! An object that fails nevertheless is [`Undecodable`]. See `docs/internals/api.md`, "Decoding".
 
@@ -47,7 +48,8 @@ pub fn from_value<T: DeserializeOwned>(object: &mut Value) -> serde_json::Result
     })
 }
 
-/// Sets the times of conditions and of an Event's series, and removes the type of a StatefulSet's claim templates.
+/// Sets the times of conditions and of an Event's series, and removes the type of a StatefulSet's claim
+/// templates.
 fn relax(object: &mut Value) {
     if let Some(Value::Array(templates)) = object.pointer_mut("/spec/volumeClaimTemplates") {
         for template in templates.iter_mut().filter_map(Value::as_object_mut) {

@@ -27,8 +27,8 @@ pub struct Undecodable {
 }
 
 impl Undecodable {
-    /// Takes the object's identity from as much of its metadata as is legible. `kind` becomes a label of the metric, so it must not
-    /// come from a client.
+    /// Takes the object's identity from as much of its metadata as is legible. `kind` becomes a label of the
+    /// metric, so it must not come from a client.
     pub fn new(api_version: &str, kind: &str, metadata: &Value, cause: impl Display) -> Self {
         let text = |field: &str| metadata[field].as_str().unwrap_or_default().to_owned();
         Self {
@@ -42,9 +42,11 @@ impl Undecodable {
         }
     }
 
-    /// Logs and counts the object, and spawns a task in which `create` writes an Event. Never waits; needs a tokio runtime.
+    /// Logs and counts the object, and spawns a task in which `create` writes an Event. Never waits; needs a
+    /// tokio runtime.
     ///
-    /// All readers give the Event of an object the same name, so the API keeps the first and refuses the others.
+    /// All readers give the Event of an object the same name, so the API keeps the first and refuses the
+    /// others.
     pub fn report<F>(self, component: &str, create: impl FnOnce(Value) -> F)
     where
         F: Future<Output = ()> + Send + 'static,

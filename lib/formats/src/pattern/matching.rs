@@ -1,7 +1,8 @@
 //! Matches within a budget of steps.
 //!
-//! The engines of `regex` take time in proportion to the states times the bytes, and cannot be stopped. That product reaches seconds
-//! for one expression, although nearly all matches visit a few states for each byte. So this module walks the NFA and counts.
+//! The engines of `regex` take time in proportion to the states times the bytes, and cannot be stopped. That
+//! product reaches seconds for one expression, although nearly all matches visit a few states for each byte.
+//! So this module walks the NFA and counts.
 
 use std::cell::{Cell, RefCell};
 
@@ -12,7 +13,8 @@ use regex_automata::{
 
 use crate::pattern::Pattern;
 
-/// The budget of one request, which takes about 10 ms. An expression such as `.*name=value.*` takes a tenth of this for 16 KB of cookies.
+/// The budget of one request, which takes about 10 ms. An expression such as `.*name=value.*` takes a tenth
+/// of this for 16 KB of cookies.
 const MAX_STEPS: usize = 1 << 20;
 
 /// The work that is left for the matches of one request. A step is one visit of a state.
@@ -26,8 +28,8 @@ impl Default for Steps {
 }
 
 impl Steps {
-    /// Whether the steps have run out, so that a match was abandoned. The results of all matches with these steps then mean nothing, and
-    /// the request must be refused.
+    /// Whether the steps have run out, so that a match was abandoned. The results of all matches with these
+    /// steps then mean nothing, and the request must be refused.
     pub fn are_exhausted(&self) -> bool {
         self.0.get() == 0
     }
@@ -68,7 +70,8 @@ impl Pattern {
         }
     }
 
-    /// Returns the groups of the match in `value`. Returns `None` if there is no match, or if the steps run out.
+    /// Returns the groups of the match in `value`. Returns `None` if there is no match, or if the steps run
+    /// out.
     pub fn captures<'a>(&self, value: &'a [u8], steps: &Steps) -> Option<Captures<'a>> {
         let Some(nfa) = &self.0.nfa else {
             return self.matches(value, steps).then(|| Captures {
@@ -76,8 +79,9 @@ impl Pattern {
                 groups: None,
             });
         };
-        // `PikeVM` cannot be stopped, so its work is paid for first. It visits no more states than a search to the end of the value does.
-        // For a short value, the worst case fits the budget without that search.
+        // `PikeVM` cannot be stopped, so its work is paid for first. It visits no more states than a search
+        // to the end of the value does. For a short value, the worst case fits the budget without that
+        // search.
         let worst = nfa.states().len().saturating_mul(value.len() + 1);
         let fits = if worst < steps.0.get() {
             steps.spend(worst)
@@ -114,7 +118,8 @@ struct Scratch {
     /// The states to visit at the present byte, and at the next.
     now: Vec<StateID>,
     next: Vec<StateID>,
-    /// For each state, the last round that visited it. Every byte of every search has a new round, so nothing is ever cleared.
+    /// For each state, the last round that visited it. Every byte of every search has a new round, so nothing
+    /// is ever cleared.
     visited: Vec<u64>,
     round: u64,
 }
@@ -140,7 +145,8 @@ impl Scratch {
         has_match
     }
 
-    /// Moves all states over the byte at `at`. Returns the number of visits, and whether a match ends before that byte.
+    /// Moves all states over the byte at `at`. Returns the number of visits, and whether a match ends before
+    /// that byte.
     fn advance(&mut self, nfa: &NFA, value: &[u8], at: usize) -> (usize, bool) {
         self.round += 1;
         let mut visits = 0;

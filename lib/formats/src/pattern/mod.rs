@@ -1,5 +1,5 @@
-//! Regular expressions that tenants write and that are matched against the input of clients. Servers validate them and nodes match them
-//! with this one module.
+//! Regular expressions that tenants write and that are matched against the input of clients. Servers validate
+//! them and nodes match them with this one module.
 //!
 //! | cost | bound |
 //! | --- | --- |
@@ -28,7 +28,8 @@ const MAX_NFA_BYTES: usize = 64 * 1024;
 const FIXED_BYTES: usize = 2048;
 /// The most memory that one byte of an expression needs, unless a count repeats it.
 const BYTES_PER_CHARACTER: usize = 64;
-/// The last group that captures, because templates name only `$1` to `$9`. Each further group would need memory for every state.
+/// The last group that captures, because templates name only `$1` to `$9`. Each further group would need
+/// memory for every state.
 const MAX_GROUP: u32 = 9;
 
 /// A compiled expression over bytes. Clones share it.
@@ -66,7 +67,8 @@ pub enum PatternError {
 }
 
 impl Pattern {
-    /// The total [cost](Self::cost) that one namespace may compile before the others get their turn. Compiling that much takes about 5 ms.
+    /// The total [cost](Self::cost) that one namespace may compile before the others get their turn.
+    /// Compiling that much takes about 5 ms.
     pub const SLICE: usize = 512 * 1024;
 
     /// Compiles an expression that must match a whole value.
@@ -89,8 +91,8 @@ impl Pattern {
         Self::new(text, Extent::Anywhere)
     }
 
-    /// Returns an upper bound on the bytes that `text` takes once it is compiled. The bound also stands for the time to compile it, so
-    /// a budget charges it for an invalid expression too.
+    /// Returns an upper bound on the bytes that `text` takes once it is compiled. The bound also stands for
+    /// the time to compile it, so a budget charges it for an invalid expression too.
     pub fn cost(text: &str) -> usize {
         let length = text.len().min(MAX_LENGTH);
         let repeated = if text.contains('{') { MAX_NFA_BYTES } else { 0 };
@@ -133,7 +135,8 @@ fn compile(text: &str, extent: Extent) -> Result<NFA, PatternError> {
         .unicode(false)
         .utf8(false)
         .case_insensitive(extent == Extent::Prefix)
-        // The dot matches a newline, because otherwise a `%0A` would take a path out of a protected `/admin/.*$`.
+        // The dot matches a newline, because otherwise a `%0A` would take a path out of a protected
+        // `/admin/.*$`.
         .dot_matches_new_line(true)
         .build()
         .translate(text, &tree)
@@ -153,7 +156,8 @@ fn compile(text: &str, extent: Extent) -> Result<NFA, PatternError> {
         .map_err(|_| PatternError::TooLarge)
 }
 
-/// A visitor that refuses the flag `u`. That flag would turn on Unicode classes, whose case folding takes milliseconds for each.
+/// A visitor that refuses the flag `u`. That flag would turn on Unicode classes, whose case folding takes
+/// milliseconds for each.
 struct RefuseUnicode;
 
 impl ast::Visitor for RefuseUnicode {
@@ -180,7 +184,8 @@ impl ast::Visitor for RefuseUnicode {
     }
 }
 
-/// Removes the captures after [`MAX_GROUP`], and the names of the others. The parser limits the depth of this recursion to 250.
+/// Removes the captures after [`MAX_GROUP`], and the names of the others. The parser limits the depth of this
+/// recursion to 250.
 fn without_later_groups(expression: Hir) -> Hir {
     if expression.properties().explicit_captures_len() == 0 {
         return expression;

@@ -1,8 +1,8 @@
-//! Resource quantities (`100m`, `1.5Gi`, `2e3`): parse, compare, add, print in canonical form. The main path is the
-//! `FromStr` implementation of [`Quantity`]; [`canonical`] normalizes a stored field.
+//! Resource quantities (`100m`, `1.5Gi`, `2e3`): parse, compare, add, print in canonical form. The main path
+//! is the `FromStr` implementation of [`Quantity`]; [`canonical`] normalizes a stored field.
 //!
-//! A quantity is a whole number of nano-units, which covers what Kubernetes keeps (values up to 2^63-1, three digits
-//! below a millionth); finer fractions are rounded away from zero.
+//! A quantity is a whole number of nano-units, which covers what Kubernetes keeps (values up to 2^63-1, three
+//! digits below a millionth); finer fractions are rounded away from zero.
 //! Source: the Kubernetes API reference, "Quantity".
 
 use std::{cmp::Ordering, fmt, ops::Add, str::FromStr};
@@ -332,8 +332,8 @@ impl Ord for Quantity {
     }
 }
 
-/// Returns the text that is stored for a quantity: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`. A decimal value beyond 2^63-1 is
-/// kept as it was written.
+/// Returns the text that is stored for a quantity: `0.5` becomes `500m`, `1024Mi` becomes `1Gi`. A decimal
+/// value beyond 2^63-1 is kept as it was written.
 ///
 /// # Errors
 /// When `text` is not a quantity.
@@ -346,8 +346,8 @@ pub fn canonical(text: &str) -> Result<String, ParseError> {
     Ok(quantity.to_string())
 }
 
-/// Puts a quantity field into canonical form (`1000m` becomes `1`, the number 2 becomes `"2"`). An invalid value is left
-/// unchanged, for validation to report.
+/// Puts a quantity field into canonical form (`1000m` becomes `1`, the number 2 becomes `"2"`). An invalid
+/// value is left unchanged, for validation to report.
 pub fn canonicalize(value: &mut Value) {
     if let Ok(quantity) = Quantity::from_value(value) {
         *value = Value::String(quantity.to_string());

@@ -108,7 +108,8 @@ proptest::proptest! {
     #[test]
     fn the_canonical_form_is_its_own(text in "[+-]?[0-9]{0,40}[.]?[0-9]{0,40}([EPTGMk]|[EPTGMK]i|[num]|[eE]-?[0-9]{1,11})?") {
         if let Ok(once) = canonical(&text) {
-            // A binary quantity that is not a multiple of 1024 is printed without a suffix, so it parses back as a decimal one.
+            // A binary quantity that is not a multiple of 1024 is printed without a suffix, so it parses back
+            // as a decimal one.
             let form = if text.ends_with('i') { canonical(&once).unwrap() } else { once.clone() };
             proptest::prop_assert_eq!(canonical(&form), Ok(form.clone()));
         }

@@ -105,7 +105,8 @@ struct Composer<'t, T: Tree> {
     position: Marker,
     documents: Budget,
     anchors: HashMap<usize, T>,
-    /// The copies in `anchors` have a budget of their own, because nested anchors hold the same nodes several times.
+    /// The copies in `anchors` have a budget of their own, because nested anchors hold the same nodes several
+    /// times.
     anchored: Budget,
     repeated_key: Option<String>,
     /// Stays empty until a problem is returned through the mappings around it.

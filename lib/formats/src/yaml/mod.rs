@@ -1,8 +1,8 @@
 //! YAML as kubectl and the Kubernetes API server read it. The main path is [`parse_all`].
 //!
-//! Kubernetes converts YAML to JSON with go-yaml v2, which follows YAML 1.1: `no` is false, `0644` is octal, and the key `on` becomes
-//! `"true"`. A library parses the syntax, `scalar.rs` gives each scalar its value, and `compose.rs` builds the documents from them.
-//! The text is UTF-8, or UTF-16 with a byte order mark.
+//! Kubernetes converts YAML to JSON with go-yaml v2, which follows YAML 1.1: `no` is false, `0644` is octal,
+//! and the key `on` becomes `"true"`. A library parses the syntax, `scalar.rs` gives each scalar its value,
+//! and `compose.rs` builds the documents from them. The text is UTF-8, or UTF-16 with a byte order mark.
 //!
 //! [`parse_nodes`] reads skiff's own files with the same composer. It keeps the lines for error messages, and
 //! each scalar's text as it was written.
@@ -52,7 +52,8 @@ pub enum Error {
     Shape(#[from] serde_json::Error),
 }
 
-/// Returns the first document, and the problems that strict field validation refuses: a repeated key, and further documents.
+/// Returns the first document, and the problems that strict field validation refuses: a repeated key, and
+/// further documents.
 ///
 /// # Errors
 /// See [`Error`].
@@ -65,7 +66,8 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, Vec<String>), Erro
     Ok((serde_json::from_value(first)?, problems))
 }
 
-/// Returns all documents that are not empty. Of two equal keys the last counts, and the first such pair is returned as a problem.
+/// Returns all documents that are not empty. Of two equal keys the last counts, and the first such pair is
+/// returned as a problem.
 ///
 /// # Errors
 /// `Encoding` or `Content`.

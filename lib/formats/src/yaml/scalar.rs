@@ -1,4 +1,5 @@
-//! The value of one scalar. Source: `resolve.go` of go-yaml v2, and `convertToJSONableObject` of sigs.k8s.io/yaml.
+//! The value of one scalar. Source: `resolve.go` of go-yaml v2, and `convertToJSONableObject` of
+//! sigs.k8s.io/yaml.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::{Number, Value};
@@ -8,7 +9,8 @@ use super::compose::Problem;
 
 pub(super) const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
 
-/// Returns whether a key is `<<`, which merges other mappings into its own. yq writes it with the tag `!!merge`.
+/// Returns whether a key is `<<`, which merges other mappings into its own. yq writes it with the tag
+/// `!!merge`.
 pub(super) fn is_merge_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> bool {
     match tag {
         None => text == "<<" && style == ScalarStyle::Plain,
@@ -16,7 +18,8 @@ pub(super) fn is_merge_key(text: &str, style: ScalarStyle, tag: Option<&Tag>) ->
     }
 }
 
-/// Returns the value of a scalar. Quotes and tags other than those of numbers, booleans and null make it a string.
+/// Returns the value of a scalar. Quotes and tags other than those of numbers, booleans and null make it a
+/// string.
 pub(super) fn resolve(text: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Value, Problem> {
     let kind = tag.and_then(|tag| tag.suffix_in_namespace(STANDARD_TAGS));
     let has_kind: fn(&Value) -> bool = match kind.as_deref() {
@@ -59,7 +62,8 @@ fn unsigned(text: &str) -> &str {
     text.strip_prefix(['+', '-']).unwrap_or(text)
 }
 
-/// Reads a number, in which underscores are ignored. One that is too large for a float, such as the commit hash `12e4567`, is none.
+/// Reads a number, in which underscores are ignored. One that is too large for a float, such as the commit
+/// hash `12e4567`, is none.
 fn number(text: &str) -> Option<Number> {
     let starts_as_number = match text.as_bytes() {
         [b'.', second, ..] => second.is_ascii_digit(),
@@ -105,7 +109,8 @@ pub(super) fn as_value(scalar: Value) -> Value {
     }
 }
 
-/// Returns a node as a JSON key. Go prints a number or a boolean again, and a float in the format `%g` of 32 bits.
+/// Returns a node as a JSON key. Go prints a number or a boolean again, and a float in the format `%g` of 32
+/// bits.
 pub(super) fn as_key(node: Value) -> Result<String, Problem> {
     let float = match node {
         Value::String(text) => return Ok(text),

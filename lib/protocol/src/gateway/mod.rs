@@ -1,8 +1,9 @@
 //! The Gateway API as nodes see it: listeners and routes whose references a server has resolved and checked.
 //!
-//! A node reads [`Message`]s, one JSON value per line, from [`PATH`], and answers with a [`Report`] in an annotation of its Node. Both are
-//! exchanged between different releases: add only fields that have a default, and that an older node may ignore. A new access rule must be
-//! a [`Filter`], because an unknown filter makes the requests of its rule fail.
+//! A node reads [`Message`]s, one JSON value per line, from [`PATH`], and answers with a [`Report`] in an
+//! annotation of its Node. Both are exchanged between different releases: add only fields that have a
+//! default, and that an older node may ignore. A new access rule must be a [`Filter`], because an unknown
+//! filter makes the requests of its rule fail.
 
 mod route;
 
@@ -14,10 +15,12 @@ pub use self::route::*;
 
 /// The path of the stream of messages. Only nodes may read it, because it contains private keys.
 pub const PATH: &str = "/apis/internal.skiff.dev/v1/gatewayconfigs?watch=true";
-/// Namespace and name of a headless Service that exists while any Gateway is served. Nodes watch Services anyway, and open the stream when
-/// they see this one. Its ports are those of the listeners on the nodes' addresses.
+/// Namespace and name of a headless Service that exists while any Gateway is served. Nodes watch Services
+/// anyway, and open the stream when they see this one. Its ports are those of the listeners on the nodes'
+/// addresses.
 pub const MARKER_SERVICE: (&str, &str) = ("kube-system", "skiff-gateway");
-/// Annotation of the Service that holds a Gateway's address: the generation of the Gateway that it was made for.
+/// Annotation of the Service that holds a Gateway's address: the generation of the Gateway that it was made
+/// for.
 pub const SERVICE_ANNOTATION: &str = "skiff.dev/gateway-generation";
 /// Annotation of a Node: its [`Report`], as JSON.
 pub const REPORT_ANNOTATION: &str = "skiff.dev/gateway";
@@ -29,8 +32,8 @@ pub enum Message {
     Set(String, Item),
     /// Removes an item.
     Remove(String),
-    /// Applies the messages so far. The first commit of a stream also removes all items that were not set. A commit is sent at least every
-    /// minute.
+    /// Applies the messages so far. The first commit of a stream also removes all items that were not set. A
+    /// commit is sent at least every minute.
     Commit,
 }
 
@@ -103,8 +106,8 @@ pub struct Listener {
     pub protocol: Protocol,
     /// The host to serve: a name, a wildcard, or empty for all hosts.
     pub host: String,
-    /// Keys of [`Item::Certificate`]s. A listener that needs a certificate and has none refuses its hosts, so that no other listener gets
-    /// them.
+    /// Keys of [`Item::Certificate`]s. A listener that needs a certificate and has none refuses its hosts, so
+    /// that no other listener gets them.
     pub certificates: Vec<String>,
     /// The validation of client certificates, if the listener has any.
     pub clients: Option<Clients>,

@@ -29,11 +29,12 @@ pub struct Attachment {
     pub listener: String,
     /// The host names that the route and the listener have in common. An empty one stands for all.
     pub hosts: Vec<String>,
-    /// Maps some of these host names to the namespaces whose Ingresses had the name first. Release 0.3.0 neither sends nor reads this
-    /// field.
+    /// Maps some of these host names to the namespaces whose Ingresses had the name first. Release 0.3.0
+    /// neither sends nor reads this field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub yields_to: BTreeMap<String, Vec<String>>,
-    /// The key of the certificate that the Gateway shows to backends. If there is no such item, backends with TLS fail.
+    /// The key of the certificate that the Gateway shows to backends. If there is no such item, backends with
+    /// TLS fail.
     pub identity: Option<String>,
 }
 

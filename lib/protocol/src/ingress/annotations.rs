@@ -1,5 +1,5 @@
-//! Classifies the effect of ignoring an annotation of another ingress controller. The nodes refuse the routes of an Ingress with an
-//! annotation that may restrict access.
+//! Classifies the effect of ignoring an annotation of another ingress controller. The nodes refuse the routes
+//! of an Ingress with an annotation that may restrict access.
 //!
 //! Controllers borrow names from each other, so one table of names applies to all of their prefixes.
 
@@ -10,7 +10,8 @@ pub enum Effect {
     Ignored,
     /// The annotation may restrict access to the routes of its Ingress.
     RestrictsRoutes,
-    /// The annotation may restrict access to the hosts of its Ingress, including the paths that other Ingresses add.
+    /// The annotation may restrict access to the hosts of its Ingress, including the paths that other
+    /// Ingresses add.
     RestrictsHosts,
 }
 
@@ -52,7 +53,8 @@ const KEYS: &[&str] = &[
     "zalando.org/skipper-",
 ];
 
-/// Names that match a pattern below but restrict nothing: exemptions from rate limits, and settings for headers and for speed.
+/// Names that match a pattern below but restrict nothing: exemptions from rate limits, and settings for
+/// headers and for speed.
 const HARMLESS: &[&str] = &[
     "*limit*",
     "cors-*",
@@ -144,8 +146,8 @@ pub fn review<'a>(all: impl Iterator<Item = (&'a str, &'a str)> + Clone) -> Vec<
     let mut switches = all.clone().filter_map(|(key, value)| {
         Some((key.strip_suffix("auth-tls-verify-client")?, value.trim() == "off"))
     });
-    // Only the first `auth-tls-verify-client` can switch its controller's `auth-tls-*` annotations off. Those of further controllers count
-    // as on.
+    // Only the first `auth-tls-verify-client` can switch its controller's `auth-tls-*` annotations off. Those
+    // of further controllers count as on.
     let unverified = switches.next().filter(|(_, is_off)| *is_off);
     let unverified = unverified.map(|(prefix, _)| format!("{prefix}auth-tls-"));
     let judge = |(key, value): (&'a str, &str)| {
@@ -175,7 +177,8 @@ fn known_name(key: &str) -> Option<&str> {
 fn effect(name: &str, value: &str) -> Effect {
     let is_in = |patterns: &[&str]| patterns.iter().any(|pattern| matches(pattern, name));
     let mut items = value.split([',', ' ', '\n']);
-    // `false` and `none` mean off only for some names. Elsewhere these words could be the name of a Secret or of a plugin.
+    // `false` and `none` mean off only for some names. Elsewhere these words could be the name of a Secret or
+    // of a plugin.
     let is_off = match value {
         "" => true,
         "false" | "False" => {

@@ -1,5 +1,5 @@
-//! The ConfigMap through which the leader gives the nodes the answers to ACME HTTP-01 challenges. It has a key for each namespace with
-//! an order, whose value has a [`line()`] for each host.
+//! The ConfigMap through which the leader gives the nodes the answers to ACME HTTP-01 challenges. It has a
+//! key for each namespace with an order, whose value has a [`line()`] for each host.
 
 use std::net::IpAddr;
 
@@ -16,15 +16,15 @@ pub fn is_token(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
-/// Formats the answer for a host. A key authorization is `TOKEN.THUMBPRINT`. `addresses` are those of the Gateways that request the
-/// certificate.
+/// Formats the answer for a host. A key authorization is `TOKEN.THUMBPRINT`. `addresses` are those of the
+/// Gateways that request the certificate.
 pub fn line(host: &str, key_authorization: &str, addresses: &[IpAddr]) -> String {
     let addresses: String = addresses.iter().map(|address| format!(" {address}")).collect();
     format!("{host} {key_authorization}{addresses}\n")
 }
 
-/// Returns the key authorization for a host and a token. A Gateway's `pool_address` answers only for that Gateway, which may serve
-/// the host without naming it.
+/// Returns the key authorization for a host and a token. A Gateway's `pool_address` answers only for that
+/// Gateway, which may serve the host without naming it.
 pub fn find<'a>(lines: &'a str, host: &str, token: &str, pool_address: Option<IpAddr>) -> Option<&'a str> {
     lines.lines().find_map(|line| {
         let mut words = line.split(' ');

@@ -1,25 +1,27 @@
 //! The order in which Ingresses claimed their hosts and paths.
 //!
-//! A claim is **late** if another namespace named an overlapping host when it was made. Claims that are not late come first, by the
-//! creation time of their Ingress. Late ones follow by a rank that the API server records in [`ANNOTATION`]: one behind the other
-//! namespace's claims, unless a served Ingress of the same namespace has the same claim and passes on its rank.
+//! A claim is **late** if another namespace named an overlapping host when it was made. Claims that are not
+//! late come first, by the creation time of their Ingress. Late ones follow by a rank that the API server
+//! records in [`ANNOTATION`]: one behind the other namespace's claims, unless a served Ingress of the same
+//! namespace has the same claim and passes on its rank.
 //!
-//! Because late claims come last, a record that was forged through a server of release 0.2.0 gains nothing over the other Ingresses that
-//! this server stored.
+//! Because late claims come last, a record that was forged through a server of release 0.2.0 gains nothing
+//! over the other Ingresses that this server stored.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
 
-/// The annotation with the [`Record`] of an Ingress, or the [`RouteRecord`] of a Gateway's route. The API server discards what clients
-/// write there.
+/// The annotation with the [`Record`] of an Ingress, or the [`RouteRecord`] of a Gateway's route. The API
+/// server discards what clients write there.
 pub const ANNOTATION: &str = "skiff.dev/late-claims";
-/// The annotation of an Ingress that lists the namespaces which may take requests from its routes with more specific ones. `*` stands for
-/// all namespaces.
+/// The annotation of an Ingress that lists the namespaces which may take requests from its routes with more
+/// specific ones. `*` stands for all namespaces.
 pub const SHARED_WITH_ANNOTATION: &str = "skiff.dev/shared-with";
 
-/// A host, path or default that an Ingress claims. A host is spelled as in the Ingress, and is empty for all hosts.
+/// A host, path or default that an Ingress claims. A host is spelled as in the Ingress, and is empty for all
+/// hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Claim<'a> {
     /// The host of a rule, or of a `tls` entry with a Secret.
@@ -35,7 +37,8 @@ pub enum Claim<'a> {
 }
 
 impl Claim<'_> {
-    /// Returns the hash that stands for the claim in a record, because paths can be long. A collision gives both claims the later rank.
+    /// Returns the hash that stands for the claim in a record, because paths can be long. A collision gives
+    /// both claims the later rank.
     fn id(self) -> u64 {
         crate::ingress::stable_hash(&match self {
             Self::Host(host) => ["host", host, ""],
@@ -95,8 +98,9 @@ impl fmt::Display for Record {
     }
 }
 
-/// The host names of a Gateway's route that Ingresses of other namespaces had first, each with such a namespace. Its text is
-/// `HOST=NAMESPACE,…`. A route without a record wins over every Ingress, as in release 0.3.0.
+/// The host names of a Gateway's route that Ingresses of other namespaces had first, each with such a
+/// namespace. Its text is `HOST=NAMESPACE,…`. A route without a record wins over every Ingress, as in release
+/// 0.3.0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteRecord<'a>(pub BTreeSet<(&'a str, &'a str)>);
 
@@ -110,8 +114,8 @@ impl<'a> RouteRecord<'a> {
         )
     }
 
-    /// Whether a route and an Ingress have a name in common. The wildcard of a route covers any number of labels, and that of an
-    /// Ingress one. An empty host claims no name.
+    /// Whether a route and an Ingress have a name in common. The wildcard of a route covers any number of
+    /// labels, and that of an Ingress one. An empty host claims no name.
     pub fn overlaps(route: &str, ingress: &str) -> bool {
         let covers_ingress = route
             .strip_prefix('*')

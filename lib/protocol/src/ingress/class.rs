@@ -43,8 +43,9 @@ pub fn marks_default(annotation: Option<&str>) -> bool {
     annotation == Some("true")
 }
 
-/// Whether the nodes serve an Ingress that names the class `named`, given all classes with their names. They serve none without the
-/// built-in class, and one that names no class only if there is a default class and every default class is theirs.
+/// Whether the nodes serve an Ingress that names the class `named`, given all classes with their names. They
+/// serve none without the built-in class, and one that names no class only if there is a default class and
+/// every default class is theirs.
 pub fn is_built_in<'a>(named: Option<&str>, classes: impl Iterator<Item = (&'a str, Class)> + Clone) -> bool {
     let is_ours = |wanted: &str| {
         classes
@@ -59,7 +60,8 @@ pub fn is_built_in<'a>(named: Option<&str>, classes: impl Iterator<Item = (&'a s
         )
 }
 
-/// Whether the built-in class stands in for the class `named`. It stops once a class has that name, or that name's controller has a class.
+/// Whether the built-in class stands in for the class `named`. It stops once a class has that name, or that
+/// name's controller has a class.
 pub fn is_alias<'a>(named: &str, mut classes: impl Iterator<Item = (&'a str, Class)> + Clone) -> bool {
     let takes_over = |(name, class): (&str, Class)| name == named || class.owned_alias == Some(named);
     class_alias::is_ingress(named)

@@ -1,6 +1,7 @@
 //! The rules of the built-in Ingress that the API server and the agent must apply alike.
 //!
-//! Each module is one rule. Start at [`class::is_built_in`] in `class.rs`, which decides whether an Ingress is served at all.
+//! Each module is one rule. Start at [`class::is_built_in`] in `class.rs`, which decides whether an Ingress
+//! is served at all.
 
 pub mod annotations;
 pub mod challenges;
@@ -29,7 +30,8 @@ pub struct Size {
 }
 
 impl Size {
-    /// Returns the limit that is exceeded, such as `1000 paths`. Such an Ingress is not served, and claims nothing.
+    /// Returns the limit that is exceeded, such as `1000 paths`. Such an Ingress is not served, and claims
+    /// nothing.
     pub fn exceeded_limit(self) -> Option<String> {
         let sizes = [
             (self.rules, MAX_ITEMS, "rules"),
@@ -42,7 +44,8 @@ impl Size {
     }
 }
 
-/// Returns the FNV-1a hash of `parts`, each followed by a zero byte. The results are stored and sent, so this function must never change.
+/// Returns the FNV-1a hash of `parts`, each followed by a zero byte. The results are stored and sent, so this
+/// function must never change.
 fn stable_hash(parts: &[&str]) -> u64 {
     let bytes = parts.iter().flat_map(|part| part.bytes().chain([0]));
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| {

@@ -3,7 +3,8 @@
 /// The prefix of ingress-nginx's annotation keys.
 pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
-/// Annotation of an IngressClass: with the value [`DEFAULTS`], its Ingresses get the defaults of ingress-nginx.
+/// Annotation of an IngressClass: with the value [`DEFAULTS`], its Ingresses get the defaults of
+/// ingress-nginx.
 pub const DEFAULTS_ANNOTATION: &str = "skiff.dev/defaults";
 /// The only value of [`DEFAULTS_ANNOTATION`].
 pub const DEFAULTS: &str = "ingress-nginx";
@@ -37,8 +38,8 @@ pub fn is_implemented(key: &str) -> bool {
         .is_some_and(|name| names().any(|known| known == name))
 }
 
-/// Returns the name of the Secret that `name` or `namespace/name` refers to. Returns `None` if it is in another namespace, or if the name
-/// is invalid.
+/// Returns the name of the Secret that `name` or `namespace/name` refers to. Returns `None` if it is in
+/// another namespace, or if the name is invalid.
 pub fn secret_name<'a>(value: &'a str, namespace: &str) -> Option<&'a str> {
     let (named, name) = value.trim().split_once('/').unwrap_or((namespace, value.trim()));
     let is_name = (1..=253).contains(&name.len())

@@ -1,10 +1,12 @@
 //! The stream by which a server tells nodes to read TLS Secrets again.
 //!
-//! A node may not watch all Secrets, and a watch for each would cost a connection. So the server sends one line of JSON for each batch of
-//! changed Secrets: `{"revision": 7, "buckets": [513]}`. A line holds neither names nor content, so it needs no filter that could race with
-//! a change of an Ingress. A line without `buckets` means that any Secret may have changed.
+//! A node may not watch all Secrets, and a watch for each would cost a connection. So the server sends one
+//! line of JSON for each batch of changed Secrets: `{"revision": 7, "buckets": [513]}`. A line holds neither
+//! names nor content, so it needs no filter that could race with a change of an Ingress. A line without
+//! `buckets` means that any Secret may have changed.
 
-/// The API group of the stream. The stream has the form of a watch, so that authorization, flow control and audit treat it as one.
+/// The API group of the stream. The stream has the form of a watch, so that authorization, flow control and
+/// audit treat it as one.
 pub const GROUP: &str = "internal.skiff.dev";
 /// The API version of the stream.
 pub const VERSION: &str = "v1";

@@ -1,7 +1,9 @@
-//! Finds the effect of the Traefik Middlewares that an Ingress names. Only a redirect to HTTPS is implemented. Any other Middleware may
-//! restrict access, so it closes the routes, and so does one that cannot be found.
+//! Finds the effect of the Traefik Middlewares that an Ingress names. Only a redirect to HTTPS is
+//! implemented. Any other Middleware may restrict access, so it closes the routes, and so does one that
+//! cannot be found.
 //!
-//! Source: Traefik's `pkg/provider/kubernetes/crd/kubernetes.go` for the names, and `pkg/middlewares/redirect` for the redirect.
+//! Source: Traefik's `pkg/provider/kubernetes/crd/kubernetes.go` for the names, and
+//! `pkg/middlewares/redirect` for the redirect.
 
 use serde_json::Value;
 
@@ -43,7 +45,8 @@ pub struct Redirect {
 /// The reason why the Middlewares of an Ingress close its routes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
-    /// The annotation names something else than a Middleware object, such as an entry of Traefik's configuration file.
+    /// The annotation names something else than a Middleware object, such as an entry of Traefik's
+    /// configuration file.
     #[error("it must list Middleware objects, each as NAMESPACE-NAME{PROVIDER}")]
     InvalidReference,
     /// No Middleware has this id.
@@ -60,7 +63,8 @@ pub enum Fault {
     TooMany,
 }
 
-/// Returns the name by which Traefik refers to a Middleware. Several objects can have the same one, such as `a/b-c` and `a-b/c`.
+/// Returns the name by which Traefik refers to a Middleware. Several objects can have the same one, such as
+/// `a/b-c` and `a-b/c`.
 pub fn id(namespace: &str, name: &str) -> String {
     let words = [namespace, name].map(|part| part.split(|one: char| !one.is_alphanumeric()));
     let words = words.into_iter().flatten().filter(|word| !word.is_empty());
@@ -119,14 +123,16 @@ fn members(namespace: &str, chain: &Value) -> Option<Vec<String>> {
 
 /// The Middlewares of a cluster.
 pub trait Lookup {
-    /// Returns the namespace and the effect of each Middleware with this [`id`]. If `namespace` is given, only those in it count.
+    /// Returns the namespace and the effect of each Middleware with this [`id`]. If `namespace` is given,
+    /// only those in it count.
     fn find(&self, id: &str, namespace: Option<&str>) -> impl Iterator<Item = (&str, Middleware)>;
 }
 
-/// Returns the redirect that the [`ANNOTATION`] of an Ingress in `namespace` asks for. The first redirect answers, as in Traefik.
+/// Returns the redirect that the [`ANNOTATION`] of an Ingress in `namespace` asks for. The first redirect
+/// answers, as in Traefik.
 ///
-/// An Ingress may name a Middleware of any namespace. An id that begins with the Ingress's own namespace is looked up only there, so no
-/// other namespace can replace that Middleware, or supply it while it is missing.
+/// An Ingress may name a Middleware of any namespace. An id that begins with the Ingress's own namespace is
+/// looked up only there, so no other namespace can replace that Middleware, or supply it while it is missing.
 ///
 /// # Errors
 /// Any of the Middlewares cannot be honoured, so the routes must be closed.
@@ -144,7 +150,8 @@ pub fn resolve(all: &impl Lookup, namespace: &str, annotation: &str) -> Result<R
     first.ok_or(Fault::InvalidReference)
 }
 
-/// Returns the redirect of the Middlewares with one id, which must agree. Each Middleware that is examined takes one from `room`.
+/// Returns the redirect of the Middlewares with one id, which must agree. Each Middleware that is examined
+/// takes one from `room`.
 fn follow(all: &impl Lookup, id: &str, scope: Option<&str>, room: &mut usize) -> Result<Redirect, Fault> {
     let mut agreed = None;
     for (namespace, middleware) in all.find(id, scope) {

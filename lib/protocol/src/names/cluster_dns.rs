@@ -13,7 +13,8 @@ pub const PORT: u16 = 53;
 /// The name and the protocol of each port.
 pub const PORTS: [(&str, &str); 2] = [("dns", "UDP"), ("dns-tcp", "TCP")];
 
-/// Annotation of [`NAMESPACE`]: whether NetworkPolicies apply to cluster DNS. Clusters that 0.4.0 or an earlier release created lack it.
+/// Annotation of [`NAMESPACE`]: whether NetworkPolicies apply to cluster DNS. Clusters that 0.4.0 or an
+/// earlier release created lack it.
 pub const POLICY_ANNOTATION: &str = "skiff.dev/policies-cover-dns";
 
 /// Whether NetworkPolicies apply to cluster DNS, given the value of [`POLICY_ANNOTATION`].

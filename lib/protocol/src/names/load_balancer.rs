@@ -2,7 +2,8 @@
 
 /// Label of a Node that load balancers leave out.
 pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-/// Annotation of a Service: the comma-separated ranges of its load balancer's clients, if `loadBalancerSourceRanges` is empty.
+/// Annotation of a Service: the comma-separated ranges of its load balancer's clients, if
+/// `loadBalancerSourceRanges` is empty.
 pub const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// Condition of a Service: its address is from the pool, so agents may announce it.
 pub const FROM_POOL: &str = "skiff.dev/AddressFromPool";
@@ -10,13 +11,17 @@ pub const FROM_POOL: &str = "skiff.dev/AddressFromPool";
 pub const PORTS_REFUSED: &str = "skiff.dev/PortsRefused";
 /// Condition of a Service, present only while every ready node lists its address in [`MISSING_ADDRESSES`].
 pub const UNREACHABLE: &str = "skiff.dev/AddressUnreachable";
-/// Annotation of a Node: the comma-separated UIDs of the Services that it can listen for at its own addresses.
+/// Annotation of a Node: the comma-separated UIDs of the Services that it can listen for at its own
+/// addresses.
 pub const SERVED: &str = "skiff.dev/load-balancers";
 /// Annotation of a Node: the lowest port that it may listen on.
 pub const LOWEST_PORT: &str = "skiff.dev/lowest-port";
-/// Annotation of a Node that stays off the network: the loopback address at which it serves load balancers, instead of its own addresses.
+/// Annotation of a Node that stays off the network: the loopback address at which it serves load balancers,
+/// instead of its own addresses.
 pub const LOOPBACK_ADDRESS: &str = "skiff.dev/load-balancer-address";
-/// Name prefix of the Leases in `kube-system` by which nodes elect the one that announces an address. The address follows.
+/// Name prefix of the Leases in `kube-system` by which nodes elect the one that announces an address. The
+/// address follows.
 pub const LEASE_PREFIX: &str = "load-balancer.";
-/// Annotation of a Node: the comma-separated addresses of the pool that Services show, and that its machine neither has nor can announce.
+/// Annotation of a Node: the comma-separated addresses of the pool that Services show, and that its machine
+/// neither has nor can announce.
 pub const MISSING_ADDRESSES: &str = "skiff.dev/missing-pool-addresses";

@@ -1,5 +1,5 @@
-//! The labels, annotations, finalizers and other names that the control plane and the agent must spell alike: one
-//! module per subject. A name that only one side uses stays in that side's crate.
+//! The labels, annotations, finalizers and other names that the control plane and the agent must spell alike:
+//! one module per subject. A name that only one side uses stays in that side's crate.
 
 pub mod class_alias;
 pub mod cluster_dns;

@@ -6,5 +6,6 @@ pub const TUNNEL_KEY: &str = "skiff.dev/tunnel-key";
 pub const TUNNEL_ENDPOINT: &str = "skiff.dev/tunnel-endpoint";
 /// Annotation of a Node: the address and TCP port at which its agent accepts other nodes' streams.
 pub const RELAY_ENDPOINT: &str = "skiff.dev/relay-endpoint";
-/// The `Upgrade` and ALPN name of a transfer stream, which carries HTTP/1.1 requests for bulk data to an agent.
+/// The `Upgrade` and ALPN name of a transfer stream, which carries HTTP/1.1 requests for bulk data to an
+/// agent.
 pub const TRANSFER_PROTOCOL: &str = "skiff-transfer/1";

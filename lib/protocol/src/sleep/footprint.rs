@@ -10,8 +10,8 @@ pub const FOOTPRINT: &str = "skiff.dev/sleep-footprint";
 const MAX_ENTRIES: usize = 32;
 const MAX_ENTRY_BYTES: usize = 512;
 
-/// The nodes and images of a sleeping Service's pods. The nodes keep the images, and the scheduler prefers those nodes for the wake. A
-/// footprint is only a hint, because a tenant can write it.
+/// The nodes and images of a sleeping Service's pods. The nodes keep the images, and the scheduler prefers
+/// those nodes for the wake. A footprint is only a hint, because a tenant can write it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Footprint {
     /// The nodes of the pods.

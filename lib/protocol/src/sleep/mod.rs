@@ -1,4 +1,5 @@
-//! Names and messages of scale to zero. Nodes report activity when the leader asks, and push demand to any server.
+//! Names and messages of scale to zero. Nodes report activity when the leader asks, and push demand to any
+//! server.
 
 mod footprint;
 mod reason;
@@ -26,15 +27,16 @@ pub const IGNORE_PATHS: &str = "skiff.dev/sleep-ignore-paths";
 pub const IGNORE_USER_AGENTS: &str = "skiff.dev/sleep-ignore-user-agents";
 /// Annotation of a workload that sleep scaled to zero: the number of replicas to restore.
 pub const SAVED_REPLICAS: &str = "skiff.dev/sleeping-replicas";
-/// The type of the Service's sleep condition. Its status is `True` while the Service is asleep, and its [`Reason`] is the state.
+/// The type of the Service's sleep condition. Its status is `True` while the Service is asleep, and its
+/// [`Reason`] is the state.
 pub const CONDITION: &str = "skiff.dev/Sleeping";
 /// Annotation of an EndpointSlice whose endpoints are withdrawn: the ID of that attempt to sleep.
 pub const WITHDRAWAL: &str = "skiff.dev/withdrawal";
 
 /// The path on a server to which a node posts a [`Demand`]. The response is a [`Verdict`].
 pub const WAKE_PATH: &str = "/skiff/v1/wake";
-/// The path on a node to which the leader posts a list of Service UIDs. The response maps each to its [`Activity`]. A missing Service is
-/// not idle.
+/// The path on a node to which the leader posts a list of Service UIDs. The response maps each to its
+/// [`Activity`]. A missing Service is not idle.
 pub const ACTIVITY_PATH: &str = "/skiff/activity";
 
 /// A connection or request that waits for a backend.
@@ -70,7 +72,8 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Activity {
-    /// The time since the last connection or request ended, or since the node began to count. `None` while one is open or held.
+    /// The time since the last connection or request ended, or since the node began to count. `None` while
+    /// one is open or held.
     pub idle_millis: Option<u64>,
     /// The [`WITHDRAWAL`] that all of the node's paths had applied before it counted.
     pub withdrawal: Option<String>,

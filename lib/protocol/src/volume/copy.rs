@@ -94,7 +94,8 @@ pub struct Succession {
 pub struct InvalidSuccession;
 
 impl Succession {
-    /// Reads the annotations of a PersistentVolume. An invalid value counts as none until the controller replaces it.
+    /// Reads the annotations of a PersistentVolume. An invalid value counts as none until the controller
+    /// replaces it.
     pub fn of_volume(annotations: &BTreeMap<String, String>) -> Option<Self> {
         annotations.get(SUCCESSION)?.parse().ok()
     }
@@ -161,8 +162,8 @@ pub enum SourceKind {
     Repository,
 }
 
-/// A directory whose volume the cluster does not assign to its node, as a word of [`crate::volume::INVENTORY`]
-/// describes it: `VOLUME/NAMESPACE/CLAIM/SUCCESSION`.
+/// A directory whose volume the cluster does not assign to its node, as a word of
+/// [`crate::volume::INVENTORY`] describes it: `VOLUME/NAMESPACE/CLAIM/SUCCESSION`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stray {
     /// The volume's last claim, as `NAMESPACE/NAME`.

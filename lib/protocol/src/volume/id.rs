@@ -4,7 +4,8 @@ use std::{fmt, num::ParseIntError, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 
-/// A random number, written as 16 hexadecimal digits. A counter would repeat after a restore of the control plane.
+/// A random number, written as 16 hexadecimal digits. A counter would repeat after a restore of the control
+/// plane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Id(pub u64);

@@ -1,13 +1,15 @@
-//! The history of a volume's content. From two lineages alone, [`Lineage::covers`] tells whether one copy has every write of the other.
+//! The history of a volume's content. From two lineages alone, [`Lineage::covers`] tells whether one copy has
+//! every write of the other.
 //!
 //! ```text
 //! 7c1e:4 ── 90af:12 ──┬── 3b07:2     the volume after a failover
 //!                     └── 90af:13    the former owner's, which has diverged
 //! ```
 //!
-//! A *timeline* is a random ID with a count. The count rises when a pod mounts the volume and when a copy is taken. Only the process
-//! that began a timeline raises its count, and only from the value that it wrote last. So a disk that was returned to an earlier state
-//! continues on a new timeline, and never repeats a count with other data.
+//! A *timeline* is a random ID with a count. The count rises when a pod mounts the volume and when a copy is
+//! taken. Only the process that began a timeline raises its count, and only from the value that it wrote
+//! last. So a disk that was returned to an earlier state continues on a new timeline, and never repeats a
+//! count with other data.
 
 use std::{collections::HashMap, fmt, str::FromStr};
 
@@ -18,11 +20,14 @@ use crate::volume::Id;
 
 /// The most timelines that a lineage remembers.
 pub const MAX_TIMELINES: usize = 64;
-/// The timeline of all data that releases up to 0.3.0 wrote. Its count is the time of a copy, in milliseconds.
+/// The timeline of all data that releases up to 0.3.0 wrote. Its count is the time of a copy, in
+/// milliseconds.
 const UNRECORDED: Id = Id(0);
-/// The timeline that follows [`UNRECORDED`] in a directory that pods may have used since the time of the copy.
+/// The timeline that follows [`UNRECORDED`] in a directory that pods may have used since the time of the
+/// copy.
 const UNVERIFIED: Id = Id(1);
-/// The timeline that follows [`UNRECORDED`] in a standby copy from an owner that the control plane does not know.
+/// The timeline that follows [`UNRECORDED`] in a standby copy from an owner that the control plane does not
+/// know.
 const LATER_OWNER: Id = Id(2);
 /// A count of [`UNRECORDED`] that is later than any time.
 const END_OF_TIME: u64 = (1 << 44) - 1;
@@ -31,11 +36,13 @@ const END_OF_TIME: u64 = (1 << 44) - 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation(pub Id, pub u64);
 
-/// The history of one copy. It is written as `TENURE FORGOTTEN TIMELINE:COUNT…`, with the oldest timeline first.
+/// The history of one copy. It is written as `TENURE FORGOTTEN TIMELINE:COUNT…`, with the oldest timeline
+/// first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Lineage {
-    /// Identifies the directory that pods last wrote to. The tenure is new whenever a copy becomes the volume.
+    /// Identifies the directory that pods last wrote to. The tenure is new whenever a copy becomes the
+    /// volume.
     pub tenure: Id,
     /// The number of earlier timelines that have been dropped from the list.
     forgotten: u64,
@@ -88,18 +95,20 @@ impl Lineage {
         }
     }
 
-    /// Returns the lineage of an earlier release's copy from a later epoch than the control plane knows. No volume continues it.
+    /// Returns the lineage of an earlier release's copy from a later epoch than the control plane knows. No
+    /// volume continues it.
     pub fn of_old_copy_from_later_owner(time: Timestamp) -> Self {
         Self::of_old_copy(time).branched(LATER_OWNER)
     }
 
-    /// Returns the lineage of an owner's volume that only earlier releases have used. It continues all their copies.
+    /// Returns the lineage of an owner's volume that only earlier releases have used. It continues all their
+    /// copies.
     pub fn of_old_volume() -> Self {
         Self::of_old_copy(Timestamp::MAX)
     }
 
-    /// Returns the lineage of an earlier release's directory that is neither a complete copy nor the owner's volume. The directory had the
-    /// data of `time`, and may have changed since.
+    /// Returns the lineage of an earlier release's directory that is neither a complete copy nor the owner's
+    /// volume. The directory had the data of `time`, and may have changed since.
     pub fn of_old_directory(time: Timestamp) -> Self {
         Self::of_old_copy(time).branched(UNVERIFIED)
     }
@@ -137,12 +146,14 @@ impl Lineage {
             .any(|own| own.0 == timeline && own.1 >= count)
     }
 
-    /// Whether `other` ends before the oldest timeline that is remembered here, so that it cannot be compared.
+    /// Whether `other` ends before the oldest timeline that is remembered here, so that it cannot be
+    /// compared.
     pub fn is_far_ahead_of(&self, other: &Self) -> bool {
         other.depth().0 <= self.forgotten
     }
 
-    /// Returns the next generation. `written` is the one that this process has recorded last for the volume, and `id` must be new.
+    /// Returns the next generation. `written` is the one that this process has recorded last for the volume,
+    /// and `id` must be new.
     pub fn next(mut self, written: Option<Generation>, id: Id) -> Self {
         match self.timelines.last_mut() {
             Some(head) if Some(*head) == written => head.1 += 1,
@@ -151,9 +162,11 @@ impl Lineage {
         self
     }
 
-    /// Returns two lineages: that of a copy which was just taken of a volume with this lineage, and that of the volume from then on.
+    /// Returns two lineages: that of a copy which was just taken of a volume with this lineage, and that of
+    /// the volume from then on.
     ///
-    /// The copy gets a generation of its own. Otherwise an earlier state of the volume's disk would pass for its equal.
+    /// The copy gets a generation of its own. Otherwise an earlier state of the volume's disk would pass for
+    /// its equal.
     pub fn fork(self, written: Option<Generation>, id: Id) -> (Self, Self) {
         let copy = self.next(written, id);
         let volume = copy.clone().next(Some(copy.head()), id);
@@ -165,9 +178,11 @@ impl Lineage {
         Self { tenure: id, ..self }
     }
 
-    /// Returns the history with which this content continues in another volume, or `None` if only its time is known.
+    /// Returns the history with which this content continues in another volume, or `None` if only its time is
+    /// known.
     ///
-    /// The result covers no copy of an earlier release, because those are ordered by time only within one volume.
+    /// The result covers no copy of an earlier release, because those are ordered by time only within one
+    /// volume.
     pub fn in_other_volume(mut self) -> Option<Self> {
         let is_old = |generation: &Generation| [UNRECORDED, UNVERIFIED, LATER_OWNER].contains(&generation.0);
         if is_old(&self.head()) {
@@ -231,8 +246,8 @@ impl From<Lineage> for String {
     }
 }
 
-/// The generations that several lineages cover together. Through a chain of backups, an ancestry reaches further back than one lineage
-/// does.
+/// The generations that several lineages cover together. Through a chain of backups, an ancestry reaches
+/// further back than one lineage does.
 #[derive(Debug, Default)]
 pub struct Ancestry(HashMap<Id, u64>);
 

@@ -1,4 +1,5 @@
-//! The records by which the controller, agents and commands move and copy volumes. Each is JSON in an annotation, with one writer.
+//! The records by which the controller, agents and commands move and copy volumes. Each is JSON in an
+//! annotation, with one writer.
 //!
 //! ```text
 //! user ── Settings, Request ──► claim ──► controller ── Placement ──► PersistentVolume ──► agents
@@ -8,17 +9,22 @@
 //! A volume that uses none of these features has none of the annotations. The terms:
 //!
 //! - The *owner* is the node on which pods use the volume. The *epoch* counts the changes of owner.
-//! - The [`Placement`] holds the controller's orders, and a [`Report`] is one node's account of its copies. The [`Status`] is both.
-//! - A [`Handover`] changes the owner. A *move* copies the volume first; a *failover* uses a copy that exists, usually a *standby*,
-//!   which the owner updates periodically. A [`Fill`] creates the volume from another volume or from a backup.
+//! - The [`Placement`] holds the controller's orders, and a [`Report`] is one node's account of its copies.
+//!   The [`Status`] is both.
+//! - A [`Handover`] changes the owner. A *move* copies the volume first; a *failover* uses a copy that
+//!   exists, usually a *standby*, which the owner updates periodically. A [`Fill`] creates the volume from
+//!   another volume or from a backup.
 //! - A [`Seal`] marks a copy as complete, with the epoch and time of its data.
-//! - A [`Lineage`] is the history of a copy's content. A copy *continues* another if it has all of that copy's writes. The *tenure*
-//!   in a lineage names the directory that pods last wrote to.
-//! - A complete copy is a *rival* if it has writes that the volume lacks and no user has *abandoned* them. A volume
-//!   with rivals is *disputed*, and its pods wait.
-//! - A [`Namesake`] is another volume that has borne the claim's name. Its [`Succession`] tells whether it came later.
-//! - A *retired* copy is one that its node must dispose of. A copy that is *set aside* is renamed, and only a user deletes it.
-//! - In a *survey*, as after a restore of the control plane, all nodes scan their disks and report their copies again.
+//! - A [`Lineage`] is the history of a copy's content. A copy *continues* another if it has all of that
+//!   copy's writes. The *tenure* in a lineage names the directory that pods last wrote to.
+//! - A complete copy is a *rival* if it has writes that the volume lacks and no user has *abandoned* them. A
+//!   volume with rivals is *disputed*, and its pods wait.
+//! - A [`Namesake`] is another volume that has borne the claim's name. Its [`Succession`] tells whether it
+//!   came later.
+//! - A *retired* copy is one that its node must dispose of. A copy that is *set aside* is renamed, and only a
+//!   user deletes it.
+//! - In a *survey*, as after a restore of the control plane, all nodes scan their disks and report their
+//!   copies again.
 
 mod copy;
 mod id;
@@ -43,12 +49,13 @@ pub const REQUEST: &str = "skiff.dev/volume-request";
 pub const STATUS: &str = "skiff.dev/volume-status";
 /// Annotation of a claim: an [`Id`]. A new value asks the owner to look at its disk again.
 pub const SCAN: &str = "skiff.dev/volume-scan";
-/// Annotation that a restore of the control plane puts on a claim: its [`BACKUP_KEEP`]. No backup expires while that
-/// setting has this value.
+/// Annotation that a restore of the control plane puts on a claim: its [`BACKUP_KEEP`]. No backup expires
+/// while that setting has this value.
 pub const RETENTION_PAUSED: &str = "skiff.dev/backup-keep-paused";
 /// Annotation of a PersistentVolume: its [`Succession`].
 pub const SUCCESSION: &str = "skiff.dev/succession";
-/// Annotation of a new claim whose `dataSource` is a claim: with `true`, the new claim is filled at once, and is read-only.
+/// Annotation of a new claim whose `dataSource` is a claim: with `true`, the new claim is filled at once, and
+/// is read-only.
 pub const SNAPSHOT: &str = "skiff.dev/snapshot";
 /// Annotation of a new claim: `CLAIM` or `CLAIM@BACKUP`, the backup of its namespace that it starts from.
 pub const RESTORE_FROM: &str = "skiff.dev/restore-from";
@@ -58,19 +65,23 @@ pub const NODE_VERSION: &str = "skiff.dev/volume-protocol";
 pub const VERSION: &str = "1";
 /// Annotation of a Node whose agent records a [`Lineage`] and keeps an [`INVENTORY`]. Its value is `1`.
 pub const NODE_LINEAGE: &str = "skiff.dev/volume-lineage";
-/// Annotation of a Node, with words that are separated by spaces. It names the volumes about which the node has
-/// something to report although no placement makes it a member, and describes each [`Stray`].
+/// Annotation of a Node, with words that are separated by spaces. It names the volumes about which the node
+/// has something to report although no placement makes it a member, and describes each [`Stray`].
 pub const INVENTORY: &str = "skiff.dev/volume-inventory";
 /// The value that a restore gives to [`INVENTORY`], until the agent has scanned its disk again.
 pub const INVENTORY_PENDING: &str = "pending";
-/// Annotation of a PersistentVolume after a restore. No pod mounts the volume until the ready nodes have reported their copies.
+/// Annotation of a PersistentVolume after a restore. No pod mounts the volume until the ready nodes have
+/// reported their copies.
 pub const SURVEY: &str = "skiff.dev/volume-survey";
-/// Annotation of a Node: the bytes per second that it sends, and that it receives, as a quantity. `0` is unlimited.
+/// Annotation of a Node: the bytes per second that it sends, and that it receives, as a quantity. `0` is
+/// unlimited.
 pub const TRANSFER_RATE: &str = "skiff.dev/volume-transfer-rate";
-/// The prefix of the annotation of a PersistentVolume that holds a node's [`Report`]. The node's name follows it.
+/// The prefix of the annotation of a PersistentVolume that holds a node's [`Report`]. The node's name follows
+/// it.
 pub const REPORT_PREFIX: &str = "report.volume.skiff.dev/";
-/// The prefix of the member labels of a PersistentVolume that has a [`Placement`]. A node's name follows it, and the value is empty. Each
-/// of [`Status::nodes`] has such a label, and may get the volume, watch with the label's key as its selector, and patch its report.
+/// The prefix of the member labels of a PersistentVolume that has a [`Placement`]. A node's name follows it,
+/// and the value is empty. Each of [`Status::nodes`] has such a label, and may get the volume, watch with the
+/// label's key as its selector, and patch its report.
 pub const MEMBER_PREFIX: &str = "member.volume.skiff.dev/";
 
 /// The error for an annotation that is not a record of this version.

@@ -8,8 +8,8 @@ use crate::volume::{Answer, Id, Lineage, Seal, Settings, Verification};
 /// The most entries of [`Placement::abandoned`].
 pub const MAX_ABANDONED: usize = 128;
 
-/// The nodes on which the copies of a volume belong, and the work ordered for them. The owner is in the label `skiff.dev/node`, which
-/// changes in the same write.
+/// The nodes on which the copies of a volume belong, and the work ordered for them. The owner is in the label
+/// `skiff.dev/node`, which changes in the same write.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Placement {
@@ -32,9 +32,11 @@ pub struct Placement {
     /// The IDs that are added to [`Self::abandoned`] when the failover or recovery in progress succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoning: Vec<Id>,
-    /// The content with which the latest failover, recovery or restore began. None of its writes counts as abandoned.
+    /// The content with which the latest failover, recovery or restore began. None of its writes counts as
+    /// abandoned.
     pub basis: Option<Lineage>,
-    /// Whether the basis is from before a restore of the control plane, so that a repository may know a later choice.
+    /// Whether the basis is from before a restore of the control plane, so that a repository may know a later
+    /// choice.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_basis_restored: bool,
     /// The latest value of the claim's annotation [`crate::volume::SCAN`].
@@ -42,8 +44,8 @@ pub struct Placement {
     /// Whether the settings lack the claim's retention, because of [`crate::volume::RETENTION_PAUSED`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_retention_paused: bool,
-    /// The ID of the latest survey. It changes when all nodes must scan their copies again, as after a restore. A report with another value
-    /// is stale.
+    /// The ID of the latest survey. It changes when all nodes must scan their copies again, as after a
+    /// restore. A report with another value is stale.
     pub survey: Option<Id>,
     /// The data that the owner has yet to create the volume from.
     pub fill: Option<Fill>,
@@ -93,7 +95,8 @@ pub struct Handover {
     pub to: String,
     /// The current step.
     pub phase: Phase,
-    /// The copy that becomes the volume, if this is a failover. A user can choose any copy on a node, even one on the owner.
+    /// The copy that becomes the volume, if this is a failover. A user can choose any copy on a node, even
+    /// one on the owner.
     pub standby: Option<Id>,
     /// The request that the handover serves; `None` if a pod or a taint caused it.
     pub request: Option<Id>,
@@ -153,7 +156,8 @@ pub struct Fill {
     pub id: Id,
     /// The source of the content.
     pub origin: Origin,
-    /// Whether the owner sets an existing volume aside, once the new one is built. Otherwise an existing volume ends the order.
+    /// Whether the owner sets an existing volume aside, once the new one is built. Otherwise an existing
+    /// volume ends the order.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub replaces: bool,
 }
@@ -176,7 +180,8 @@ pub enum Origin {
     },
 }
 
-/// The order to take or verify a backup. The owner retries until it reports success for this ID, or the order is replaced.
+/// The order to take or verify a backup. The owner retries until it reports success for this ID, or the order
+/// is replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupOrder {

@@ -18,7 +18,8 @@ pub struct Report {
     pub copied: Option<Id>,
     /// The complete incoming and standby copies on this node.
     pub sealed: BTreeMap<Id, Seal>,
-    /// All copies on this node, and the backups that the owner's volume does not continue. `None` in a report of release 0.3.0.
+    /// All copies on this node, and the backups that the owner's volume does not continue. `None` in a report
+    /// of release 0.3.0.
     pub copies: Option<Vec<HeldCopy>>,
     /// The value of [`crate::volume::Placement::survey`] when the node last scanned all its copies.
     pub survey: Option<Id>,
@@ -32,22 +33,25 @@ pub struct Report {
     /// Whether the owner has found that the files of a volume which has been in use are gone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_missing: bool,
-    /// The value of [`crate::volume::Placement::scan`] that this report answers, or else the default ID. `None` in a
-    /// report of releases up to 0.4.0.
+    /// The value of [`crate::volume::Placement::scan`] that this report answers, or else the default ID.
+    /// `None` in a report of releases up to 0.4.0.
     pub scan: Option<Id>,
-    /// Whether the owner has asked the repositories, since its agent started and the volume's situation last changed.
+    /// Whether the owner has asked the repositories, since its agent started and the volume's situation last
+    /// changed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_inspected: bool,
     /// The directories and repositories that the node could not read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unknown: Vec<UnknownSource>,
-    /// The latest backups of earlier volumes of the claim's name. In [`Self::copies`], release 0.4.0 would take them for
-    /// rivals.
+    /// The latest backups of earlier volumes of the claim's name. In [`Self::copies`], release 0.4.0 would
+    /// take them for rivals.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unrelated: Vec<HeldCopy>,
-    /// The recovery for which the owner is about to set its volume aside. The recovery cannot be cancelled any more.
+    /// The recovery for which the owner is about to set its volume aside. The recovery cannot be cancelled
+    /// any more.
     pub installing: Option<Id>,
-    /// The UIDs of the pods that hold a volume which is disputed, is to be replaced, or is unassigned during a survey.
+    /// The UIDs of the pods that hold a volume which is disputed, is to be replaced, or is unassigned during
+    /// a survey.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pods_to_stop: Vec<String>,
     /// A mount point in the volume, whose files the latest copy lacks.

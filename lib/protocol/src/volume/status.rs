@@ -12,8 +12,8 @@ use crate::{
     },
 };
 
-/// The records of a PersistentVolume. The controller copies them to the claim, for users who may not read volumes. A tenant can edit
-/// that copy, so only displays may rely on it.
+/// The records of a PersistentVolume. The controller copies them to the claim, for users who may not read
+/// volumes. A tenant can edit that copy, so only displays may rely on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
@@ -26,8 +26,8 @@ pub struct Status {
     /// Whether the volume has the annotation [`SURVEY`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_surveying: bool,
-    /// The members of [`Self::nodes`] that are not ready, or cannot read their disk. The controller adds them for the commands, whose users
-    /// may not read nodes.
+    /// The members of [`Self::nodes`] that are not ready, or cannot read their disk. The controller adds them
+    /// for the commands, whose users may not read nodes.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub down: BTreeSet<String>,
     /// Whether the owner's Node has been deleted. The controller adds this as it does [`Self::down`].
@@ -47,7 +47,8 @@ pub struct Status {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Relative {
-    /// A healthy snapshot that was taken of the claim, or that the claim was cloned from. The text is its name.
+    /// A healthy snapshot that was taken of the claim, or that the claim was cloned from. The text is its
+    /// name.
     Snapshot(String),
     /// The backup that the claim was restored from, as `CLAIM` or `CLAIM@ID`.
     Backup(String),
@@ -80,7 +81,8 @@ impl Status {
         })
     }
 
-    /// Sets [`Self::down`] and [`Self::is_owner_deleted`]. `is_ready` returns `None` for a Node that does not exist.
+    /// Sets [`Self::down`] and [`Self::is_owner_deleted`]. `is_ready` returns `None` for a Node that does not
+    /// exist.
     pub fn note_nodes(&mut self, is_ready: impl Fn(&str) -> Option<bool>) {
         let nodes = self.nodes().into_iter();
         let down = nodes.filter(|node| is_ready(node) != Some(true) || self.is_unreadable(node));
@@ -139,12 +141,14 @@ impl Status {
         self.reports.get(node).is_some_and(|report| report.is_unreadable)
     }
 
-    /// Whether the owner's report shows its disk as it is, as far as anyone can know. Only then may a copy be deleted in its favour.
+    /// Whether the owner's report shows its disk as it is, as far as anyone can know. Only then may a copy be
+    /// deleted in its favour.
     pub fn is_owner_current(&self) -> bool {
         !self.is_stale(&self.owner) && !self.is_unreadable(&self.owner)
     }
 
-    /// Returns the lineage that the owner has reported for its volume, if it has one. The count of the latest timeline may lag.
+    /// Returns the lineage that the owner has reported for its volume, if it has one. The count of the latest
+    /// timeline may lag.
     pub fn lineage(&self) -> Option<Lineage> {
         let Some(copies) = self.owner_report().and_then(|report| report.copies.as_ref()) else {
             return Some(Lineage::of_old_volume());
@@ -153,8 +157,8 @@ impl Status {
         Some(volume.content.as_ref()?.lineage.clone())
     }
 
-    /// Whether pods wait for the nodes to scan their copies after a restore. An owner that was down during the survey still has to scan its
-    /// own.
+    /// Whether pods wait for the nodes to scan their copies after a restore. An owner that was down during
+    /// the survey still has to scan its own.
     pub fn awaits_survey(&self) -> bool {
         let has_reported = self.reports.contains_key(&self.owner) && !self.is_stale(&self.owner);
         self.is_surveying || (self.placement.survey.is_some() && !has_reported)

@@ -61,7 +61,8 @@ impl Curve {
                 .verify_prehash(digest, &p256::ecdsa::Signature::from_der(signature)?),
             Self::P384 => p384::ecdsa::VerifyingKey::from_sec1_bytes(key)?
                 .verify_prehash(digest, &p384::ecdsa::Signature::from_der(signature)?),
-            // The `p521` crate refuses a digest of under 33 bytes. A leading zero does not change the digest's value.
+            // The `p521` crate refuses a digest of under 33 bytes. A leading zero does not change the
+            // digest's value.
             Self::P521 => p521::ecdsa::VerifyingKey::from_sec1_bytes(key)?.verify_prehash(
                 &[&[0], digest].concat(),
                 &p521::ecdsa::Signature::from_der(signature)?,

@@ -1,4 +1,5 @@
-//! Verifies the certificates of TLS servers: by the [`Authorities`] that a client trusts, or by a custom rule.
+//! Verifies the certificates of TLS servers: by the [`Authorities`] that a client trusts, or by a custom
+//! rule.
 
 mod authorities;
 mod ecdsa;
@@ -45,7 +46,8 @@ pub struct PresentedChain<'a> {
     pub now: UnixTime,
 }
 
-/// A verifier that accepts the servers that `rule` allows. Possession of the certificate's key is verified as usual.
+/// A verifier that accepts the servers that `rule` allows. Possession of the certificate's key is verified as
+/// usual.
 pub struct RuleVerifier<F> {
     rule: F,
     provider: Arc<CryptoProvider>,
@@ -53,8 +55,8 @@ pub struct RuleVerifier<F> {
     verify_signature: bool,
 }
 
-/// Returns a verifier that checks nothing. Checking the handshake's signature would need the certificate parsed, which
-/// rustls refuses for X.509 v1, and proves nothing about an untrusted certificate.
+/// Returns a verifier that checks nothing. Checking the handshake's signature would need the certificate
+/// parsed, which rustls refuses for X.509 v1, and proves nothing about an untrusted certificate.
 fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     fn any(_: PresentedChain<'_>) -> Result<(), Error> {
         Ok(())

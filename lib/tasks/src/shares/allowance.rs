@@ -4,8 +4,8 @@ use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-/// A budget of which a tenant may hold as much as is free. So a lone tenant gets half, and a latecomer still finds room. Clones share
-/// the budget.
+/// A budget of which a tenant may hold as much as is free. So a lone tenant gets half, and a latecomer still
+/// finds room. Clones share the budget.
 #[derive(Clone, Debug)]
 pub struct Allowance(Arc<Mutex<Holdings>>);
 

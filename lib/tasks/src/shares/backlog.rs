@@ -8,7 +8,8 @@ use tokio::sync::Notify;
 
 use crate::shares::{Limits, Turns};
 
-/// A queue with one consumer, which serves tenants by the rule of [`Turns`]. A flood costs only its own tenant's items.
+/// A queue with one consumer, which serves tenants by the rule of [`Turns`]. A flood costs only its own
+/// tenant's items.
 #[derive(Debug)]
 pub struct Backlog<T> {
     turns: Mutex<Turns<T>>,
@@ -26,7 +27,8 @@ impl<T> Backlog<T> {
         }
     }
 
-    /// Queues an item, and never waits. A full queue drops the newest item of the tenant that has the most, and returns that item.
+    /// Queues an item, and never waits. A full queue drops the newest item of the tenant that has the most,
+    /// and returns that item.
     pub fn push(&self, tenant: &str, item: T) -> Option<T> {
         let mut turns = self.turns.lock();
         turns.push(tenant, item);

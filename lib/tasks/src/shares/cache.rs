@@ -8,12 +8,14 @@ use std::{
 
 use lru::LruCache;
 
-/// A cache with a fixed number of entries, each of which counts for the tenant that added it. A tenant with fewer entries than the
-/// average loses none that it still uses. Among the others, the least recently used entry goes first.
+/// A cache with a fixed number of entries, each of which counts for the tenant that added it. A tenant with
+/// fewer entries than the average loses none that it still uses. Among the others, the least recently used
+/// entry goes first.
 #[derive(Debug)]
 pub struct Cache<K: Hash + Eq, V> {
     entries: LruCache<K, Entry<V>>,
-    /// The number of entries of each tenant, keyed by the tenant's hash. A tenant without entries has no count.
+    /// The number of entries of each tenant, keyed by the tenant's hash. A tenant without entries has no
+    /// count.
     counts: HashMap<u64, usize>,
     hasher: RandomState,
     capacity: usize,
@@ -35,8 +37,8 @@ impl<V> Entry<V> {
 }
 
 impl<K: Hash + Eq + Clone, V> Cache<K, V> {
-    /// Creates a cache of `capacity` entries, which takes no memory for them yet. An entry that is not used for `idle_time` loses its
-    /// protection, or the leftovers of departed tenants would fill the cache.
+    /// Creates a cache of `capacity` entries, which takes no memory for them yet. An entry that is not used
+    /// for `idle_time` loses its protection, or the leftovers of departed tenants would fill the cache.
     pub fn new(capacity: usize, idle_time: Duration) -> Self {
         Self {
             entries: LruCache::unbounded(),
@@ -87,7 +89,8 @@ impl<K: Hash + Eq + Clone, V> Cache<K, V> {
         }
     }
 
-    /// Removes the first entry in the order of eviction that is not protected. There is one, because some tenant has at least the average.
+    /// Removes the first entry in the order of eviction that is not protected. There is one, because some
+    /// tenant has at least the average.
     fn evict(&mut self) {
         let now = Instant::now();
         while let Some((key, entry)) = self.entries.peek_lru() {
@@ -98,7 +101,8 @@ impl<K: Hash + Eq + Clone, V> Cache<K, V> {
                 self.remove(&key);
                 return;
             }
-            // A protected entry moves to the end of the order, or every eviction during a flood would pass it again.
+            // A protected entry moves to the end of the order, or every eviction during a flood would pass it
+            // again.
             self.entries.promote(&key);
         }
     }

@@ -1,13 +1,14 @@
 //! Shares a bounded resource among tenants, which are namespaces or users.
 //!
-//! [`Turns`] is the fair queue that applies the rules below, and does no I/O. [`Limiter`] uses it for permits, and [`Backlog`] for a queue
-//! that may drop items. A *slot* is the right to run one item.
+//! [`Turns`] is the fair queue that applies the rules below, and does no I/O. [`Limiter`] uses it for
+//! permits, and [`Backlog`] for a queue that may drop items. A *slot* is the right to run one item.
 //!
 //! - A lone tenant can use all of its [`Limits`], and its work starts in the order of arrival.
 //! - A free slot goes to the tenant that holds the fewest, and among equals to each in turn.
 //! - A tenant that holds nothing does not wait for a slot to become free, because the holders may hang.
 //!
-//! [`Allowance`] and [`Cache`] share resources for which nobody waits. [`Staging`] shares the time of a loop that applies changes.
+//! [`Allowance`] and [`Cache`] share resources for which nobody waits. [`Staging`] shares the time of a loop
+//! that applies changes.
 
 mod allowance;
 mod backlog;
@@ -28,8 +29,8 @@ pub use turns::{Ticket, Turns};
 /// The limits on how much work may run at once.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The number of slots that all tenants share. Another `total - 1` slots are reserved, one for each tenant that holds nothing. So fewer
-    /// than twice `total` items run, and a total of 1 is a lock.
+    /// The number of slots that all tenants share. Another `total - 1` slots are reserved, one for each
+    /// tenant that holds nothing. So fewer than twice `total` items run, and a total of 1 is a lock.
     pub total: usize,
     /// The most slots that one tenant may hold.
     pub per_tenant: usize,

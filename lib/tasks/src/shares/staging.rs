@@ -1,10 +1,12 @@
-//! Holds back a tenant's changes while they are prepared in slices, so that the changes of other tenants go on.
+//! Holds back a tenant's changes while they are prepared in slices, so that the changes of other tenants go
+//! on.
 
 use std::collections::BTreeMap;
 
 /// The changes that wait for their preparation, in one batch `T` for each tenant.
 ///
-/// A batch whose preparation has begun takes no further change. So it is finished in bounded time, however often its tenant writes.
+/// A batch whose preparation has begun takes no further change. So it is finished in bounded time, however
+/// often its tenant writes.
 #[derive(Debug, Default)]
 pub struct Staging<T> {
     begun: BTreeMap<String, T>,
@@ -17,8 +19,8 @@ impl<T: Default> Staging<T> {
         self.next.entry(tenant.to_owned()).or_default()
     }
 
-    /// Gives each tenant one call of `prepare`, which does a bounded amount of work and returns whether the batch is ready. Removes and
-    /// returns the batches that are ready.
+    /// Gives each tenant one call of `prepare`, which does a bounded amount of work and returns whether the
+    /// batch is ready. Removes and returns the batches that are ready.
     pub fn advance(&mut self, mut prepare: impl FnMut(&mut T) -> bool) -> Vec<T> {
         let free = self
             .next

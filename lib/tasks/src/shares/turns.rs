@@ -70,7 +70,8 @@ impl<T> Turns<T> {
         })
     }
 
-    /// Takes the item whose turn it is, with its tenant, if the limits let it run. [`Self::finish`] must follow.
+    /// Takes the item whose turn it is, with its tenant, if the limits let it run. [`Self::finish`] must
+    /// follow.
     pub fn start(&mut self) -> Option<(Arc<str>, T)> {
         let (&(own, _), name) = self.order.first_key_value()?;
         if !self.limits.allows(own, self.running) {

@@ -66,7 +66,8 @@ pub enum NoLatest {
 }
 
 impl Inventory<'_> {
-    /// Adds the backups in `listing`, and of those that nodes remember the ones whose repository it could not read.
+    /// Adds the backups in `listing`, and of those that nodes remember the ones whose repository it could not
+    /// read.
     pub(super) fn add_backups(&mut self, mut remembered: Vec<Candidate>, listing: Option<&Backups>) {
         let status = self.status;
         let last = status.last_backup().map(|backup| HeldCopy {
@@ -99,8 +100,8 @@ impl Inventory<'_> {
             return;
         };
 
-        // A working owner decides which repositories are unknown: it restores the backups, and its report stands in for a
-        // repository that only it can read.
+        // A working owner decides which repositories are unknown: it restores the backups, and its report
+        // stands in for a repository that only it can read.
         match report {
             Some(_) => self.unknown.extend(unknown_to_owner.cloned()),
             None => self.unknown.extend(listing.unknown.iter().cloned()),
@@ -136,7 +137,8 @@ impl Inventory<'_> {
         let mut latest = Vec::<Candidate>::new();
         for mut backup in backups {
             let volume = backup.namesake().map(String::from);
-            // The list of abandoned backups is limited. All backups between the chosen one and those are given up too.
+            // The list of abandoned backups is limited. All backups between the chosen one and those are
+            // given up too.
             let leads_to_given_up = ancestries
                 .get(&(volume.clone(), true))
                 .is_some_and(|given_up| given_up.covers(&backup.lineage));
@@ -146,7 +148,8 @@ impl Inventory<'_> {
             {
                 backup.is_given_up = true;
             }
-            // Only the repository can tell that a backup is superseded if it is further back than a lineage reaches.
+            // Only the repository can tell that a backup is superseded if it is further back than a lineage
+            // reaches.
             let is_far_behind = backup.provenance.is_superseded
                 && latest.iter().any(|later| {
                     later.namesake() == backup.namesake()
@@ -206,8 +209,8 @@ impl Inventory<'_> {
 
     /// Returns the backup that is meant if a user names none. It is never one that was given up.
     ///
-    /// Times decide only between backups of one volume whose lineages do not. Among several volumes, the newer may be an
-    /// empty replacement.
+    /// Times decide only between backups of one volume whose lineages do not. Among several volumes, the
+    /// newer may be an empty replacement.
     pub fn latest_backup(&self, scope: Scope, now: Timestamp) -> Result<&Candidate, NoLatest> {
         let in_scope = self.backups().filter(|backup| {
             scope == Scope::Name || backup.namesake().is_none() || backup.is_in_basis(self.status)

@@ -20,8 +20,8 @@ pub struct Candidate {
     pub provenance: Provenance,
     /// Whether a user was shown the copy, and chose to go on without its later writes.
     pub is_given_up: bool,
-    /// Whether the copy is of an earlier volume of the claim's name or of another cluster's, and the claim was not
-    /// restored from it. Only a user can choose such a copy.
+    /// Whether the copy is of an earlier volume of the claim's name or of another cluster's, and the claim
+    /// was not restored from it. Only a user can choose such a copy.
     pub is_unrelated: bool,
 }
 
@@ -96,7 +96,8 @@ impl Candidate {
         Some(&self.provenance.namesake.as_ref()?.volume)
     }
 
-    /// Whether the copy belongs to a volume that has replaced the claim's present one, which a restore has revived.
+    /// Whether the copy belongs to a volume that has replaced the claim's present one, which a restore has
+    /// revived.
     pub fn is_of_later_volume(&self, status: &Status) -> bool {
         let namesake = self.provenance.namesake.as_ref();
         Succession::is_later(namesake.and_then(|other| other.succession), status.succession)
@@ -107,8 +108,8 @@ impl Candidate {
         if self.namesake() != other.namesake() {
             return other.has_history() && self.lineage.covers(&other.lineage);
         }
-        // An agent of release 0.3.0 stores no lineage with its standby copy, even if the owner and its backups have one.
-        // Such a copy and a backup are compared by time.
+        // An agent of release 0.3.0 stores no lineage with its standby copy, even if the owner and its
+        // backups have one. Such a copy and a backup are compared by time.
         let is_by_time =
             |standby: &Self, backup: &Self| standby.is_old_standby() && backup.kind == CopyKind::Backup;
         if is_by_time(self, other) || is_by_time(other, self) {
@@ -122,14 +123,15 @@ impl Candidate {
         (self.namesake().is_none() || self.has_history()) && own.covers(&self.lineage)
     }
 
-    /// Whether the claim's present volume may be used although its lineage `own` does not cover this candidate.
+    /// Whether the claim's present volume may be used although its lineage `own` does not cover this
+    /// candidate.
     pub(crate) fn is_dispensable(&self, own: &Lineage) -> bool {
         // A disk that was returned to an earlier state may have an abandoned tenure itself.
         if self.is_unrelated || (self.is_given_up && self.abandonment() != own.tenure) {
             return true;
         }
-        // A standby copy without a lineage may be a copy of this very volume, sent to an agent that has dropped the
-        // lineage.
+        // A standby copy without a lineage may be a copy of this very volume, sent to an agent that has
+        // dropped the lineage.
         self.namesake().is_none()
             && (self.lineage.is_unverified() || self.is_old_standby() || own.is_far_ahead_of(&self.lineage))
     }

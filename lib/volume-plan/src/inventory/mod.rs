@@ -1,6 +1,8 @@
-//! Everything that is known of a claim's data. [`Inventory::of`] gathers it, and [`Inventory::verdict`] judges it.
+//! Everything that is known of a claim's data. [`Inventory::of`] gathers it, and [`Inventory::verdict`]
+//! judges it.
 //!
-//! Nodes, the controller, the commands and the dashboard all call these two functions. They differ only in their
+//! Nodes, the controller, the commands and the dashboard all call these two functions. They differ only in
+//! their
 //! [`Sight`]: what they have looked at themselves, beyond the records that the cluster has.
 
 mod backups;
@@ -38,7 +40,8 @@ pub enum Sight<'a> {
 pub struct Inventory<'a> {
     /// The records, which also have the user's choices, and the claim's snapshots and retained volumes.
     pub status: &'a Status,
-    /// The complete copies on nodes, and the latest backups: both of those that were given up, and of the others.
+    /// The complete copies on nodes, and the latest backups: both of those that were given up, and of the
+    /// others.
     pub copies: Vec<Candidate>,
     /// The other backups, the latest first.
     pub superseded: Vec<Candidate>,
@@ -186,8 +189,8 @@ impl<'a> Inventory<'a> {
 
     /// Returns the standby copy that a failover would use, and the candidates whose writes it would lose.
     ///
-    /// The owner's volume is not among the latter, because a failover is the decision to lose its later writes. The
-    /// exception is a volume that nobody [can write to](Self::may_be_written).
+    /// The owner's volume is not among the latter, because a failover is the decision to lose its later
+    /// writes. The exception is a volume that nobody [can write to](Self::may_be_written).
     pub fn failover(&self) -> Option<(&Candidate, Vec<&Candidate>)> {
         let (standby, _) = self.status.newest_standby()?;
         let mut copies = self.copies.iter();
@@ -199,12 +202,14 @@ impl<'a> Inventory<'a> {
         Some((chosen, self.copies.iter().filter(is_lost).collect()))
     }
 
-    /// Whether the owner's volume may have changed since its report. A disputed volume on a reachable owner has not.
+    /// Whether the owner's volume may have changed since its report. A disputed volume on a reachable owner
+    /// has not.
     pub(crate) fn may_be_written(&self) -> bool {
         !self.status.is_disputed() || self.status.down.contains(&self.status.owner)
     }
 
-    /// Returns the IDs that a user gives up by choosing `chosen`. The list is limited, and superseded backups come last.
+    /// Returns the IDs that a user gives up by choosing `chosen`. The list is limited, and superseded backups
+    /// come last.
     pub fn abandoned_by(&self, chosen: &Candidate) -> Vec<Id> {
         let all = self.copies.iter().chain(&self.forgotten).chain(&self.superseded);
         let lost = all.filter(|other| !other.is_unrelated && !chosen.continues(other));

@@ -62,7 +62,8 @@ pub struct Verdict<'a> {
 }
 
 impl Verdict<'_> {
-    /// Whether the volume's pods must stop, because each further write may be lost in the choice among the copies.
+    /// Whether the volume's pods must stop, because each further write may be lost in the choice among the
+    /// copies.
     pub fn stops_pods(&self) -> bool {
         matches!(self.state, State::Behind | State::Disputed) || !self.rivals.is_empty()
     }
@@ -136,8 +137,8 @@ impl Inventory<'_> {
         let Some(own) = &self.own else {
             return others.filter(|other| !other.is_unrelated).collect();
         };
-        // The owner decides, because only it knows the volume's latest generation. Its report may lag behind its copies,
-        // but not behind a backup that was listed before it scanned.
+        // The owner decides, because only it knows the volume's latest generation. Its report may lag behind
+        // its copies, but not behind a backup that was listed before it scanned.
         let has_answered = self.status.owner_report().and_then(|report| report.scan);
         let may_judge = |other: &Candidate| match self.sight {
             Sight::Owner(_) => true,
@@ -166,8 +167,8 @@ impl Inventory<'_> {
         unknown.any(|source| source.kind == SourceKind::Directory)
     }
 
-    /// Whether an owner without the volume has lost it. Its report may instead be from before the first pod, unless the
-    /// volume is a snapshot, which is created by its fill.
+    /// Whether an owner without the volume has lost it. Its report may instead be from before the first pod,
+    /// unless the volume is a snapshot, which is created by its fill.
     fn is_absence_certain(&self) -> bool {
         match self.sight {
             Sight::Owner(_) | Sight::Scan(..) => true,
@@ -204,7 +205,8 @@ impl Inventory<'_> {
         }
     }
 
-    /// Returns the candidate that has every write of all other reachable ones, apart from those that a user has given up.
+    /// Returns the candidate that has every write of all other reachable ones, apart from those that a user
+    /// has given up.
     fn newest(&self) -> Option<&Candidate> {
         let reachable = self.copies.iter().filter(|copy| self.is_reachable(copy));
         let reachable = reachable.filter(|copy| !copy.is_unrelated);
@@ -222,8 +224,9 @@ impl Inventory<'_> {
         is_unique.then_some(*first)
     }
 
-    /// Whether a user may have given a copy up in a choice that the records lack, because the cluster was restored since.
-    /// That is so if another copy took its place on its node, or if it continues a backup that its repository calls rejected.
+    /// Whether a user may have given a copy up in a choice that the records lack, because the cluster was
+    /// restored since. That is so if another copy took its place on its node, or if it continues a backup
+    /// that its repository calls rejected.
     fn may_have_been_rejected(&self, copy: &Candidate) -> bool {
         let was_replaced = copy.kind == CopyKind::Aside
             && copy.namesake().is_none()
@@ -248,7 +251,8 @@ impl Inventory<'_> {
         if !other.is_given_up {
             return is_incomparable && !other.continues(one);
         }
-        // A copy that was given up still has the writes up to the chosen content, and `one` must have those too.
+        // A copy that was given up still has the writes up to the chosen content, and `one` must have those
+        // too.
         match &self.status.placement.basis {
             _ if !other.continues(one) => true,
             Some(basis) => one.lineage.covers(basis),

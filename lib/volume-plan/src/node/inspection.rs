@@ -4,7 +4,8 @@ use skiff_protocol::volume::{Id, Lineage, Status};
 
 use crate::inventory::Backups;
 
-/// The circumstances under which the repositories are inspected. Any change of them calls for a new inspection.
+/// The circumstances under which the repositories are inspected. Any change of them calls for a new
+/// inspection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Occasion {
     epoch: u64,
@@ -15,8 +16,8 @@ pub struct Occasion {
 }
 
 impl Occasion {
-    /// Returns the present occasion. A volume needs no inspection while it is being filled, nor if it has its files, no
-    /// repository, and has never been through a restore.
+    /// Returns the present occasion. A volume needs no inspection while it is being filled, nor if it has its
+    /// files, no repository, and has never been through a restore.
     pub(crate) fn of(status: &Status, has_volume: bool) -> Option<Self> {
         let placement = &status.placement;
         let occasion = Self {

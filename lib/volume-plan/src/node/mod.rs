@@ -1,8 +1,8 @@
-//! A node's decisions about its copies of a volume. Each takes a [`Status`] that was read after the node's previous change to the volume
-//! had ended.
+//! A node's decisions about its copies of a volume. Each takes a [`Status`] that was read after the node's
+//! previous change to the volume had ended.
 //!
-//! A copy is overwritten or deleted only in favour of content whose lineage covers it. A deletion also needs an entry of `retired` that
-//! names the copy. Anything else is set aside, and stays a candidate.
+//! A copy is overwritten or deleted only in favour of content whose lineage covers it. A deletion also needs
+//! an entry of `retired` that names the copy. Anything else is set aside, and stays a candidate.
 
 mod inspection;
 mod report;
@@ -29,9 +29,11 @@ pub struct Disk {
     pub sealed: BTreeMap<Id, Seal>,
     /// The handover or fill that created the volume.
     pub installed: Option<Installed>,
-    /// The move for which the volume was closed, and the seal of its final copy. No pod has used the volume since.
+    /// The move for which the volume was closed, and the seal of its final copy. No pod has used the volume
+    /// since.
     ///
-    /// After a restore, a volume may be closed a second time for one move. The seal tells the two states apart.
+    /// After a restore, a volume may be closed a second time for one move. The seal tells the two states
+    /// apart.
     pub closed: Option<(Id, Seal)>,
     /// The fill whose files are complete, and wait beside the volume to take its place.
     pub staged: Option<Id>,
@@ -75,7 +77,8 @@ impl Disk {
     }
 }
 
-/// An atomic change to the [`Disk`]. `Close`, `Delete`, `SetAside` and `InstallStaged` must wait until no pod holds the volume.
+/// An atomic change to the [`Disk`]. `Close`, `Delete`, `SetAside` and `InstallStaged` must wait until no pod
+/// holds the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Closes the volume for this move.
@@ -246,7 +249,8 @@ impl View<'_> {
         (self.is_owner() && self.has_former_volume()).then_some(id)
     }
 
-    /// Whether the controller has the report that this owner is about to replace its volume, and so refuses to cancel.
+    /// Whether the controller has the report that this owner is about to replace its volume, and so refuses
+    /// to cancel.
     fn may_replace(&self) -> bool {
         let reported = self.status.owner_report().and_then(|report| report.installing);
         reported.is_some() && reported == self.replacement()
@@ -312,7 +316,8 @@ impl View<'_> {
             .zip(owner.as_ref())
             .is_some_and(|(own, owner)| owner.covers(own));
         if !status.assigned_nodes().contains(self.node) {
-            // An unassigned directory is in nobody's way. It keeps its name for as long as it may be the one that a user is looking for.
+            // An unassigned directory is in nobody's way. It keeps its name for as long as it may be the one
+            // that a user is looking for.
             let is_abandoned = own.is_some_and(|own| status.placement.abandoned.contains(&own.tenure));
             return (is_continued || is_abandoned).then_some(Change::SetAside);
         }
@@ -324,7 +329,8 @@ impl View<'_> {
         });
         match moved {
             Some(_) if !status.is_owner_current() => None,
-            // For a move that an earlier release made, the seal is the only proof that the owner has the data.
+            // For a move that an earlier release made, the seal is the only proof that the owner has the
+            // data.
             Some((_, seal))
                 if is_continued || (owner.is_some() && own.is_some_and(Lineage::is_unverified)) =>
             {
@@ -349,10 +355,12 @@ impl View<'_> {
         let own = &candidate.lineage;
         let owner = self.owner_lineage();
         match owner {
-            // An incoming copy is set aside and not deleted, because the owner of a cancelled move may have died unnoticed.
+            // An incoming copy is set aside and not deleted, because the owner of a cancelled move may have
+            // died unnoticed.
             _ if copy.kind == CopyKind::Incoming => is_retired.then_some(Change::SetCopyAside(copy.id)),
             Some(owner) if owner.covers(own) => is_retired.then_some(Change::Discard(copy.id)),
-            // The owner's last report of a deleted volume may lack its latest checkpoints, and no further report follows.
+            // The owner's last report of a deleted volume may lack its latest checkpoints, and no further
+            // report follows.
             Some(owner)
                 if self.is_deleted && owner.head().0 == own.head().0 && !self.status.is_disputed() =>
             {
@@ -363,8 +371,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns the jobs that are wanted, the most urgent first. A job is returned even if the volume that it needs is missing, so that its
-    /// failure reports that.
+    /// Returns the jobs that are wanted, the most urgent first. A job is returned even if the volume that it
+    /// needs is missing, so that its failure reports that.
     pub fn jobs(&self) -> Vec<Job> {
         let placement = &self.status.placement;
         let disk = self.disk;
@@ -375,7 +383,8 @@ impl View<'_> {
             let is_wanted = disk.staged != Some(fill.id) && (!disk.has_volume() || self.has_former_volume());
             return Vec::from_iter(is_wanted.then(|| Job::Fill(fill.id, fill.origin.clone())));
         }
-        // Until the end of a dispute is reported, a new copy would seem later than the volume, and a recovery would choose it.
+        // Until the end of a dispute is reported, a new copy would seem later than the volume, and a recovery
+        // would choose it.
         if self.status.is_surveying || self.status.is_disputed() || self.is_disputed() {
             return Vec::new();
         }
@@ -415,7 +424,8 @@ impl View<'_> {
         jobs.into_iter().flatten().collect()
     }
 
-    /// Decides on data that node `from` offers for the copy `id`. Data with a lineage would complete that copy.
+    /// Decides on data that node `from` offers for the copy `id`. Data with a lineage would complete that
+    /// copy.
     pub fn accept(
         &self,
         from: &str,

@@ -87,8 +87,8 @@ impl View<'_> {
 
         let Some(earlier) = earlier else { return };
         if self.is_deleted {
-            // The owner of a deleted volume repeats its earlier report, so that the other nodes compare their copies with
-            // the volume as it was.
+            // The owner of a deleted volume repeats its earlier report, so that the other nodes compare their
+            // copies with the volume as it was.
             report.copies = earlier.copies.clone();
             report.is_disputed = earlier.is_disputed;
             report.is_missing = earlier.is_missing;
@@ -105,8 +105,8 @@ impl View<'_> {
     }
 }
 
-/// Repeats the earlier generation of the volume if only its count has risen. Each standby update would otherwise cost two
-/// more writes.
+/// Repeats the earlier generation of the volume if only its count has risen. Each standby update would
+/// otherwise cost two more writes.
 fn keep_count(report: &mut Report, earlier: &Report) {
     let volume = report
         .copies

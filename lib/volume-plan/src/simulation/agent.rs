@@ -367,7 +367,8 @@ impl World {
         }
     }
 
-    /// Stages a backup. That takes several attempts, and fails for good if the backup is gone or the disk is full.
+    /// Stages a backup. That takes several attempts, and fails for good if the backup is gone or the disk is
+    /// full.
     fn fill(&mut self, at: usize, id: Id, backup: &str, seal: Seal) {
         let found = self.backups.iter().find(|known| known.id.to_string() == backup);
         let found = found.filter(|found| !self.is_repository_down[found.repository]);

@@ -275,7 +275,8 @@ impl World {
         }
     }
 
-    /// Deletes the claim and creates it again, empty or from its latest backup. That gives up everything before it.
+    /// Deletes the claim and creates it again, empty or from its latest backup. That gives up everything
+    /// before it.
     pub fn recreate_claim(&mut self, is_retained: bool, is_restored: bool) {
         let backup = self.latest_backup(Scope::Name).filter(|_| is_restored);
         let own = self.control.volume;

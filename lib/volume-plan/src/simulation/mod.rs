@@ -1,6 +1,8 @@
-//! Runs the controller and three nodes under seeded crashes, partitions, delays and full disks, with or without an [`operator`].
+//! Runs the controller and three nodes under seeded crashes, partitions, delays and full disks, with or
+//! without an [`operator`].
 //!
-//! A volume's content is a set of rows. A read and the act that follows from it are separate steps, so every actor works on stale state.
+//! A volume's content is a set of rows. A read and the act that follows from it are separate steps, so every
+//! actor works on stale state.
 
 mod agent;
 mod commands;
@@ -168,14 +170,16 @@ impl World {
         self.nodes.iter().fold(backed_up, |rows, node| rows | node.rows())
     }
 
-    /// Checks that skiff has destroyed no row. `lost` are those of a disk whose loss it could not know of when it decided.
+    /// Checks that skiff has destroyed no row. `lost` are those of a disk whose loss it could not know of
+    /// when it decided.
     #[track_caller]
     fn assert_nothing_destroyed(&self, before: Rows, lost: Rows, act: &dyn std::fmt::Debug) {
         let destroyed = before & !(self.existing() | lost | self.discarded);
         assert_eq!(destroyed, 0, "seed {}: {act:?} destroyed rows", self.seed);
     }
 
-    /// Checks that a node's volume has every row that is within reach, except those that the operator has chosen to lose.
+    /// Checks that a node's volume has every row that is within reach, except those that the operator has
+    /// chosen to lose.
     #[track_caller]
     fn assert_newest(&self, at: usize) {
         let own = self.control.volume;
@@ -363,7 +367,8 @@ impl World {
         }
     }
 
-    /// Mends the network, and runs until the volume is in use and no copy is left to dispose of. `user` acts before each step.
+    /// Mends the network, and runs until the volume is in use and no copy is left to dispose of. `user` acts
+    /// before each step.
     fn settle(&mut self, user: impl Fn(&mut Self)) {
         self.is_calm = true;
         self.nodes.iter_mut().for_each(|node| node.is_cut_off = false);

@@ -1,10 +1,12 @@
-//! An operator on a bad day, who restores the control plane, replaces claims, disks and repositories, steps clocks,
-//! imports and recovers.
+//! An operator on a bad day, who restores the control plane, replaces claims, disks and repositories, steps
+//! clocks, imports and recovers.
 //!
 //! These rules must hold after every step:
 //!
-//! - skiff destroys no row that exists anywhere, and expires no backup on an order that the operator has revoked.
-//! - No pod starts on older data than a copy within reach has, unless the operator was shown that copy and chose another.
+//! - skiff destroys no row that exists anywhere, and expires no backup on an order that the operator has
+//!   revoked.
+//! - No pod starts on older data than a copy within reach has, unless the operator was shown that copy and
+//!   chose another.
 //! - No command takes a backup that the operator has rejected, unless the operator names it.
 //! - A lost volume is reported, and the command that a verdict advises is not refused.
 //! - A rollback that fails or is cancelled leaves the volume as it was.
@@ -95,8 +97,8 @@ impl Operator {
         }
     }
 
-    /// Restores an earlier state of the control plane. Unless `is_noticed`, it comes from a snapshot of the server's disk,
-    /// which skiff does not notice.
+    /// Restores an earlier state of the control plane. Unless `is_noticed`, it comes from a snapshot of the
+    /// server's disk, which skiff does not notice.
     fn restore(&self, world: &mut World, is_noticed: bool) {
         let earlier = self.control_plane_backups.choose(&mut world.rng).unwrap();
         self.restore_to(world, earlier, is_noticed);
@@ -169,7 +171,8 @@ impl Operator {
         }
     }
 
-    /// Adds the disk that a machine had before to its present one. Of two directories with one name, one is set aside.
+    /// Adds the disk that a machine had before to its present one. Of two directories with one name, one is
+    /// set aside.
     fn adopt(&mut self, world: &mut World, at: usize) {
         if self.spare_disks[at].directories.is_empty() {
             return;

@@ -12,7 +12,8 @@ use crate::{
 /// The most copies that one message names.
 const MAX_NAMED: usize = 6;
 
-/// Returns the problem of the claim `NAMESPACE/NAME` and the way out, unless the claim is healthy or only has to wait.
+/// Returns the problem of the claim `NAMESPACE/NAME` and the way out, unless the claim is healthy or only has
+/// to wait.
 pub fn advise(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Option<Problem> {
     let verdict = inventory.verdict();
     let owner = &inventory.status.owner;

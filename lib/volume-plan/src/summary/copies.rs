@@ -113,7 +113,8 @@ pub fn describe(
     if let Some(source) = inventory.unknown_node(&candidate.node) {
         text += &format!(", on a node that {}", source.cause);
     } else if inventory.is_volume(candidate) && !inventory.verdict().stops_pods() {
-        // The reported lineage of a volume in use can lag behind that of its latest copy, so a comparison would call the volume earlier.
+        // The reported lineage of a volume in use can lag behind that of its latest copy, so a comparison
+        // would call the volume earlier.
         text += ", with the latest writes of its pods";
     } else if let Some(other) = other.filter(|other| *other != candidate) {
         let is_lagging = inventory.is_volume(other)
@@ -128,7 +129,8 @@ pub fn describe(
     text + ")"
 }
 
-/// Returns the copies that a user should know of, besides the standby copies and the backups that the volume continues.
+/// Returns the copies that a user should know of, besides the standby copies and the backups that the volume
+/// continues.
 pub(crate) fn other_copies(inventory: &Inventory<'_>, now: Timestamp) -> Vec<OtherCopy> {
     let status = inventory.status;
     let own = inventory.volume();

@@ -1,4 +1,5 @@
-//! The state of a volume's copies, as the commands and the dashboard show it. Its JSON form is the output of `skiff volume status`.
+//! The state of a volume's copies, as the commands and the dashboard show it. Its JSON form is the output of
+//! `skiff volume status`.
 
 use std::fmt;
 
@@ -134,7 +135,8 @@ pub struct StandbyCopy {
 pub struct LastBackup {
     /// The ID of the restic snapshot.
     pub id: String,
-    /// For the latest backup, the time before which it has every write. For a verified backup, the time of the verification.
+    /// For the latest backup, the time before which it has every write. For a verified backup, the time of
+    /// the verification.
     pub time: Timestamp,
 }
 
@@ -222,7 +224,8 @@ impl fmt::Display for Activity {
     }
 }
 
-/// Formats the time from `then` to `now`, rounded up so that no copy seems newer than it is. A future time gives `?`.
+/// Formats the time from `then` to `now`, rounded up so that no copy seems newer than it is. A future time
+/// gives `?`.
 pub fn age(then: Timestamp, now: Timestamp) -> String {
     if is_ahead(then, now) {
         return "?".into();

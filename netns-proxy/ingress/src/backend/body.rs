@@ -17,7 +17,8 @@ use crate::{buffer::Reader, front::UnreadBody, headers, refusal::Refusal};
 
 /// How far a mirror may fall behind before it is cut off. A mirror never slows the request.
 const MAX_COPY_BYTES: usize = 1 << 20;
-/// The least that a frame counts towards [`MAX_COPY_BYTES`], because a small frame keeps its whole read buffer alive.
+/// The least that a frame counts towards [`MAX_COPY_BYTES`], because a small frame keeps its whole read
+/// buffer alive.
 const MIN_FRAME_BYTES: usize = 8 * 1024;
 
 type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
@@ -87,7 +88,8 @@ impl RequestBody {
         }))
     }
 
-    /// Limits the body to `bytes`. Fails at once if the declared length is larger; otherwise the read that exceeds the limit fails.
+    /// Limits the body to `bytes`. Fails at once if the declared length is larger; otherwise the read that
+    /// exceeds the limit fails.
     pub fn limit(&mut self, bytes: u64) -> Result<(), Refusal> {
         if let Self::Upload(upload) = self {
             upload.allowance = bytes;

@@ -68,7 +68,8 @@ pub(crate) struct Call<'a> {
     pub group: &'a Arc<Group>,
     pub tls: Option<&'a BackendTls>,
     pub http2: bool,
-    /// Whether failures leave the backend in rotation. Set if a client can cause them, as by forcing HTTP/2 with a gRPC content type.
+    /// Whether failures leave the backend in rotation. Set if a client can cause them, as by forcing HTTP/2
+    /// with a gRPC content type.
     pub spares_backend: bool,
     pub connect_timeout: Duration,
     pub timeouts: StageTimeouts,
@@ -133,7 +134,8 @@ impl Call<'_> {
 
     /// Sends an [adapted](Self::adapt) request, and waits for the response headers.
     ///
-    /// `head` and `body` are used up. They are borrowed because each future that owned them would reserve room for them twice.
+    /// `head` and `body` are used up. They are borrowed because each future that owned them would reserve
+    /// room for them twice.
     pub async fn send(
         &self,
         head: &mut Parts,
@@ -282,7 +284,8 @@ impl Call<'_> {
         Ok((response, held))
     }
 
-    /// Prepares a connection through the successor process. There is no connect timeout, because the successor may hold the connection.
+    /// Prepares a connection through the successor process. There is no connect timeout, because the
+    /// successor may hold the connection.
     async fn through_successor(&self, socket: TcpStream, alpn: Option<&str>) -> Result<Stream, Refusal> {
         let securing = self.secure(Connection::Socket(socket), Ipv4Addr::UNSPECIFIED.into(), alpn);
         securing
@@ -396,8 +399,8 @@ impl Call<'_> {
             return Err(Refusal::Overloaded);
         }
         caller.failed(&error, has_accepted);
-        // A refused handshake may be the fault of this route's TLS settings, and other routes share the group.
-        // A held caller redials within milliseconds, which would eject a starting pod for long.
+        // A refused handshake may be the fault of this route's TLS settings, and other routes share the
+        // group. A held caller redials within milliseconds, which would eject a starting pod for long.
         if !has_accepted && !caller.is_held() || error.kind() == io::ErrorKind::TimedOut {
             self.group.balancer.failed(lease, Instant::now());
         }
@@ -487,6 +490,7 @@ fn take_request(head: &mut Parts, body: &mut RequestBody, is_replayable: bool) -
     } else {
         Request::new(()).into_parts().0
     };
-    // The original is sent, because hyper reuses its larger header table for the response and the next request.
+    // The original is sent, because hyper reuses its larger header table for the response and the next
+    // request.
     Request::from_parts(std::mem::replace(head, left), std::mem::take(body))
 }

@@ -1,4 +1,5 @@
-//! Counts a request as activity of its Service, and holds it while a Service that may sleep has no backend that accepts.
+//! Counts a request as activity of its Service, and holds it while a Service that may sleep has no backend
+//! that accepts.
 
 use std::{io, net::IpAddr};
 
@@ -30,7 +31,8 @@ enum Obstacle {
 }
 
 impl Caller {
-    /// Starts counting a caller as activity. `request` has the path and headers by which a monitor is recognized.
+    /// Starts counting a caller as activity. `request` has the path and headers by which a monitor is
+    /// recognized.
     pub fn enter(group: &Group, client: IpAddr, request: Option<(&str, &HeaderMap)>) -> Self {
         let Some(service) = &*group.service.load() else {
             return Self::default();
@@ -74,7 +76,8 @@ impl Caller {
         };
     }
 
-    /// Waits until the backends are worth another try. In a drain, returns a connection through the successor process instead.
+    /// Waits until the backends are worth another try. In a drain, returns a connection through the successor
+    /// process instead.
     ///
     /// # Errors
     /// Returns `refusal` if the caller must not be held.

@@ -56,8 +56,8 @@ impl Group {
         }
     }
 
-    /// Returns a number that changes when the group loses all backends. Connections of an older epoch are not reused, because a new pod may
-    /// get an old address.
+    /// Returns a number that changes when the group loses all backends. Connections of an older epoch are not
+    /// reused, because a new pod may get an old address.
     pub fn epoch(&self) -> u32 {
         self.epoch.load(Relaxed)
     }
@@ -88,13 +88,15 @@ impl Group {
         self.ready.lock().addresses.is_empty()
     }
 
-    /// Returns the value of the affinity cookie for an endpoint. Every node and release must compute the same.
+    /// Returns the value of the affinity cookie for an endpoint. Every node and release must compute the
+    /// same.
     pub fn token(endpoint: SocketAddr) -> String {
         BASE64_URL_SAFE_NO_PAD.encode(&Sha256::digest(endpoint.to_string())[..12])
     }
 
-    /// Returns the ready endpoints in the order in which a request with this hash tries them. This is rendezvous hashing: an endpoint that
-    /// comes or goes moves only its own share of the hashes. Every node and release must compute the same.
+    /// Returns the ready endpoints in the order in which a request with this hash tries them. This is
+    /// rendezvous hashing: an endpoint that comes or goes moves only its own share of the hashes. Every node
+    /// and release must compute the same.
     pub fn endpoints_for(&self, hash: u64) -> Vec<SocketAddr> {
         let score = |endpoint: &SocketAddr| {
             let bits = match endpoint.ip() {

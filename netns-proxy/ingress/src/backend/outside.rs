@@ -39,7 +39,8 @@ struct Name {
 }
 
 pub(crate) struct Outside {
-    /// The cache, keyed by namespace, host and port, so that no namespace waits for a lookup in the queue of another.
+    /// The cache, keyed by namespace, host and port, so that no namespace waits for a lookup in the queue of
+    /// another.
     names: Mutex<LruCache<(String, String, u16), Name>>,
     lookups: Limiter,
 }
@@ -54,8 +55,8 @@ impl Default for Outside {
 }
 
 impl Outside {
-    /// Returns the permitted addresses of a server. Only those are dialled, so a name cannot change between check and use.
-    /// Known addresses serve while they are looked up again, and if that fails.
+    /// Returns the permitted addresses of a server. Only those are dialled, so a name cannot change between
+    /// check and use. Known addresses serve while they are looked up again, and if that fails.
     pub async fn resolve(&self, namespace: &str, host: &str, port: u16) -> Arc<Group> {
         let key = (namespace.to_owned(), host.to_owned(), port);
         let Name { group, expires } = {
@@ -109,7 +110,8 @@ impl Outside {
     }
 }
 
-/// Whether an authentication server may have this address. The node's loopback and metadata services trust whoever reaches them.
+/// Whether an authentication server may have this address. The node's loopback and metadata services trust
+/// whoever reaches them.
 pub fn is_permitted_outside(address: IpAddr) -> bool {
     let address = address.to_canonical();
     let is_local = match address {

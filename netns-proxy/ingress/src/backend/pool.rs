@@ -67,7 +67,8 @@ struct Connections {
     idle: Vec<(Http1Sender, Instant)>,
     /// With the time of last use.
     multiplexed: Vec<(Arc<http2::SendRequest<RequestBody>>, Instant)>,
-    /// At least one permit for each pooled connection. Permits stay until the next sweep, so that reuse does not take the budget's lock.
+    /// At least one permit for each pooled connection. Permits stay until the next sweep, so that reuse does
+    /// not take the budget's lock.
     permits: Vec<Permit>,
 }
 
@@ -188,7 +189,8 @@ impl Pool {
         }))
     }
 
-    /// Closes unused connections that are old or whose backend is leaving. Has no timer while the pool is empty.
+    /// Closes unused connections that are old or whose backend is leaving. Has no timer while the pool is
+    /// empty.
     pub async fn sweep(&self, max_idle: Duration) -> ! {
         loop {
             if self.backends.lock().is_empty() {

@@ -1,8 +1,8 @@
 //! Writes the names of the headers that the proxy sets in the proxy's own letter case.
 //!
-//! hyper gives each name the case in which the client sent it, even after the proxy has replaced the value, and its table of spellings
-//! cannot be edited. A client could so hide `X-Forwarded-For` from a case-sensitive backend. The names are therefore corrected in the
-//! bytes that hyper writes.
+//! hyper gives each name the case in which the client sent it, even after the proxy has replaced the value,
+//! and its table of spellings cannot be edited. A client could so hide `X-Forwarded-For` from a
+//! case-sensitive backend. The names are therefore corrected in the bytes that hyper writes.
 
 use std::{
     io,
@@ -19,12 +19,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::{RequestBody, pool::Outcome};
 use crate::headers::OwnNames;
 
-/// The state that the sender of a connection shares with its stream. One thread uses both, so its lock is never contended.
+/// The state that the sender of a connection shares with its stream. One thread uses both, so its lock is
+/// never contended.
 #[derive(Default)]
 struct Shared {
     /// The bytes that hyper has offered and the stream has not taken.
     unwritten: usize,
-    /// The next head: its offset in hyper's buffer, behind the rest of the previous body, and the names that its rule has set.
+    /// The next head: its offset in hyper's buffer, behind the rest of the previous body, and the names that
+    /// its rule has set.
     head: Option<(usize, OwnNames)>,
 }
 
@@ -46,7 +48,8 @@ impl Http1Sender {
     {
         let stream = Respelling::new(stream);
         let shared = Arc::clone(&stream.shared);
-        // Without vectored writes, hyper offers all that it has yet to write as one slice, so a head is never split.
+        // Without vectored writes, hyper offers all that it has yet to write as one slice, so a head is never
+        // split.
         let (sender, connection) = builder
             .writev(false)
             .preserve_header_case(true)
@@ -78,7 +81,8 @@ impl Shared {
 struct Respelling<T> {
     stream: T,
     shared: Arc<Mutex<Shared>>,
-    /// The bytes to write in place of the first ones that hyper offers. It is empty unless a name had to be corrected.
+    /// The bytes to write in place of the first ones that hyper offers. It is empty unless a name had to be
+    /// corrected.
     corrected: Vec<u8>,
 }
 
@@ -92,7 +96,8 @@ impl<T> Respelling<T> {
     }
 }
 
-/// Copies `offered` to `corrected` if the head at `start` has one of the proxy's names in another case, and corrects the copy.
+/// Copies `offered` to `corrected` if the head at `start` has one of the proxy's names in another case, and
+/// corrects the copy.
 fn correct(offered: &[u8], start: usize, names: &OwnNames, corrected: &mut Vec<u8>) {
     let title_case = |name: &[u8], at: usize| match at == 0 || name[at - 1] == b'-' {
         true => name[at].to_ascii_uppercase(),
@@ -182,7 +187,8 @@ mod tests {
             let mut waiting = 3;
             let mut is_announced = false;
             while waiting > 0 || !buffer.is_empty() {
-                // The next request may be announced and encoded while the previous one is still being written.
+                // The next request may be announced and encoded while the previous one is still being
+                // written.
                 if waiting > 0 && !is_announced && random.random_bool(0.3) {
                     stream.shared.lock().expect_head(OwnNames::default());
                     is_announced = true;

@@ -1,8 +1,9 @@
 //! The files of buffered bodies, and the budget for them.
 //!
-//! The budget follows the file system: it is half of the space that would be free without the files, less a reserve, which is the
-//! node's eviction threshold and a margin. A namespace may hold as much of the budget as is left, and a client half of that. Only bytes
-//! that have arrived count, so a declared length reserves nothing.
+//! The budget follows the file system: it is half of the space that would be free without the files, less a
+//! reserve, which is the node's eviction threshold and a margin. A namespace may hold as much of the budget
+//! as is left, and a client half of that. Only bytes that have arrived count, so a declared length reserves
+//! nothing.
 
 use std::{
     collections::HashMap,
@@ -64,7 +65,8 @@ impl Disk {
         self.ledger.lock().total
     }
 
-    /// Creates a file, unless `expected` bytes would not fit now. It has no name, so the kernel removes it even after a crash.
+    /// Creates a file, unless `expected` bytes would not fit now. It has no name, so the kernel removes it
+    /// even after a crash.
     pub(super) async fn create(
         self: &Arc<Self>,
         owner: Owner,
@@ -105,7 +107,8 @@ impl Disk {
         running.await?
     }
 
-    /// Returns the free bytes of the file system of `file`, less the reserve. It has none while its inodes are down to their reserve.
+    /// Returns the free bytes of the file system of `file`, less the reserve. It has none while its inodes
+    /// are down to their reserve.
     fn spare_bytes(&self, file: &File) -> io::Result<u64> {
         let stats = rustix::fs::fstatvfs(file)?;
         let space = |blocks: u64, inodes| DiskSpace {
@@ -203,7 +206,8 @@ impl Drop for BodyFile {
             && let Ok(runtime) = Handle::try_current()
         {
             let open = Arc::clone(&self.open);
-            // The task starts after this value's own reference is gone, because the runtime has only this thread.
+            // The task starts after this value's own reference is gone, because the runtime has only this
+            // thread.
             runtime.spawn(async move {
                 spawn_blocking(move || drop(open));
             });
@@ -277,7 +281,8 @@ mod tests {
         }
     }
 
-    /// Takes single bytes from a file system that has `spare` bytes without the files, and returns their number.
+    /// Takes single bytes from a file system that has `spare` bytes without the files, and returns their
+    /// number.
     fn flood(ledger: &mut Ledger, owner: &Owner, spare: u64) -> u64 {
         let before = ledger.total;
         while ledger.take(owner, 1, spare - ledger.total).is_ok() {}

@@ -1,6 +1,8 @@
-//! Request bodies that are read before a backend is chosen: a small one in memory, a larger one in a file without a name.
+//! Request bodies that are read before a backend is chosen: a small one in memory, a larger one in a file
+//! without a name.
 //!
-//! A [`Writer`] takes the body from the client, and turns into a [`Reader`] for the backend. The [`Disk`] decides whether there is room.
+//! A [`Writer`] takes the body from the client, and turns into a [`Reader`] for the backend. The [`Disk`]
+//! decides whether there is room.
 
 mod disk;
 
@@ -57,7 +59,8 @@ impl<'a> Writer<'a> {
         declared.map_or(MEMORY_BYTES, |length| length.min(MEMORY_BYTES as u64) as usize)
     }
 
-    /// Appends `data`. After an error the writer takes no more, and its reader still has all the data, including this.
+    /// Appends `data`. After an error the writer takes no more, and its reader still has all the data,
+    /// including this.
     pub async fn push(&mut self, data: Bytes) -> Result<(), Refusal> {
         if self.memory.len() + data.len() <= MEMORY_BYTES {
             self.memory.extend_from_slice(&data);

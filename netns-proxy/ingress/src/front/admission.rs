@@ -21,7 +21,8 @@ const SAMPLE: usize = 32;
 /// A client with at most this many descriptors may evict the idle connections of any other client.
 const LIGHT_CLIENT: usize = 64;
 
-/// A connection that has been idle for less than this may be about to send, and yields only to a client with fewer descriptors.
+/// A connection that has been idle for less than this may be about to send, and yields only to a client with
+/// fewer descriptors.
 const MIN_IDLE: Duration = Duration::from_secs(1);
 
 /// The client connections of all threads.
@@ -64,8 +65,8 @@ impl Admission {
         self.registry.lock().clients.remove(&id);
     }
 
-    /// Takes up to [`PER_CONNECTION`] descriptors from the budget, or else from an idle connection. The caller must not hold the lock
-    /// of a connection's activity.
+    /// Takes up to [`PER_CONNECTION`] descriptors from the budget, or else from an idle connection. The
+    /// caller must not hold the lock of a connection's activity.
     pub fn admit(&self, holder: Holder, count: usize) -> Result<Permit, OverBudget> {
         let taken = self.budget.take(Pool::Ingress, holder, count);
         taken.or_else(|error| self.evict_for(holder).ok_or(error))
@@ -88,7 +89,8 @@ impl Admission {
         Some(permit.transfer(holder))
     }
 
-    /// Returns the next [`SAMPLE`] connections, round-robin. Dropping one may unregister it, so they must outlive the registry's lock.
+    /// Returns the next [`SAMPLE`] connections, round-robin. Dropping one may unregister it, so they must
+    /// outlive the registry's lock.
     fn sample(&self) -> Vec<Arc<Client>> {
         let mut registry = self.registry.lock();
         let Registry { clients, hand, .. } = &mut *registry;

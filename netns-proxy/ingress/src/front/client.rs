@@ -87,12 +87,14 @@ impl Activity {
         self.open_requests == 0 && self.blocked_since.is_none() && self.permit.is_some()
     }
 
-    /// Returns the body length of the request with this number, counted from 1, unless a pipelined one has followed it.
+    /// Returns the body length of the request with this number, counted from 1, unless a pipelined one has
+    /// followed it.
     pub fn body_length(&self, number: u64) -> Option<u64> {
         self.body_length.filter(|_| number == self.requests)
     }
 
-    /// Counts bytes read from the socket. `has_written` tells whether the proxy has sent anything since the previous read.
+    /// Counts bytes read from the socket. `has_written` tells whether the proxy has sent anything since the
+    /// previous read.
     pub fn receive(&mut self, memory: &Memory, bytes: usize, has_written: bool) -> Result<(), Refusal> {
         if self.is_http2 {
             // Settling keeps the pings and window updates of a long connection from adding up.
@@ -103,7 +105,8 @@ impl Activity {
             self.header_since.get_or_insert_with(Instant::now);
             self.may_be_sending = true;
         } else {
-            // These bytes belong to a request body, which the request's cost includes, or to a stream with a fixed buffer.
+            // These bytes belong to a request body, which the request's cost includes, or to a stream with a
+            // fixed buffer.
             return Ok(());
         }
         self.account.receive(memory, bytes)
@@ -243,7 +246,8 @@ impl OpenRequest {
         Ok(())
     }
 
-    /// Notes that hyper is given response data. hyper asks for more only once the client's window has let this data through.
+    /// Notes that hyper is given response data. hyper asks for more only once the client's window has let
+    /// this data through.
     pub fn offer(&mut self, data: &mut Bytes) -> Result<(), Refusal> {
         if !self.is_http2 {
             return Ok(());
@@ -277,7 +281,8 @@ impl Drop for OpenRequest {
             self.client.memory(),
             self.cost.unwrap_or(0) + *self.reserved.get_mut(),
         );
-        // Some permits are kept for the next streams, so that a busy connection rarely takes the budget's lock.
+        // Some permits are kept for the next streams, so that a busy connection rarely takes the budget's
+        // lock.
         let kept = 2 * activity.open_requests;
         activity.stream_permits.truncate(kept);
         activity.idle_since = Instant::now();
@@ -370,8 +375,9 @@ impl Client {
         }
     }
 
-    /// Waits until a drain may end the connection. HTTP/1 has no GOAWAY, and closing would race with the client's next request, so a
-    /// connection that is in use stays open until a response has carried `Connection: close`.
+    /// Waits until a drain may end the connection. HTTP/1 has no GOAWAY, and closing would race with the
+    /// client's next request, so a connection that is in use stays open until a response has carried
+    /// `Connection: close`.
     async fn drained(&self) {
         self.worker.proxy.servers.draining.cancelled().await;
         let limit = self.worker.timeouts().drain_idle;

@@ -115,7 +115,8 @@ async fn serve_tls(client: &Arc<Client>, mut socket: ClientSocket) -> io::Result
     }
 }
 
-/// Runs a step of the handshake until `deadline` or an eviction. Boxed, so that its buffers do not last for the connection.
+/// Runs a step of the handshake until `deadline` or an eviction. Boxed, so that its buffers do not last for
+/// the connection.
 fn limited<T>(
     client: &Client,
     deadline: Instant,

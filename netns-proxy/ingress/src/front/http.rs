@@ -32,7 +32,8 @@ pub(super) const CONNECTION_WINDOW: u32 = 4 * STREAM_WINDOW;
 /// The response data of one stream that may wait for the socket.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a shared deadline expires.
+/// Concurrent requests on one HTTP/2 connection. A client may cancel them all at once, as gRPC does when a
+/// shared deadline expires.
 pub(super) const MAX_STREAMS: u32 = 200;
 
 /// Returns the HTTP settings for client connections.
@@ -66,7 +67,8 @@ where
         let unread = has_stream.then(|| UnreadBody::new(client));
         let open = OpenRequest::new(client, &request);
         if open.check_memory().is_err() {
-            // Free the refused request's head now: hyper reads the requests of all ready connections before any is answered.
+            // Free the refused request's head now: hyper reads the requests of all ready connections before
+            // any is answered.
             let (head, body) = request.into_parts();
             request = Request::new(body);
             *request.version_mut() = head.version;
@@ -100,7 +102,8 @@ where
     }
 }
 
-/// Polls a connection, and releases the memory of response heads: hyper writes all that are ready, unless the socket is blocked.
+/// Polls a connection, and releases the memory of response heads: hyper writes all that are ready, unless the
+/// socket is blocked.
 async fn drive<F: Future>(client: &Client, mut connection: Pin<&mut F>) -> F::Output {
     poll_fn(|cx| {
         let polled = connection.as_mut().poll(cx);

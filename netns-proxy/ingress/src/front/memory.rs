@@ -1,7 +1,8 @@
 //! The memory that the requests of a client may hold, from their first byte until their response begins.
 //!
-//! A connection holds a small allowance without taking a lock. The rest comes from a [`Ledger`], in which a client address may hold a
-//! part of what is free. So a lone client gets far more than a site needs, and a latecomer still finds room.
+//! A connection holds a small allowance without taking a lock. The rest comes from a [`Ledger`], in which a
+//! client address may hold a part of what is free. So a lone client gets far more than a site needs, and a
+//! latecomer still finds room.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -18,12 +19,13 @@ use super::{
 };
 use crate::{config::MAX_HEADER_BYTES, refusal::Refusal};
 
-/// The bytes that a connection holds outside the ledger. They cover one usual request, and the descriptor budget bounds their sum.
+/// The bytes that a connection holds outside the ledger. They cover one usual request, and the descriptor
+/// budget bounds their sum.
 const ALLOWANCE: usize = 8 * 1024;
 /// The bytes that a client may hold however full the ledger is. They cover a request with 16 KB of cookies.
 const MIN_SHARE: usize = 64 * 1024;
-/// The bytes that a client may hold until the ledger is overdrawn by half. They cover the window of one HTTP/2 upload, or a few
-/// downloads, so that these go on during a flood from dozens of addresses.
+/// The bytes that a client may hold until the ledger is overdrawn by half. They cover the window of one
+/// HTTP/2 upload, or a few downloads, so that these go on during a flood from dozens of addresses.
 const RESERVED_SHARE: usize = STREAM_WINDOW as usize + 2 * MAX_HEADER_BYTES;
 /// The memory of a request or a response besides its head, and of a header besides its text.
 const REQUEST_BYTES: usize = 2048;
@@ -32,10 +34,11 @@ const HEADER_BYTES: usize = 64;
 /// The memory accounting of all clients.
 pub(crate) struct Memory {
     requests: Ledger,
-    /// The response heads and HTTP/2 data that clients have not read. Their ledger is separate, so that slow downloads cause no request to
-    /// be refused.
+    /// The response heads and HTTP/2 data that clients have not read. Their ledger is separate, so that slow
+    /// downloads cause no request to be refused.
     responses: Ledger,
-    /// The buffers of HTTP/1 connections, which hyper never shrinks. Without room here, a connection closes after its response.
+    /// The buffers of HTTP/1 connections, which hyper never shrinks. Without room here, a connection closes
+    /// after its response.
     buffers: Ledger,
     pub refused: ShedCounter,
 }
@@ -91,7 +94,8 @@ impl Ledger {
         }
     }
 
-    /// Changes the bytes of one connection from `old` to `new`, and returns whether that is allowed. A decrease is always allowed.
+    /// Changes the bytes of one connection from `old` to `new`, and returns whether that is allowed. A
+    /// decrease is always allowed.
     fn change(&self, payer: Payer, old: usize, new: usize) -> bool {
         let [old, new] = [old, new].map(|bytes| bytes.saturating_sub(ALLOWANCE));
         if old == new {
@@ -200,7 +204,8 @@ impl Account {
         Ok(())
     }
 
-    /// Notes that the buffers of an HTTP/1 connection have held `bytes`, and returns whether the connection may keep them.
+    /// Notes that the buffers of an HTTP/1 connection have held `bytes`, and returns whether the connection
+    /// may keep them.
     pub fn keep_buffers(&mut self, memory: &Memory, bytes: usize) -> bool {
         let buffers = self.buffers.max(bytes);
         let has_room = memory.buffers.change(self.payer, self.buffers, buffers);
@@ -220,7 +225,8 @@ impl Account {
     pub fn queue_head(&mut self, memory: &Memory, size: usize) -> Result<(), Refusal> {
         let bytes = REQUEST_BYTES + size;
         let largest = self.largest_head.max(bytes);
-        // A slow download can keep the socket busy while many heads pass, but only one for each stream can wait.
+        // A slow download can keep the socket busy while many heads pass, but only one for each stream can
+        // wait.
         let heads = (self.heads + bytes).min(MAX_STREAMS as usize * largest);
         self.set_output(memory, self.output - self.heads + heads)?;
         self.heads = heads;
@@ -259,7 +265,8 @@ pub(super) fn size(headers: &HeaderMap) -> usize {
         .sum()
 }
 
-/// Estimates the memory of a request while it waits. Its head counts twice, because a backend or an authentication server gets a copy.
+/// Estimates the memory of a request while it waits. Its head counts twice, because a backend or an
+/// authentication server gets a copy.
 pub(super) fn cost(request: &Request<Incoming>, is_http2: bool) -> usize {
     // An HTTP/1 request has a second table, for the case of its header names.
     let spellings = if is_http2 { 0 } else { request.headers().len() };

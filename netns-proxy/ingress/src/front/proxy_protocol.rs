@@ -1,6 +1,8 @@
-//! Reads the header by which a trusted proxy names the client of a connection. Source: HAProxy's "The PROXY protocol", versions 1 and 2.
+//! Reads the header by which a trusted proxy names the client of a connection. Source: HAProxy's "The PROXY
+//! protocol", versions 1 and 2.
 //!
-//! The header is mandatory for a trusted proxy. If it were optional, a client could write its own through a proxy that sends none.
+//! The header is mandatory for a trusted proxy. If it were optional, a client could write its own through a
+//! proxy that sends none.
 
 use std::{io, net::IpAddr, sync::Once};
 
@@ -28,8 +30,8 @@ enum Error {
     Late,
 }
 
-/// Reads the header of a connection from the trusted proxy `remote`, whose `permit` covers the wait. Returns the client's address, and a
-/// permit from the client's own share.
+/// Reads the header of a connection from the trusted proxy `remote`, whose `permit` covers the wait. Returns
+/// the client's address, and a permit from the client's own share.
 pub(super) async fn accept(
     proxy: &Shared,
     signals: &Signals,
@@ -68,7 +70,8 @@ pub(super) async fn accept(
     }
 }
 
-/// Returns the address in the header, or `None` for `LOCAL` and `UNKNOWN`. The bytes after the header stay in the socket.
+/// Returns the address in the header, or `None` for `LOCAL` and `UNKNOWN`. The bytes after the header stay in
+/// the socket.
 async fn read(stream: &mut TcpStream) -> Result<Option<IpAddr>, Error> {
     let config = ParseConfig {
         include_tlvs: false,

@@ -1,8 +1,9 @@
-//! Percent-encodes the characters of a request target that clients send and hyper refuses, such as the quotes in `?q={job="x"}`,
-//! and bytes that are not UTF-8.
+//! Percent-encodes the characters of a request target that clients send and hyper refuses, such as the quotes
+//! in `?q={job="x"}`, and bytes that are not UTF-8.
 //!
-//! Only a request line may be changed. The scanner finds the end of each head itself, and learns the length of the body from hyper, so the
-//! two cannot disagree. Where the next request line is unknown (chunks, upgrades, pipelining, HTTP/2), scanning stops for good.
+//! Only a request line may be changed. The scanner finds the end of each head itself, and learns the length
+//! of the body from hyper, so the two cannot disagree. Where the next request line is unknown (chunks,
+//! upgrades, pipelining, HTTP/2), scanning stops for good.
 
 use std::{
     io,

@@ -77,7 +77,8 @@ pub(super) struct Membership {
     _tokens: [TaskTrackerToken; 3],
 }
 
-/// Running listeners. Dropping it closes them and all their connections, unless the proxy is [detached](crate::Proxy::detach).
+/// Running listeners. Dropping it closes them and all their connections, unless the proxy is
+/// [detached](crate::Proxy::detach).
 #[must_use = "dropping a Server stops it"]
 pub struct Server {
     proxy: Arc<Shared>,
@@ -140,7 +141,8 @@ impl Server {
     }
 
     /// Closes the listeners and idle connections, and gives open requests up to `grace` to finish.
-    /// Accepting stops at the call; the listeners are closed but not shut down, since others may hold them too.
+    /// Accepting stops at the call; the listeners are closed but not shut down, since others may hold them
+    /// too.
     pub fn stop(self, grace: Duration) -> impl Future<Output = ()> {
         self.signals.stopping.cancel();
         self.signals.open.close();
@@ -158,7 +160,8 @@ impl Server {
     }
 }
 
-/// Hands a connection that the first worker accepted to the least loaded one, or resets it if its client is over budget.
+/// Hands a connection that the first worker accepted to the least loaded one, or resets it if its client is
+/// over budget.
 fn dispatch(
     workers: &[(Arc<Worker>, Handle)],
     signals: &Arc<Signals>,

@@ -1,4 +1,5 @@
-//! A client's TCP socket, below TLS: reports activity for the timeouts, and closes without losing the response.
+//! A client's TCP socket, below TLS: reports activity for the timeouts, and closes without losing the
+//! response.
 
 use std::{
     io::{self, IoSlice},
@@ -41,7 +42,8 @@ impl ClientSocket {
         }
     }
 
-    /// Writes with sendmsg(2). tokio would call writev(2), which also passes through the kernel's checks for files.
+    /// Writes with sendmsg(2). tokio would call writev(2), which also passes through the kernel's checks for
+    /// files.
     fn poll_send(&self, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         let send = || {
             Ok(sendmsg(
@@ -125,8 +127,8 @@ impl AsyncWrite for ClientSocket {
         Poll::Ready(Ok(()))
     }
 
-    /// Closing a socket with unread data resets it, and the client may lose an early response such as 413 or 431.
-    /// So the rest of such a request is read and discarded first (RFC 9112, section 9.6).
+    /// Closing a socket with unread data resets it, and the client may lose an early response such as 413
+    /// or 431. So the rest of such a request is read and discarded first (RFC 9112, section 9.6).
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         if this.linger.is_none() {

@@ -122,6 +122,7 @@ pub struct GroupService {
     pub gate: Arc<Gate>,
     /// The Service's port.
     pub port: u16,
-    /// The requests that neither count as activity nor wake the Service; `None` if it never sleeps. The gate excludes source addresses.
+    /// The requests that neither count as activity nor wake the Service; `None` if it never sleeps. The gate
+    /// excludes source addresses.
     pub monitors: Option<Arc<Monitors>>,
 }

@@ -25,7 +25,8 @@ pub enum Filter {
     CorrectRedirects(Template, Template),
     /// Answers a request for `/` with a redirect to this path.
     RedirectRoot(Arc<str>),
-    /// Answers a request for the route's [prefix](super::PathMatch::Prefix) itself with a redirect that appends a slash.
+    /// Answers a request for the route's [prefix](super::PathMatch::Prefix) itself with a redirect that
+    /// appends a slash.
     RedirectToSlash,
     /// Answers plain HTTP with a redirect to HTTPS, except for ACME challenges.
     RequireHttps(HttpsRedirect),
@@ -37,7 +38,8 @@ pub enum Filter {
     Respond(StatusCode),
 }
 
-/// The status and the port of a redirect to HTTPS. Unless a port is given, it leads to the Ingress's HTTPS port.
+/// The status and the port of a redirect to HTTPS. Unless a port is given, it leads to the Ingress's HTTPS
+/// port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpsRedirect {
     /// The status is 308.
@@ -67,7 +69,8 @@ impl HttpsRedirect {
     }
 }
 
-/// Edits of headers, applied in the order of the fields. Edits of [reserved](Self::is_reserved) names are ignored.
+/// Edits of headers, applied in the order of the fields. Edits of [reserved](Self::is_reserved) names are
+/// ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeaderEdits {
     /// Headers to remove.
@@ -79,7 +82,8 @@ pub struct HeaderEdits {
 }
 
 impl HeaderEdits {
-    /// Whether a header frames messages, manages the connection or detects loops, so that only the proxy may write it.
+    /// Whether a header frames messages, manages the connection or detects loops, so that only the proxy may
+    /// write it.
     pub fn is_reserved(name: &HeaderName) -> bool {
         matches!(
             *name,
@@ -124,8 +128,8 @@ pub struct Redirect {
 pub struct Cors {
     /// `*`, or origins such as `https://a.example` and `https://*.example:8443`.
     pub origins: Vec<String>,
-    /// Whether to answer as ingress-nginx does: every `OPTIONS` of an allowed origin is a preflight, `*` is sent as it is, and a wildcard
-    /// covers one label.
+    /// Whether to answer as ingress-nginx does: every `OPTIONS` of an allowed origin is a preflight, `*` is
+    /// sent as it is, and a wildcard covers one label.
     pub is_nginx: bool,
     /// `Access-Control-Allow-Credentials`.
     pub credentials: bool,

@@ -90,8 +90,8 @@ pub struct ExternalAuth {
 pub enum AuthServer {
     /// A Service, and the `Host` that it gets.
     Service(Upstream, HeaderValue),
-    /// Another route of the request's own host, from the same namespace or one that the protected route shares with. The name is never
-    /// resolved, because the client chose it.
+    /// Another route of the request's own host, from the same namespace or one that the protected route
+    /// shares with. The name is never resolved, because the client chose it.
     SameHost,
     /// A server outside the cluster. Loopback and link-local addresses are refused.
     Outside {

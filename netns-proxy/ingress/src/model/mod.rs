@@ -1,4 +1,5 @@
-//! The route model: the proxy's configuration as plain values. Ingresses and the Gateway API are both translated into it.
+//! The route model: the proxy's configuration as plain values. Ingresses and the Gateway API are both
+//! translated into it.
 //!
 //! ```text
 //! Site ─► SiteListener ─► Table ─► Route ─► Rule ─► BackendRef ─► BackendGroup

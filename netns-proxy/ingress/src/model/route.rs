@@ -16,8 +16,8 @@ pub enum Host {
     Any,
     /// One name.
     Exact(String),
-    /// Names below this domain: `*.example.com` is `Wildcard("example.com")`. It covers one label in the Ingress table, and any
-    /// number at a [`Site`](crate::Site).
+    /// Names below this domain: `*.example.com` is `Wildcard("example.com")`. It covers one label in the
+    /// Ingress table, and any number at a [`Site`](crate::Site).
     Wildcard(String),
 }
 
@@ -57,8 +57,8 @@ pub enum PathMatch {
     Default,
     /// In the Ingress table: the host's TLS connections, which the backend terminates.
     Passthrough,
-    /// In the Ingress table: matches no request, and marks a host whose owner has no route there, so that the owner's wildcard and hostless
-    /// routes come before those of other namespaces.
+    /// In the Ingress table: matches no request, and marks a host whose owner has no route there, so that the
+    /// owner's wildcard and hostless routes come before those of other namespaces.
     Reserved,
 }
 
@@ -80,11 +80,12 @@ impl ValueMatch {
     }
 }
 
-/// Conditions besides host and path, which must all hold. Among routes with one path, the longest `pattern` wins, then a method, the
-/// most headers, the most query parameters, and the earlier route.
+/// Conditions besides host and path, which must all hold. Among routes with one path, the longest `pattern`
+/// wins, then a method, the most headers, the most query parameters, and the earlier route.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Conditions {
-    /// A second condition on the path of a [`PathMatch::Prefix`]. Outside the prefix, the pattern competes only within its namespace.
+    /// A second condition on the path of a [`PathMatch::Prefix`]. Outside the prefix, the pattern competes
+    /// only within its namespace.
     pub pattern: Option<Pattern>,
     /// The method.
     pub method: Option<Method>,
@@ -151,7 +152,8 @@ pub struct Rule {
     pub admits_challenges: bool,
     /// Whether requests also get `X-Scheme`, `X-Forwarded-Scheme` and `X-Request-ID`, as from ingress-nginx.
     pub adds_nginx_headers: bool,
-    /// Filters, in order. A filter that answers a request does so after the address rules and rate limits, and before authentication.
+    /// Filters, in order. A filter that answers a request does so after the address rules and rate limits,
+    /// and before authentication.
     pub filters: Vec<Filter>,
     /// The weighted backends. If their weights total zero, requests get 500 and connections are closed.
     pub backends: Vec<BackendRef>,
@@ -186,11 +188,13 @@ pub struct Limits {
     pub buffers_body: bool,
     /// The timeout of one attempt to connect.
     pub connect: Option<Duration>,
-    /// How long a backend may send nothing, before the headers or in the body. Replaces the proxy's response timeout.
+    /// How long a backend may send nothing, before the headers or in the body. Replaces the proxy's response
+    /// timeout.
     pub read: Option<Duration>,
     /// How long a backend may take none of the request body.
     pub send: Option<Duration>,
-    /// The timeout of a request with all its attempts, up to the end of the response. Replaces the proxy's response timeout.
+    /// The timeout of a request with all its attempts, up to the end of the response. Replaces the proxy's
+    /// response timeout.
     pub request: Option<Duration>,
     /// The timeout of one attempt, up to the end of the response. Replaces the proxy's response timeout.
     pub attempt: Option<Duration>,
@@ -207,11 +211,12 @@ pub struct Retry {
     pub backoff: Duration,
 }
 
-/// The routes and certificates of all Ingresses. Of two entries with the same conditions, the earlier one wins.
+/// The routes and certificates of all Ingresses. Of two entries with the same conditions, the earlier one
+/// wins.
 ///
-/// A request is matched against the paths of one host only: its exact name if any route has it, else its wildcard, else
-/// [`Host::Any`]. If none of them matches, it goes to the default backend of that host, else to that of [`Host::Any`].
-/// [`Tenancy`] describes how the routes of several namespaces compete.
+/// A request is matched against the paths of one host only: its exact name if any route has it, else its
+/// wildcard, else [`Host::Any`]. If none of them matches, it goes to the default backend of that host, else
+/// to that of [`Host::Any`]. [`Tenancy`] describes how the routes of several namespaces compete.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RouteTable {
     /// Routes.

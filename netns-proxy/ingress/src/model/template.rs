@@ -76,8 +76,8 @@ impl Template {
     }
 }
 
-/// The parts of a request whose hash chooses its endpoint. The text is that of a [`Template`], and may also have `$arg_NAME`, `$http_NAME`,
-/// `$cookie_NAME` and `$binary_remote_addr`.
+/// The parts of a request whose hash chooses its endpoint. The text is that of a [`Template`], and may also
+/// have `$arg_NAME`, `$http_NAME`, `$cookie_NAME` and `$binary_remote_addr`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HashKey {
     pub(crate) template: Template,

@@ -4,16 +4,20 @@ use std::{collections::BTreeSet, sync::Arc};
 
 /// The rights of a route towards the routes of other namespaces.
 ///
-/// Each tenant of a host routes a request as if it were alone. If several have a route for it, the route that comes first in the table
-/// gets it. So nothing that a later tenant writes can change the outcome for an earlier one.
+/// Each tenant of a host routes a request as if it were alone. If several have a route for it, the route that
+/// comes first in the table gets it. So nothing that a later tenant writes can change the outcome for an
+/// earlier one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tenancy {
-    /// Names the routes of one host that compete by their paths: those of a namespace, and of the namespaces that it shares the host
-    /// with. The routes of a Gateway's listener are one tenant, because the Gateway API merges all that the listener admits.
+    /// Names the routes of one host that compete by their paths: those of a namespace, and of the namespaces
+    /// that it shares the host with. The routes of a Gateway's listener are one tenant, because the Gateway
+    /// API merges all that the listener admits.
     pub tenant: String,
-    /// The other namespaces whose routes may answer this route's [`AuthServer::SameHost`](super::AuthServer::SameHost).
+    /// The other namespaces whose routes may answer this route's
+    /// [`AuthServer::SameHost`](super::AuthServer::SameHost).
     pub shared_with: Namespaces,
-    /// For a route of a listener: the namespaces whose Ingresses had the route's host first, and keep it on a port that both use.
+    /// For a route of a listener: the namespaces whose Ingresses had the route's host first, and keep it on a
+    /// port that both use.
     pub yields_to: Namespaces,
 }
 

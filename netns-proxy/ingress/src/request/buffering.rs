@@ -1,4 +1,5 @@
-//! Reads the body of a request before it is sent, so that the backend gets a `Content-Length` and does not wait for a slow client.
+//! Reads the body of a request before it is sent, so that the backend gets a `Content-Length` and does not
+//! wait for a slow client.
 
 use std::time::Duration;
 
@@ -14,10 +15,11 @@ use tokio::time::timeout;
 use super::{Exchange, Facts};
 use crate::{backend::RequestBody, buffer::Writer, refusal::Refusal};
 
-/// Buffers `body`, and gives `head` its length. The client may be silent for `silence`. Trailers are dropped, as nginx drops them.
+/// Buffers `body`, and gives `head` its length. The client may be silent for `silence`. Trailers are dropped,
+/// as nginx drops them.
 ///
-/// If there is no room for a body with a declared length, the rest of it is streamed. A body without one is refused instead, because a
-/// backend that needs the length may take the body for empty.
+/// If there is no room for a body with a declared length, the rest of it is streamed. A body without one is
+/// refused instead, because a backend that needs the length may take the body for empty.
 pub(super) async fn buffer(
     exchange: &Exchange,
     facts: &Facts,

@@ -4,8 +4,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, header, request::Parts};
 
 use crate::Cors;
 
-/// Whether the proxy answers a request itself. ingress-nginx does so for every `OPTIONS` of an allowed origin, and leaves the others
-/// to the backend, because WebDAV and tus clients use that method too.
+/// Whether the proxy answers a request itself. ingress-nginx does so for every `OPTIONS` of an allowed
+/// origin, and leaves the others to the backend, because WebDAV and tus clients use that method too.
 pub(super) fn is_preflight(cors: &Cors, head: &Parts) -> bool {
     if head.method != Method::OPTIONS {
         return false;
@@ -18,8 +18,8 @@ pub(super) fn is_preflight(cors: &Cors, head: &Parts) -> bool {
         .all(|name| head.headers.contains_key(name))
 }
 
-/// Whether every response allows `*`. ingress-nginx allows credentials by default, so naming the origin in place of its `*` would give
-/// them to every site.
+/// Whether every response allows `*`. ingress-nginx allows credentials by default, so naming the origin in
+/// place of its `*` would give them to every site.
 fn sends_wildcard(cors: &Cors) -> bool {
     cors.is_nginx && cors.origins.iter().any(|origin| origin == "*")
 }

@@ -22,11 +22,13 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A response body is read, so that its connection can be used again, only if it is this small and this prompt.
+/// A response body is read, so that its connection can be used again, only if it is this small and this
+/// prompt.
 const MAX_BODY_BYTES: usize = 64 * 1024;
 const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Asks the authentication server about a request, and returns the headers of its response if it allows the request.
+/// Asks the authentication server about a request, and returns the headers of its response if it allows the
+/// request.
 pub(super) async fn ask(
     exchange: &mut Exchange,
     auth: &ExternalAuth,
@@ -73,7 +75,8 @@ fn subrequest(
     head.headers = original.headers.clone();
     // The extensions hold the case of the header names.
     head.extensions = original.extensions.clone();
-    // Servers made for Traefik would believe the two `x-forwarded-` headers, which a trusted proxy passes on from its client.
+    // Servers made for Traefik would believe the two `x-forwarded-` headers, which a trusted proxy passes on
+    // from its client.
     for name in [
         "content-length",
         "transfer-encoding",
@@ -145,7 +148,8 @@ async fn send(
             if namespace != protected.namespace() && !protected.tenancy.shared_with.contains(namespace) {
                 return Err(Refusal::ForeignAuthServer);
             }
-            // If the server's route is missing, an application that answers every path must not consent in its place.
+            // If the server's route is missing, an application that answers every path must not consent in
+            // its place.
             let is_catch_all = target.route.is_catch_all();
             if is_catch_all
                 || rule.guards.as_ref().is_some_and(|guards| {

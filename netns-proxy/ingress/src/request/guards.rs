@@ -54,8 +54,9 @@ pub(super) fn admit(exchange: &mut Exchange, client: IpAddr) -> Result<bool, Ref
     Ok(must_authenticate)
 }
 
-/// Whether a request needs no login, because a certificate authority could have sent it. Only the exact form of RFC 8555, section 8.3
-/// counts: a token has no character by which a backend could read the path as another.
+/// Whether a request needs no login, because a certificate authority could have sent it. Only the exact form
+/// of RFC 8555, section 8.3 counts: a token has no character by which a backend could read the path as
+/// another.
 pub(super) fn is_exempt(rule: &Rule, facts: &Facts) -> bool {
     // Under `satisfy_any`, a login is due because the client's address is not allowed.
     let replaces_address = |guards: &Guards| guards.satisfy_any && guards.allow.is_some();
@@ -68,8 +69,8 @@ pub(super) fn is_exempt(rule: &Rule, facts: &Facts) -> bool {
         && facts.target().strip_prefix(ACME_PREFIX).is_some_and(is_token)
 }
 
-/// Authenticates the client if `is_due`. In any case, the backend gets no password, and identity headers only from the authentication
-/// server.
+/// Authenticates the client if `is_due`. In any case, the backend gets no password, and identity headers only
+/// from the authentication server.
 pub(super) async fn authenticate(
     exchange: &mut Exchange,
     mut is_due: bool,

@@ -6,7 +6,8 @@ use sha2::{Digest as _, Sha256};
 use super::{Exchange, Facts, url};
 use crate::refusal::Refusal;
 
-/// Hashes the parts of a request that the rule's key names, unless cookies decide. A part that the request lacks counts as empty.
+/// Hashes the parts of a request that the rule's key names, unless cookies decide. A part that the request
+/// lacks counts as empty.
 pub(super) fn hash(exchange: &Exchange, facts: &Facts, headers: &HeaderMap) -> Result<Option<u64>, Refusal> {
     let rule = exchange.rule();
     let Some(key) = rule.hash_key.as_ref().filter(|_| rule.affinity.is_none()) else {
@@ -23,7 +24,8 @@ pub(super) fn hash(exchange: &Exchange, facts: &Facts, headers: &HeaderMap) -> R
     Ok(digest.first_chunk().copied().map(u64::from_be_bytes))
 }
 
-/// Returns the first value of a query parameter as nginx does: its name in any case, and the value still encoded.
+/// Returns the first value of a query parameter as nginx does: its name in any case, and the value still
+/// encoded.
 fn parameter<'a>(query: &'a str, name: &str) -> &'a str {
     let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
     let found = pairs.find(|(known, _)| known.eq_ignore_ascii_case(name));

@@ -1,4 +1,5 @@
-//! The path of a request: route it, pass it through its rule, send it, and turn the backend's answer into the response.
+//! The path of a request: route it, pass it through its rule, send it, and turn the backend's answer into the
+//! response.
 
 mod buffering;
 mod cors;
@@ -197,8 +198,8 @@ async fn answer_challenge(client: &Client, facts: &Facts) -> Result<(), Answer> 
     Ok(())
 }
 
-/// Applies guards and filters. Redirects and preflight requests come before authentication, so that no password is asked for over
-/// plain HTTP, and because browsers send preflight requests without credentials.
+/// Applies guards and filters. Redirects and preflight requests come before authentication, so that no
+/// password is asked for over plain HTTP, and because browsers send preflight requests without credentials.
 async fn apply_rule(
     exchange: &mut Exchange,
     facts: &Facts,
@@ -268,8 +269,8 @@ fn accept(
     Ok((Response::from_parts(head, ResponseBody::Local(None)), rest))
 }
 
-/// Tells an HTTP/1 client to use a new connection for its next request, during a drain, after a 421, or if it has no memory left for an
-/// idle connection.
+/// Tells an HTTP/1 client to use a new connection for its next request, during a drain, after a 421, or if it
+/// has no memory left for an idle connection.
 fn announce_close(open: &OpenRequest, response: &mut Response<ResponseBody>) {
     let status = response.status();
     let is_last = open.must_close()

@@ -14,12 +14,14 @@ use skiff_socket::budget::Holder;
 
 use crate::{RateLimits, peer::is_in, refusal::Refusal};
 
-/// The limit on buckets, about 8 MiB. Beyond it, the quietest client of the namespace with the most clients loses its bucket.
+/// The limit on buckets, about 8 MiB. Beyond it, the quietest client of the namespace with the most clients
+/// loses its bucket.
 const MAX_BUCKETS: usize = 100_000;
 
 type InFlight = Arc<Mutex<HashMap<u64, u32>>>;
 
-/// The rate limit state of all routes, keyed by a hash of owner and client. The state outlives changes of the routes.
+/// The rate limit state of all routes, keyed by a hash of owner and client. The state outlives changes of the
+/// routes.
 #[derive(Default)]
 pub(crate) struct RateLimiter {
     keys: RandomState,

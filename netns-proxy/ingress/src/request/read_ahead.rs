@@ -1,7 +1,8 @@
 //! Lets a short chunked response reach its client in one write.
 //!
-//! The task of a backend connection decodes a frame only after the previous one has been taken. The client's task would therefore write
-//! the first chunk before it learns of the end that arrived with it, and would need a second packet for that end.
+//! The task of a backend connection decodes a frame only after the previous one has been taken. The client's
+//! task would therefore write the first chunk before it learns of the end that arrived with it, and would
+//! need a second packet for that end.
 
 use std::{
     future::poll_fn,
@@ -23,7 +24,8 @@ pub(super) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Takes the first frame if it has arrived, and gives the backend's task one turn. Never waits for the backend itself.
+    /// Takes the first frame if it has arrived, and gives the backend's task one turn. Never waits for the
+    /// backend itself.
     pub async fn start(&mut self, body: &mut Incoming) {
         poll_fn(|cx| {
             if !self.has_started
@@ -43,7 +45,8 @@ impl ReadAhead {
             return Poll::Ready(Some(item));
         }
         match Pin::new(body).poll_frame(cx) {
-            // hyper discards its unwritten bytes at an error, so it first gets a turn to write the head and the data.
+            // hyper discards its unwritten bytes at an error, so it first gets a turn to write the head and
+            // the data.
             Poll::Ready(Some(Err(error))) if self.has_started => self.defer(cx, Err(error)),
             polled => polled,
         }
@@ -64,7 +67,8 @@ mod tests {
 
     use super::*;
 
-    /// Describes the first `N` polls, without a pause between them, of a body whose `chunks` arrive with its head.
+    /// Describes the first `N` polls, without a pause between them, of a body whose `chunks` arrive with its
+    /// head.
     async fn polls<const N: usize>(chunks: &'static str) -> [&'static str; N] {
         let (near, mut far) = duplex(1024);
         let mut sender = skiff_http::connection::open(near).await.unwrap();

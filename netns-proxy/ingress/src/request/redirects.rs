@@ -7,8 +7,8 @@ use http::{
 
 use crate::refusal::Refusal;
 
-/// Replaces `from` at the start of the URL in `Location` and in `Refresh`. `replace` gets the parts of the value before and after `from`,
-/// and returns the new value, if that is valid.
+/// Replaces `from` at the start of the URL in `Location` and in `Refresh`. `replace` gets the parts of the
+/// value before and after `from`, and returns the new value, if that is valid.
 pub(super) fn correct(
     headers: &mut HeaderMap,
     from: &[u8],

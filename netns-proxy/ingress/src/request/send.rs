@@ -80,8 +80,8 @@ pub(super) fn finite(limit: Option<Duration>) -> Option<Duration> {
     limit.filter(|limit| !limit.is_zero())
 }
 
-/// Returns the stage timeouts of a request. gRPC gets no default response timeout: its server may hold the headers until the first message,
-/// and its client enforces the call's own deadline.
+/// Returns the stage timeouts of a request. gRPC gets no default response timeout: its server may hold the
+/// headers until the first message, and its client enforces the call's own deadline.
 fn stage_timeouts(limits: &Limits, timeouts: &Timeouts, is_grpc: bool) -> StageTimeouts {
     let has_own = is_grpc || limits.request.or(limits.attempt).is_some();
     let read = finite(limits.read.or((!has_own).then_some(timeouts.response_header)));
@@ -93,7 +93,8 @@ fn stage_timeouts(limits: &Limits, timeouts: &Timeouts, is_grpc: bool) -> StageT
     }
 }
 
-/// Returns the last attempt's response, and the deadline for its body. Only the timeout of the whole request includes a hold.
+/// Returns the last attempt's response, and the deadline for its body. Only the timeout of the whole request
+/// includes a hold.
 async fn attempts(
     call: &Call<'_>,
     rule: &Rule,

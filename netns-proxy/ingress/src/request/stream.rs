@@ -1,4 +1,5 @@
-//! Copies bytes between a client and a backend: after an HTTP upgrade, or for a listener that does not speak HTTP.
+//! Copies bytes between a client and a backend: after an HTTP upgrade, or for a listener that does not speak
+//! HTTP.
 
 use std::{io, sync::Arc, time::Instant};
 
@@ -33,7 +34,8 @@ pub(super) async fn tunnel(mut exchange: Box<Exchange>, client: OnUpgrade, backe
     }
 }
 
-/// Connects `stream` to a backend of `target`, which first gets the bytes already `received`. The stream counts as one request.
+/// Connects `stream` to a backend of `target`, which first gets the bytes already `received`. The stream
+/// counts as one request.
 pub(crate) async fn forward(
     open: OpenRequest,
     target: Arc<Target>,

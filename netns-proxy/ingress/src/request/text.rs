@@ -11,7 +11,8 @@ use crate::{config::MAX_HEADER_BYTES, front::OpenRequest, refusal::Refusal};
 /// The first allocation, which most URLs fit into.
 const MIN_CAPACITY: usize = 128;
 
-/// A URL or a header value of at most [`MAX_HEADER_BYTES`]. It charges its request before it grows, until the response begins.
+/// A URL or a header value of at most [`MAX_HEADER_BYTES`]. It charges its request before it grows, until the
+/// response begins.
 pub(super) struct Text<'a> {
     request: &'a OpenRequest,
     bytes: Vec<u8>,
@@ -32,7 +33,8 @@ impl<'a> Text<'a> {
         Ok(text)
     }
 
-    /// Appends `part`. Fails with `PathTooLong` at the limit, and with `OverMemory` if the client's share has no room.
+    /// Appends `part`. Fails with `PathTooLong` at the limit, and with `OverMemory` if the client's share has
+    /// no room.
     pub fn push(&mut self, part: impl AsRef<[u8]>) -> Result<(), Refusal> {
         let part = part.as_ref();
         let length = self.bytes.len() + part.len();

@@ -14,7 +14,8 @@ use crate::{
     refusal::Refusal,
 };
 
-/// The characters to encode in a path. `%` is not among them, because the strict reading keeps `%25` and `%2F` encoded.
+/// The characters to encode in a path. `%` is not among them, because the strict reading keeps `%25` and
+/// `%2F` encoded.
 const IN_PATH: &AsciiSet = &CONTROLS
     .add(b' ')
     .add(b'"')
@@ -91,7 +92,8 @@ pub(super) fn expand_for<'a>(
     expand(request, template, facts, captures.as_ref())
 }
 
-/// Returns the part of the request's path that follows the route's prefix. It is empty, or starts with a slash.
+/// Returns the part of the request's path that follows the route's prefix. It is empty, or starts with a
+/// slash.
 pub(super) fn below_prefix<'a>(route: &Route, facts: &'a Facts) -> &'a str {
     let depth = route
         .path
@@ -177,7 +179,8 @@ pub(super) fn absolute<'a>(
     Ok(text)
 }
 
-/// Returns the `Location` of a redirect. `is_direct` is false if a trusted proxy has changed the scheme, and so the port.
+/// Returns the `Location` of a redirect. `is_direct` is false if a trusted proxy has changed the scheme, and
+/// so the port.
 pub(super) fn location<'a>(
     request: &'a OpenRequest,
     redirect: &Redirect,

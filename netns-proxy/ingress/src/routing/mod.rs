@@ -1,4 +1,5 @@
-//! Immutable indexes of the route model. An update builds a new one, shares what has not changed, and swaps it in.
+//! Immutable indexes of the route model. An update builds a new one, shares what has not changed, and swaps
+//! it in.
 
 mod host_map;
 mod paths;
@@ -56,7 +57,8 @@ impl Table {
         }
     }
 
-    /// Replaces the routes. Routes with unchanged labels keep their counters, and only the hosts that changed are indexed again.
+    /// Replaces the routes. Routes with unchanged labels keep their counters, and only the hosts that changed
+    /// are indexed again.
     pub fn set(&self, routes: Vec<Arc<Route>>) {
         let mut registry = self.registry.lock();
         let old = self.router.load_full();
@@ -107,7 +109,8 @@ struct Router {
 }
 
 impl Router {
-    /// Returns the indexes of the hosts whose routes differ, if each route has the host of the one that it replaces.
+    /// Returns the indexes of the hosts whose routes differ, if each route has the host of the one that it
+    /// replaces.
     fn edited_hosts(&self, routes: &[Arc<Route>]) -> Option<Vec<usize>> {
         if routes.len() != self.layout.len() {
             return None;
@@ -122,8 +125,8 @@ impl Router {
             .collect()
     }
 
-    /// Returns a router in which the `edited` hosts are indexed again. It shares the map of hosts, which is slow to build for a large
-    /// table.
+    /// Returns a router in which the `edited` hosts are indexed again. It shares the map of hosts, which is
+    /// slow to build for a large table.
     fn edit(&self, routes: Vec<Arc<Route>>, edited: Vec<usize>, registry: &mut Registry) -> Self {
         let layout: Vec<_> = routes
             .into_iter()
@@ -189,7 +192,8 @@ impl Router {
         hosts.flat_map(|position| self.ordered[*position].all())
     }
 
-    /// Returns the indexes of the Ingress table in which `namespace` has routes for `name`, the most specific first.
+    /// Returns the indexes of the Ingress table in which `namespace` has routes for `name`, the most specific
+    /// first.
     fn of_namespace<'a>(&'a self, namespace: &str, name: &str) -> impl Iterator<Item = &'a Paths> {
         self.nested(name)
             .filter_map(move |host| host.of_namespace(namespace))
@@ -204,7 +208,8 @@ impl Router {
             .next()
     }
 
-    /// Returns the route of the Ingress table that takes the TLS connections for `name`. Only the owner of a name can have one.
+    /// Returns the route of the Ingress table that takes the TLS connections for `name`. Only the owner of a
+    /// name can have one.
     fn passthrough(&self, name: &str) -> Option<&Arc<Target>> {
         let host = self.nested(name).next()?;
         match host.reserved_for() {
@@ -244,7 +249,8 @@ impl Router {
     fn route_alone(&self, namespace: &str, name: &str, head: &Parts) -> Result<Routed, Refusal> {
         let mut indexes = self.of_namespace(namespace, name);
         let mut view = View::new(once(indexes.next().ok_or(Refusal::NoRoute)?));
-        // The nearest host with routes hides the broader routes of other namespaces, also of those in one tenant with this one.
+        // The nearest host with routes hides the broader routes of other namespaces, also of those in one
+        // tenant with this one.
         let nearest = self.nested(name).find(|host| host.has_routes());
         if nearest.is_some_and(|host| host.of_namespace(namespace).is_none()) {
             view.namespace = Some(namespace);

@@ -40,8 +40,9 @@ impl PathKey {
 }
 
 impl PathMatch {
-    /// Returns the bytes that requests are compared with, and whether backends could read them as another path. Exact paths or
-    /// prefixes with the same bytes are the same. A prefix has no trailing slash, and other conditions are empty.
+    /// Returns the bytes that requests are compared with, and whether backends could read them as another
+    /// path. Exact paths or prefixes with the same bytes are the same. A prefix has no trailing slash, and
+    /// other conditions are empty.
     pub fn canonical(&self) -> (Vec<u8>, bool) {
         PathKey::new(self).map_or_else(Default::default, |key| (key.strict.to_vec(), key.is_ambiguous()))
     }
@@ -89,7 +90,8 @@ fn unshadowed(candidates: &Candidates) -> &[Arc<Target>] {
 pub(super) struct Query<'a> {
     pub head: &'a Parts,
     pub steps: Steps,
-    /// Caches whether the headers and the query meet a route's conditions, by their address. The result is the same for every path reading.
+    /// Caches whether the headers and the query meet a route's conditions, by their address. The result is
+    /// the same for every path reading.
     checked: RefCell<BTreeMap<usize, bool>>,
 }
 
@@ -247,8 +249,8 @@ impl Paths {
     }
 }
 
-/// Returns the precedence of a route; higher wins. ingress-nginx breaks a tie between patterns by their text, which puts `/docs` before
-/// `/(.*)`.
+/// Returns the precedence of a route; higher wins. ingress-nginx breaks a tie between patterns by their text,
+/// which puts `/docs` before `/(.*)`.
 fn rank(route: &Route) -> (usize, Option<&str>, bool, usize, usize) {
     let Conditions {
         method,

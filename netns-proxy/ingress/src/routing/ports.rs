@@ -77,8 +77,9 @@ struct Port<'a> {
 }
 
 impl<'a> Port<'a> {
-    /// Returns the listener for a name; `None` leaves it to the Ingress table. On a shared port, routes for a name win over an Ingress
-    /// if they or their listener have a host, unless they yield to it because it had the name first.
+    /// Returns the listener for a name; `None` leaves it to the Ingress table. On a shared port, routes for a
+    /// name win over an Ingress if they or their listener have a host, unless they yield to it because it had
+    /// the name first.
     fn listener(&self, name: &str) -> Option<&'a Listener> {
         let listener = self.listeners?.covering(name).next()?;
         let Some(ingress) = self.ingress else {
@@ -268,7 +269,8 @@ impl Ports {
         tls::server::config(resolve, None, HTTP_ALPN)
     }
 
-    /// Routes a request for the canonical `name`. Its connection must meet the listener's present TLS settings.
+    /// Routes a request for the canonical `name`. Its connection must meet the listener's present TLS
+    /// settings.
     pub fn route(
         &self,
         local: SocketAddr,

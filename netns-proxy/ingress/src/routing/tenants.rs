@@ -1,7 +1,9 @@
-//! The routes of one host, with an index for each tenant. This is where one namespace is kept from the requests of another.
+//! The routes of one host, with an index for each tenant. This is where one namespace is kept from the
+//! requests of another.
 //!
-//! A tenant's index has none of the others' routes, so they cannot change how it reads a path, which access rules it applies, or how
-//! long it takes. The only decision that involves several tenants is [`Tenants::claimant`].
+//! A tenant's index has none of the others' routes, so they cannot change how it reads a path, which access
+//! rules it applies, or how long it takes. The only decision that involves several tenants is
+//! [`Tenants::claimant`].
 
 use std::sync::Arc;
 
@@ -22,7 +24,8 @@ pub(super) struct Tenants {
     pub targets: Vec<Arc<Target>>,
     /// The tenants, in the order of their first routes.
     tenants: Vec<Tenant>,
-    /// The position of each route in `targets`, by its address. The map is empty unless there are several tenants.
+    /// The position of each route in `targets`, by its address. The map is empty unless there are several
+    /// tenants.
     positions: Map<usize, usize>,
     /// The position in `targets` of the route that is [`PathMatch::Reserved`].
     reservation: Option<usize>,
@@ -74,7 +77,8 @@ impl Tenants {
         self.tenants.iter().map(|tenant| &tenant.paths)
     }
 
-    /// Returns the path index of the tenant that `namespace` belongs to, if the namespace has routes on this host.
+    /// Returns the path index of the tenant that `namespace` belongs to, if the namespace has routes on this
+    /// host.
     pub fn of_namespace(&self, namespace: &str) -> Option<&Paths> {
         let has_routes = |tenant: &&Tenant| {
             let found = tenant
@@ -106,7 +110,8 @@ impl Tenants {
         routes.all(|route| route.tenancy.yields_to.contains(namespace))
     }
 
-    /// Returns the tenant with the earliest route for a request. If none has one, the first tenant refuses the request.
+    /// Returns the tenant with the earliest route for a request. If none has one, the first tenant refuses
+    /// the request.
     pub fn claimant(&self, head: &Parts) -> Option<&Paths> {
         let first = self.tenants.first()?;
         if self.tenants.len() == 1 {
@@ -120,7 +125,8 @@ impl Tenants {
             if tenant.first > earliest {
                 break;
             }
-            // Each tenant gets its own step budget, so that its regular expressions cannot use up that of another.
+            // Each tenant gets its own step budget, so that its regular expressions cannot use up that of
+            // another.
             let target = tenant
                 .paths
                 .select(&Query::new(head), &path, Reading::Strict, None);

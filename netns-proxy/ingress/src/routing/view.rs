@@ -30,8 +30,8 @@ pub(super) struct View<'a, I> {
 pub(super) struct Fallback<'a> {
     /// The default backend without a host.
     pub default: &'a Arc<Target>,
-    /// The routes of the same namespace that the host hides. Hidden routes with access rules still come before the default backend, which
-    /// may lead to the same application.
+    /// The routes of the same namespace that the host hides. Hidden routes with access rules still come
+    /// before the default backend, which may lead to the same application.
     pub hidden: [Option<&'a Paths>; 2],
 }
 
@@ -44,7 +44,8 @@ impl<'a, I: Iterator<Item = &'a Paths> + Clone> View<'a, I> {
         }
     }
 
-    /// Routes by the normalized path. The backend gets the client's spelling unless it could read that as a path of another route.
+    /// Routes by the normalized path. The backend gets the client's spelling unless it could read that as a
+    /// path of another route.
     pub fn route(&self, head: &Parts) -> Result<Routed, Refusal> {
         let query = Query::new(head);
         let routed = self.decide(&query);

@@ -115,7 +115,8 @@ impl ServerCertVerifier for BackendTlsOptions {
         let roots = self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?;
         let parsed = ParsedCertificate::try_from(leaf)?;
         let (_, fields) = parse_x509_certificate(leaf).map_err(|_| CertificateError::BadEncoding)?;
-        // `openssl req -x509` marks a self-signed certificate as a CA. Go and OpenSSL take that as a leaf, and webpki does not.
+        // `openssl req -x509` marks a self-signed certificate as a CA. Go and OpenSSL take that as a leaf,
+        // and webpki does not.
         if !(roots.given.iter().any(|root| root == leaf) && fields.validity().is_valid()) {
             let algorithms = PROVIDER.signature_verification_algorithms.all;
             verify_server_cert_signed_by_trust_anchor(&parsed, &roots.store, intermediates, now, algorithms)?;

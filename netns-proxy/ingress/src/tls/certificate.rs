@@ -45,7 +45,8 @@ impl Certificate {
     /// Parses a PEM chain, leaf first, and its PEM key in PKCS #8, PKCS #1 or SEC1 form.
     ///
     /// # Errors
-    /// If either is unusable, or they do not belong together. The version, expiry and issuer are left to clients.
+    /// If either is unusable, or they do not belong together. The version, expiry and issuer are left to
+    /// clients.
     pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, CertificateError> {
         let chain = parse_chain(chain)?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| CertificateError::NoKey)?;

@@ -1,4 +1,5 @@
-//! Finds the public key of a certificate without judging the rest, which webpki refuses unless it is well-formed X.509 v3.
+//! Finds the public key of a certificate without judging the rest, which webpki refuses unless it is
+//! well-formed X.509 v3.
 
 use rustls::CertificateError;
 use x509_parser::asn1_rs::{Any, Class, FromDer as _, Tag};
@@ -25,7 +26,8 @@ impl<'a> PublicKey<'a> {
         if first.class() == Class::ContextSpecific {
             fields = after;
         }
-        // The serial number, the signature algorithm, the issuer, the validity and the subject come before the key.
+        // The serial number, the signature algorithm, the issuer, the validity and the subject come before
+        // the key.
         for tag in [Tag::Integer].into_iter().chain([Tag::Sequence; 4]) {
             (fields, _) = element(fields, tag)?;
         }

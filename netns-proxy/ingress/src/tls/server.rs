@@ -21,7 +21,8 @@ pub struct ClientValidation {
 }
 
 impl ClientValidation {
-    /// Requires a certificate from one of `roots`. With `is_optional`, clients also pass without a certificate, or with any other.
+    /// Requires a certificate from one of `roots`. With `is_optional`, clients also pass without a
+    /// certificate, or with any other.
     pub fn new(roots: Roots, is_optional: bool) -> Self {
         Self { roots, is_optional }
     }
@@ -41,7 +42,8 @@ impl<F: Fn(&ClientHello<'_>) -> Option<Certificate> + Send + Sync> ResolvesServe
     }
 }
 
-/// Returns settings with their own ticket key, so that no session is resumed past another listener's check of clients.
+/// Returns settings with their own ticket key, so that no session is resumed past another listener's check of
+/// clients.
 pub(crate) fn config(
     resolve: impl Fn(&ClientHello<'_>) -> Option<Certificate> + Send + Sync + 'static,
     clients: Option<&ClientValidation>,

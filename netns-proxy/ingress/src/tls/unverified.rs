@@ -1,7 +1,8 @@
 //! Accepts any certificate of a peer, and checks only that the peer holds its key.
 //!
-//! Without certificate verification, a man-in-the-middle attacker can present any key, so refusing old certificates or small keys adds no
-//! security. This module therefore accepts more than webpki and ring do: any X.509 version, RSA from 1024 bits, and P-521.
+//! Without certificate verification, a man-in-the-middle attacker can present any key, so refusing old
+//! certificates or small keys adds no security. This module therefore accepts more than webpki and ring do:
+//! any X.509 version, RSA from 1024 bits, and P-521.
 
 use p256::ecdsa::signature::hazmat::PrehashVerifier as _;
 use rsa::{Pkcs1v15Sign, Pss, RsaPublicKey, pkcs1::DecodeRsaPublicKey as _, traits::PublicKeyParts as _};
@@ -180,7 +181,8 @@ impl Proof<'_> {
     fn verify_ecdsa(self, key: &PublicKey<'_>, digest: &[u8]) -> Result<(), p256::ecdsa::Error> {
         let is_sha512 = self.scheme == Scheme::ECDSA_NISTP521_SHA512;
         if key.algorithm == alg_id::ECDSA_P521.as_ref() && (is_sha512 || self.is_tls12()) {
-            // The `p521` crate needs a digest of at least 33 bytes, and a leading zero leaves its value as it is.
+            // The `p521` crate needs a digest of at least 33 bytes, and a leading zero leaves its value as it
+            // is.
             let signature = p521::ecdsa::Signature::from_der(self.signature)?;
             p521::ecdsa::VerifyingKey::from_sec1_bytes(key.key)?
                 .verify_prehash(&[&[0], digest].concat(), &signature)
@@ -210,8 +212,9 @@ mod tests {
 
     use super::*;
 
-    /// The certificates of `unverified.pem`, which are self-signed X.509 v1 from `openssl x509 -req`. Each has its subject, the scheme
-    /// of its signature, and whether that is acceptable in TLS 1.2 and in TLS 1.3.
+    /// The certificates of `unverified.pem`, which are self-signed X.509 v1 from `openssl x509 -req`. Each
+    /// has its subject, the scheme of its signature, and whether that is acceptable in TLS 1.2 and in TLS
+    /// 1.3.
     const CASES: [(&str, Scheme, [bool; 2]); 12] = [
         ("rsa2048", Scheme::RSA_PKCS1_SHA256, [true, false]),
         ("rsa2048-pss", Scheme::RSA_PSS_SHA512, [true, true]),

@@ -38,7 +38,8 @@ impl FaultSink for Recorded {
     }
 }
 
-/// Sends `request` twice through a new proxy, and returns the one fault that is reported if the status is 502.
+/// Sends `request` twice through a new proxy, and returns the one fault that is reported if the status
+/// is 502.
 async fn fault_of(backend: SocketAddr, tls: Option<BackendTlsOptions>, request: &str) -> Option<Fault> {
     let fixture = Fixture::new(&[backend]);
     let recorded = Arc::new(Recorded::default());

@@ -142,7 +142,8 @@ impl Fixture {
         self.proxy.set_table(table([ruled(prefix("/"), adjust)]));
     }
 
-    /// Returns the whole response to a request for `app.test`, which is given as its method and target, then lines of headers.
+    /// Returns the whole response to a request for `app.test`, which is given as its method and target, then
+    /// lines of headers.
     pub async fn ask(&self, request: &str) -> String {
         let (line, headers) = request.split_at(request.find('\n').unwrap_or(request.len()));
         self.whole(&format!("{line} HTTP/1.1\nHost: app.test{headers}"))
@@ -308,7 +309,8 @@ pub async fn read_exact_head(stream: &mut TcpStream) -> String {
     head
 }
 
-/// Fails the test if `future` hangs. The limit is below the proxy's default timeouts for clients and responses.
+/// Fails the test if `future` hangs. The limit is below the proxy's default timeouts for clients and
+/// responses.
 pub async fn soon<T>(future: impl Future<Output = T>) -> T {
     let limited = tokio::time::timeout(Duration::from_secs(9), future);
     limited.await.expect("timed out")

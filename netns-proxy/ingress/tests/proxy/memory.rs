@@ -31,7 +31,8 @@ use crate::{
 const MEMORY: usize = 4 << 20;
 /// A lone client may hold a quarter of what it leaves free.
 const SHARE: usize = MEMORY / 5;
-/// The paths at which requests wait: for an ACME challenge, an authentication server, and a backend, which includes a wake.
+/// The paths at which requests wait: for an ACME challenge, an authentication server, and a backend, which
+/// includes a wake.
 const WAITING_PATHS: [&str; 3] = ["/.well-known/acme-challenge/token", "/guarded", "/silent"];
 
 /// Counts the requests that have come to wait, and answers none.
@@ -218,7 +219,8 @@ async fn http2_bodies_count_only_while_nothing_reads_them() {
     let mut unread: FuturesUnordered<_> = (0..4)
         .map(|_| sender.send_request(upload("/guarded", 400_000)))
         .collect();
-    // The share runs out either at the head of a request, which gets 503, or in a body, which ends the connection.
+    // The share runs out either at the head of a request, which gets 503, or in a body, which ends the
+    // connection.
     if let Ok(response) = soon(unread.next()).await.unwrap() {
         assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
     }
@@ -264,7 +266,8 @@ async fn http2_response_heads_that_a_client_does_not_read_are_bounded() {
     site.fixture
         .proxy
         .set_table(table([ruled(prefix("/"), |rule| rule.filters.push(redirect))]));
-    // The frames are written by hand, because a library would read the responses. Each gets 48 KB of `Location`.
+    // The frames are written by hand, because a library would read the responses. Each gets 48 KB of
+    // `Location`.
     let frame = |kind: u8, flags: u8, stream: u32, data: &[u8]| {
         [
             &(data.len() as u32).to_be_bytes()[1..],

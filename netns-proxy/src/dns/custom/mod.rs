@@ -1,6 +1,7 @@
 //! Custom DNS in CoreDNS' syntax, as k3s and AKS import it: `hosts`, `forward` and `rewrite name`. No I/O.
 //!
-//! The block with the longest matching zone handles a query: rewrites, hosts, the cluster's names, node names, then forwarding.
+//! The block with the longest matching zone handles a query: rewrites, hosts, the cluster's names, node
+//! names, then forwarding.
 
 mod error;
 mod parse;

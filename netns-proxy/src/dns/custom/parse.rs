@@ -154,7 +154,8 @@ impl<'a> Parser<'a> {
                 "hosts" => block.hosts.push(self.hosts(zones, directive)?),
                 "forward" => block.forwards.extend(self.forward(zones, directive)?),
                 "rewrite" => block.rewrites.extend(self.rewrite(directive)?),
-                // Ignoring `acl` or `view` would open the block to every pod, and an imported snippet may hold either.
+                // Ignoring `acl` or `view` would open the block to every pod, and an imported snippet may
+                // hold either.
                 name @ ("acl" | "view" | "import") => return Err(Fault::Unsupported(name.to_owned())),
                 // Nearly every example has these directives, and they change no answer.
                 "cache" | "errors" | "loadbalance" | "loop" | "reload" => {}
@@ -288,7 +289,8 @@ impl<'a> Parser<'a> {
         Ok((to_host || stub.is_some()).then_some((scope, stub)))
     }
 
-    /// Parses a server's address. `tls://` is an error, so that its queries do not go out in clear text unnoticed.
+    /// Parses a server's address. `tls://` is an error, so that its queries do not go out in clear text
+    /// unnoticed.
     fn target(&mut self, word: &str) -> Result<Option<Target>, Fault> {
         let text = word.trim_start_matches("dns://");
         let address = text

@@ -1,4 +1,5 @@
-//! The rules of `rewrite name`, which work on lower-case names with the final dot. Source: CoreDNS, `plugin/rewrite/name.go`.
+//! The rules of `rewrite name`, which work on lower-case names with the final dot. Source: CoreDNS,
+//! `plugin/rewrite/name.go`.
 
 use hickory_proto::rr::Name;
 use regex::bytes::{Regex, RegexBuilder};

@@ -25,7 +25,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Directive<'_>>, (usize, Fault)> {
 
 struct Lexer<'a> {
     rest: &'a str,
-    /// The character that ends a line. It is a carriage return only in a text without line feeds; elsewhere that is white space.
+    /// The character that ends a line. It is a carriage return only in a text without line feeds; elsewhere
+    /// that is white space.
     line_end: char,
     line: usize,
     words: usize,

@@ -112,7 +112,8 @@ pub(super) fn clear_acls(dir: &Path) -> Result<(), Error> {
         })
 }
 
-/// Gives a complete file the attributes of its node. The owner is set first, because changing it clears setuid bits and capabilities.
+/// Gives a complete file the attributes of its node. The owner is set first, because changing it clears
+/// setuid bits and capabilities.
 pub(super) fn apply(path: &Path, node: &Node) -> Result<(), Error> {
     let meta = &node.meta;
     let uid = meta.uid.unwrap_or(0);

@@ -14,7 +14,8 @@ use skiff_backup_repository::{Depth, Error as StoreError, Store};
 use super::Error;
 
 const MAX_READ_BYTES: u64 = 512 << 20;
-/// The size of the aligned windows in which small blobs are read, because their neighbours are usually needed next.
+/// The size of the aligned windows in which small blobs are read, because their neighbours are usually needed
+/// next.
 const WINDOW_BYTES: u64 = 1 << 20;
 const CACHED_WINDOWS: usize = 24;
 
@@ -34,7 +35,8 @@ pub(super) struct Backend {
     paced_until: Mutex<Instant>,
     /// The cached windows with their pack and offset, the latest first.
     windows: Mutex<VecDeque<(Id, u64, Bytes)>>,
-    /// Whether an operation has failed. Nothing is written or deleted for rustic afterwards, even if it ignores that failure.
+    /// Whether an operation has failed. Nothing is written or deleted for rustic afterwards, even if it
+    /// ignores that failure.
     is_closed: AtomicBool,
     failure: Mutex<Option<StoreError>>,
     /// The packs written since the last attempt to write an index, to which no index can refer.
@@ -73,7 +75,8 @@ impl Backend {
         self.is_closed.load(Ordering::SeqCst)
     }
 
-    /// Ends a failed job, and returns its first cause. Deletes the packs that retries would otherwise pile up.
+    /// Ends a failed job, and returns its first cause. Deletes the packs that retries would otherwise pile
+    /// up.
     pub fn abort(&self, error: Error) -> Error {
         self.is_closed.store(true, Ordering::SeqCst);
         // A failed deletion is ignored, because pruning finds the packs that stay.

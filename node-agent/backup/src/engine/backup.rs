@@ -13,9 +13,11 @@ use skiff_protocol::volume::{Content, Generation};
 use super::{Engine, Error, ROOT, source::Source};
 use crate::Saved;
 
-/// The limit on a pack's size. Several packs are in memory at once, and rustic's default grows with the repository.
+/// The limit on a pack's size. Several packs are in memory at once, and rustic's default grows with the
+/// repository.
 const PACK_SIZE: &str = "8 MiB";
-/// The most earlier generations in a description, which keeps a snapshot's record below the size limit of reads.
+/// The most earlier generations in a description, which keeps a snapshot's record below the size limit of
+/// reads.
 const MAX_EARLIER: usize = 1000;
 
 impl Engine {
@@ -26,8 +28,8 @@ impl Engine {
             let description = self.describe(content, &ancestors);
             let archive = |parent| self.archive(tree, content, &description, parent);
             match archive(ancestors.first().map(|parent| parent.id.clone())) {
-                // rustic reuses a parent's directory that the index has lost. It also stores only one of a file and a directory
-                // with the same bytes in a run. A second run adds what is missing.
+                // rustic reuses a parent's directory that the index has lost. It also stores only one of a
+                // file and a directory with the same bytes in a run. A second run adds what is missing.
                 Err(Error::Incomplete) => archive(None),
                 saved => saved,
             }
@@ -92,7 +94,8 @@ impl Engine {
             failure: Default::default(),
         };
         let (entries, bytes) = source.measure()?;
-        // The volume is recorded as the host: `restic forget` groups by host, and so keeps claims of the same name apart.
+        // The volume is recorded as the host: `restic forget` groups by host, and so keeps claims of the same
+        // name apart.
         let mut snapshot = SnapshotFile {
             time: content.time.to_zoned(TimeZone::UTC),
             description: Some(description.into()),
@@ -121,7 +124,8 @@ impl Engine {
         if let Some(error) = source.failure.lock().take() {
             return Err(error);
         }
-        // A running `restic prune` would remove the new packs. One that has already ended makes the verification fail.
+        // A running `restic prune` would remove the new packs. One that has already ended makes the
+        // verification fail.
         self.locks().check()?;
         if self.verify(&self.repository()?.to_indexed()?, snapshot.tree)? != entries {
             return Err(Error::Incomplete);

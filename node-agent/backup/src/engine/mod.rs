@@ -1,7 +1,7 @@
 //! Backs up, restores and prunes one claim's restic repository. All functions block.
 //!
-//! rustic chunks, encrypts, indexes and prunes. It logs many errors and goes on, so files are read and restored here, and a snapshot is
-//! written only after its tree has been checked.
+//! rustic chunks, encrypts, indexes and prunes. It logs many errors and goes on, so files are read and
+//! restored here, and a snapshot is written only after its tree has been checked.
 
 mod attributes;
 mod backend;
@@ -195,7 +195,8 @@ impl Engine {
         Ok(catalog::Listing { backups, problems })
     }
 
-    /// Returns the latest backups of the claim's name, and the rejections that the repository has yet to record.
+    /// Returns the latest backups of the claim's name, and the rejections that the repository has yet to
+    /// record.
     pub fn inspect(&self) -> Result<(Backups, Option<BTreeSet<Id>>), Error> {
         let listing = self.listing()?;
         let all = listing.held(&self.volume);

@@ -1,7 +1,9 @@
-//! Restores a backup into a private directory, which is empty or has the files of an earlier attempt at the same backup.
+//! Restores a backup into a private directory, which is empty or has the files of an earlier attempt at the
+//! same backup.
 //!
-//! Each entry is created exclusively, in a directory that this restore has made or checked. So no path leads through a symlink, whatever
-//! the repository says. The root gets its owner and mode last, so that nobody else can enter before.
+//! Each entry is created exclusively, in a directory that this restore has made or checked. So no path leads
+//! through a symlink, whatever the repository says. The root gets its owner and mode last, so that nobody
+//! else can enter before.
 
 use std::{
     collections::HashMap,
@@ -100,7 +102,8 @@ impl Engine {
         *self.backend.restored.lock() = (0, backup.bytes);
         let mut linked = HashMap::new();
         self.walk(&repository, snapshot.tree, into, &mut |step, path, node| {
-            // Space is checked for each entry, because other programs write too, and the recorded size may be false.
+            // Space is checked for each entry, because other programs write too, and the recorded size may be
+            // false.
             Floor::default().check_space(&disk, 1, 1)?;
             let mut first = None;
             if node.meta.links > 1 && !node.is_dir() {
@@ -146,7 +149,8 @@ impl Engine {
             .at("create", path)?;
         let mut content = node.content.as_deref().unwrap_or_default();
         let mut offset = 0;
-        // A power cut can lose any part of what an earlier attempt wrote, so only its hash shows that a piece is there.
+        // A power cut can lose any part of what an earlier attempt wrote, so only its hash shows that a piece
+        // is there.
         while exists && let Some((id, rest)) = content.split_first() {
             let mut piece = vec![0; repository.get_index_entry(id)?.data_length() as usize];
             if file.read_exact_at(&mut piece, offset).is_err()

@@ -1,7 +1,8 @@
-//! Expires backups, and frees their space in two phases: a pack is first marked in the index, and deleted a day later.
+//! Expires backups, and frees their space in two phases: a pack is first marked in the index, and deleted a
+//! day later.
 //!
-//! A restore that has read the index therefore keeps its packs. New index files are written before old ones are deleted, and those
-//! before any pack, so that a kill at any point leaves every backup whole.
+//! A restore that has read the index therefore keeps its packs. New index files are written before old ones
+//! are deleted, and those before any pack, so that a kill at any point leaves every backup whole.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -42,7 +43,8 @@ impl Engine {
         pruned.map_err(|error| self.backend.abort(error))
     }
 
-    /// Runs `work` under restic's exclusive lock. If the lock cannot be kept, the work fails at its next request.
+    /// Runs `work` under restic's exclusive lock. If the lock cannot be kept, the work fails at its next
+    /// request.
     fn with_lock(&self, work: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
         let mut lock = self.locks().take()?;
         std::thread::scope(|scope| {
@@ -58,8 +60,8 @@ impl Engine {
         })
     }
 
-    /// Returns the backups to delete, or `None` if there is no need to prune. The day's first backup always prunes, to remove the remains
-    /// of killed attempts.
+    /// Returns the backups to delete, or `None` if there is no need to prune. The day's first backup always
+    /// prunes, to remove the remains of killed attempts.
     fn expired(
         &self,
         newest: &str,
@@ -126,7 +128,8 @@ impl Engine {
         Ok(repository.prune(&options, repository.prune_plan(&options)?)?)
     }
 
-    /// Fails if a data blob and a tree have the same ID. rustic takes them for duplicates, and would drop one.
+    /// Fails if a data blob and a tree have the same ID. rustic takes them for duplicates, and would drop
+    /// one.
     fn check_distinct_ids(&self) -> Result<(), Error> {
         let mut trees = HashSet::new();
         let mut data = HashSet::new();

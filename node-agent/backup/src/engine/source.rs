@@ -17,8 +17,8 @@ use super::{At as _, Backend, Error, ROOT, attributes};
 
 /// The size of the read buffer, because rustic reads 4 KiB at a time.
 const BUFFER_BYTES: usize = 256 << 10;
-/// The limit on holes, unless ten times the data is more. Holes cost no disk but take as long to read as data, so more would occupy the
-/// node for hours.
+/// The limit on holes, unless ten times the data is more. Holes cost no disk but take as long to read as
+/// data, so more would occupy the node for hours.
 const MAX_HOLE_BYTES: u64 = 256 << 30;
 
 #[derive(Clone)]

@@ -25,7 +25,8 @@ pub(super) fn blob(repository: &Indexed, kind: BlobType, id: Id) -> Result<Bytes
     Ok(bytes)
 }
 
-/// Returns the length of a blob's data, after checking that its pack has it. `packs` has the size of each pack.
+/// Returns the length of a blob's data, after checking that its pack has it. `packs` has the size of each
+/// pack.
 fn stored_length(repository: &Indexed, packs: &HashMap<Id, u32>, id: &impl PackedId) -> Result<u64, Error> {
     let blob = repository.get_index_entry(id).map_err(|_| Error::Incomplete)?;
     let end = blob.location.offset.saturating_add(blob.location.length);
@@ -43,7 +44,8 @@ pub(super) enum Step {
 }
 
 impl Engine {
-    /// Visits the volume's directory as `root`, and everything below it. Each path is its parent's with one plain name added.
+    /// Visits the volume's directory as `root`, and everything below it. Each path is its parent's with one
+    /// plain name added.
     pub(super) fn walk(
         &self,
         repository: &Indexed,
@@ -86,8 +88,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Checks that each directory and each file's content is indexed and in packs that exist, and that the content adds up
-    /// to the file's size. Returns the number of entries.
+    /// Checks that each directory and each file's content is indexed and in packs that exist, and that the
+    /// content adds up to the file's size. Returns the number of entries.
     pub(super) fn verify(&self, repository: &Indexed, snapshot: TreeId) -> Result<u64, Error> {
         let packs: HashMap<_, _> = self.backend.list_with_size(FileType::Pack)?.into_iter().collect();
         stored_length(repository, &packs, &snapshot)?;

@@ -12,7 +12,8 @@ const CHUNK_BYTES: usize = 32 << 10;
 /// The base-2 logarithm of the largest window that gzip allows.
 const WINDOW_BITS: u8 = 15;
 
-/// Yields the content of a gzip stream as soon as it arrives, and fails if the stream is damaged or truncated.
+/// Yields the content of a gzip stream as soon as it arrives, and fails if the stream is damaged or
+/// truncated.
 pub(super) fn decompress(
     body: impl Stream<Item = Result<Bytes, BoxError>> + Unpin,
 ) -> impl Stream<Item = Result<Bytes, BoxError>> {
@@ -80,7 +81,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the content that is read from `bytes` in frames of one size, and whether the stream ends without an error.
+    /// Returns the content that is read from `bytes` in frames of one size, and whether the stream ends
+    /// without an error.
     fn read(bytes: &[u8], frame: usize) -> (Vec<u8>, bool) {
         let frames = bytes.chunks(frame).map(|frame| Ok(Bytes::copy_from_slice(frame)));
         let results: Vec<_> = decompress(stream::iter(frames)).collect().now_or_never().unwrap();

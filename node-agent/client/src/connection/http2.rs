@@ -1,7 +1,8 @@
 //! One HTTP/2 connection, on which no request waits for another.
 //!
-//! hyper queues a request beyond the server's stream limit until a stream ends, which for a watch takes minutes. This module therefore
-//! counts streams. The connection's window covers the windows of all streams, so an unread response stops only itself.
+//! hyper queues a request beyond the server's stream limit until a stream ends, which for a watch takes
+//! minutes. This module therefore counts streams. The connection's window covers the windows of all streams,
+//! so an unread response stops only itself.
 
 use std::{
     future::poll_fn,
@@ -38,10 +39,11 @@ const FIRST_STREAMS: usize = 100;
 /// The flow-control window of one response, which allows 5 MB/s at a round trip of 50 ms.
 pub(super) const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The idle time before a ping, which detects a dead server behind a live load balancer. It is longer than the lease's renewal period, so a
-/// healthy node sends no pings.
+/// The idle time before a ping, which detects a dead server behind a live load balancer. It is longer than
+/// the lease's renewal period, so a healthy node sends no pings.
 const PING_AFTER: Duration = Duration::from_secs(12);
-/// The wait for a ping's answer. Added to [`PING_AFTER`], it leaves time to renew the lease of 40 s on a new connection.
+/// The wait for a ping's answer. Added to [`PING_AFTER`], it leaves time to renew the lease of 40 s on a new
+/// connection.
 const PING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A failed attempt to connect, which all requests that waited for it share.
@@ -91,7 +93,8 @@ impl Connection {
             };
             let _ = handshake.set(Ok(sender));
             drop(handshake);
-            // Each request wakes the connection, which keeps the limit current. The connection's error also reaches the requests.
+            // Each request wakes the connection, which keeps the limit current. The connection's error also
+            // reaches the requests.
             let _ = poll_fn(|cx| {
                 let limit = connection.current_max_send_streams().min(MAX_STREAMS);
                 max_streams.store(limit, Ordering::Relaxed);
@@ -128,7 +131,8 @@ impl Connection {
 pub(super) struct Stream(Arc<Handshake>, Slot);
 
 impl Stream {
-    /// Waits for the connection and the head of the response. The caller keeps the slot for as long as the body.
+    /// Waits for the connection and the head of the response. The caller keeps the slot for as long as the
+    /// body.
     pub(super) async fn send(self, request: Request<Body>) -> Result<(Slot, Answer), ConnectError> {
         let Self(handshake, slot) = self;
         let answer = handshake.wait().await.clone()?.try_send_request(request);

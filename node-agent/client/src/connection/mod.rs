@@ -1,7 +1,7 @@
 //! The API client of a node. All its requests and watches share one HTTP/2 connection.
 //!
-//! `http2.rs` keeps requests from delaying each other. Upgraded streams, such as the tunnel and image transfers, have their own
-//! connections, so no bulk data queues ahead of a heartbeat.
+//! `http2.rs` keeps requests from delaying each other. Upgraded streams, such as the tunnel and image
+//! transfers, have their own connections, so no bulk data queues ahead of a heartbeat.
 
 mod gzip;
 mod http2;
@@ -34,7 +34,8 @@ use tower::{BoxError, ServiceExt as _, retry::Retry, service_fn};
 
 use self::http2::Connection;
 
-/// The limit on concurrent non-urgent requests. Many pods may start at once, and the server queues a node's requests in order.
+/// The limit on concurrent non-urgent requests. Many pods may start at once, and the server queues a node's
+/// requests in order.
 const MAX_REQUESTS: usize = 16;
 
 /// The API path at which a node renews its certificate.
@@ -43,7 +44,8 @@ pub(crate) const RENEW_PATH: &str = "/skiff/v1/renew";
 type Dialing = BoxFuture<'static, io::Result<Box<dyn Duplex>>>;
 type ResponseBody = UnsyncBoxBody<bytes::Bytes, BoxError>;
 
-/// A node's connection to the API, which is opened on demand. There is a second one only while the first has no stream left.
+/// A node's connection to the API, which is opened on demand. There is a second one only while the first has
+/// no stream left.
 pub struct Transport {
     /// The host of the requests, and the name in the server's certificate.
     address: SocketAddr,
@@ -58,8 +60,8 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Creates a transport without connecting. Each connection calls `dial` for a socket to the server at `address`, and `tls` for the
-    /// node's credentials.
+    /// Creates a transport without connecting. Each connection calls `dial` for a socket to the server at
+    /// `address`, and `tls` for the node's credentials.
     pub fn new<S, F>(
         address: SocketAddr,
         dial: impl Fn() -> F + Send + Sync + 'static,
@@ -84,7 +86,8 @@ impl Transport {
         self.metered_client(|_| None)
     }
 
-    /// Returns a [client](Self::client) that adds the size of each response's body on the wire to the counter that `meter` chooses for it.
+    /// Returns a [client](Self::client) that adds the size of each response's body on the wire to the counter
+    /// that `meter` chooses for it.
     pub fn metered_client(
         self: &Arc<Self>,
         meter: impl Fn(&Uri) -> Option<Arc<AtomicUsize>> + Send + 'static,
@@ -128,7 +131,8 @@ impl Transport {
 
     async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
         let (mut slot, mut answer) = self.reserve().send(request).await?;
-        // A GOAWAY shows only when the next request comes back unsent. A request that the server may have seen is not repeated.
+        // A GOAWAY shows only when the next request comes back unsent. A request that the server may have
+        // seen is not repeated.
         if let Some(unsent) = answer.as_mut().err().and_then(|error| error.take_message()) {
             (slot, answer) = self.reserve().send(unsent).await?;
         }
@@ -173,7 +177,8 @@ fn namespace(uri: &Uri) -> &str {
         .unwrap_or_default()
 }
 
-/// Whether a request bypasses the permits. Heartbeats, renewals, watches and wake requests must not queue behind requests for pods.
+/// Whether a request bypasses the permits. Heartbeats, renewals, watches and wake requests must not queue
+/// behind requests for pods.
 fn is_urgent(uri: &Uri) -> bool {
     let path = uri.path();
     path.starts_with("/apis/coordination.k8s.io/")
@@ -186,7 +191,8 @@ fn is_watch(uri: &Uri) -> bool {
     uri.query().is_some_and(|query| query.contains("watch=true"))
 }
 
-/// Whether the server may compress the response once for many nodes. Compressing any other would cost it more than sending it.
+/// Whether the server may compress the response once for many nodes. Compressing any other would cost it more
+/// than sending it.
 fn may_be_shared(uri: &Uri) -> bool {
     is_watch(uri) || ["/api/v1/nodes", "/api/v1/services"].contains(&uri.path())
 }

@@ -1,4 +1,5 @@
-//! The transport against an HTTP/2 server in memory. The clock is paused, so a timeout passes only when nothing else can happen.
+//! The transport against an HTTP/2 server in memory. The clock is paused, so a timeout passes only when
+//! nothing else can happen.
 
 use std::{convert::Infallible, future::pending, time::Duration};
 
@@ -37,7 +38,8 @@ enum Fault {
 struct Setup {
     transport: Arc<Transport>,
     client: Client,
-    /// Injects faults, with one sender per connection so far. A sender is closed when its connection has ended.
+    /// Injects faults, with one sender per connection so far. A sender is closed when its connection has
+    /// ended.
     faults: Arc<Mutex<Vec<mpsc::UnboundedSender<Fault>>>>,
 }
 
@@ -114,7 +116,8 @@ impl Setup {
         Ok(self.client.send(request).await?.into_body())
     }
 
-    /// Lets all other work come to rest, renews a lease without waiting, and returns the number of the connection that it used.
+    /// Lets all other work come to rest, renews a lease without waiting, and returns the number of the
+    /// connection that it used.
     async fn renew(&self) -> Bytes {
         sleep(MOMENT).await;
         let renewal = async { self.get(LEASE).await?.collect_bytes().await };

@@ -1,7 +1,7 @@
 //! Decodes the items of lists and watches one by one, so that an undecodable item fails nothing but itself.
 //!
-//! An undecodable item is reported, and its reader sees it as deleted. Where that would open access or remove data, the reader gets a
-//! stand-in instead.
+//! An undecodable item is reported, and its reader sees it as deleted. Where that would open access or remove
+//! data, the reader gets a stand-in instead.
 
 mod stand_in;
 #[cfg(test)]
@@ -28,7 +28,8 @@ pub trait Watched: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug
 
 impl<K: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static> Watched for K {}
 
-/// Lists and watches as kube's watcher does, but never fails because of an item. Objects have no `managedFields`.
+/// Lists and watches as kube's watcher does, but never fails because of an item. Objects have no
+/// `managedFields`.
 pub fn watch<K: Watched>(
     api: Api<K>,
     config: watcher::Config,
@@ -69,7 +70,8 @@ fn bare<K: Watched>(metadata: ObjectMeta) -> Option<K> {
     Some(object)
 }
 
-/// Returns a client whose lists include the objects that the server itself cannot read. An older server ignores the header.
+/// Returns a client whose lists include the objects that the server itself cannot read. An older server
+/// ignores the header.
 fn asking_for_placeholders(client: Client) -> Client {
     let service = tower::service_fn(move |mut request: Request<Body>| {
         let client = client.clone();
@@ -97,7 +99,8 @@ struct RawItem {
 }
 
 impl<K: Watched> Item<K> {
-    /// Returns the object. An undecodable one is reported, and yields its stand-in, or its metadata if it has none.
+    /// Returns the object. An undecodable one is reported, and yields its stand-in, or its metadata if it has
+    /// none.
     fn reported(self, client: &Client) -> Result<K, Box<ObjectMeta>> {
         let item = match self {
             Self::Decoded(object) => return Ok(object),

@@ -1,4 +1,5 @@
-//! The objects that take the place of undecodable ones, for the kinds whose absence would open access or remove data.
+//! The objects that take the place of undecodable ones, for the kinds whose absence would open access or
+//! remove data.
 
 use k8s_openapi::api::networking::v1::{IngressBackend, IngressTLS};
 use serde::Deserialize as _;
@@ -19,7 +20,8 @@ pub(super) fn of(kind: &str) -> Option<fn(&RawItem) -> Value> {
     }
 }
 
-/// Builds a pod without a spec, which no valid pod lacks. The node keeps the containers and files of such a pod as they are.
+/// Builds a pod without a spec, which no valid pod lacks. The node keeps the containers and files of such a
+/// pod as they are.
 fn pod(item: &RawItem) -> Value {
     json!({"metadata": item.metadata})
 }
@@ -29,7 +31,8 @@ fn network_policy(item: &RawItem) -> Value {
     json!({"metadata": item.metadata, "spec": {"podSelector": {}, "policyTypes": ["Ingress", "Egress"]}})
 }
 
-/// Builds an Ingress that refuses every client on all legible hosts and paths, so that no other route gets their requests.
+/// Builds an Ingress that refuses every client on all legible hosts and paths, so that no other route gets
+/// their requests.
 fn ingress(item: &RawItem) -> Value {
     let mut metadata = item.metadata.clone();
     let annotations = metadata.annotations.get_or_insert_default();

@@ -13,8 +13,8 @@ use tokio::sync::mpsc;
 
 use super::*;
 
-/// Serves `odd` between two sound objects in a list, and then as a change and a deletion. Returns the reader's events up to that
-/// deletion, and the Events that are written.
+/// Serves `odd` between two sound objects in a list, and then as a change and a deletion. Returns the
+/// reader's events up to that deletion, and the Events that are written.
 async fn read<K: Watched>(odd: Value) -> (Vec<Event<K>>, mpsc::UnboundedReceiver<Value>) {
     let sound = |name| json!({"metadata": {"name": name, "resourceVersion": "1"}});
     let list =

@@ -1,6 +1,7 @@
 //! The agent's own connections to the API servers.
 //!
-//! These connections enter the forwarder through a socket pair instead of its port, which any local process can exhaust.
+//! These connections enter the forwarder through a socket pair instead of its port, which any local process
+//! can exhaust.
 
 use std::{future::ready, io, net::SocketAddr, sync::Arc};
 
@@ -28,7 +29,8 @@ impl Connector {
         Ok(ours)
     }
 
-    /// Returns the transport of the API client. The transport reconnects when the server on this machine has recovered.
+    /// Returns the transport of the API client. The transport reconnects when the server on this machine has
+    /// recovered.
     pub(crate) fn transport(&self, tls: TlsSource, tasks: &Tasks) -> Arc<Transport> {
         let connector = self.clone();
         let transport = Transport::new(

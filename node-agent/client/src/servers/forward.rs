@@ -23,22 +23,23 @@ use tracing::warn;
 
 use super::Servers;
 
-/// The ports that the forwarder tries, in descending order, when none is requested. Each cluster on a machine has its own port.
+/// The ports that the forwarder tries, in descending order, when none is requested. Each cluster on a machine
+/// has its own port.
 pub const PORTS: std::ops::RangeInclusive<u16> = 6421..=6440;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a server may take to accept before the next one is tried in parallel.
 const STAGGER_DELAY: Duration = Duration::from_millis(150);
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// How long a server may leave data or a keepalive probe unacknowledged. Without this limit a dead server would go unnoticed: a watch is
-/// idle for minutes, and the kernel retransmits for 15 minutes.
+/// How long a server may leave data or a keepalive probe unacknowledged. Without this limit a dead server
+/// would go unnoticed: a watch is idle for minutes, and the kernel retransmits for 15 minutes.
 const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(4);
 
 fn parse_port(file: &str) -> Option<u16> {
     file.trim().parse().ok()
 }
 
-/// Binds the requested port (0: any), else that of the last run, else a free one. Writes the port to `file`, which stays locked while
-/// the returned `File` is open, so a reader can tell whether the port is current.
+/// Binds the requested port (0: any), else that of the last run, else a free one. Writes the port to `file`,
+/// which stays locked while the returned `File` is open, so a reader can tell whether the port is current.
 ///
 /// # Errors
 /// The requested port is in use.
@@ -109,8 +110,8 @@ pub(super) async fn forward(servers: Arc<Servers>, mut near: impl Duplex) {
     }
 }
 
-/// Connects to the server that accepts first. The current server has a head start; only the probe changes which server is
-/// current.
+/// Connects to the server that accepts first. The current server has a head start; only the probe changes
+/// which server is current.
 async fn dial(servers: &Servers) -> Option<(String, TcpStream)> {
     let mut left = servers.all().into_iter();
     let mut trying = FuturesUnordered::new();

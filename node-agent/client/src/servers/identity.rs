@@ -26,11 +26,13 @@ use tracing::{info, warn};
 use super::TlsSource;
 use crate::connection::{RENEW_PATH, Transport};
 
-/// How often the certificate's expiry is checked. It is polled because clocks jump, and machines sleep for weeks.
+/// How often the certificate's expiry is checked. It is polled because clocks jump, and machines sleep for
+/// weeks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 
-/// The node's identity, from its kubeconfig. It is renewed before it expires, and when the cluster's CA changes.
+/// The node's identity, from its kubeconfig. It is renewed before it expires, and when the cluster's CA
+/// changes.
 pub(crate) struct NodeIdentity {
     kubeconfig: PathBuf,
     node: String,
@@ -65,8 +67,8 @@ impl NodeIdentity {
         self.tls.clone()
     }
 
-    /// Renews the certificate in the last third of its lifetime, and when the cluster announces CAs that differ from those of
-    /// the kubeconfig. Runs until `stop`.
+    /// Renews the certificate in the last third of its lifetime, and when the cluster announces CAs that
+    /// differ from those of the kubeconfig. Runs until `stop`.
     pub(crate) async fn run(
         mut self,
         transport: Arc<Transport>,
@@ -143,7 +145,8 @@ impl NodeIdentity {
 
     /// Requests a certificate and starts to use it. Returns the new kubeconfig.
     ///
-    /// A certificate that starts after `valid_at` is discarded: using it would close connections that a wrong clock cannot open again.
+    /// A certificate that starts after `valid_at` is discarded: using it would close connections that a wrong
+    /// clock cannot open again.
     async fn renew(
         &self,
         transport: &Arc<Transport>,

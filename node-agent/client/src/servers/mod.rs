@@ -1,13 +1,13 @@
-//! Failover between API servers. The agent and clients on this machine use a loopback address, which forwards to a healthy
-//! server.
+//! Failover between API servers. The agent and clients on this machine use a loopback address, which forwards
+//! to a healthy server.
 //!
 //! ```text
 //! kubectl ──127.0.0.1:6440──────────┬─► forwarder ──TLS, end to end──► the current server
 //! API client, tunnel ──socket pair──┘   probe: GET /readyz ──► on failure: a server that is ready
 //! EndpointSlices of the service `kubernetes` ──► the server list, saved for the next start; the cluster's CAs
 //! ```
-//! When a server stops responding, its connections are closed, and their clients reconnect to another server. A server on
-//! this machine is preferred, and is used again when it recovers.
+//! When a server stops responding, its connections are closed, and their clients reconnect to another server.
+//! A server on this machine is preferred, and is used again when it recovers.
 
 mod connector;
 mod forward;
@@ -60,7 +60,8 @@ pub(crate) struct Servers {
     machine: ThisMachine,
     /// The forwarder's listening address, which the forwarder must not forward to.
     forwarder_address: String,
-    /// One sender per server. Each forwarded connection holds a receiver, and is closed when the sender is dropped.
+    /// One sender per server. Each forwarded connection holds a receiver, and is closed when the sender is
+    /// dropped.
     connections: Mutex<HashMap<String, watch::Sender<()>>>,
     probe: probe::TlsSettings,
     probe_timeout: timeout::ProbeTimeout,
@@ -77,8 +78,8 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// Starts the forwarder on `listener`. `first` is the server of the kubeconfig; the other servers of the last run are read from
-    /// `cache`. The returned connector reaches the forwarder without its port.
+    /// Starts the forwarder on `listener`. `first` is the server of the kubeconfig; the other servers of the
+    /// last run are read from `cache`. The returned connector reaches the forwarder without its port.
     pub(crate) fn start(
         listener: std::net::TcpListener,
         first: String,
@@ -228,7 +229,8 @@ impl Servers {
         }
     }
 
-    /// Returns a receiver to hold for the lifetime of a connection to `server`. It is closed when the server fails.
+    /// Returns a receiver to hold for the lifetime of a connection to `server`. It is closed when the server
+    /// fails.
     fn subscribe_loss(self: &Arc<Self>, server: &str) -> watch::Receiver<()> {
         let mut connections = self.connections.lock();
         if let Some(sender) = connections.get(server) {
@@ -261,8 +263,8 @@ pub(crate) struct ThisMachine {
 }
 
 impl ThisMachine {
-    /// Whether a server (`host:port`) is on this machine. A virtual IP does not count, because it moves. A failed lookup only costs the
-    /// server its preference.
+    /// Whether a server (`host:port`) is on this machine. A virtual IP does not count, because it moves. A
+    /// failed lookup only costs the server its preference.
     fn runs(&self, server: &str) -> bool {
         let mut addresses = server.to_socket_addrs().into_iter().flatten();
         addresses.any(|address| matches!((self.lookups.has_own)(address.ip()), Ok(true)))

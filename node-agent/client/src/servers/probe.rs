@@ -1,4 +1,5 @@
-//! Health checks of the current server. A stopped or partitioned server still accepts connections, so it is sent requests.
+//! Health checks of the current server. A stopped or partitioned server still accepts connections, so it is
+//! sent requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,8 +27,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to wait for the first healthy response when all servers are probed.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The current server stays unless it is this many times slower than the fastest. When all servers are overloaded, or this node is,
-/// a failover only adds handshakes and watches to the load.
+/// The current server stays unless it is this many times slower than the fastest. When all servers are
+/// overloaded, or this node is, a failover only adds handshakes and watches to the load.
 const FAILOVER_SLOWDOWN: u32 = 5;
 /// How often the server on this machine is probed while another one is in use.
 const FAILBACK_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,7 +82,8 @@ pub(super) async fn run(servers: Arc<Servers>) {
     }
 }
 
-/// Chooses a server from the answers to concurrent probes: `current` if it is merely slow, or else the first that is ready.
+/// Chooses a server from the answers to concurrent probes: `current` if it is merely slow, or else the first
+/// that is ready.
 async fn choose(
     current: &str,
     mut answers: impl Stream<Item = (String, Option<StatusCode>)> + Unpin,
@@ -109,13 +111,14 @@ async fn choose(
     fastest.or_else(|| last_resort(refusing, current))
 }
 
-/// Picks one of the servers that refuse this node's certificate, preferring `current`. Such a server still renews a certificate that is not
-/// valid yet.
+/// Picks one of the servers that refuse this node's certificate, preferring `current`. Such a server still
+/// renews a certificate that is not valid yet.
 fn last_resort(refusing: Vec<String>, current: &str) -> Option<String> {
     refusing.into_iter().min_by_key(|server| server != current)
 }
 
-/// Probes a server other than the current one while it has connections, and closes them when it does not respond.
+/// Probes a server other than the current one while it has connections, and closes them when it does not
+/// respond.
 pub(super) async fn run_for_connections(servers: Arc<Servers>, server: String, sender: Sender<()>) {
     let mut current = servers.current.subscribe();
     // Failed connection attempts wake only the probe of the current server.

@@ -1,7 +1,7 @@
 //! The timeout of health checks, which grows while the servers, or this node, are overloaded.
 //!
-//! A failover repeats a TLS handshake and all watches. With a fixed timeout, the agents that leave one slow server make the next one
-//! slow, and the cluster never recovers.
+//! A failover repeats a TLS handshake and all watches. With a fixed timeout, the agents that leave one slow
+//! server make the next one slow, and the cluster never recovers.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ const MAX: Duration = Duration::from_secs(8);
 const FACTOR: u32 = 4;
 const HALF_LIFE: Duration = Duration::from_secs(15);
 
-/// The probe timeout, stored as its value at the last raise and the time of that raise. It decays with [`HALF_LIFE`].
+/// The probe timeout, stored as its value at the last raise and the time of that raise. It decays with
+/// [`HALF_LIFE`].
 pub(super) struct ProbeTimeout(Mutex<(Duration, Instant)>);
 
 impl Default for ProbeTimeout {

@@ -128,8 +128,8 @@ fn yaml(text: &str) -> Result<Value, FileError> {
     Ok(document)
 }
 
-/// Rewrites the forms that Go's decoder accepts: null for an absent field, and an unquoted number as a name or argument. Drops annotations,
-/// which do not affect containers.
+/// Rewrites the forms that Go's decoder accepts: null for an absent field, and an unquoted number as a name
+/// or argument. Drops annotations, which do not affect containers.
 fn normalize(value: &mut Value) {
     let quote = |value: &mut Value| {
         if value.is_number() || value.is_boolean() {

@@ -1,4 +1,5 @@
-//! Finds the physical devices among CDI entries, which also have aliases, groups such as `all`, and partitioned GPUs.
+//! Finds the physical devices among CDI entries, which also have aliases, groups such as `all`, and
+//! partitioned GPUs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,8 @@ pub(crate) struct Physical {
     pub names: Vec<String>,
     /// The device's nodes, or its qualified name if it has no node.
     pub nodes: Nodes,
-    /// The nodes that no other device has. `/dev/kfd` and the GPU of a partition are shared, and so are not listed.
+    /// The nodes that no other device has. `/dev/kfd` and the GPU of a partition are shared, and so are not
+    /// listed.
     own: Nodes,
     pub is_healthy: bool,
 }
@@ -102,7 +104,8 @@ fn is_internal(kind: &str) -> bool {
     kind.starts_with("k8s.") || kind.starts_with("management.") || kind.contains(".k8s.io/")
 }
 
-/// Returns the physical devices among `entries`, and adds the reasons for unusable ones to `problems`. Blocks.
+/// Returns the physical devices among `entries`, and adds the reasons for unusable ones to `problems`.
+/// Blocks.
 pub(super) fn find(
     entries: &BTreeMap<String, Entry>,
     rootless: bool,

@@ -1,4 +1,5 @@
-//! The messages of the device plugin API; those of one shape share a type. Source: k8s.io/kubelet, `pkg/apis/deviceplugin/v1beta1`.
+//! The messages of the device plugin API; those of one shape share a type. Source: k8s.io/kubelet,
+//! `pkg/apis/deviceplugin/v1beta1`.
 
 use std::collections::BTreeMap;
 

@@ -236,7 +236,8 @@ impl Devices {
             ended: CancellationToken::new(),
         });
         info!(resource, "device plugin registered");
-        // The last capacity is kept until the plugin's first list, because with 0 the node would reject pods that are already scheduled.
+        // The last capacity is kept until the plugin's first list, because with 0 the node would reject pods
+        // that are already scheduled.
         let capacity = self
             .0
             .report

@@ -51,7 +51,8 @@ impl Response {
         Ok(edits)
     }
 
-    /// Returns the CDI devices that NVIDIA's runtime would add. Its variable lists them, or names a directory with a mount for each.
+    /// Returns the CDI devices that NVIDIA's runtime would add. Its variable lists them, or names a directory
+    /// with a mount for each.
     fn nvidia_names(&self, catalog: &Catalog) -> Vec<String> {
         let ids: Vec<&str> = match self.envs.get("NVIDIA_VISIBLE_DEVICES").map(String::as_str) {
             None | Some("" | "void" | "none") => Vec::new(),

@@ -1,7 +1,8 @@
-//! `kubelet.sock`: a gRPC server with one unary method, whose response is empty. Source: RFC 9113 and RFC 7541.
+//! `kubelet.sock`: a gRPC server with one unary method, whose response is empty. Source: RFC 9113 and
+//! RFC 7541.
 //!
-//! Many plugins, NVIDIA's among them, send the socket's path as `:authority`, for which hyper resets the stream. With one method no
-//! request header matters, so this server decodes none.
+//! Many plugins, NVIDIA's among them, send the socket's path as `:authority`, for which hyper resets the
+//! stream. With one method no request header matters, so this server decodes none.
 
 use std::{
     collections::BTreeMap,

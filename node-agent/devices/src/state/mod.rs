@@ -221,8 +221,8 @@ impl State {
         }
     }
 
-    /// Returns the number of shares in which a CDI device is offered: 0 if a plugin lists the device, perhaps under another resource such
-    /// as `nvidia.com/gpu.shared`.
+    /// Returns the number of shares in which a CDI device is offered: 0 if a plugin lists the device, perhaps
+    /// under another resource such as `nvidia.com/gpu.shared`.
     fn shares_of(&self, device: &Physical) -> usize {
         let has_plugin = self.plugins.iter().any(|(name, plugin)| {
             *name == device.kind
@@ -241,7 +241,8 @@ impl State {
             .map(|(_, holding)| holding)
     }
 
-    /// Divides the `usable` devices into reused and free ones. `held` returns the devices of a holding. Returns `None` if too few are left.
+    /// Divides the `usable` devices into reused and free ones. `held` returns the devices of a holding.
+    /// Returns `None` if too few are left.
     fn choose<T: Ord>(
         &self,
         request: &Request<'_>,
@@ -335,7 +336,8 @@ impl State {
                 .find(|device| same_vendor(&device.kind, request.resource) && device.has_id(id))
             {
                 Some(device) => from_cdi.iter().all(|other| shares_held(other, device).is_empty()),
-                // An unknown ID may name any of the devices that pods got from the CDI files before the plugin registered.
+                // An unknown ID may name any of the devices that pods got from the CDI files before the
+                // plugin registered.
                 None => from_cdi.iter().all(|other| other.resource != request.resource),
             }
         };

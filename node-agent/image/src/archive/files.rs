@@ -76,7 +76,8 @@ pub enum Files {
 }
 
 impl Files {
-    /// Lists a tar archive. A stream or a compressed file is copied to an unnamed file in `spool`, which no crash leaves behind.
+    /// Lists a tar archive. A stream or a compressed file is copied to an unnamed file in `spool`, which no
+    /// crash leaves behind.
     #[expect(
         clippy::disallowed_methods,
         reason = "it seeks past the blobs, and uses no attributes of files"
@@ -116,7 +117,8 @@ impl Files {
             })
         })?;
         writer.flush()?;
-        // The archive's padding is read too, because a process that writes it into a pipe would fail otherwise.
+        // The archive's padding is read too, because a process that writes it into a pipe would fail
+        // otherwise.
         let _ = io::copy(&mut tar.into_inner().take(MAX_PADDING_BYTES), &mut io::sink());
         Ok(files)
     }

@@ -31,8 +31,8 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Opens `source`, or reads `stream`, which `source` then names in errors; blocks. `name` overrides the names in the archive. A stream
-    /// or a compressed archive needs room in the directory `spool`.
+    /// Opens `source`, or reads `stream`, which `source` then names in errors; blocks. `name` overrides the
+    /// names in the archive. A stream or a compressed archive needs room in the directory `spool`.
     pub fn open(
         source: &Path,
         stream: Option<File>,
@@ -97,7 +97,8 @@ impl Archive {
 /// An image of an archive, for one platform.
 pub struct LocalImage {
     pub names: Vec<Reference>,
-    /// Digests of the indexes that lead to it and of its manifest, outermost first. Empty for old `docker save` archives.
+    /// Digests of the indexes that lead to it and of its manifest, outermost first. Empty for old
+    /// `docker save` archives.
     pub digests: Vec<String>,
     /// The entries of `index.json` that have the image's name and a platform.
     platforms: Vec<Value>,

@@ -1,4 +1,5 @@
-//! Lists the blobs and manifests that a push of an archive sends: all platforms that the archive has, with their digests unchanged.
+//! Lists the blobs and manifests that a push of an archive sends: all platforms that the archive has, with
+//! their digests unchanged.
 
 use std::{collections::BTreeMap, io};
 
@@ -24,7 +25,8 @@ pub struct Upload {
     pub names: Vec<String>,
     /// Configs and layers, by digest. `None` where the archive lacks one, which the cluster may have.
     pub blobs: BTreeMap<String, Option<Section>>,
-    /// The digest and content of each manifest and index. Each comes after those that it refers to, so the names belong to the last.
+    /// The digest and content of each manifest and index. Each comes after those that it refers to, so the
+    /// names belong to the last.
     pub manifests: Vec<(String, Vec<u8>)>,
 }
 
@@ -34,7 +36,8 @@ impl Upload {
         self.manifests.last().map_or("", |(digest, _)| digest)
     }
 
-    /// Returns whether a registry can verify the upload: all digests are SHA-256, and no name has a digest other than the image's.
+    /// Returns whether a registry can verify the upload: all digests are SHA-256, and no name has a digest
+    /// other than the image's.
     pub fn is_verifiable(&self) -> bool {
         let mut named = self.names.iter().filter_map(|name| name.split_once('@'));
         let mut digests = self
@@ -120,7 +123,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Adds an entry of an index if the archive has all of it. Engines save only the platforms that they have pulled.
+    /// Adds an entry of an index if the archive has all of it. Engines save only the platforms that they have
+    /// pulled.
     fn add_platform(&self, upload: &mut Upload, digest: &str, budget: &mut usize) -> Result<()> {
         let mut part = Upload::default();
         if self.files.has(&blob_path(digest)?) {

@@ -1,6 +1,7 @@
 //! Blobs as they were received, for other nodes: packing a layer again would not reproduce its digest.
 //!
-//! `blobs/pulled` caches the blobs that came from registries. `blobs/pushed` has the blobs of cluster images, which `pins.rs` protects.
+//! `blobs/pulled` caches the blobs that came from registries. `blobs/pushed` has the blobs of cluster images,
+//! which `pins.rs` protects.
 
 mod pins;
 #[cfg(test)]
@@ -37,7 +38,8 @@ pub(crate) const DIRECTORIES: [&str; 3] = [PULLED, PUSHED, pins::PINS];
 const PULLED: &str = "blobs/pulled";
 const PUSHED: &str = "blobs/pushed";
 const CHUNK_BYTES: u64 = 256 << 10;
-/// Blobs leave this much of the disk free, or a tenth of it if that is less: twice the default eviction threshold.
+/// Blobs leave this much of the disk free, or a tenth of it if that is less: twice the default eviction
+/// threshold.
 const RESERVE_BYTES: u64 = 2 << 30;
 
 /// Selects blobs of the cache.
@@ -64,8 +66,9 @@ impl BlobKey {
         Self::parse("pushed", digest)
     }
 
-    /// Names a blob of a registry. The repository is part of the name: otherwise a manifest from anybody's registry could refer to a
-    /// private layer, and a peer would deliver it. The name starts with the layer's diff id, whose removal takes the blob along.
+    /// Names a blob of a registry. The repository is part of the name: otherwise a manifest from anybody's
+    /// registry could refer to a private layer, and a peer would deliver it. The name starts with the layer's
+    /// diff id, whose removal takes the blob along.
     pub(crate) fn pulled(repository: &str, digest: &str, diff_id: Option<&str>) -> Self {
         let source = sha256(format!("{repository}@{digest}").as_bytes());
         let id = format!("{}-{source}", diff_id.unwrap_or("0")).replace("sha256:", "");
@@ -235,14 +238,16 @@ impl ImageStore {
         Ok(Arc::new(BlobReader { file, extent }))
     }
 
-    /// Keeps a blob for the push that has found it here, as if it had been uploaded now; blocks. Returns its size.
+    /// Keeps a blob for the push that has found it here, as if it had been uploaded now; blocks. Returns its
+    /// size.
     pub fn touch_blob(&self, key: &BlobKey) -> io::Result<u64> {
         let file = File::open(self.blob_path(key))?;
         file.set_modified(SystemTime::now())?;
         Ok(file.metadata()?.len())
     }
 
-    /// Deletes a blob of cluster images if it no longer has its digest, so that the leader or a push replaces it.
+    /// Deletes a blob of cluster images if it no longer has its digest, so that the leader or a push replaces
+    /// it.
     pub async fn scrub_blob(&self, digest: &str) -> io::Result<()> {
         let key = BlobKey::pushed(digest)?;
         let alone = self.lock("scrub").await;
@@ -279,8 +284,9 @@ impl ImageStore {
         })
     }
 
-    /// Caches for `own`, the repository of a pulled image, those of its layers that the store had from other repositories. Without that, a
-    /// peer would miss the image's base layers during an outage. The files are linked, and a failure is ignored.
+    /// Caches for `own`, the repository of a pulled image, those of its layers that the store had from other
+    /// repositories. Without that, a peer would miss the image's base layers during an outage. The files are
+    /// linked, and a failure is ignored.
     pub(crate) async fn adopt_blobs(&self, own: String, manifest: &Manifest, diff_ids: Vec<String>) {
         let digests = Vec::from_iter(manifest.layers.iter().map(|layer| layer.digest.clone()));
         let adopt = move |store: &Self| {

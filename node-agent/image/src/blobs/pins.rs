@@ -1,4 +1,5 @@
-//! Pins: `blobs/pins/<id>` lists the blobs of a cluster image that this node holds. No garbage collection removes a pin or its blobs.
+//! Pins: `blobs/pins/<id>` lists the blobs of a cluster image that this node holds. No garbage collection
+//! removes a pin or its blobs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -53,12 +54,14 @@ impl ImageStore {
         pin.blobs.extend(blobs.iter().cloned());
         AtomicFile::new(&path).private().write_with(|file| {
             io::Write::write_all(file, &serde_json::to_vec(&pin)?)?;
-            // The mtime is set explicitly, because the kernel's own timestamps lag behind those that `touch_blob` sets.
+            // The mtime is set explicitly, because the kernel's own timestamps lag behind those that
+            // `touch_blob` sets.
             file.set_modified(SystemTime::now())
         })
     }
 
-    /// Removes pins, and those of their blobs that no other pin has and no push has asked for since. Returns the bytes freed.
+    /// Removes pins, and those of their blobs that no other pin has and no push has asked for since. Returns
+    /// the bytes freed.
     pub fn unpin(&self, ids: &[String]) -> io::Result<u64> {
         let mut last_pinned = BTreeMap::new();
         let _lock = self.lock_pins()?;
@@ -84,7 +87,8 @@ impl ImageStore {
         Ok(whole.map(|(id, blobs)| (id, blobs.len())).collect())
     }
 
-    /// Removes the leftovers of unfinished pushes: blobs without a pin and, if the cluster's pins are `known`, all other pins.
+    /// Removes the leftovers of unfinished pushes: blobs without a pin and, if the cluster's pins are
+    /// `known`, all other pins.
     pub fn remove_abandoned(&self, known: Option<&BTreeSet<String>>) -> io::Result<u64> {
         let _lock = self.lock_pins()?;
         if let Some(known) = known {
@@ -93,7 +97,8 @@ impl ImageStore {
         self.remove_unpinned(|_, used| is_old(used))
     }
 
-    /// Removes the pushed blobs that have no pin and that `is_due` selects by digest and mtime. Removes nothing if a pin is unreadable.
+    /// Removes the pushed blobs that have no pin and that `is_due` selects by digest and mtime. Removes
+    /// nothing if a pin is unreadable.
     fn remove_unpinned(&self, is_due: impl Fn(&str, SystemTime) -> bool) -> io::Result<u64> {
         let mut pinned = BTreeSet::new();
         for (_, pin) in self.pins()? {

@@ -42,11 +42,12 @@ impl fmt::Debug for Credentials {
 pub struct Keyring(Vec<(Scope, Credentials)>);
 
 impl Keyring {
-    /// Adds the logins of a `config.json` or of the older `.dockercfg`. They are tried after those added before, and the most
-    /// specific first.
+    /// Adds the logins of a `config.json` or of the older `.dockercfg`. They are tried after those added
+    /// before, and the most specific first.
     ///
     /// # Errors
-    /// If the text is not a JSON object, or an entry is malformed. The other entries are still added. The message has no secret.
+    /// If the text is not a JSON object, or an entry is malformed. The other entries are still added. The
+    /// message has no secret.
     pub fn add_docker_config(&mut self, text: &[u8]) -> Result<()> {
         self.add_auths(&parse_json(text)?)
     }
@@ -72,7 +73,8 @@ impl Keyring {
         }
     }
 
-    /// The credentials for a repository of the registry at `host` (`HOST` or `HOST:PORT`), in the order to try them.
+    /// The credentials for a repository of the registry at `host` (`HOST` or `HOST:PORT`), in the order to
+    /// try them.
     pub(crate) fn lookup(&self, host: &str, repository: &str) -> Vec<Credentials> {
         let matching = self.0.iter().filter(|(scope, _)| scope.covers(host, repository));
         matching.map(|(_, credentials)| credentials.clone()).collect()

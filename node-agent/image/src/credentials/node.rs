@@ -1,5 +1,5 @@
-//! The logins of the user who runs the node: the files of `docker login` and `podman login`, and credential helpers.
-//! Source: containers-auth.json(5); the README of docker-credential-helpers.
+//! The logins of the user who runs the node: the files of `docker login` and `podman login`, and credential
+//! helpers. Source: containers-auth.json(5); the README of docker-credential-helpers.
 
 use std::{io::ErrorKind, path::Path, process::Stdio, time::Duration};
 

@@ -42,8 +42,9 @@ pub struct Options {
     pub squash_owners: bool,
 }
 
-/// Unpacks a layer, compressed or not (gzip and zstd are detected by their magic numbers), into `dir`, which exists and is
-/// empty. Returns the digest of the uncompressed tar, `sha256:…` (the layer's diff id), and its length in bytes.
+/// Unpacks a layer, compressed or not (gzip and zstd are detected by their magic numbers), into `dir`, which
+/// exists and is empty. Returns the digest of the uncompressed tar, `sha256:…` (the layer's diff id), and its
+/// length in bytes.
 ///
 /// # Errors
 /// I/O errors with the entry's path; `InvalidData` for what is not a layer.
@@ -74,8 +75,8 @@ pub fn unpack(compressed: impl Read + Send, dir: &Path, options: Options) -> io:
 
 /// Whether an unpacked directory had no entry in its layer, and exists only as the parent of other entries.
 ///
-/// Directories with an entry get an mtime of whole seconds; the others keep the time of unpacking. The mark is invisible to
-/// containers, needs no extended attribute, and is also in layers that 0.1.0 unpacked.
+/// Directories with an entry get an mtime of whole seconds; the others keep the time of unpacking. The mark
+/// is invisible to containers, needs no extended attribute, and is also in layers that 0.1.0 unpacked.
 pub fn is_implied(directory: &std::fs::Metadata) -> bool {
     std::os::unix::fs::MetadataExt::mtime_nsec(directory) != 0
 }
@@ -128,7 +129,8 @@ impl Unpacker<'_> {
                 let device = rustix::fs::makedev(entry.device.0, entry.device.1);
                 match mknodat(&parent, name, file_type, mode, device) {
                     Ok(()) => {}
-                    // No real devices in a user namespace; a container gets its devices from the runtime anyway.
+                    // No real devices in a user namespace; a container gets its devices from the runtime
+                    // anyway.
                     Err(Errno::PERM) => return Ok(()),
                     Err(e) => return Err(e.into()),
                 }
@@ -187,8 +189,8 @@ impl Unpacker<'_> {
         })
     }
 
-    /// `.wh..wh..opq` hides all of the directory's lower content, `.wh.<name>` one name (image-spec, "Whiteouts"); an
-    /// overlay mount knows them as an attribute and as a character device 0:0.
+    /// `.wh..wh..opq` hides all of the directory's lower content, `.wh.<name>` one name (image-spec,
+    /// "Whiteouts"); an overlay mount knows them as an attribute and as a character device 0:0.
     fn whiteout(&mut self, parent: &OwnedFd, path: &Path, hidden: &OsStr) -> io::Result<()> {
         if hidden == ".wh..opq" {
             return self.make_opaque(parent, OsStr::new("."));
@@ -305,7 +307,8 @@ impl Unpacker<'_> {
     }
 }
 
-/// Calls `set` with `wanted`, or with `nobody` or root if the user namespace does not map it. Returns the id that was set.
+/// Calls `set` with `wanted`, or with `nobody` or root if the user namespace does not map it. Returns the id
+/// that was set.
 fn set_existing_id(wanted: u64, set: impl Fn(u32) -> Result<(), Errno>) -> Result<u32, Errno> {
     // To the kernel -1 means "no change".
     let wanted = u32::try_from(wanted).ok().filter(|id| *id != u32::MAX);
@@ -318,7 +321,8 @@ fn set_existing_id(wanted: u64, set: impl Fn(u32) -> Result<(), Errno>) -> Resul
     Err(Errno::INVAL)
 }
 
-/// The path of an entry below the layer's root. `..` is resolved lexically and stops at the root, as in containerd.
+/// The path of an entry below the layer's root. `..` is resolved lexically and stops at the root, as in
+/// containerd.
 fn relative(bytes: &[u8]) -> PathBuf {
     let mut path = PathBuf::new();
     for component in Path::new(OsStr::from_bytes(bytes)).components() {

@@ -17,7 +17,8 @@ pub fn is_compressed(magic: &[u8]) -> bool {
     magic.starts_with(GZIP_MAGIC) || magic == ZSTD_MAGIC
 }
 
-/// Gives the uncompressed bytes to `consume`, and returns the digest and length of all of them, including those that it leaves.
+/// Gives the uncompressed bytes to `consume`, and returns the digest and length of all of them, including
+/// those that it leaves.
 pub fn read_ahead(
     compressed: impl Read + Send,
     consume: impl FnOnce(&mut Queue) -> io::Result<()>,

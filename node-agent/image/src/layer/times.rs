@@ -8,7 +8,8 @@ use std::{
     path::Path,
 };
 
-/// A list of directories and their mtimes. It is kept in an unnamed file, because a small layer can list gigabytes of paths.
+/// A list of directories and their mtimes. It is kept in an unnamed file, because a small layer can list
+/// gigabytes of paths.
 pub struct DirectoryTimes(BufWriter<File>);
 
 impl DirectoryTimes {

@@ -41,7 +41,8 @@ impl Source {
 }
 
 impl Answers {
-    /// Adds the answers of a source that had the credentials `offered`. `failure` is the error of the source, if it has failed.
+    /// Adds the answers of a source that had the credentials `offered`. `failure` is the error of the source,
+    /// if it has failed.
     pub(super) fn add(&mut self, offered: Vec<String>, mut source: Access, failure: Option<&Error>) {
         let is_refused = |one: &String| source.denied.contains(one) || source.not_found.contains(one);
         self.unrefused
@@ -49,7 +50,8 @@ impl Answers {
         // The registry is the last source, so it decides.
         self.is_outage =
             failure.is_some_and(is_outage) && source.denied.is_empty() && source.not_found.is_empty();
-        // A 404 may come from an endpoint with the wrong scheme or path, so it counts only if no other endpoint had more to say.
+        // A 404 may come from an endpoint with the wrong scheme or path, so it counts only if no other
+        // endpoint had more to say.
         if !matches!(failure, Some(Error::NotFound { .. } | Error::Denied { .. })) {
             source.not_found.clear();
         }

@@ -1,5 +1,5 @@
-//! Answers a registry's `WWW-Authenticate` challenge. Source: distribution, "Token Authentication Specification" and "Oauth2
-//! Token Authentication".
+//! Answers a registry's `WWW-Authenticate` challenge. Source: distribution, "Token Authentication
+//! Specification" and "Oauth2 Token Authentication".
 
 use anyhow::Context;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -12,8 +12,8 @@ use serde_json::Value;
 use super::http::{Http, RequestError};
 use crate::Credentials;
 
-/// Returns the `Authorization` header that answers a 401, or `None` if these credentials cannot. `repository` is the scope of a
-/// token if the challenge names none.
+/// Returns the `Authorization` header that answers a 401, or `None` if these credentials cannot. `repository`
+/// is the scope of a token if the challenge names none.
 pub async fn answer(
     http: &Http,
     refusal: &Response,

@@ -89,7 +89,8 @@ impl Location {
             Ok(range) => self.address().is_some_and(|address| range.contains(&address)),
             Err(_) => Self::parse(entry).is_ok_and(|entry| entry.host == self.host),
         };
-        // No other machine can intercept loopback traffic. A `ListenerCheck` keeps the cluster's own listeners out.
+        // No other machine can intercept loopback traffic. A `ListenerCheck` keeps the cluster's own
+        // listeners out.
         let is_insecure = self.is_loopback() || insecure_registries.iter().any(is_listed);
         let schemes = match &self.scheme {
             Some(scheme) => vec![scheme.as_str()],

@@ -123,7 +123,8 @@ fn retry_after(response: &Response) -> Option<Duration> {
     })
 }
 
-/// Returns whether credentials for `owner` may be sent to `url`: the same origin, or the same server over HTTPS.
+/// Returns whether credentials for `owner` may be sent to `url`: the same origin, or the same server over
+/// HTTPS.
 pub fn may_receive_credentials(owner: &Url, url: &Url) -> bool {
     url.origin() == owner.origin() || (url.scheme() == "https" && authority(url) == authority(owner))
 }
@@ -142,7 +143,8 @@ fn redirect_target(response: &Response) -> Option<Url> {
 pub struct Backoff(u32);
 
 impl Backoff {
-    /// Waits before a retry, for `asked` if the server has asked for a pause. Returns false at once if there is to be no retry.
+    /// Waits before a retry, for `asked` if the server has asked for a pause. Returns false at once if there
+    /// is to be no retry.
     pub async fn wait(&mut self, asked: Option<Duration>) -> bool {
         let pause = asked.unwrap_or(skiff_support::backoff::delay(
             FIRST_BACKOFF,
@@ -190,8 +192,8 @@ impl Http {
 
     /// Sends a request and follows its redirects. Returns the last response, of any status.
     ///
-    /// Credentials stay with the origin of the first request. reqwest's own redirects compare each hop only with the one before, and
-    /// would restore them on the second hop within another origin.
+    /// Credentials stay with the origin of the first request. reqwest's own redirects compare each hop only
+    /// with the one before, and would restore them on the second hop within another origin.
     pub async fn send(&self, request: RequestBuilder) -> Result<Response, RequestError> {
         let first = request
             .build()
@@ -251,7 +253,8 @@ impl Http {
         }
         let host = url.host_str().unwrap_or_default();
         let port = url.port_or_known_default().unwrap_or_default();
-        // If the name does not resolve, the request either fails in the same way or goes to a proxy. Its response is checked too.
+        // If the name does not resolve, the request either fails in the same way or goes to a proxy. Its
+        // response is checked too.
         let resolved = tokio::net::lookup_host(format!("{host}:{port}")).await;
         let addresses: Vec<_> = resolved.into_iter().flatten().collect();
         self.check_listeners(url, addresses).await
@@ -287,7 +290,8 @@ impl Http {
             self.check_destination(&url).await?;
             match self.client.execute(request).await {
                 Ok(response) => {
-                    // The name may have resolved differently, or a listener may have opened, since the check before the request.
+                    // The name may have resolved differently, or a listener may have opened, since the check
+                    // before the request.
                     self.check_listeners(&url, response.remote_addr()).await?;
                     self.has_answered.store(true, Ordering::Relaxed);
                     if !is_transient(response.status()) || !backoff.wait(retry_after(&response)).await {

@@ -1,5 +1,5 @@
-//! Keeps a pull from taking a listener of the cluster for a registry. Over plain HTTP, or with an unverified certificate, only the
-//! address says who answers, and tenants can listen at a node's addresses.
+//! Keeps a pull from taking a listener of the cluster for a registry. Over plain HTTP, or with an unverified
+//! certificate, only the address says who answers, and tenants can listen at a node's addresses.
 
 use std::{error::Error, net::SocketAddr, time::Instant};
 
@@ -8,7 +8,8 @@ use super::{Registries, endpoint::Location};
 /// Knows who listens at the cluster's addresses.
 #[async_trait::async_trait]
 pub trait ListenerCheck: Send + Sync {
-    /// Checks the server at `address`, which a URL calls `host`, for connections that began at `since` or later.
+    /// Checks the server at `address`, which a URL calls `host`, for connections that began at `since` or
+    /// later.
     ///
     /// # Errors
     /// The server may be a tenant's. The text says how to allow it.
@@ -20,8 +21,8 @@ pub trait ListenerCheck: Send + Sync {
     ) -> Result<(), Box<dyn Error + Send + Sync>>;
 }
 
-/// Returns the hosts and ports of the configured registries and mirrors that no certificate vouches for. It leaves out those that are
-/// named without a port.
+/// Returns the hosts and ports of the configured registries and mirrors that no certificate vouches for. It
+/// leaves out those that are named without a port.
 pub fn unverified_addresses(
     insecure: &[String],
     mirrors: &[(String, String)],

@@ -1,7 +1,7 @@
 //! Pulling from registries (distribution-spec).
 //!
-//! A pull tries each mirror and then the registry; for each of them its endpoints (`endpoint.rs`); for each endpoint the
-//! matching credentials and then none. One such try is a `Puller`.
+//! A pull tries each mirror and then the registry; for each of them its endpoints (`endpoint.rs`); for each
+//! endpoint the matching credentials and then none. One such try is a `Puller`.
 
 mod access;
 mod auth;
@@ -372,7 +372,8 @@ fn status(error: &Error) -> Option<StatusCode> {
 
 const FETCH_MANIFEST: &str = "fetch the manifest";
 
-/// Orders the failures of a registry's endpoints. All but one only mean that the scheme or the path was wrong.
+/// Orders the failures of a registry's endpoints. All but one only mean that the scheme or the path was
+/// wrong.
 fn relevance(error: &Error) -> u8 {
     let is_first_request = matches!(error, Error::Pull { operation, .. } if operation == FETCH_MANIFEST);
     match (error, request_error(error)) {
@@ -394,7 +395,8 @@ impl LayerSource for Puller<'_> {
     fn name(&self) -> String {
         let root = self.session.root;
         let credentials = self.session.credentials;
-        // The image's repository also names the upstream of a mirror. A registry may limit the rate of each user.
+        // The image's repository also names the upstream of a mirror. A registry may limit the rate of each
+        // user.
         let repository = crate::repository(self.pull.reference);
         format!("{root} {repository} {credentials:?}")
     }
@@ -427,8 +429,8 @@ impl LayerSource for Puller<'_> {
 }
 
 impl Puller<'_> {
-    /// Pulls the image. The registry itself always resolves the name, with the pod's credentials. Peers deliver only the blobs that this
-    /// digest leads to.
+    /// Pulls the image. The registry itself always resolves the name, with the pod's credentials. Peers
+    /// deliver only the blobs that this digest leads to.
     async fn pull(&self) -> Result<(Image, Vec<String>), Error> {
         let Pull {
             store,

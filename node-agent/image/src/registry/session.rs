@@ -1,7 +1,7 @@
 //! The requests of one pull to one repository with one set of credentials (distribution-spec, "Pull").
 //!
-//! `oci-client` is not used: it hides response headers and the errors of token services, and cannot change the API's path or
-//! the certificate verifier.
+//! `oci-client` is not used: it hides response headers and the errors of token services, and cannot change
+//! the API's path or the certificate verifier.
 
 use std::collections::HashMap;
 
@@ -32,13 +32,14 @@ pub struct Session<'a> {
     /// For a mirror, the registry that it stands in for.
     pub upstream: Option<&'a str>,
     pub credentials: &'a Credentials,
-    /// The `Authorization` header for each origin. Tokens are not kept between pulls, and are replaced when they are refused.
+    /// The `Authorization` header for each origin. Tokens are not kept between pulls, and are replaced when
+    /// they are refused.
     pub authorizations: Mutex<HashMap<String, HeaderValue>>,
 }
 
 impl Session<'_> {
-    /// Asks for the digest of a manifest with HEAD, which Docker Hub does not count as a pull. `None` if the registry does not
-    /// tell. That includes refusals, because only the response to GET has their reason.
+    /// Asks for the digest of a manifest with HEAD, which Docker Hub does not count as a pull. `None` if the
+    /// registry does not tell. That includes refusals, because only the response to GET has their reason.
     pub async fn manifest_digest(&self, tag_or_digest: &str) -> Result<Option<String>, RequestError> {
         let response = self.request(Method::HEAD, "manifests", tag_or_digest, 0).await?;
         if is_transient(response.status()) {
@@ -63,8 +64,8 @@ impl Session<'_> {
         }
     }
 
-    /// Sends a blob from `offset` on to `chunks`, resuming when the connection breaks, for as long as each few tries bring more bytes. Returns
-    /// early if the receiver is dropped.
+    /// Sends a blob from `offset` on to `chunks`, resuming when the connection breaks, for as long as each
+    /// few tries bring more bytes. Returns early if the receiver is dropped.
     pub async fn download(
         &self,
         blob: &Descriptor,
@@ -169,7 +170,8 @@ impl Session<'_> {
         }
     }
 
-    /// Obtains an authorization other than `sent` for the server that refused. Returns false if there is none.
+    /// Obtains an authorization other than `sent` for the server that refused. Returns false if there is
+    /// none.
     async fn authorize(&self, refusal: &Response, sent: Option<&HeaderValue>) -> Result<bool, RequestError> {
         let url = refusal.url();
         let origin = url.origin().ascii_serialization();

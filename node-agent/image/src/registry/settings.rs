@@ -1,5 +1,5 @@
-//! Mirrors, logins and TLS settings for single registries, with the meaning that they have in k3s's `registries.yaml`.
-//! Source: K3s, "Private Registry Configuration".
+//! Mirrors, logins and TLS settings for single registries, with the meaning that they have in k3s's
+//! `registries.yaml`. Source: K3s, "Private Registry Configuration".
 
 use std::path::PathBuf;
 

@@ -1,4 +1,5 @@
-//! TLS for registries: the host's roots, per-registry CAs and client certificates. Source: containers-certs.d(5).
+//! TLS for registries: the host's roots, per-registry CAs and client certificates. Source:
+//! containers-certs.d(5).
 
 use std::path::{Path, PathBuf};
 

@@ -262,7 +262,8 @@ fn unsigned(field: &[u8]) -> io::Result<u64> {
     u64::try_from(number(field)?).map_err(|_| bad_number())
 }
 
-/// Returns the major and minor number of a device. An empty field is zero, and so are those that the oldest format lacks.
+/// Returns the major and minor number of a device. An empty field is zero, and so are those that the oldest
+/// format lacks.
 fn device(header: &Header) -> io::Result<(u32, u32)> {
     let (major, minor) = match (header.as_ustar(), header.as_gnu()) {
         (Some(fields), _) => (&fields.dev_major, &fields.dev_minor),

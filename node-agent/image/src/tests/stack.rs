@@ -46,7 +46,8 @@ fn import(store: &ImageStore, dir: &Path, layers: &[Vec<Entry>]) -> Image {
 struct Model(BTreeMap<PathBuf, bool>);
 
 impl Model {
-    /// Applies an entry. Returns false for one below a file or symlink, or a whiteout of nothing: there containerd and umoci differ.
+    /// Applies an entry. Returns false for one below a file or symlink, or a whiteout of nothing: there
+    /// containerd and umoci differ.
     fn apply(&mut self, entry: &Entry) -> bool {
         let path = Path::new(&entry.path);
         let parent = path.parent().unwrap();
@@ -155,7 +156,8 @@ fn describe(root: &Path) -> Vec<String> {
     let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
-            // An overlay lists the whiteouts of a directory that it does not merge, as it does under containerd.
+            // An overlay lists the whiteouts of a directory that it does not merge, as it does under
+            // containerd.
             let Ok(metadata) = path.symlink_metadata() else {
                 continue;
             };

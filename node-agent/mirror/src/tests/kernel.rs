@@ -22,7 +22,8 @@ fn again(arguments: &[&str]) -> Command {
     command
 }
 
-/// In the inner process, returns a directory in memory. In the outer one, runs the inner process and returns `None`.
+/// In the inner process, returns a directory in memory. In the outer one, runs the inner process and returns
+/// `None`.
 fn isolated() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(DIR_VARIABLE) {
         shell(dir.as_ref(), "mount -t tmpfs none .");

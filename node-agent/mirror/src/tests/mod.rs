@@ -36,7 +36,8 @@ pub fn crash_point() {
 
 struct Killed;
 
-/// Calls `hook` at each crash point of this thread. If it returns true, `run` ends without any error handling.
+/// Calls `hook` at each crash point of this thread. If it returns true, `run` ends without any error
+/// handling.
 fn hooked<T>(mut hook: impl FnMut() -> bool + 'static, run: impl FnOnce() -> T) -> Option<T> {
     HOOK.set(Some(Box::new(move || {
         if hook() {
@@ -93,7 +94,8 @@ struct Pair {
 }
 
 impl Pair {
-    /// Creates a source and a replica. The replica is in memory if tmpfs can store its attributes, because syncing a busy disk is slow.
+    /// Creates a source and a replica. The replica is in memory if tmpfs can store its attributes, because
+    /// syncing a busy disk is slow.
     fn new() -> Self {
         let has_xattrs = |dir: TempDir| setxattr(dir.path(), "user.a", b"", XattrFlags::empty()).is_ok();
         let disk = std::env::temp_dir();

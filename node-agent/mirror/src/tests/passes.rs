@@ -4,7 +4,8 @@ use std::{collections::HashMap, os::unix::fs::MetadataExt as _, sync::Arc};
 
 use super::*;
 
-/// Interleaves random changes with passes that succeed, are cut or are killed. A label must always name the tree.
+/// Interleaves random changes with passes that succeed, are cut or are killed. A label must always name the
+/// tree.
 pub fn run_history(pair: &Pair, seed: u64) {
     println!("seed {seed}");
     let mut random = Mutator::new(seed);

@@ -27,7 +27,8 @@ enum Kind {
     Idle = 7005,
 }
 
-/// Port offset of every server's second listener, for paths that must not share connections' ports with another one.
+/// Port offset of every server's second listener, for paths that must not share connections' ports with
+/// another one.
 const SECOND: u16 = 100;
 
 fn main() -> Result<()> {

@@ -15,8 +15,8 @@ use skiff_netns_proxy::{
 };
 use skiff_pod_network::{Config, PodNetwork};
 
-/// Runs until stdin ends. Lines: `service NAME tcp|udp ADDRESS BACKEND...`, `affine` with the same for one with client affinity,
-/// `many SERVICES ENDPOINTS`, `metrics`; each is answered by a line.
+/// Runs until stdin ends. Lines: `service NAME tcp|udp ADDRESS BACKEND...`, `affine` with the same for one
+/// with client affinity, `many SERVICES ENDPOINTS`, `metrics`; each is answered by a line.
 pub fn run(dir: &Path, pods: &[&str]) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -108,8 +108,8 @@ fn service(name: &str, protocol: &str, at: SocketAddr, backends: &[SocketAddr]) 
     }
 }
 
-/// Sets `services` services with `endpoints` endpoints in total, then changes those with an endpoint on this node one at a time,
-/// which also updates the kernel. Reports how long the changes took.
+/// Sets `services` services with `endpoints` endpoints in total, then changes those with an endpoint on this
+/// node one at a time, which also updates the kernel. Reports how long the changes took.
 async fn many(proxy: &Proxy, services: u32, endpoints: u32) -> Result<serde_json::Value> {
     /// Endpoints on a node: about as many pods as one has addresses for.
     const LOCAL: u32 = 250;

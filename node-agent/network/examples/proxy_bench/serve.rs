@@ -53,7 +53,8 @@ pub fn run() -> Result<()> {
     Ok(())
 }
 
-/// Keeps each connection until its client closes it. Half-closed connections would use up the proxy's descriptors.
+/// Keeps each connection until its client closes it. Half-closed connections would use up the proxy's
+/// descriptors.
 async fn keep_idle(listener: TcpListener) -> io::Result<()> {
     let listener = tokio::net::TcpListener::from_std(listener)?;
     loop {

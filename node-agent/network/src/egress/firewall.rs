@@ -1,8 +1,9 @@
 //! Watches the host for anything that breaks masquerading, and moves egress to sockets when that appears.
 //!
-//! A packet must pass every chain on the forward hook, so no rule in our own table can get it past another firewall. Whether
-//! foreign rules would drop it cannot be read off them in general, so any of them counts. The move is one-way until the agent
-//! restarts: each change resets open outbound connections, and firewalls are empty for a moment whenever they reload.
+//! A packet must pass every chain on the forward hook, so no rule in our own table can get it past another
+//! firewall. Whether foreign rules would drop it cannot be read off them in general, so any of them counts.
+//! The move is one-way until the agent restarts: each change resets open outbound connections, and firewalls
+//! are empty for a moment whenever they reload.
 
 use std::{fmt, fs, io, time::Duration};
 
@@ -70,7 +71,8 @@ fn inspect(masquerade: &Masquerade) -> Result<Option<Obstacle>, Error> {
     Ok(among(&chains).or(is_off.then_some(Obstacle::ForwardingOff)))
 }
 
-/// Keeps `status` current until cancelled. With `may_move`, the first obstacle moves egress to sockets, which this task then owns.
+/// Keeps `status` current until cancelled. With `may_move`, the first obstacle moves egress to sockets, which
+/// this task then owns.
 pub(super) async fn watch(
     masquerade: Masquerade,
     relay: Relay,

@@ -1,8 +1,10 @@
-//! Access to the cluster for the host's own processes, including host-network pods: as root, the host gets routes to pods and services.
+//! Access to the cluster for the host's own processes, including host-network pods: as root, the host gets
+//! routes to pods and services.
 //!
-//! To the node namespace the host is one more pod, at the end of the veth pair that masquerading uses too. Its address is the one before
-//! the node's own, which no pod gets; so services, other nodes and replies work as for pods. That address accepts no connections: pods that
-//! may reach the host do so at its other addresses, where its firewall expects them.
+//! To the node namespace the host is one more pod, at the end of the veth pair that masquerading uses too.
+//! Its address is the one before the node's own, which no pod gets; so services, other nodes and replies work
+//! as for pods. That address accepts no connections: pods that may reach the host do so at its other
+//! addresses, where its firewall expects them.
 
 use std::net::IpAddr;
 
@@ -21,7 +23,8 @@ use crate::{
     pod, run_in_host, run_in_node,
 };
 
-/// The name of the nftables table in the node namespace that blocks connections to the host's address among the pods.
+/// The name of the nftables table in the node namespace that blocks connections to the host's address among
+/// the pods.
 const TABLE: &str = "skiff-host";
 
 /// The host's addresses among the pods of its node.
@@ -102,7 +105,8 @@ fn route(index: u32, own: IpAddr, range: IpNet) -> Route {
     }
 }
 
-/// Drops new connections to the host's address. A NAT chain sees only their first packets, so all others cost nothing.
+/// Drops new connections to the host's address. A NAT chain sees only their first packets, so all others cost
+/// nothing.
 pub(crate) fn one_way(own: IpAddr) -> Table<'static> {
     let to_host = Rule::new().to(own).drop();
     Table {
@@ -113,8 +117,8 @@ pub(crate) fn one_way(own: IpAddr) -> Table<'static> {
     }
 }
 
-/// Keeps the host from forwarding IPv6 into its interface `name`. Unlike in IPv4, the kernel would forward a packet from outside that has
-/// the host's own address, which every policy admits.
+/// Keeps the host from forwarding IPv6 into its interface `name`. Unlike in IPv4, the kernel would forward a
+/// packet from outside that has the host's own address, which every policy admits.
 fn no_forwarding(name: &str) -> Table<'_> {
     let inwards = Rule::new().out_by(name).drop();
     Table {
@@ -125,8 +129,9 @@ fn no_forwarding(name: &str) -> Table<'_> {
     }
 }
 
-/// Routes these ranges of one family from the calling thread's namespace, the host's, to the node. If another cluster or network
-/// has one of them, neither is routed here: otherwise the replies of that cluster's services would be lost.
+/// Routes these ranges of one family from the calling thread's namespace, the host's, to the node. If another
+/// cluster or network has one of them, neither is routed here: otherwise the replies of that cluster's
+/// services would be lost.
 fn route_to_node(index: u32, own: IpAddr, ranges: [IpNet; 2]) -> Result<(), Refused> {
     for range in ranges {
         if link::leads_elsewhere(range.network(), index)? {

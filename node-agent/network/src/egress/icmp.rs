@@ -1,8 +1,8 @@
-//! Outbound ICMP echo (`ping`): a rule logs the requests that leave the cluster, ping sockets of the host (icmp(7)) forward them, and
-//! the replies are sent in the node namespace, from the remote address.
+//! Outbound ICMP echo (`ping`): a rule logs the requests that leave the cluster, ping sockets of the host
+//! (icmp(7)) forward them, and the replies are sent in the node namespace, from the remote address.
 //!
-//! A ping socket chooses the identifier itself, so every pod, identifier and remote address has a socket of its own, and replies get
-//! back the identifier that the pod knows.
+//! A ping socket chooses the identifier itself, so every pod, identifier and remote address has a socket of
+//! its own, and replies get back the identifier that the pod knows.
 
 use std::{
     collections::HashMap,
@@ -136,7 +136,8 @@ fn reply(key: Key, answer: &[u8]) -> Option<Vec<u8>> {
     Some(message)
 }
 
-/// Returns the rule that logs echo requests to us and drops them: the kernel would otherwise answer them itself.
+/// Returns the rule that logs echo requests to us and drops them: the kernel would otherwise answer them
+/// itself.
 pub(super) fn log_requests(family: Family) -> Rule {
     requests(family).log(group(family)).drop()
 }

@@ -1,5 +1,5 @@
-//! IPv6 egress. It goes through sockets while the host has an IPv6 default route, and is refused at once while it has none, so that clients
-//! fall back to IPv4.
+//! IPv6 egress. It goes through sockets while the host has an IPv6 default route, and is refused at once
+//! while it has none, so that clients fall back to IPv4.
 
 use std::{net::Ipv6Addr, time::Duration};
 
@@ -76,8 +76,8 @@ async fn has_way(host: &Namespace) -> bool {
     matches!(looked.await, Ok(Ok(_)))
 }
 
-/// Returns the rules that send outbound traffic to our sockets. Without sockets TCP is reset, which a client notices sooner than
-/// the kernel's "no route" error.
+/// Returns the rules that send outbound traffic to our sockets. Without sockets TCP is reset, which a client
+/// notices sooner than the kernel's "no route" error.
 fn carried(taken: Option<Listeners>) -> Vec<Rule> {
     let mut rules = vec![Rule::new().to(LINK_LOCAL).accept(), Rule::new().to(MAPPED).drop()];
     match taken {

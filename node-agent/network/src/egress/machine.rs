@@ -1,4 +1,5 @@
-//! The exceptions to the rule that pods never reach the machine's loopback. They apply to egress through sockets.
+//! The exceptions to the rule that pods never reach the machine's loopback. They apply to egress through
+//! sockets.
 //!
 //! | a pod connects to | the host socket connects to |
 //! | --- | --- |
@@ -24,7 +25,8 @@ pub const OFFLINE_ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 2);
 pub struct MachineAccess {
     /// The TCP ports that the user has chosen.
     pub loopback_ports: Vec<u16>,
-    /// The loopback address at which the proxy has the ports that it would otherwise have on the machine's other addresses.
+    /// The loopback address at which the proxy has the ports that it would otherwise have on the machine's
+    /// other addresses.
     pub published_at: Option<IpAddr>,
 }
 
@@ -42,7 +44,8 @@ pub(super) enum Destination {
     Named,
     /// The same port on loopback, in either family.
     Loopback,
-    /// A listener of the proxy. The client must have the named address and not a loopback one, which NetworkPolicies always admit.
+    /// A listener of the proxy. The client must have the named address and not a loopback one, which
+    /// NetworkPolicies always admit.
     Published(SocketAddr),
 }
 
@@ -99,7 +102,8 @@ impl MachineRoute {
         Ok(Self(socket.into()))
     }
 
-    /// Returns the source address of the default route, or [`OFFLINE_ADDRESS`] if there is none. Sends nothing.
+    /// Returns the source address of the default route, or [`OFFLINE_ADDRESS`] if there is none. Sends
+    /// nothing.
     pub fn address(&self) -> IpAddr {
         let source = self
             .0

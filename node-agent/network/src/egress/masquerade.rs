@@ -1,8 +1,9 @@
 //! Egress by the kernel, for root: a veth pair between node and host namespace, masqueraded on both sides.
 //!
-//! Masquerading twice avoids host routes to pod addresses, which could clash with the host's own routes. It also limits our state in the
-//! host namespace to one interface, one nftables table and the forwarding switch. The routes that the `host` module adds serve only the
-//! host's own processes: the table blocks packets that the host forwards.
+//! Masquerading twice avoids host routes to pod addresses, which could clash with the host's own routes. It
+//! also limits our state in the host namespace to one interface, one nftables table and the forwarding
+//! switch. The routes that the `host` module adds serve only the host's own processes: the table blocks
+//! packets that the host forwards.
 
 use std::{fs, net::IpAddr, sync::Arc};
 
@@ -24,8 +25,9 @@ use crate::{
 };
 
 const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
-/// The alias that marks our host interfaces while forwarding is on only because one of our networks turned it on. Removing the last such
-/// interface turns forwarding off again. An alias lives as long as its interface, whatever happens to the agent and its directory.
+/// The alias that marks our host interfaces while forwarding is on only because one of our networks turned it
+/// on. Removing the last such interface turns forwarding off again. An alias lives as long as its interface,
+/// whatever happens to the agent and its directory.
 const WAS_OFF: &str = "forwarding was off";
 /// The alias that replaces [`WAS_OFF`] once another program, such as Docker, may rely on forwarding.
 const IS_SHARED: &str = "forwarding is shared";
@@ -148,7 +150,8 @@ impl Masquerade {
     }
 }
 
-/// Routes and masquerades external traffic from the calling thread's namespace, the node's, through an interface there.
+/// Routes and masquerades external traffic from the calling thread's namespace, the node's, through an
+/// interface there.
 pub(super) fn route_outbound(interface: &str, names: &Names, hold: Option<Groups>) -> Result<(), Error> {
     let index = link::index_of(interface)?;
     let default = Route {
@@ -175,8 +178,8 @@ fn others() -> Result<Vec<link::Interface>, Error> {
     Ok(all)
 }
 
-/// Turns forwarding on in the calling thread's namespace. Sets the alias of our interface `index` if this call, or another network
-/// earlier, turned it on.
+/// Turns forwarding on in the calling thread's namespace. Sets the alias of our interface `index` if this
+/// call, or another network earlier, turned it on.
 fn forward(index: u32) -> Result<(), Error> {
     let off = !is_forwarding()?;
     let noted = |interface: &link::Interface| interface.alias.as_deref() == Some(WAS_OFF);

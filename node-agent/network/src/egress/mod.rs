@@ -1,5 +1,5 @@
-//! Egress from the cluster: through sockets of the host (works for any user), masqueraded by the kernel (root), or by the program pasta
-//! where the kernel allows neither.
+//! Egress from the cluster: through sockets of the host (works for any user), masqueraded by the kernel
+//! (root), or by the program pasta where the kernel allows neither.
 //!
 //! ```text
 //! sockets:    pod ─veth─► node namespace, where all else is local: nftables TPROXY ─► our socket ═ bytes ═ host socket ─► world
@@ -106,9 +106,9 @@ enum Ipv4Egress {
 }
 
 impl Egress {
-    /// Starts the mode that `config` asks for, else the first that works: masquerading as root, sockets where the kernel or the host's
-    /// firewall prevents that, pasta where the kernel cannot hand us packets. IPv6 always uses sockets: forwarding it would stop the
-    /// host from accepting routes from its routers.
+    /// Starts the mode that `config` asks for, else the first that works: masquerading as root, sockets where
+    /// the kernel or the host's firewall prevents that, pasta where the kernel cannot hand us packets. IPv6
+    /// always uses sockets: forwarding it would stop the host from accepting routes from its routers.
     pub async fn start(
         config: &Config,
         added: &AddedRanges,
@@ -389,7 +389,8 @@ impl Relay {
         Ok((taken, [tcp, udp].into_iter().chain(echo).collect()))
     }
 
-    /// Applies `prerouting` to a family's outbound traffic, and remembers the arguments for the next change of the pod ranges.
+    /// Applies `prerouting` to a family's outbound traffic, and remembers the arguments for the next change
+    /// of the pod ranges.
     async fn hand_over(
         &self,
         family: Family,
@@ -427,8 +428,8 @@ impl Relay {
     }
 }
 
-/// Returns the route that makes all otherwise unrouted addresses local to the node namespace. A routing rule for marked packets, as is
-/// usual with TPROXY, would make the kernel evaluate the rules for every packet.
+/// Returns the route that makes all otherwise unrouted addresses local to the node namespace. A routing rule
+/// for marked packets, as is usual with TPROXY, would make the kernel evaluate the rules for every packet.
 fn delivered(family: Family) -> Route {
     Route {
         kind: RouteType::Local,
@@ -472,8 +473,8 @@ struct InternalRanges {
 }
 
 impl InternalRanges {
-    /// Whether a pod may reach `address` through a socket of the host. The host's loopback in particular is not what a pod
-    /// meant, and a connect to 0.0.0.0 would go there.
+    /// Whether a pod may reach `address` through a socket of the host. The host's loopback in particular is
+    /// not what a pod meant, and a connect to 0.0.0.0 would go there.
     fn may_leave(&self, address: IpAddr) -> bool {
         // An IPv4-mapped address counts as IPv4.
         let address = address.to_canonical();

@@ -1,7 +1,9 @@
-//! Egress by pasta (the passt project's program), for kernels whose nftables cannot hand packets to our sockets.
+//! Egress by pasta (the passt project's program), for kernels whose nftables cannot hand packets to our
+//! sockets.
 //!
-//! pasta creates an interface in the node namespace and forwards its packets through sockets of the host. It accepts only one source
-//! address, so pods' packets are masqueraded first. It exits with the agent, and is restarted if it exits earlier.
+//! pasta creates an interface in the node namespace and forwards its packets through sockets of the host. It
+//! accepts only one source address, so pods' packets are masqueraded first. It exits with the agent, and is
+//! restarted if it exits earlier.
 
 use std::{
     fs::{self, File},
@@ -42,7 +44,8 @@ type CurrentChild = Mutex<Weak<Mutex<Child>>>;
 
 impl Drop for Pasta {
     fn drop(&mut self) {
-        // An aborted task is dropped only later, on a thread of the runtime, and pasta must be gone before its network is set up anew.
+        // An aborted task is dropped only later, on a thread of the runtime, and pasta must be gone before
+        // its network is set up anew.
         if let Some(child) = self.current.lock().upgrade() {
             end(&mut child.lock());
         }
@@ -94,8 +97,8 @@ impl Pasta {
     }
 }
 
-/// Removes the interface, with which a pasta of an earlier agent ends if it is still there. The egress table stays until it is
-/// replaced, since it also holds SYNs.
+/// Removes the interface, with which a pasta of an earlier agent ends if it is still there. The egress table
+/// stays until it is replaced, since it also holds SYNs.
 pub(super) async fn remove_interface(node: &Namespace) -> Result<(), Error> {
     run_in_node(node, || link::delete(INTERFACE)).await
 }
@@ -165,7 +168,8 @@ impl Launcher {
             .stderr(log)
             .current_dir("/");
         if rustix::process::geteuid().is_root() {
-            // It would become another user, who can't enter the namespace; changing users also undoes the next line.
+            // It would become another user, who can't enter the namespace; changing users also undoes the
+            // next line.
             command.args(["--runas", "0:0"]);
         }
         skiff_sys::process::end_with_thread(&mut command);

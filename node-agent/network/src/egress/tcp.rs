@@ -1,5 +1,5 @@
-//! Outbound TCP: a transparent listener in the node namespace, a socket of the host per connection. The host socket connects
-//! first, while the pod's SYN is held (`hold`).
+//! Outbound TCP: a transparent listener in the node namespace, a socket of the host per connection. The host
+//! socket connects first, while the pod's SYN is held (`hold`).
 
 use std::{
     io,
@@ -43,7 +43,8 @@ pub(crate) fn metrics() -> Exposition {
     SHED.metrics()
 }
 
-/// Returns the limiter that caps the connections of each pod. The process's descriptor budget caps their total.
+/// Returns the limiter that caps the connections of each pod. The process's descriptor budget caps their
+/// total.
 fn shares(families: usize) -> Arc<SlotLimiter> {
     let (descriptors, _) = getrlimit(Resource::RLIMIT_NOFILE).unwrap_or((1024, 1024));
     shares_of(usize::try_from(descriptors).unwrap_or(usize::MAX), families)
@@ -55,8 +56,8 @@ fn shares_of(descriptors: usize, families: usize) -> Arc<SlotLimiter> {
     SlotLimiter::budgeted(connections, connections / 4 / families, Pool::Egress, 2)
 }
 
-/// Listens in the node namespace for connections of a family and relays each from the host's; returns the port that packets have to be
-/// given to.
+/// Listens in the node namespace for connections of a family and relays each from the host's; returns the
+/// port that packets have to be given to.
 ///
 /// Bound to loopback, which pods can't reach: only what the rules hand over gets here.
 pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Task)> {
@@ -116,8 +117,8 @@ impl Outbound {
         }
     }
 
-    /// Connects for a held SYN and parks the connection. `predial` asks a proxy that may listen at `to`; it runs only if the pod's
-    /// policies allow the connection.
+    /// Connects for a held SYN and parks the connection. `predial` asks a proxy that may listen at `to`; it
+    /// runs only if the pod's policies allow the connection.
     pub async fn dial(
         &self,
         from: SocketAddr,
@@ -176,7 +177,8 @@ impl Outbound {
         let protocol = skiff_netns_proxy::Protocol::Tcp;
         match self.machine.destination(protocol, to).await? {
             Destination::Named => host.tcp_connect(to, None).await,
-            // A program that listens at the named address keeps its clients, whatever a Service has on loopback.
+            // A program that listens at the named address keeps its clients, whatever a Service has on
+            // loopback.
             Destination::Published(listener) => match host.tcp_connect(to, None).await {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
                     host.tcp_connect(listener, Some((to.ip(), 0).into())).await
@@ -197,7 +199,8 @@ impl Outbound {
         }
     }
 
-    /// Connects for a pod that was accepted without a parked connection: the kernel cannot hold SYNs, or the handshake took too long.
+    /// Connects for a pod that was accepted without a parked connection: the kernel cannot hold SYNs, or the
+    /// handshake took too long.
     async fn connect_late(&self, client: &TcpStream, to: SocketAddr) -> io::Result<TcpStream> {
         tokio::select! {
             connected = self.connect(to) => connected,

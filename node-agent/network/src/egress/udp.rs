@@ -1,8 +1,10 @@
-//! Outbound UDP: the first datagram of a flow comes to the transparent listener; then the flow has two connected sockets, one in
-//! the node namespace that sends to the pod from the remote address, one in the host namespace.
+//! Outbound UDP: the first datagram of a flow comes to the transparent listener; then the flow has two
+//! connected sockets, one in the node namespace that sends to the pod from the remote address, one in the
+//! host namespace.
 //!
-//! The host sockets of one pod socket's flows share a port, which peers that use STUN rely on (RFC 4787, endpoint-independent mapping).
-//! Each is connected, so only the destinations of the pod's own datagrams can send to it.
+//! The host sockets of one pod socket's flows share a port, which peers that use STUN rely on (RFC 4787,
+//! endpoint-independent mapping). Each is connected, so only the destinations of the pod's own datagrams can
+//! send to it.
 
 use std::{
     collections::BTreeMap,
@@ -38,12 +40,13 @@ use super::{
 };
 use crate::{nftables::Family, policy};
 
-/// Idle time after which a flow ends: as long as connection tracking keeps one that is answered (RFC 4787 wants two
-/// minutes), and shorter for name lookups, which make a flow each.
+/// Idle time after which a flow ends: as long as connection tracking keeps one that is answered (RFC 4787
+/// wants two minutes), and shorter for name lookups, which make a flow each.
 const IDLE: Duration = Duration::from_secs(120);
 const IDLE_LOOKUP: Duration = Duration::from_secs(10);
 
-/// The limit on concurrent flows, each of which costs two descriptors. Datagrams of further flows are dropped.
+/// The limit on concurrent flows, each of which costs two descriptors. Datagrams of further flows are
+/// dropped.
 const MAX_FLOWS: usize = 4096;
 /// The limit on flows per pod, so that a flood from one pod leaves room for others.
 const MAX_FLOWS_PER_POD: usize = 1024;
@@ -65,7 +68,8 @@ struct Flow {
 
 type Flows = Arc<Mutex<BTreeMap<Key, Flow>>>;
 
-/// Listens in the node namespace for flows of a family and relays each from the host's; returns the port that packets have to be given to.
+/// Listens in the node namespace for flows of a family and relays each from the host's; returns the port that
+/// packets have to be given to.
 pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Task)> {
     let listener = relay
         .node
@@ -165,7 +169,8 @@ fn sibling(flows: &Flows, pod: SocketAddr) -> Option<Arc<UdpSocket>> {
     (key.pod == pod).then(|| Arc::clone(&flow.to_world))
 }
 
-/// Creates a socket in the calling thread's namespace that is connected to `far`, with the port of `sibling` if there is one.
+/// Creates a socket in the calling thread's namespace that is connected to `far`, with the port of `sibling`
+/// if there is one.
 fn host_socket(far: SocketAddr, sibling: Option<&UdpSocket>) -> io::Result<std::net::UdpSocket> {
     let socket = Socket::new(Domain::for_address(far), Type::DGRAM.nonblocking(), None)?;
     if far.is_ipv6() {
@@ -176,7 +181,8 @@ fn host_socket(far: SocketAddr, sibling: Option<&UdpSocket>) -> io::Result<std::
         None => 0,
     };
     let bind = |port| socket.bind(&SocketAddr::new(Family::of(far.ip()).unspecified(), port).into());
-    // SO_REUSEPORT admits only sockets of the same user. It is off while the kernel chooses a port, which could otherwise be another pod's.
+    // SO_REUSEPORT admits only sockets of the same user. It is off while the kernel chooses a port, which
+    // could otherwise be another pod's.
     socket.set_reuse_port(port != 0)?;
     if bind(port).is_err() {
         // Another program has the port at one of the host's other addresses.
@@ -188,12 +194,14 @@ fn host_socket(far: SocketAddr, sibling: Option<&UdpSocket>) -> io::Result<std::
     Ok(socket.into())
 }
 
-/// Whether a program in the calling thread's namespace has this address. It keeps its clients, whatever a Service has on loopback.
+/// Whether a program in the calling thread's namespace has this address. It keeps its clients, whatever a
+/// Service has on loopback.
 fn is_bound(address: SocketAddr) -> bool {
     std::net::UdpSocket::bind(address).is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// Creates a socket in the calling thread's namespace that is connected from the address `source` to a listener on loopback.
+/// Creates a socket in the calling thread's namespace that is connected from the address `source` to a
+/// listener on loopback.
 fn socket_to_proxy(source: IpAddr, listener: SocketAddr) -> io::Result<std::net::UdpSocket> {
     let socket = std::net::UdpSocket::bind((source, 0))?;
     socket.set_nonblocking(true)?;
@@ -250,7 +258,8 @@ async fn begin(
     Ok(())
 }
 
-/// Relays datagrams both ways until the flow is idle, or the remote port is reported unreachable. `world` is connected to `peer`.
+/// Relays datagrams both ways until the flow is idle, or the remote port is reported unreachable. `world` is
+/// connected to `peer`.
 async fn carry(pod: &UdpSocket, world: &UdpSocket, key: Key, peer: SocketAddr) -> io::Result<()> {
     let idle = if key.far.port() == 53 { IDLE_LOOKUP } else { IDLE };
     loop {
@@ -271,7 +280,8 @@ async fn carry(pod: &UdpSocket, world: &UdpSocket, key: Key, peer: SocketAddr) -
                 // The datagram arrived before the socket was connected.
                 return Ok(());
             }
-            // Straight to the kernel: tokio's `try_send` also says "would block" before the socket's first event came.
+            // Straight to the kernel: tokio's `try_send` also says "would block" before the socket's first
+            // event came.
             match SockRef::from(to).send(&scratch[..length]) {
                 // No room: lost, as on any wire.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),

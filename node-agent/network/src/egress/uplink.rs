@@ -17,7 +17,8 @@ pub(super) const UPLINK: &str = "uplink";
 /// The name prefix of all networks' host interfaces.
 const PREFIX: &str = "skiff-";
 const NUMBERS: u32 = 4096;
-/// The file in the network's directory that holds the network's number, if that differs from the directory's hash.
+/// The file in the network's directory that holds the network's number, if that differs from the directory's
+/// hash.
 const NUMBER_FILE: &str = "uplink-number";
 
 /// Whether an interface or nftables table of the host is that of a node network.
@@ -33,13 +34,14 @@ pub(super) struct Names {
     pub host_address: Ipv4Addr,
     pub node_address: Ipv4Addr,
     number: u32,
-    /// The interface group of the host's end. It tells the owners apart where two directories have the same number.
+    /// The interface group of the host's end. It tells the owners apart where two directories have the same
+    /// number.
     group: u32,
 }
 
 impl Names {
-    /// Returns the names of the network in `dir`, from its claimed number or else from the directory's hash. No two networks share a
-    /// directory.
+    /// Returns the names of the network in `dir`, from its claimed number or else from the directory's hash.
+    /// No two networks share a directory.
     pub fn of(dir: &Path) -> Self {
         let claimed = fs::read_to_string(dir.join(NUMBER_FILE)).ok();
         let number = claimed.and_then(|text| text.trim().parse().ok());
@@ -59,7 +61,8 @@ impl Names {
         }
     }
 
-    /// Moves the network in `dir` to the next free number if another network uses its number. Creating the interface claims a number.
+    /// Moves the network in `dir` to the next free number if another network uses its number. Creating the
+    /// interface claims a number.
     pub async fn claim(dir: &Path, node: &Namespace, host: &Namespace) -> Result<(), Error> {
         let into = node
             .as_fd()

@@ -1,8 +1,8 @@
 //! Lets a host's own processes reach registries, proxies and webhooks on the machine's loopback.
 //!
-//! A TPROXY rule takes the loopback packets that no socket of the host wants. The SYN is held until the machine's port has accepted, so a
-//! closed port refuses. Pods have a loopback of their own, and the kernel does not route its addresses between namespaces, so they gain
-//! nothing.
+//! A TPROXY rule takes the loopback packets that no socket of the host wants. The SYN is held until the
+//! machine's port has accepted, so a closed port refuses. Pods have a loopback of their own, and the kernel
+//! does not route its addresses between namespaces, so they gain nothing.
 
 use std::{
     io,

@@ -1,7 +1,7 @@
 //! A network of hosts on one machine, each a network namespace.
 //!
-//! The network is a [`PodNetwork`] whose pods are the hosts, and whose node namespace is their router. It changes nothing in the machine's
-//! own namespace, even for root.
+//! The network is a [`PodNetwork`] whose pods are the hosts, and whose node namespace is their router. It
+//! changes nothing in the machine's own namespace, even for root.
 
 mod loopback;
 
@@ -26,7 +26,8 @@ const PARTITION_TABLE: &str = "skiff-partition";
 pub struct Lan(Arc<PodNetwork>);
 
 impl Lan {
-    /// Creates the router. Hosts have addresses of `config.pod_cidr`; the two other ranges never leave the machine.
+    /// Creates the router. Hosts have addresses of `config.pod_cidr`; the two other ranges never leave the
+    /// machine.
     ///
     /// # Errors
     /// As [`PodNetwork::start`].
@@ -49,7 +50,8 @@ impl Lan {
         self.0.host()
     }
 
-    /// Connects a host at `address`: a new namespace, or an `existing` one, whose link to an earlier router is replaced.
+    /// Connects a host at `address`: a new namespace, or an `existing` one, whose link to an earlier router
+    /// is replaced.
     ///
     /// # Errors
     /// The kernel refused a request. Calling it again is harmless.
@@ -86,8 +88,8 @@ impl Lan {
         Ok(pod::disconnect(&self.0.node, address).await?)
     }
 
-    /// Passes TCP connections to unused ports of a host's IPv4 loopback on to the machine's, until the result is dropped.
-    /// `own_ports` are never passed on.
+    /// Passes TCP connections to unused ports of a host's IPv4 loopback on to the machine's, until the result
+    /// is dropped. `own_ports` are never passed on.
     ///
     /// # Errors
     /// The kernel lacks `nft_socket` or `nft_tproxy`.
@@ -95,7 +97,8 @@ impl Lan {
         loopback::start(host, self.machine(), own_ports).await
     }
 
-    /// Replaces the pairs of source and destination whose packets are dropped, including those of established connections.
+    /// Replaces the pairs of source and destination whose packets are dropped, including those of established
+    /// connections.
     ///
     /// # Errors
     /// The kernel refused the rules, and the previous ones stay.

@@ -1,5 +1,5 @@
-//! Sets that record when a rule last saw each connection mark. The rule renews the element's timeout, so the remaining time gives the
-//! element's age.
+//! Sets that record when a rule last saw each connection mark. The rule renews the element's timeout, so the
+//! remaining time gives the element's age.
 
 use std::{collections::HashMap, io, time::Duration};
 

@@ -1,4 +1,5 @@
-//! The parts of nftables for reporting denied packets: a counter for each translated destination, and an error for the sender.
+//! The parts of nftables for reporting denied packets: a counter for each translated destination, and an
+//! error for the sender.
 
 use std::{collections::HashMap, io, net::SocketAddrV4};
 

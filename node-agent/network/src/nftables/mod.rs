@@ -55,7 +55,8 @@ const NOT_EQUAL: u32 = 1;
 const AT_MOST: u32 = 3;
 const AT_LEAST: u32 = 5;
 
-/// The conntrack states "established" and "related", which match replies and errors about tracked connections.
+/// The conntrack states "established" and "related", which match replies and errors about tracked
+/// connections.
 const CT_STATE_OF_ANSWERS: u32 = 0b110;
 
 /// The set flag for intervals.
@@ -73,7 +74,8 @@ const META_MARK: u32 = 3;
 const META_OIFNAME: u32 = 7;
 const META_L4PROTO: u32 = 16;
 
-/// The route back to a packet's sender by the interface it came in on; compared with the number of its interface.
+/// The route back to a packet's sender by the interface it came in on; compared with the number of its
+/// interface.
 const FIB_SOURCE_AND_INTERFACE: u32 = 1 | 8;
 const FIB_RESULT_INTERFACE: u32 = 1;
 
@@ -508,8 +510,8 @@ fn transact(changes: Vec<Request>) -> Result<(), Refused> {
 }
 
 fn transact_on(netlink: &mut Netlink, mut changes: Vec<Request>) -> Result<(), Refused> {
-    // Only the last change is acknowledged, because a few hundred acknowledgements overflow the socket's buffer. Errors are sent without
-    // being requested, and arrive before that acknowledgement.
+    // Only the last change is acknowledged, because a few hundred acknowledgements overflow the socket's
+    // buffer. Errors are sent without being requested, and arrive before that acknowledgement.
     if let Some(last) = changes.last_mut() {
         last.flags |= NLM_F_ACK;
     }

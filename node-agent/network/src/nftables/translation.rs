@@ -24,7 +24,8 @@ const DELSET: u16 = 11;
 pub(super) const GETSETELEM: u16 = 13;
 const DELSETELEM: u16 = 14;
 
-/// Bits of a connection's status: `IPS_SEEN_REPLY`, `IPS_ASSURED` and `IPS_CONFIRMED` (linux/netfilter/nf_conntrack_common.h).
+/// Bits of a connection's status: `IPS_SEEN_REPLY`, `IPS_ASSURED` and `IPS_CONFIRMED`
+/// (linux/netfilter/nf_conntrack_common.h).
 pub(crate) const SEEN_REPLY: u32 = 1 << 1;
 pub(crate) const ASSURED: u32 = 1 << 2;
 pub(crate) const CONFIRMED: u32 = 1 << 3;
@@ -35,7 +36,8 @@ const GOTO: u32 = -4_i32 as u32;
 /// Consecutive four-byte registers, for concatenated keys.
 pub(super) const PARTS: [u32; 3] = [8, 9, 10];
 
-/// The same for a client's address and port, mark and direction of its connection, and the time, which takes two.
+/// The same for a client's address and port, mark and direction of its connection, and the time, which takes
+/// two.
 const CLIENT: [u32; 5] = [8, 9, 10, 11, 12];
 
 /// Set flags (a map, with timeouts, filled by rules), and the data type of verdicts.
@@ -138,7 +140,8 @@ impl Rule {
         self.with("numgen", counted).compare(&0_u32.to_ne_bytes())
     }
 
-    /// Matches packets beyond `packets` a second from one address, with a burst of the same size. They are counted in a dedicated set.
+    /// Matches packets beyond `packets` a second from one address, with a burst of the same size. They are
+    /// counted in a dedicated set.
     pub fn more_from_source_per_second_than(self, packets: u32, set: &str) -> Self {
         const MORE: u32 = 1;
         let limit = per_second(packets).number(5, MORE);
@@ -290,7 +293,8 @@ impl Rule {
         self.tcp_flags_as(NOT_EQUAL, mask, value)
     }
 
-    /// Matches packets of connections whose replies average at most `bytes`, headers included. Needs `nf_conntrack_acct`.
+    /// Matches packets of connections whose replies average at most `bytes`, headers included. Needs
+    /// `nf_conntrack_acct`.
     pub fn answers_average_at_most(self, bytes: u64) -> Self {
         const TO_NETWORK_ORDER: u32 = 1;
         let average = Attributes::default()
@@ -421,8 +425,8 @@ impl<'a> Changes<'a> {
         self.ask("create nftables set", name, NEWSET, NLM_F_CREATE, made)
     }
 
-    /// Creates the sets that rules record times in: the clients that are `asking`, for five seconds, and the `times` of requests and
-    /// replies, for a minute or until they are read: see [`take_spans`].
+    /// Creates the sets that rules record times in: the clients that are `asking`, for five seconds, and the
+    /// `times` of requests and replies, for a minute or until they are read: see [`take_spans`].
     pub fn timing_sets(self, asking: &str, times: &str) -> Self {
         let sets = [(asking, TYPE_OF_CLIENT, 8, 5), (times, TYPE_OF_TIMES, 24, 60)];
         sets.into_iter()
@@ -548,7 +552,8 @@ pub(crate) struct Counter {
     pub bytes: u64,
 }
 
-/// The counters of a table in the calling thread's namespace, or of one of its chains, those of a chain in the order of its rules.
+/// The counters of a table in the calling thread's namespace, or of one of its chains, those of a chain in
+/// the order of its rules.
 pub(crate) fn counters(table: &str, chain: Option<&str>) -> io::Result<Vec<Counter>> {
     let mut which = Attributes::default().text(1, table);
     if let Some(chain) = chain {
@@ -582,7 +587,8 @@ pub(crate) struct Span {
     pub time: Duration,
 }
 
-/// Removes and returns the spans that rules have recorded in the set `times` of a table of the calling thread's namespace.
+/// Removes and returns the spans that rules have recorded in the set `times` of a table of the calling
+/// thread's namespace.
 pub(crate) fn take_spans(table: &str, times: &str) -> io::Result<Vec<Span>> {
     let set = Attributes::default().text(1, table).text(2, times);
     let request = dump_request("list nftables set", GETSETELEM, set.clone());

@@ -22,7 +22,8 @@ use tracing::{debug, warn};
 use super::{Handshake, Syn, Verdict};
 use crate::{log::Log, netlink::Refused, nftables::Family};
 
-/// The limit on handshakes held at once, of which one source address may have a quarter. Their dials draw on the descriptor budget.
+/// The limit on handshakes held at once, of which one source address may have a quarter. Their dials draw on
+/// the descriptor budget.
 const MAX_HELD: usize = 16_384;
 
 /// A client that gives up sends nothing, so it counts as gone when its next retransmission is this late.
@@ -170,8 +171,8 @@ impl<D: Dial> Answerer<D> {
     }
 }
 
-/// Awaits `dial` for as long as the client retransmits its SYN. TCP at most doubles the interval, starting at one second, so the
-/// next gap is at most a second longer than the whole wait so far.
+/// Awaits `dial` for as long as the client retransmits its SYN. TCP at most doubles the interval, starting at
+/// one second, so the next gap is at most a second longer than the whole wait so far.
 async fn while_client_waits(dial: impl Future<Output = Verdict>, retransmitted: &Notify) -> Verdict {
     let first = Instant::now();
     let mut deadline = first + RETRANSMIT_GRACE;

@@ -71,7 +71,8 @@ impl Syn {
         ip_packet(to.ip(), from.ip(), TCP, &header)
     }
 
-    /// Builds the ICMP error that fails connect(2) with `ENETUNREACH` for `NetworkUnreachable`, else with `EHOSTUNREACH`.
+    /// Builds the ICMP error that fails connect(2) with `ENETUNREACH` for `NetworkUnreachable`, else with
+    /// `EHOSTUNREACH`.
     pub fn unreachable(&self, error: ErrorKind) -> Vec<u8> {
         let Handshake { from, to, .. } = self.handshake;
         // RFC 792 and RFC 4443, section 3.1.
@@ -103,7 +104,8 @@ fn addresses_and_tcp(packet: &[u8]) -> Option<(IpAddr, IpAddr, &[u8])> {
     (packet[0] >> 4 == 6 && next == TCP).then_some((address(8)?, address(24)?, rest))
 }
 
-/// Wraps a TCP segment or ICMP message in an IP header and fills in the checksums. Both addresses are of one family.
+/// Wraps a TCP segment or ICMP message in an IP header and fills in the checksums. Both addresses are of one
+/// family.
 fn ip_packet(from: IpAddr, to: IpAddr, protocol: u8, payload: &[u8]) -> Vec<u8> {
     const HOPS: u8 = 64;
     const DO_NOT_FRAGMENT: u8 = 0x40;

@@ -19,14 +19,16 @@ pub(crate) const HOLD: &str = "hold";
 /// Bytes of a SYN that are copied: the longest IPv4 and TCP headers, or IPv6 with some extension headers.
 const COPIED_BYTES: u32 = 256;
 
-/// A rootless netlink socket buffers only about 400 packets (`net.core.rmem_max`), so SYNs are spread over several: by two bits of
-/// the source port, so that a burst fits, and by two bits of the source address, so that a flood leaves most pods unaffected.
+/// A rootless netlink socket buffers only about 400 packets (`net.core.rmem_max`), so SYNs are spread over
+/// several: by two bits of the source port, so that a burst fits, and by two bits of the source address, so
+/// that a flood leaves most pods unaffected.
 const SHARDS: u16 = 16;
 const ADDRESS_BITS: u8 = 0b11;
 /// connect(2) picks even ports.
 const PORT_BITS: u8 = 0b110;
 
-/// Ranges of groups that are tried: the sockets of a network that this process has just dropped close a little later.
+/// Ranges of groups that are tried: the sockets of a network that this process has just dropped close a
+/// little later.
 const RANGES: u16 = 8;
 
 /// The nflog groups that this agent listens to.
@@ -36,7 +38,8 @@ pub(crate) struct Groups {
 }
 
 impl Groups {
-    /// Listens to unused groups of the calling thread's namespace, and checks that the kernel supports the rules.
+    /// Listens to unused groups of the calling thread's namespace, and checks that the kernel supports the
+    /// rules.
     pub fn open() -> Result<(Self, Vec<LogSocket>), Refused> {
         let listen = |range: u16| {
             let first = HELD_SYNS + range * SHARDS;
@@ -52,9 +55,9 @@ impl Groups {
         Ok((groups, logs))
     }
 
-    /// The chains that hold SYNs for the node namespace's own listeners. They belong in the egress table, which every agent replaces
-    /// when it starts: so they keep holding while the agent restarts, and do not survive a downgrade to a version that would
-    /// never release a SYN.
+    /// The chains that hold SYNs for the node namespace's own listeners. They belong in the egress table,
+    /// which every agent replaces when it starts: so they keep holding while the agent restarts, and do not
+    /// survive a downgrade to a version that would never release a SYN.
     pub fn input_chains(self, family: Family) -> [Chain; 2] {
         let mut input = Vec::new();
         if family == Family::V6 {
@@ -86,8 +89,8 @@ fn syn() -> Rule {
     Rule::new().opens_connection()
 }
 
-/// The table that holds SYNs which the node namespace forwards to listeners of hosts. The kernel deletes it when this value's
-/// socket closes, so forwarding never depends on a running agent.
+/// The table that holds SYNs which the node namespace forwards to listeners of hosts. The kernel deletes it
+/// when this value's socket closes, so forwarding never depends on a running agent.
 pub(crate) struct ForwardTable {
     groups: Groups,
     owner: Netlink,

@@ -1,12 +1,14 @@
 //! Finds out when the translated connections of Services that may sleep have ended.
 //!
-//! Conntrack lists the open connections. The table `skiff-activity` records when the others ended, and exists while a front is watched:
+//! Conntrack lists the open connections. The table `skiff-activity` records when the others ended, and exists
+//! while a front is watched:
 //!
 //! ```text
 //! forward (after policies)   FIN or RST: mark of the connection ─map watched─► ends-F
 //! ends-F                     excluded client: accept     a refusal: drop     else: note the time for F in the set `ended`
 //! ```
-//! This table is independent of the turns, so it also sees connections that outlast their endpoints or an agent.
+//! This table is independent of the turns, so it also sees connections that outlast their endpoints or an
+//! agent.
 
 use std::{collections::HashMap, io, net::IpAddr, sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -47,7 +49,8 @@ fn rules(excluded: &[IpNet]) -> Vec<Rule> {
         .filter(|range| range.addr().is_ipv4())
         .flat_map(skip)
         .collect();
-    // This rule drops refusals. `skiff-services` does that too, but misses one that is under way when the front loses its turns.
+    // This rule drops refusals. `skiff-services` does that too, but misses one that is under way when the
+    // front loses its turns.
     rules.push(reply().tcp_flags(RST, RST).connection_status(ASSURED, 0).drop());
     rules.push(Rule::new().note_connection_mark(ENDED));
     rules
@@ -108,8 +111,9 @@ impl Translation {
                 .collect()
         };
         if !withdrawn.is_empty() {
-            // A SYN that another CPU has translated by the old rules is not in conntrack yet. The barrier waits for an RCU grace period,
-            // and so for that packet. Kernels with `nohz_full` refuse the barrier, which leaves a window of microseconds.
+            // A SYN that another CPU has translated by the old rules is not in conntrack yet. The barrier
+            // waits for an RCU grace period, and so for that packet. Kernels with `nohz_full` refuse the
+            // barrier, which leaves a window of microseconds.
             let _ = tokio::task::spawn_blocking(|| membarrier(MembarrierCommand::Global)).await;
         }
         self.in_node(move || {
@@ -122,10 +126,12 @@ impl Translation {
                 {
                     idle.remove(&entry.mark);
                 }
-                // A reset entry is deleted, because a SYN from the same port would revive it with its old backend.
+                // A reset entry is deleted, because a SYN from the same port would revive it with its old
+                // backend.
                 entry.was_reset() && withdrawn.contains(&entry.mark)
             })?;
-            // The ages are read after conntrack, so that a connection which ends in between shows in one of the two.
+            // The ages are read after conntrack, so that a connection which ends in between shows in one of
+            // the two.
             let ages = nftables::ages(TABLE, ENDED)?;
             let age = |number| ages.get(&number).copied().unwrap_or(Duration::MAX);
             Ok(idle

@@ -1,4 +1,5 @@
-//! Connections that the kernel tracks (ctnetlink). Source of the numbers: linux/netfilter/nfnetlink_conntrack.h.
+//! Connections that the kernel tracks (ctnetlink). Source of the numbers:
+//! linux/netfilter/nfnetlink_conntrack.h.
 
 use std::{
     io,

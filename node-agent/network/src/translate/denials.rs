@@ -1,7 +1,7 @@
 //! Collects the translated connections that policies have denied.
 //!
-//! The policy table counts them, so that nothing is added to the path of an allowed packet. Each change of the policies replaces that
-//! table, and so its counters are read before.
+//! The policy table counts them, so that nothing is added to the path of an allowed packet. Each change of
+//! the policies replaces that table, and so its counters are read before.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -25,7 +25,8 @@ struct Ledger {
 }
 
 impl Denials {
-    /// Reads the counters in the calling thread's namespace, the node's. A failed reading loses nothing while the table stays.
+    /// Reads the counters in the calling thread's namespace, the node's. A failed reading loses nothing while
+    /// the table stays.
     pub fn collect(&self) {
         if self.0.lock().read.is_none() {
             return;

@@ -1,11 +1,12 @@
-//! Kernel translation of Service addresses in the node namespace: destination NAT to pods of this node, or for UDP of any node, in a round
-//! robin that the proxy configures ([`skiff_netns_proxy::Translator`]). No packet of such a connection passes through this process.
+//! Kernel translation of Service addresses in the node namespace: destination NAT to pods of this node, or
+//! for UDP of any node, in a round robin that the proxy configures ([`skiff_netns_proxy::Translator`]). No
+//! packet of such a connection passes through this process.
 //!
-//! A *front* is the protocol, address and port that clients connect to. A *turn* is one slot in a front's round robin, which belongs to a
-//! backend or to the proxy.
+//! A *front* is the protocol, address and port that clients connect to. A *turn* is one slot in a front's
+//! round robin, which belongs to a backend or to the proxy.
 //!
-//! The table, for one front `F` (a 32-bit number, also the mark of its connections) with two backends and one turn for the
-//! proxy:
+//! The table, for one front `F` (a 32-bit number, also the mark of its connections) with two backends and one
+//! turn for the proxy:
 //!
 //! ```text
 //! prerouting (dstnat)   from pods: protocol . address . port  ─map fronts─►  turns-F
@@ -16,10 +17,11 @@
 //! count-F               if unanswered so far: first-F, which logs failures (`log`) and samples connect times    count bytes of either way
 //! ```
 //!
-//! A backend that refuses a connection answers with a reset. Unless it is the only backend, the reset does not reach the client: it is
-//! logged, the proxy takes the backend's turns away, and the connection is restarted (`packet`). A connection that got no answer for a
-//! second is restarted too. The table outlives the agent: connections continue, and new ones use the last turns until the next agent knows
-//! all services ([`Translation::complete`]).
+//! A backend that refuses a connection answers with a reset. Unless it is the only backend, the reset does
+//! not reach the client: it is logged, the proxy takes the backend's turns away, and the connection is
+//! restarted (`packet`). A connection that got no answer for a second is restarted too. The table outlives
+//! the agent: connections continue, and new ones use the last turns until the next agent knows all services
+//! ([`Translation::complete`]).
 
 mod activity;
 mod conntrack;
@@ -57,7 +59,8 @@ use denials::Denials;
 pub(crate) use table::set_up;
 use table::{ChainCounters, TCP_HEADERS, UDP_HEADERS, changes, group, number, without};
 
-/// The number of bytes copied from each logged packet, enough for its headers and those that an ICMP error quotes.
+/// The number of bytes copied from each logged packet, enough for its headers and those that an ICMP error
+/// quotes.
 const HEADERS: u32 = 192;
 
 /// A front that is translated.
@@ -89,7 +92,8 @@ pub struct Translation {
     /// The pod namespaces, from which connections are restarted.
     clients: Pods,
     fronts: Mutex<Fronts>,
-    /// Whether the table is an earlier agent's, to be replaced by `fronts`. Changes only while `fronts` is locked.
+    /// Whether the table is an earlier agent's, to be replaced by `fronts`. Changes only while `fronts` is
+    /// locked.
     is_earlier: AtomicBool,
     /// Is held while connect times are read, so that no two callers get the same ones.
     times: Mutex<()>,
@@ -97,7 +101,8 @@ pub struct Translation {
 }
 
 impl Translation {
-    /// `pods`: the ranges of this node and of the cluster. Makes an empty table, unless an earlier agent has left one with services.
+    /// `pods`: the ranges of this node and of the cluster. Makes an empty table, unless an earlier agent has
+    /// left one with services.
     ///
     /// # Errors
     /// The kernel refused a request or lacks a feature.
@@ -175,7 +180,8 @@ impl Translation {
         for (front, translated) in all.into_values() {
             outcome = outcome.and(self.change(&mut fronts, front, &translated.turns).await);
         }
-        // A UDP flow never ends by itself, so it must not stay pinned to a backend that is no longer translated to.
+        // A UDP flow never ends by itself, so it must not stay pinned to a backend that is no longer
+        // translated to.
         let kept: HashSet<_> = fronts
             .iter()
             .flat_map(|(number, (_, known))| known.turns.backends.iter().map(|backend| (*number, *backend)))
@@ -210,7 +216,8 @@ impl Translation {
         let translated = self.fronts.lock().await.get(&seen.mark).map(|(front, _)| *front);
         let front = match translated {
             Some(front) => front,
-            // An earlier refusal has taken the front's last turn, so only the watched fronts can still have it.
+            // An earlier refusal has taken the front's last turn, so only the watched fronts can still have
+            // it.
             None => self.watched.lock().await.get(&seen.mark)?.0,
         };
         if front.protocol == Protocol::Udp {
@@ -241,7 +248,8 @@ impl Translation {
         let changes = changes(number, front, &before.turns, turns);
         let is_udp = front.protocol == Protocol::Udp;
         let made = self.in_node(move || {
-            // The counters of removed backends are read first, because they disappear with the backends' chains.
+            // The counters of removed backends are read first, because they disappear with the backends'
+            // chains.
             let counts = gone.iter().map(|backend| table::given(number, *backend));
             let given = counts.sum::<io::Result<u64>>()?;
             changes.commit().map_err(|refused| {
@@ -299,7 +307,8 @@ impl Translator for Translation {
         match protocol {
             // Streams between the agents cost less than packets in the tunnel.
             Protocol::Tcp => self.pods.contains(&v4),
-            // UDP takes the tunnel in any case, and translation keeps the pod's source address, which policies match.
+            // UDP takes the tunnel in any case, and translation keeps the pod's source address, which
+            // policies match.
             Protocol::Udp => {
                 self.pods.contains(&v4) || self.all_pods.contains(&v4) || self.added.contains(backend)
             }

@@ -50,7 +50,8 @@ fn quoted(icmp: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Returns the connection of a client's first packet, a backend's reset, or an ICMP error; `None` for any other packet.
+/// Returns the connection of a client's first packet, a backend's reset, or an ICMP error; `None` for any
+/// other packet.
 pub(super) fn ends(packet: &[u8]) -> Option<Ends> {
     let (protocol, from, to, rest) = parse(packet)?;
     match protocol {
@@ -72,7 +73,8 @@ pub(super) fn ends(packet: &[u8]) -> Option<Ends> {
     }
 }
 
-/// Whether a packet is the error with which another node's policy denies a flow to `backend`. The backend's own firewall is no policy.
+/// Whether a packet is the error with which another node's policy denies a flow to `backend`. The backend's
+/// own firewall is no policy.
 pub(super) fn is_denial(packet: &[u8], backend: SocketAddrV4) -> bool {
     matches!(parse(packet), Some((ICMP, from, _, [ICMP_UNREACHABLE, ICMP_PROHIBITED, ..])) if from.ip() != backend.ip())
 }
@@ -87,8 +89,8 @@ fn initial_sequence(packet: &[u8]) -> Option<u32> {
     }
 }
 
-/// Rebuilds the SYN of a refused TCP connection, addressed to `front`. The client's options are lost: it has only an MSS that
-/// suits all paths, so such a connection lacks window scaling and timestamps.
+/// Rebuilds the SYN of a refused TCP connection, addressed to `front`. The client's options are lost: it has
+/// only an MSS that suits all paths, so such a connection lacks window scaling and timestamps.
 pub(super) fn first(refusal: &[u8], front: SocketAddrV4) -> Option<Vec<u8>> {
     const HEADERS: usize = 20 + 24;
     const SEGMENT_BYTES: u16 = 1360;

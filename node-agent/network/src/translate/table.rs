@@ -47,22 +47,25 @@ pub(super) mod group {
 /// A placeholder address, for key types and the trial front.
 const NOWHERE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
 
-/// Average bytes of answers without any data: a handshake's 60, a reset's 40 or 52, acknowledgements of 52 between.
+/// Average bytes of answers without any data: a handshake's 60, a reset's 40 or 52, acknowledgements of 52
+/// between.
 const NO_DATA: u64 = 56;
 
 /// Bytes of headers that the kernel counts and the proxy does not: of IP and TCP with timestamps, or UDP.
 pub(super) const TCP_HEADERS: u16 = 52;
 pub(super) const UDP_HEADERS: u16 = 28;
 
-/// The limit on new UDP flows per second from one client to one front, so that a flood from a pod leaves room for others. A flow that is
-/// answered once, like a DNS query, stays for 30 s, so these take 60 000 of the 262 144 conntrack entries. The limit is on the rate
-/// because, to count flows, the kernel would walk all of a client's flows for each new one.
+/// The limit on new UDP flows per second from one client to one front, so that a flood from a pod leaves room
+/// for others. A flow that is answered once, like a DNS query, stays for 30 s, so these take 60 000 of the
+/// 262 144 conntrack entries. The limit is on the rate because, to count flows, the kernel would walk all of
+/// a client's flows for each new one.
 const MAX_NEW_FLOWS: u32 = 2000;
 
 /// The limit on resets examined per second, each of which costs a query to the kernel.
 const MAX_RESETS: u32 = 20;
 
-/// Returns the number of a front, which is its FNV-1a hash. It must be the same in every run, since connections outlive the agent.
+/// Returns the number of a front, which is its FNV-1a hash. It must be the same in every run, since
+/// connections outlive the agent.
 pub(super) fn number(front: Front) -> u32 {
     let protocol = protocol_number(front.protocol);
     let port = front.address.port().to_be_bytes();
@@ -142,7 +145,8 @@ fn make_table(pods: Ipv4Net) -> Result<(), Refused> {
             Hook::EarlyForward,
             "forward",
             vec![
-                // Nothing but headers, which are not counted: more than half of the packets of a short connection.
+                // Nothing but headers, which are not counted: more than half of the packets of a short
+                // connection.
                 Rule::new().length(TCP_HEADERS).tcp_flags(SYN | RST, 0).accept(),
                 Rule::new().by_connection_mark(CONNECTIONS),
             ],
@@ -190,7 +194,8 @@ fn tune_tracking() -> Result<(), Refused> {
     Ok(())
 }
 
-/// Returns the rules that inspect the first packets of connections. The only backend's refusal reaches the client.
+/// Returns the rules that inspect the first packets of connections. The only backend's refusal reaches the
+/// client.
 fn first_packets(is_alone: bool) -> Vec<Rule> {
     let refusal = Rule::new()
         .tcp_flags(RST, RST)
@@ -272,8 +277,8 @@ pub(super) fn changes(number: u32, front: Front, before: &Turns, after: &Turns) 
     changes
 }
 
-/// Returns the rules that give every backend its turn. The remaining turns stay untranslated. `limit` names the set that counts a client's
-/// new flows, and the chain for flows over the limit.
+/// Returns the rules that give every backend its turn. The remaining turns stay untranslated. `limit` names
+/// the set that counts a client's new flows, and the chain for flows over the limit.
 fn in_turns(number: u32, turns: &Turns, limit: Option<&(String, String)>) -> Vec<Rule> {
     let all = turns.others + turns.backends.len() as u32;
     let turn = |(before, backend): (u32, &SocketAddrV4)| {
@@ -313,8 +318,8 @@ fn counted(number: u32) -> Vec<Rule> {
         Rule::new()
             .connection_status(ASSURED, 0)
             .jump(&first_chain(number)),
-        // This rule logs a UDP backend's "port unreachable". It matches replies only, because a client that has left sends the same error
-        // about itself.
+        // This rule logs a UDP backend's "port unreachable". It matches replies only, because a client that
+        // has left sends the same error about itself.
         Rule::new()
             .direction(Direction::Reply)
             .protocol(libc::IPPROTO_ICMP as u8)
@@ -337,8 +342,8 @@ pub(super) fn connect_times() -> io::Result<Vec<(u32, Duration)>> {
     Ok(spans.into_iter().map(|span| (span.mark, span.time)).collect())
 }
 
-/// Connections that a backend was given for a front so far, in the calling thread's namespace. Reads no more than that: on a large node all
-/// rules are megabytes.
+/// Connections that a backend was given for a front so far, in the calling thread's namespace. Reads no more
+/// than that: on a large node all rules are megabytes.
 pub(super) fn given(number: u32, backend: SocketAddrV4) -> io::Result<u64> {
     let counters = nftables::counters(TABLE, Some(&backend_chain(number, backend)))?;
     Ok(counters.first().map_or(0, |counter| counter.packets))

@@ -5,9 +5,9 @@
 //!                            ▲                                     │
 //!                            └────────── 10 s without it ──────────┘
 //! ```
-//! Each direction decides independently. While there is a stream, each side sends an empty UDP probe every two seconds, and
-//! acknowledges received ones over the stream. Packets stay encrypted from end to end; those that the stream has no room for
-//! are dropped.
+//! Each direction decides independently. While there is a stream, each side sends an empty UDP probe every
+//! two seconds, and acknowledges received ones over the stream. Packets stay encrypted from end to end; those
+//! that the stream has no room for are dropped.
 //!
 //! Frames: length (16 bits, most significant byte first), then a packet; of length 0: "heard you by UDP".
 

@@ -1,5 +1,6 @@
-//! An interface of the node namespace whose packets we read and write: a TUN device, or a veth pair with a packet socket at its far end where
-//! /dev/net/tun is closed to us. Both carry large packets behind an offload header.
+//! An interface of the node namespace whose packets we read and write: a TUN device, or a veth pair with a
+//! packet socket at its far end where /dev/net/tun is closed to us. Both carry large packets behind an
+//! offload header.
 
 use std::{
     fs::File,
@@ -40,8 +41,8 @@ pub(crate) struct Device {
 }
 
 impl Device {
-    /// Makes the interface `name` for packets of these families in the calling thread's namespace; an earlier agent's interface is removed
-    /// first.
+    /// Makes the interface `name` for packets of these families in the calling thread's namespace; an earlier
+    /// agent's interface is removed first.
     pub fn open(name: &str, mtu: u32, families: &[Family]) -> Result<Self, Refused> {
         link::delete(name)?;
         let device = match skiff_sys::net::open_tun(name) {
@@ -95,7 +96,8 @@ impl Device {
             .and_then(|found| found.ok_or_else(|| io::ErrorKind::NotFound.into()))
             .map_err(Refused::of("find the tunnel's interface"))?;
         let mut ethernet = [0; ETHERNET_BYTES];
-        // The frame is addressed to the interface itself, because the kernel would not route a frame for another host.
+        // The frame is addressed to the interface itself, because the kernel would not route a frame for
+        // another host.
         ethernet[..6].copy_from_slice(&near.hardware_address.unwrap_or_default());
         Ok(Self {
             file: OwnedFd::into(socket),
@@ -109,8 +111,8 @@ impl Device {
         HEADER_BYTES + self.ethernet.map_or(0, |_| ETHERNET_BYTES)
     }
 
-    /// Reads a packet: its offload header, and where in `buffer` it is. `WouldBlock` when there is none. `buffer` is
-    /// made as long as it has to be.
+    /// Reads a packet: its offload header, and where in `buffer` it is. `WouldBlock` when there is none.
+    /// `buffer` is made as long as it has to be.
     pub fn read(&self, buffer: &mut Vec<u8>) -> io::Result<(Header, std::ops::Range<usize>)> {
         buffer.resize(MAX_FRAME_BYTES, 0);
         let length = (&self.file).read(buffer)?;
@@ -122,8 +124,8 @@ impl Device {
         Ok((header, room.min(length)..length))
     }
 
-    /// Writes a frame: [`Self::room`] bytes, of which the offload header is filled in, then the packet. A frame that the kernel has no room
-    /// for is dropped.
+    /// Writes a frame: [`Self::room`] bytes, of which the offload header is filled in, then the packet. A
+    /// frame that the kernel has no room for is dropped.
     pub fn write(&self, frame: &mut [u8]) -> io::Result<()> {
         if let Some(ethernet) = &self.ethernet {
             if let (Some(mut header), Some(front)) = (Header::parse(frame), frame.first_chunk_mut()) {

@@ -1,8 +1,8 @@
 //! Packets of the wire merged into large ones on the way in, so that the kernel handles one instead of forty.
 //!
-//! The rules are those of the kernel's own receive offload: only TCP data in order, with the same headers, all but the last
-//! of the same size. Packets are authenticated before they come here, so the checksum of a merged one is left undone
-//! (`NEEDS_CHECKSUM`): the kernel counts it as good.
+//! The rules are those of the kernel's own receive offload: only TCP data in order, with the same headers,
+//! all but the last of the same size. Packets are authenticated before they come here, so the checksum of a
+//! merged one is left undone (`NEEDS_CHECKSUM`): the kernel counts it as good.
 
 use super::offload::{self, GSO_TCP4, GSO_TCP6, HEADER_BYTES, Header, NEEDS_CHECKSUM};
 
@@ -28,8 +28,8 @@ struct MergeBuffer {
     next_sequence: u32,
 }
 
-/// Merges packets in the order they come. Each packet it hands on has `room` bytes in front, the offload header
-/// first.
+/// Merges packets in the order they come. Each packet it hands on has `room` bytes in front, the offload
+/// header first.
 pub(crate) struct Merger {
     room: usize,
     growing: Vec<MergeBuffer>,

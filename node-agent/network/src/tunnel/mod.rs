@@ -6,8 +6,9 @@
 //! pod ◄─veth─ node namespace ◄─────── device ◄─ merge ◄─ decrypt ◄─ socket ◄─ the peer's host
 //!             (that node's)          inbound thread
 //! ```
-//! Large packets stay large wherever the kernel allows: the device hands them over whole, the socket sends and receives up to
-//! 64 packets of the wire in one call. Two threads of its own, so that no task of the agent waits for bulk data.
+//! Large packets stay large wherever the kernel allows: the device hands them over whole, the socket sends
+//! and receives up to 64 packets of the wire in one call. Two threads of its own, so that no task of the
+//! agent waits for bulk data.
 
 mod carrier;
 pub(crate) mod device;
@@ -277,7 +278,8 @@ impl Tunnel {
         });
         tokio::select! {
             ended = moving => {
-                // If our router lost the mapping, the peer's end still looks open, so we must ask for the next stream.
+                // If our router lost the mapping, the peer's end still looks open, so we must ask for the
+                // next stream.
                 if link.carriers.present().is_some() {
                     link.expect_udp();
                 }
@@ -408,8 +410,8 @@ impl Shared {
         }
     }
 
-    /// Sends a packet to a peer: by its stream if it has one in use, else by UDP to `to` or its last known endpoint. The packet is dropped
-    /// if there is no room.
+    /// Sends a packet to a peer: by its stream if it has one in use, else by UDP to `to` or its last known
+    /// endpoint. The packet is dropped if there is no room.
     fn send(&self, peer: &Link, packet: &[u8], to: Option<SocketAddr>) {
         if let Some(carrier) = peer.carriers.present() {
             let _ = carrier.try_send(packet.to_vec());
@@ -458,7 +460,8 @@ impl Shared {
         }
     }
 
-    /// Identifies the sender of a packet. For a handshake that takes computation, which is rate limited for unknown senders.
+    /// Identifies the sender of a packet. For a handshake that takes computation, which is rate limited for
+    /// unknown senders.
     fn sender<'p>(&self, peers: &'p Peers, packet: &[u8], from: Option<SocketAddr>) -> Option<&'p Arc<Link>> {
         let parsed = if is_handshake(packet) {
             let mut cookie = [0; HANDSHAKE_BYTES];
@@ -532,8 +535,8 @@ fn is_handshake(packet: &[u8]) -> bool {
     matches!(packet.first(), Some(1 | 2))
 }
 
-/// Whether a packet with this outcome can only be from the peer. Cookies prove nothing: any sender that asks often enough gets one, and
-/// any observer of a handshake can forge one.
+/// Whether a packet with this outcome can only be from the peer. Cookies prove nothing: any sender that asks
+/// often enough gets one, and any observer of a handshake can forge one.
 fn is_authentic(packet: &[u8], outcome: &TunnResult<'_>) -> bool {
     const COOKIE: u8 = 3;
     match outcome {

@@ -1,4 +1,5 @@
-//! Large packets as the kernel hands them over with an offload header: cut into packets of the wire on the way out.
+//! Large packets as the kernel hands them over with an offload header: cut into packets of the wire on the
+//! way out.
 //!
 //! Source of the layout: `struct virtio_net_hdr` (linux/virtio_net.h); numbers in host order.
 
@@ -62,8 +63,8 @@ pub(crate) fn sum(start: u64, bytes: &[u8]) -> u64 {
     let mut total = start;
     let mut words = bytes.chunks_exact(8);
     for word in &mut words {
-        // Two halves, so that the carries of half a million words still fit. In host order: the sum does not care, as
-        // long as it is stored the same way.
+        // Two halves, so that the carries of half a million words still fit. In host order: the sum does not
+        // care, as long as it is stored the same way.
         let word = u64::from_ne_bytes(word.try_into().unwrap_or_default());
         total += (word & 0xffff_ffff) + (word >> 32);
     }
@@ -85,8 +86,8 @@ pub(crate) fn fold(mut total: u64) -> u16 {
     total as u16
 }
 
-/// Returns the sum of the TCP or UDP pseudo header. `length` covers the transport header and its data. Only the field offsets differ
-/// between the families.
+/// Returns the sum of the TCP or UDP pseudo header. `length` covers the transport header and its data. Only
+/// the field offsets differ between the families.
 pub(crate) fn pseudo_sum(packet: &[u8], protocol: u8, length: usize) -> u64 {
     let tail = [0, protocol, (length >> 8) as u8, length as u8];
     let addresses = if is_v6(packet) { 8..40 } else { 12..20 };
@@ -160,8 +161,8 @@ pub(crate) fn destination(packet: &[u8]) -> Option<IpAddr> {
     Some(Ipv4Addr::from(*bytes).into())
 }
 
-/// Performs the offload work of `header`, and calls `emit` with each packet. Malformed packets are dropped. `scratch` is a
-/// reusable buffer.
+/// Performs the offload work of `header`, and calls `emit` with each packet. Malformed packets are dropped.
+/// `scratch` is a reusable buffer.
 pub(crate) fn split(header: &Header, packet: &mut [u8], scratch: &mut Vec<u8>, mut emit: impl FnMut(&[u8])) {
     let Some(ip) = Ip::of(packet) else {
         return;

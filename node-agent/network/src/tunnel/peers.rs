@@ -21,8 +21,8 @@ use crate::DualRange;
 
 /// Time between keepalives, which preserve NAT mappings and what the peer knows of our address.
 const KEEPALIVE: Duration = Duration::from_secs(25);
-/// With up to this many peers, all are kept alive: the first packet to one never waits, even behind NAT. With more, only those
-/// with recent traffic are, because a full mesh grows with the square of the cluster.
+/// With up to this many peers, all are kept alive: the first packet to one never waits, even behind NAT. With
+/// more, only those with recent traffic are, because a full mesh grows with the square of the cluster.
 const FULL_MESH_PEERS: usize = 16;
 /// How long traffic counts as recent.
 const IDLE_AFTER: Duration = Duration::from_secs(300);

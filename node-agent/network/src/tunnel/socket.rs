@@ -34,7 +34,8 @@ pub(crate) struct Batch {
 }
 
 impl Socket {
-    /// Wraps a blocking socket. It blocks the sender when the kernel's buffer is full, so a pod is slowed down, not cut off.
+    /// Wraps a blocking socket. It blocks the sender when the kernel's buffer is full, so a pod is slowed
+    /// down, not cut off.
     pub fn new(socket: UdpSocket) -> Self {
         // Without it packets come one by one, which is slower, not wrong.
         let _ = setsockopt(&socket, sockopt::UdpGroSegment, &true);
@@ -50,8 +51,8 @@ impl Socket {
         &self.socket
     }
 
-    /// Adds a packet of at most `room` bytes, which `fill` writes (returning its length; 0: none). Sends the batch first
-    /// if the packet cannot join it.
+    /// Adds a packet of at most `room` bytes, which `fill` writes (returning its length; 0: none). Sends the
+    /// batch first if the packet cannot join it.
     pub fn add(&self, batch: &mut Batch, to: SocketAddr, room: usize, fill: impl FnOnce(&mut [u8]) -> usize) {
         if batch.to != Some(to) || batch.count == MAX_SEGMENTS || batch.bytes.len() + room > MAX_MESSAGE_BYTES
         {

@@ -1,4 +1,5 @@
-//! What policies deny, and how it is counted: queries to cluster DNS, clients of Services, and outside clients with a pod's address.
+//! What policies deny, and how it is counted: queries to cluster DNS, clients of Services, and outside
+//! clients with a pod's address.
 
 use skiff_netns_proxy::source::{Origin, STRANGERS};
 use skiff_pod_network::policy::{Allow, PodRules, PortRange, Rules};
@@ -10,7 +11,8 @@ use super::{
     *,
 };
 
-/// Waits until a Service has `expected` connections and failures, and its only backend has as many failures as `of_backend`.
+/// Waits until a Service has `expected` connections and failures, and its only backend has as many failures
+/// as `of_backend`.
 async fn counts_become(proxy: &Proxy, service: &str, expected: (u64, u64), of_backend: u64) -> Result<()> {
     let started = Instant::now();
     loop {

@@ -64,7 +64,8 @@ pub async fn outbound_works(network: &PodNetwork) -> Result<()> {
     let mut echo = [0; 4];
     timeout(SOON, stream.read_exact(&mut echo)).await??;
     ensure!(echo == *b"echo", "{echo:?}");
-    // pasta of 2023 forwards neither the server's end of file after the client's half-close, nor the refusal of a closed port.
+    // pasta of 2023 forwards neither the server's end of file after the client's half-close, nor the refusal
+    // of a closed port.
     let is_exact = network.egress() != EgressMode::Pasta;
     if is_exact {
         stream.shutdown().await?;
@@ -233,7 +234,8 @@ pub async fn connections_of_one_pod_that_nobody_takes_leave_room_for_others() ->
         waiting.iter().all(|socket| socket.peer_addr().is_err()),
         "connected to nobody"
     );
-    // When the pod abandons its connections, it may open others long before the outbound connects would have timed out.
+    // When the pod abandons its connections, it may open others long before the outbound connects would have
+    // timed out.
     drop(waiting);
     timeout(SOON, is_served()).await?;
     network.destroy().await?;

@@ -89,7 +89,8 @@ pub async fn as_root_a_firewall_of_any_family_is_found_at_the_start() -> Result<
     Ok(())
 }
 
-/// Starts with masquerading, runs `script`, and expects a pod to get out by sockets, also with a UDP socket that it used before.
+/// Starts with masquerading, runs `script`, and expects a pod to get out by sockets, also with a UDP socket
+/// that it used before.
 async fn moves_to_sockets(script: &str, obstacle: Option<EgressObstacle>) -> Result<()> {
     let dir = tempfile::tempdir()?;
     let network = PodNetwork::start(of_root(dir.path())).await?;

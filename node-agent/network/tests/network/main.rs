@@ -198,8 +198,8 @@ impl Pod {
         timeout(Duration::from_secs(5), self.namespace.tcp_connect(to, None)).await?
     }
 
-    /// Returns how many SYNs the pod has retransmitted, which happens after a second and after two more. Shows whether
-    /// connects were answered at once, however busy the machine is.
+    /// Returns how many SYNs the pod has retransmitted, which happens after a second and after two more.
+    /// Shows whether connects were answered at once, however busy the machine is.
     async fn asked_again(&self) -> Result<u64> {
         let text = self
             .namespace
@@ -319,8 +319,8 @@ fn unlinked_proxy(network: &Arc<PodNetwork>, handover: proxy::Handover) -> Proxy
     .expect("threads for the proxy")
 }
 
-/// The world outside: a namespace of its own, behind a veth pair of the host. The test's "host" namespace has no other
-/// interface.
+/// The world outside: a namespace of its own, behind a veth pair of the host. The test's "host" namespace has
+/// no other interface.
 const HOST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
 /// A host with an address that is not a loopback one; pods take it for the world.

@@ -24,7 +24,8 @@ pub fn greet_udp(socket: UdpSocket, name: &'static str) {
     });
 }
 
-/// Serves the pod's TCP and UDP port 80 at [`WEB`] and at node ports. Session affinity keeps the kernel from translating.
+/// Serves the pod's TCP and UDP port 80 at [`WEB`] and at node ports. Session affinity keeps the kernel from
+/// translating.
 async fn expose(proxy: &Proxy, pod: &Pod) -> Result<()> {
     let backends = [(pod.address, 80).into()];
     for (name, protocol, node_port) in [

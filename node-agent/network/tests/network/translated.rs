@@ -280,7 +280,8 @@ pub async fn datagrams_the_kernel_carries_go_on_elsewhere_when_nobody_listens() 
     }
     let of_leaving = flows.iter().filter(|(_, who)| who.starts_with("leaving")).count();
     ensure!(of_leaving == 2, "{flows:?}");
-    // A socket for each question, as resolvers have it; of a flood from one pod some is lost, and others are served.
+    // A socket for each question, as resolvers have it; of a flood from one pod some is lost, and others are
+    // served.
     let from = client.address;
     let send = async |ports: std::ops::Range<u16>| {
         let sent = client.namespace.run(move || {
@@ -400,7 +401,8 @@ pub async fn datagrams_for_a_service_come_to_another_node_from_their_own_pod() -
     ensure!(answer? == "here");
     let from = from??;
     ensure!(from == socket.local_addr()?, "{from}: policies would not know it");
-    // The backend refuses once. A policy admits only the client, so that nothing else can discover in its place that the backend is back.
+    // The backend refuses once. A policy admits only the client, so that nothing else can discover in its
+    // place that the backend is back.
     let client = AddressRange {
         first: from.ip(),
         last: from.ip(),

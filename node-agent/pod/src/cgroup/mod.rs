@@ -1,5 +1,5 @@
-//! QoS classes and the cgroup tree: `<node>/kubepods/{burstable,besteffort}/pod<uid>/<container>`, with Guaranteed pods directly below
-//! `kubepods`. No I/O, except in [`Support::find`].
+//! QoS classes and the cgroup tree:
+//! `<node>/kubepods/{burstable,besteffort}/pod<uid>/<container>`, with Guaranteed pods directly below `kubepods`. No I/O, except in [`Support::find`].
 
 pub mod swap;
 
@@ -66,7 +66,8 @@ impl Support {
     }
 }
 
-/// Returns a pod's cgroup, relative to skiff's root cgroup. Each node on a machine has its own tree, named after its run directory.
+/// Returns a pod's cgroup, relative to skiff's root cgroup. Each node on a machine has its own tree, named
+/// after its run directory.
 pub fn pod_path(run_dir: &Path, pod: &Pod) -> String {
     let node = run_dir.to_string_lossy().trim_matches('/').replace('/', "-");
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -87,7 +88,8 @@ pub fn container_resources(support: &Support, container: &Container) -> Value {
     )
 }
 
-/// Returns the settings of a container that a resize can change: [`container_resources`] with the pod-level limits, and swap.
+/// Returns the settings of a container that a resize can change: [`container_resources`] with the pod-level
+/// limits, and swap.
 pub(crate) fn resizable_resources(
     support: &Support,
     capacity: &Capacity,
@@ -102,8 +104,8 @@ pub(crate) fn resizable_resources(
     resources
 }
 
-/// Returns [`resizable_resources`] with the settings that never change. On cgroup v2 an OOM kill ends all processes of the
-/// container, as with the kubelet's default `singleProcessOOMKill: false`.
+/// Returns [`resizable_resources`] with the settings that never change. On cgroup v2 an OOM kill ends all
+/// processes of the container, as with the kubelet's default `singleProcessOOMKill: false`.
 pub(crate) fn initial_resources(
     support: &Support,
     capacity: &Capacity,
@@ -128,7 +130,8 @@ pub(crate) fn initial_pod_resources(support: &Support, capacity: &Capacity, pod:
     })
 }
 
-/// Adds a limit for each size of huge pages. A cgroup gets no pages of a resource for which `bytes` returns `None`.
+/// Adds a limit for each size of huge pages. A cgroup gets no pages of a resource for which `bytes` returns
+/// `None`.
 fn with_huge_pages(
     support: &Support,
     capacity: &Capacity,
@@ -146,8 +149,8 @@ fn with_huge_pages(
     resources
 }
 
-/// Returns the OCI `linux.resources` of the pod's cgroup: the pod-level resources, or else the sum over its containers. The sum has a limit
-/// only if every container has one.
+/// Returns the OCI `linux.resources` of the pod's cgroup: the pod-level resources, or else the sum over its
+/// containers. The sum has a limit only if every container has one.
 pub fn pod_resources(support: &Support, pod: &Pod) -> Value {
     resources(
         support,
@@ -157,7 +160,8 @@ pub fn pod_resources(support: &Support, pod: &Pod) -> Value {
     )
 }
 
-/// Turns resources into an update: absent limits are lifted, and a memory limit below the current usage is refused.
+/// Turns resources into an update: absent limits are lifted, and a memory limit below the current usage is
+/// refused.
 pub(crate) fn as_update(support: &Support, mut resources: Value) -> Value {
     if resources["cpu"]["quota"].is_null() {
         resources["cpu"]["quota"] = json!(-1);
@@ -169,7 +173,8 @@ pub(crate) fn as_update(support: &Support, mut resources: Value) -> Value {
     without_missing(support, resources)
 }
 
-/// Removes the settings of those controllers that the node's cgroups lack, because they have no file to be written to.
+/// Removes the settings of those controllers that the node's cgroups lack, because they have no file to be
+/// written to.
 fn without_missing(support: &Support, mut resources: Value) -> Value {
     if let Some(sections) = resources.as_object_mut().filter(|_| support.any) {
         for controller in support.missing() {
@@ -179,9 +184,9 @@ fn without_missing(support: &Support, mut resources: Value) -> Value {
     resources
 }
 
-/// Converts CPU in millicores and memory in bytes to OCI `linux.resources`. Source: Kubernetes' conversion to shares (1024 per core, at
-/// least 2) and quota (period 100 ms, at least 1 ms). Unless the node grants [`swap`], a cgroup with a memory limit gets none, because it would
-/// be used up before the limit is noticed.
+/// Converts CPU in millicores and memory in bytes to OCI `linux.resources`. Source: Kubernetes' conversion to
+/// shares (1024 per core, at least 2) and quota (period 100 ms, at least 1 ms). Unless the node grants
+/// [`swap`], a cgroup with a memory limit gets none, because it would be used up before the limit is noticed.
 fn resources(
     support: &Support,
     cpu_request: Option<i64>,
@@ -254,8 +259,9 @@ pub(crate) fn oom_score_adj(pod: &Pod, container: &Container, node_memory: i64) 
     }
 }
 
-/// Returns the bytes that protect a Burstable container from the OOM killer: its request, and an equal share of the pod-level request
-/// that no container claims. A sidecar counts as no smaller than the smallest main container, so that it is not killed first.
+/// Returns the bytes that protect a Burstable container from the OOM killer: its request, and an equal share
+/// of the pod-level request that no container claims. A sidecar counts as no smaller than the smallest main
+/// container, so that it is not killed first.
 fn credited_memory(pod: &Pod, container: &Container) -> i64 {
     let of = |container: &Container| request(container.resources.as_ref(), "memory").unwrap_or(0);
     let mut own = of(container);

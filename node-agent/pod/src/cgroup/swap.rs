@@ -45,7 +45,8 @@ pub(super) fn limit(support: &Support, capacity: &Capacity, pod: &Pod, container
     }
 }
 
-/// Returns whether a resize changes the memory request of a container with swap without restarting it, which the kubelet refuses.
+/// Returns whether a resize changes the memory request of a container with swap without restarting it, which
+/// the kubelet refuses.
 pub(crate) fn forbids_resize(support: &Support, before: &Pod, after: &Pod) -> bool {
     let change = Change {
         cpu: false,

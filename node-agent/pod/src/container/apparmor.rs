@@ -10,7 +10,8 @@ use skiff_runtime::apparmor::{self, DEFAULT_NAME};
 use crate::context::Context;
 
 const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
-/// The package's profile for skiff itself. Naming it would get around Pod Security, which forbids only `Unconfined`.
+/// The package's profile for skiff itself. Naming it would get around Pod Security, which forbids only
+/// `Unconfined`.
 const OWN_PROFILE: &str = "skiff";
 
 /// The reason that a `Localhost` profile cannot be applied.
@@ -36,8 +37,8 @@ pub(crate) enum Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    /// Reads the container's field, then its annotation, then the pod's field, as the kubelet does. As in containerd, a privileged
-    /// container gets only a `Localhost` profile.
+    /// Reads the container's field, then its annotation, then the pod's field, as the kubelet does. As in
+    /// containerd, a privileged container gets only a `Localhost` profile.
     pub fn of(pod: &'a Pod, container: &'a Container) -> Self {
         let security = container.security_context.as_ref();
         let own = security.and_then(|security| security.app_armor_profile.as_ref());
@@ -115,8 +116,8 @@ fn localhost(name: &str) -> Result<&str, Error> {
     }
 }
 
-/// Returns whether the default profile is loaded. Root loads it for its first container, which replaces an older version's, and
-/// whenever it is missing.
+/// Returns whether the default profile is loaded. Root loads it for its first container, which replaces an
+/// older version's, and whenever it is missing.
 fn has_default(rootless: bool) -> bool {
     // This lock is held during a load, so that containers that start together run one parser.
     static IS_FIRST: Mutex<bool> = Mutex::new(true);

@@ -1,4 +1,5 @@
-//! The volumes that an image declares with `VOLUME`. As in containerd, each instance gets a writable copy of the directory.
+//! The volumes that an image declares with `VOLUME`. As in containerd, each instance gets a writable copy of
+//! the directory.
 
 use std::{
     collections::BTreeSet,
@@ -51,8 +52,8 @@ fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, Create
     Ok(volumes)
 }
 
-/// Returns the declared paths that are not at or below a mount. containerd also mounts those below, which hides that part of a
-/// persistent volume behind a directory that is lost at the next restart.
+/// Returns the declared paths that are not at or below a mount. containerd also mounts those below, which
+/// hides that part of a persistent volume behind a directory that is lost at the next restart.
 fn uncovered(declared: impl Iterator<Item = PathBuf>, mounted: &[PathBuf]) -> BTreeSet<PathBuf> {
     let is_covered = |path: &PathBuf| mounted.iter().any(|mount| path.starts_with(mount));
     declared

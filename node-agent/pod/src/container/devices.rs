@@ -1,4 +1,5 @@
-//! The devices of a container: those allocated to it, all of the host's if it is privileged, and on a rootless node those for VPNs and FUSE.
+//! The devices of a container: those allocated to it, all of the host's if it is privileged, and on a
+//! rootless node those for VPNs and FUSE.
 
 use std::{
     fs,
@@ -28,8 +29,8 @@ pub(crate) enum Error {
     RuntimeClass(#[from] runtime_class::Error),
 }
 
-/// Allocates the devices of a container. With the handler `nvidia` a device plugin or a privileged container gets all GPUs, which it
-/// could give itself anyway.
+/// Allocates the devices of a container. With the handler `nvidia` a device plugin or a privileged container
+/// gets all GPUs, which it could give itself anyway.
 pub(super) async fn allocate(context: &Context, pod: &Pod, container: &Container) -> Result<Edits, Error> {
     let edits = context.devices.allocate(pod, container).await?;
     if edits != Edits::default() || !context.devices.has_nvidia_gpus() {
@@ -101,7 +102,8 @@ pub(super) fn apply(
 const TUN: &str = "/dev/net/tun";
 const FUSE: &str = "/dev/fuse";
 
-/// OCI `linux.devices` for a container on a rootless node: the [`wanted`] devices of the host, if every user may open them. Blocks.
+/// OCI `linux.devices` for a container on a rootless node: the [`wanted`] devices of the host, if every user
+/// may open them. Blocks.
 pub(super) fn of_rootless(security: &SecurityContext, binds: &[Bind]) -> Vec<Value> {
     let open_to_all = |path: &str| {
         let meta = fs::metadata(path)
@@ -115,8 +117,8 @@ pub(super) fn of_rootless(security: &SecurityContext, binds: &[Bind]) -> Vec<Val
         .collect()
 }
 
-/// Returns the devices that work in a user namespace, that a container would have on a root node, and that no volume covers. VPN clients
-/// create [`TUN`] themselves there, which no user namespace allows.
+/// Returns the devices that work in a user namespace, that a container would have on a root node, and that no
+/// volume covers. VPN clients create [`TUN`] themselves there, which no user namespace allows.
 fn wanted(security: &SecurityContext, binds: &[Bind]) -> Vec<&'static str> {
     let capabilities = spec::capabilities(security);
     let has = |wanted: &str| capabilities.iter().any(|name| name == wanted);

@@ -1,7 +1,7 @@
 //! Explains why a container of a rootless node cannot write to a folder of the node's user.
 //!
-//! In pods that user is UID 0, and every other UID is a subordinate one. So a container that runs with the user's own number, as is usual
-//! elsewhere, is a stranger to the user's files.
+//! In pods that user is UID 0, and every other UID is a subordinate one. So a container that runs with the
+//! user's own number, as is usual elsewhere, is a stranger to the user's files.
 
 use std::{fs, os::unix::fs::MetadataExt as _};
 
@@ -10,7 +10,8 @@ use skiff_volume::{Access, Bind};
 
 use super::{host_groups::host_paths, user::User};
 
-/// Returns a message for each writable hostPath volume that belongs to the node's user, and that `user` may not write. Blocks.
+/// Returns a message for each writable hostPath volume that belongs to the node's user, and that `user` may
+/// not write. Blocks.
 pub(super) fn warnings(pod: &Pod, container: &Container, user: &User, binds: &[Bind]) -> Vec<String> {
     let is_denied = |(_, bind): &(&str, &Bind)| {
         let is_data = |file: &fs::Metadata| file.is_dir() || file.is_file();

@@ -1,8 +1,10 @@
-//! Lets a container of a rootless node open those hostPath volumes that the node's user opens through a supplementary group.
+//! Lets a container of a rootless node open those hostPath volumes that the node's user opens through a
+//! supplementary group.
 //!
-//! The user's groups are not mapped into the node's user namespace, so a process can only inherit all of them, in place of its own.
-//! They are therefore kept only for a pod's own `hostPath`, which Pod Security `baseline` forbids, and never for a claim. As in
-//! Kubernetes, the container must also run as root or name `supplementalGroups`.
+//! The user's groups are not mapped into the node's user namespace, so a process can only inherit all of
+//! them, in place of its own. They are therefore kept only for a pod's own `hostPath`, which Pod Security
+//! `baseline` forbids, and never for a claim. As in Kubernetes, the container must also run as root or name
+//! `supplementalGroups`.
 
 use std::{
     fs::{self, Metadata},
@@ -90,7 +92,8 @@ impl HostGroups {
         found
     }
 
-    /// Changes the OCI configuration, to which the allocated devices were added, and returns warnings for the pod's owner.
+    /// Changes the OCI configuration, to which the allocated devices were added, and returns warnings for the
+    /// pod's owner.
     pub(super) fn apply(self, spec: &mut Value) -> Vec<String> {
         if self.is_kept {
             spec["annotations"][KEEP_GROUPS] = "1".into();
@@ -179,7 +182,8 @@ fn is_device(file: &Metadata) -> bool {
     file.file_type().is_char_device() || file.file_type().is_block_device()
 }
 
-/// Returns the device nodes in a directory. Subdirectories are searched only in `/dev`, as for `/dev/bus/usb`.
+/// Returns the device nodes in a directory. Subdirectories are searched only in `/dev`, as for
+/// `/dev/bus/usb`.
 fn devices_in(top: &Path) -> Vec<(PathBuf, Metadata)> {
     let mut dirs = vec![top.to_owned()];
     let mut found = Vec::new();

@@ -199,7 +199,8 @@ fn bundle_process(spec: &Spec) -> skiff_image::ImageProcess {
     }
 }
 
-/// Creates the directories, files and OCI configuration of an instance, and the `config.json` for its hooks. Blocks.
+/// Creates the directories, files and OCI configuration of an instance, and the `config.json` for its hooks.
+/// Blocks.
 fn build(
     context: &Context,
     request: &StartRequest,
@@ -382,7 +383,8 @@ fn add_default_variables(
     add("HOME", user.home.as_deref().unwrap_or("/"));
 }
 
-/// Adds the binds of the `/etc` files, of the host's message queues, and of the termination log, which is created empty. Blocks.
+/// Adds the binds of the `/etc` files, of the host's message queues, and of the termination log, which is
+/// created empty. Blocks.
 fn add_pod_files(
     binds: &mut Vec<Bind>,
     context: &Context,
@@ -391,8 +393,8 @@ fn add_pod_files(
     let container = &request.container;
     let dirs = context.config.dirs.pod(&request.pod);
     binds.extend(files(&dirs, container));
-    // Most CSI drivers mount the host's /dev. Only root can create a mount point there, and a mount in a Bidirectional one would stay
-    // on the host.
+    // Most CSI drivers mount the host's /dev. Only root can create a mount point there, and a mount in a
+    // Bidirectional one would stay on the host.
     let keeps_dev = binds.iter().any(|bind| {
         let dev = Path::new("/dev");
         Path::new(&bind.target) == dev
@@ -459,10 +461,12 @@ fn describe(
     }
 }
 
-/// The cap on `RLIMIT_NOFILE`. Hosts may allow 2^30, and some programs size tables by the limit or close every descriptor below it.
+/// The cap on `RLIMIT_NOFILE`. Hosts may allow 2^30, and some programs size tables by the limit or close
+/// every descriptor below it.
 const MAX_OPEN_FILES: u64 = 1 << 20;
 
-/// Returns the limit of open files in containers. No field of a pod sets it, and the usual soft limit of 1024 is too low for servers.
+/// Returns the limit of open files in containers. No field of a pod sets it, and the usual soft limit of 1024
+/// is too low for servers.
 fn open_files() -> u64 {
     getrlimit(Resource::RLIMIT_NOFILE).map_or(MAX_OPEN_FILES, |(_, hard)| hard.min(MAX_OPEN_FILES))
 }
@@ -494,7 +498,8 @@ fn run_as(pod: &PodSecurityContext, container: &SecurityContext) -> user::RunAs 
     }
 }
 
-/// Returns the binds of `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, except those that the container mounts itself.
+/// Returns the binds of `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, except those that the container
+/// mounts itself.
 fn files(dirs: &PodDirs, container: &Container) -> Vec<Bind> {
     let own = |path: &str| {
         container

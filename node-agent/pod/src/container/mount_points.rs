@@ -1,7 +1,8 @@
 //! Shared layers that hold the mount points of nearly every container, in `<data>/mount-points`.
 //!
-//! The runtime would otherwise create up to twelve files and directories in each writable layer. A shared layer lies below the image, so
-//! the image's own files, symlinks and whiteouts take precedence. The runtime still creates any mount point that is missing.
+//! The runtime would otherwise create up to twelve files and directories in each writable layer. A shared
+//! layer lies below the image, so the image's own files, symlinks and whiteouts take precedence. The runtime
+//! still creates any mount point that is missing.
 
 use std::{
     fs::{self, Permissions},
@@ -24,7 +25,8 @@ const TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The place of [`TOKEN`] in an image where `/var/run` is a symlink to `/run`.
 const LINKED_TOKEN: &str = "/run/secrets/kubernetes.io/serviceaccount";
 
-/// One of the shared layers. The content for a name must never change, because running containers have it mounted.
+/// One of the shared layers. The content for a name must never change, because running containers have it
+/// mounted.
 #[derive(Debug, PartialEq)]
 pub(super) struct Layer {
     name: &'static str,
@@ -32,7 +34,8 @@ pub(super) struct Layer {
 }
 
 impl Layer {
-    /// Returns the layer that has only mount points of this container. `resolve` follows the symlinks of its image.
+    /// Returns the layer that has only mount points of this container. `resolve` follows the symlinks of its
+    /// image.
     pub fn of(container: &Container, resolve: impl Fn(&Path) -> io::Result<PathBuf>) -> Option<Self> {
         let mut token = None;
         for mount in container.volume_mounts.iter().flatten() {

@@ -15,7 +15,8 @@ pub(crate) struct Error {
     source: Box<kube::Error>,
 }
 
-/// The ConfigMaps and Secrets that a pod's containers last used, so that they can restart while the API is unavailable.
+/// The ConfigMaps and Secrets that a pod's containers last used, so that they can restart while the API is
+/// unavailable.
 #[derive(Debug, Default)]
 pub(crate) struct ObjectCache {
     pub(super) config_maps: Mutex<BTreeMap<String, ConfigMap>>,
@@ -24,7 +25,8 @@ pub(crate) struct ObjectCache {
 
 /// The timeout for reading an object that is cached.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The limit of concurrent reads for one container, so that they do not queue ahead of the requests of other pods.
+/// The limit of concurrent reads for one container, so that they do not queue ahead of the requests of other
+/// pods.
 const CONCURRENT_READS: usize = 6;
 
 /// Fetches objects by name and omits the missing ones. If a read fails, the cached object is used.

@@ -9,7 +9,8 @@ use skiff_runtime::supervisor::RootFs;
 use super::{CreateError, mount_points::Layer};
 use crate::context::Context;
 
-/// Returns a bundle's directory, or an overlay of an image with an empty writable layer in `instance`. Blocks.
+/// Returns a bundle's directory, or an overlay of an image with an empty writable layer in `instance`.
+/// Blocks.
 pub(super) fn create(
     context: &Context,
     container: &Container,

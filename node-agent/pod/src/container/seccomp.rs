@@ -27,8 +27,8 @@ enum LoadError {
     Parse(#[from] serde_json::Error),
 }
 
-/// Returns the seccomp filter of a container. `Localhost` profiles are files below `<data>/seccomp`, or else those that a
-/// DaemonSet has installed in `/var/lib/kubelet/seccomp`.
+/// Returns the seccomp filter of a container. `Localhost` profiles are files below `<data>/seccomp`, or else
+/// those that a DaemonSet has installed in `/var/lib/kubelet/seccomp`.
 pub(crate) fn filter(
     data_dir: &Path,
     is_default_on: bool,

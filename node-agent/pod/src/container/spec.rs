@@ -9,8 +9,8 @@ use skiff_volume::{Access, Bind, Propagation};
 
 use super::user::User;
 
-/// The default capabilities. Source: the default set of container engines, as Kubernetes documents it by reference ("Set capabilities for
-/// a Container").
+/// The default capabilities. Source: the default set of container engines, as Kubernetes documents it by
+/// reference ("Set capabilities for a Container").
 const DEFAULT_CAPABILITIES: &[&str] = &[
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -151,7 +151,8 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
     let security = input.container.security_context.clone().unwrap_or_default();
     let privileged = security.privileged.unwrap_or(false);
     let mut resources = input.resources.clone();
-    // The runtime allows the standard devices. All others need this rule, because CAP_MKNOD can create their nodes.
+    // The runtime allows the standard devices. All others need this rule, because CAP_MKNOD can create their
+    // nodes.
     resources["devices"] = json!([{"allow": privileged, "access": "rwm"}]);
     let mut linux = json!({
         "namespaces": namespaces(input),
@@ -211,8 +212,8 @@ fn unmasked(security: &SecurityContext) -> bool {
 
 fn process(input: &Input<'_>, security: &SecurityContext) -> Value {
     let capabilities = capabilities(security);
-    // Users other than root lose these sets at exec, except for the program's file capabilities. With no_new_privs
-    // those apply only if they were permitted before.
+    // Users other than root lose these sets at exec, except for the program's file capabilities. With
+    // no_new_privs those apply only if they were permitted before.
     json!({
         "terminal": input.container.tty.unwrap_or(false),
         "user": {
@@ -306,8 +307,9 @@ fn cgroup_access(input: &Input<'_>) -> Option<&'static str> {
             "ro"
         });
     }
-    // Without a cgroup of its own, a container is in the agent's, whose usage its programs would take for theirs. A container engine
-    // refuses to run without the mount, though. It stays read-only, because the user's other processes may share that cgroup.
+    // Without a cgroup of its own, a container is in the agent's, whose usage its programs would take for
+    // theirs. A container engine refuses to run without the mount, though. It stays read-only, because the
+    // user's other processes may share that cgroup.
     let may_mount = capabilities(&security).iter().any(|name| name == "CAP_SYS_ADMIN");
     // The host's `/sys` includes its cgroups.
     let has_host_sys = input.rootless && pod::host_network(input.pod);
@@ -389,7 +391,8 @@ fn mounts(input: &Input<'_>, privileged: bool) -> Value {
     Value::Array(list)
 }
 
-/// Returns the `bindMountOptions` of the volume mount at or above `target`. Only those that restrict a mount are passed on.
+/// Returns the `bindMountOptions` of the volume mount at or above `target`. Only those that restrict a mount
+/// are passed on.
 fn bind_options<'a>(container: &'a Container, target: &'a str) -> impl Iterator<Item = &'a str> {
     let mounts = container.volume_mounts.iter().flatten();
     mounts

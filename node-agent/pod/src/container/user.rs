@@ -31,8 +31,8 @@ pub(crate) struct User {
 /// The most symlinks in one lookup, as in the kernel.
 const MAX_SYMLINKS: usize = 40;
 
-/// Reads a file of an image as overlayfs would show it: directories merge down to the first opaque one, and otherwise the topmost entry
-/// wins. Symlinks resolve inside the image.
+/// Reads a file of an image as overlayfs would show it: directories merge down to the first opaque one, and
+/// otherwise the topmost entry wins. Symlinks resolve inside the image.
 pub(crate) fn read(layers: &[PathBuf], path: &str) -> Option<String> {
     // The directory of a bundle may be a link itself.
     let open = |layer: &PathBuf| nix::fcntl::open(layer, DIRECTORY, Mode::empty()).ok();
@@ -83,7 +83,8 @@ enum Entry {
     File(File),
 }
 
-/// Looks up a name in a merged directory. Source: Linux, Documentation/filesystems/overlayfs.rst, "whiteouts and opaque directories".
+/// Looks up a name in a merged directory. Source: Linux, Documentation/filesystems/overlayfs.rst, "whiteouts
+/// and opaque directories".
 fn lookup(layers: &[OwnedFd], name: &OsStr) -> Option<Entry> {
     let mut directories = Vec::new();
     for layer in layers {

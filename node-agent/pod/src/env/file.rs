@@ -46,7 +46,8 @@ pub(crate) struct SyntaxError {
     line: usize,
 }
 
-/// Returns the value that `selector` names in the volume at `volume`, or `None` if it is optional and missing.
+/// Returns the value that `selector` names in the volume at `volume`, or `None` if it is optional and
+/// missing.
 pub(super) fn value(volume: &Path, selector: &FileKeySelector) -> Result<Option<String>, Error> {
     let FileKeySelector {
         key,
@@ -93,7 +94,8 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Returns the first value of `key` in lines of the form `NAME='value'`. A value is literal and may span lines.
+/// Returns the first value of `key` in lines of the form `NAME='value'`. A value is literal and may span
+/// lines.
 fn find(text: &str, key: &str) -> Result<Option<String>, SyntaxError> {
     let is_comment = |text: &str| text.trim_start_matches(BLANKS).starts_with('#');
     let is_blank = |text: &str| text.trim_start_matches(BLANKS).is_empty();

@@ -1,5 +1,5 @@
-//! The environment and the command line of a container, in the order Kubernetes documents: the image's, service links,
-//! `envFrom`, `env`; `$(NAME)` is expanded in values, command and arguments.
+//! The environment and the command line of a container, in the order Kubernetes documents: the image's,
+//! service links, `envFrom`, `env`; `$(NAME)` is expanded in values, command and arguments.
 
 mod file;
 
@@ -12,7 +12,8 @@ use skiff_pod_spec::{
 };
 use skiff_volume::{BindError, Mounted};
 
-/// The reason that a container's environment cannot be built. Missing objects and keys are reported in the kubelet's words.
+/// The reason that a container's environment cannot be built. Missing objects and keys are reported in the
+/// kubelet's words.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("the environment is larger than {MAX_BYTES} bytes")]
@@ -102,7 +103,8 @@ impl Variables {
 /// Returns the variables that the pod defines, in order. `$(NAME)` in the command line expands to these.
 ///
 /// # Errors
-/// Fails if, for example, a ConfigMap, Secret or key is missing. The container then waits with `CreateContainerConfigError`.
+/// Fails if, for example, a ConfigMap, Secret or key is missing. The container then waits with
+/// `CreateContainerConfigError`.
 pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Error> {
     // Only the pod's variables take part in expansion, not the image's.
     let mut given = Variables::default();
@@ -257,8 +259,8 @@ pub(crate) fn arguments(
     }
 }
 
-/// Returns the command of an exec probe. As in the kubelet, `$(NAME)` becomes the literal `value` in `env`, which is empty for a variable
-/// with `valueFrom`. So no secret appears in a probe's command line or events.
+/// Returns the command of an exec probe. As in the kubelet, `$(NAME)` becomes the literal `value` in `env`,
+/// which is empty for a variable with `valueFrom`. So no secret appears in a probe's command line or events.
 pub(crate) fn probe_command(container: &Container, command: &[String]) -> Vec<String> {
     let variables = container.env.iter().flatten();
     let values: BTreeMap<&str, &str> = variables

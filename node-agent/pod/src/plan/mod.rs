@@ -1,5 +1,5 @@
-//! Decides what a pod needs next: pod + view + now → actions. No clock or I/O. The worker plans after every change, and no action is
-//! repeated, because operations in progress are part of the view.
+//! Decides what a pod needs next: pod + view + now → actions. No clock or I/O. The worker plans after every
+//! change, and no action is repeated, because operations in progress are part of the view.
 
 use std::time::Duration;
 
@@ -39,7 +39,8 @@ pub(crate) enum Action {
         grace_s: i64,
         /// Another instance follows, whatever the exit code.
         again: bool,
-        /// The containers whose exit the stop signal waits for, within the grace period. The preStop hook does not wait.
+        /// The containers whose exit the stop signal waits for, within the grace period. The preStop hook
+        /// does not wait.
         after: Vec<String>,
     },
     /// Apply a running container's new resources.
@@ -150,7 +151,8 @@ pub(crate) fn plan(pod: &Pod, view: &View, now: Timestamp) -> Plan {
     plan
 }
 
-/// Returns whether a container is on its way from one instance to the next after a change of its image, and no step has failed.
+/// Returns whether a container is on its way from one instance to the next after a change of its image, and
+/// no step has failed.
 pub(crate) fn is_replacing(pod: &Pod, view: &View) -> bool {
     if pod.metadata.deletion_timestamp.is_some() || view.failure.is_some() {
         return false;
@@ -173,7 +175,8 @@ pub(crate) fn is_replacing(pod: &Pod, view: &View) -> bool {
     })
 }
 
-/// Returns whether the exit of a container has matched a `RestartAllContainers` rule, and the pod has yet to start over.
+/// Returns whether the exit of a container has matched a `RestartAllContainers` rule, and the pod has yet to
+/// start over.
 pub(crate) fn is_restarting_all(view: &View, containers: &[(Kind, Container)]) -> bool {
     containers.iter().any(|(_, container)| {
         let ended = view.containers.get(&container.name).and_then(|i| i.state.ended());
@@ -181,7 +184,8 @@ pub(crate) fn is_restarting_all(view: &View, containers: &[(Kind, Container)]) -
     })
 }
 
-/// Kills all containers at once, then starts over. Source: Kubernetes, "Pod Lifecycle", restart all containers.
+/// Kills all containers at once, then starts over. Source: Kubernetes, "Pod Lifecycle", restart all
+/// containers.
 fn restart_all(view: &View, containers: &[(Kind, Container)], plan: &mut Plan) {
     for (kind, container) in containers {
         let state = view.containers.get(&container.name).map(|i| &i.state);
@@ -237,8 +241,8 @@ fn resize(
     }
 }
 
-/// Plans the resize of the pod's cgroup. That follows the resizes of all containers, because cgroup v1 refuses a CPU limit below that of a
-/// container.
+/// Plans the resize of the pod's cgroup. That follows the resizes of all containers, because cgroup v1
+/// refuses a CPU limit below that of a container.
 fn resize_pod(pod: &Pod, view: &View, containers: &[(Kind, Container)], now: Timestamp, plan: &mut Plan) {
     if !is_pod_changing(pod, view)
         || view.resize_pending.is_some()
@@ -273,8 +277,8 @@ pub(crate) fn deadline(pod: &Pod, view: &View) -> Option<Timestamp> {
         .ok()
 }
 
-/// Returns the containers that are due to run: an unfinished init container alone, or all others. Ephemeral containers are always due,
-/// because they serve to debug a pod that is stuck.
+/// Returns the containers that are due to run: an unfinished init container alone, or all others. Ephemeral
+/// containers are always due, because they serve to debug a pod that is stuck.
 fn due_containers<'a>(pod: &Pod, view: &View, containers: &'a [(Kind, Container)]) -> Vec<&'a Container> {
     let state = |name: &str| view.containers.get(name);
     let waits = |name: &str| state(name).is_none_or(|i| i.state.ended().is_none());
@@ -315,8 +319,9 @@ fn due_containers<'a>(pod: &Pod, view: &View, containers: &'a [(Kind, Container)
     due
 }
 
-/// Returns whether a container's postStart hook is running or about to. The kubelet starts containers one after the other, each with its
-/// hook, and service meshes rely on that to hold an application until its proxy is ready. A container that fails to start holds no other.
+/// Returns whether a container's postStart hook is running or about to. The kubelet starts containers one
+/// after the other, each with its hook, and service meshes rely on that to hold an application until its
+/// proxy is ready. A container that fails to start holds no other.
 fn holds_later_containers(view: &View, container: &Container, plan: &Plan) -> bool {
     let lifecycle = container.lifecycle.as_ref();
     if lifecycle.is_none_or(|lifecycle| lifecycle.post_start.is_none()) {
@@ -372,7 +377,8 @@ fn advance(pod: &Pod, view: &View, container: &Container, now: Timestamp, plan: 
     }
 }
 
-/// Returns whether a backoff that ends at `until` still lasts. An end beyond the longest backoff shows that the clock was set back.
+/// Returns whether a backoff that ends at `until` still lasts. An end beyond the longest backoff shows that
+/// the clock was set back.
 pub(crate) fn is_pending(until: Timestamp, now: Timestamp) -> bool {
     until > now && until.duration_since(now).unsigned_abs() <= MAX_BACKOFF
 }
@@ -400,13 +406,14 @@ fn ran_long(ended: &Ended) -> bool {
         .is_some_and(|start| ended.finished_at.duration_since(start).as_secs() >= 600)
 }
 
-/// The back-off of the instance after the next one: none at first, then 10 s doubling to 5 min; an instance that ran
-/// for 10 minutes starts over. Source: Kubernetes, "Pod Lifecycle", container restart policy.
+/// The back-off of the instance after the next one: none at first, then 10 s doubling to 5 min; an instance
+/// that ran for 10 minutes starts over. Source: Kubernetes, "Pod Lifecycle", container restart policy.
 pub(crate) fn next_backoff(current_s: u32, ended: &Ended) -> u32 {
     next_delay_s(if ran_long(ended) { 0 } else { current_s })
 }
 
-/// Returns the delay in seconds that follows `previous_s` (0: none) for restarts and image pulls: 10 s, doubling up to 5 min.
+/// Returns the delay in seconds that follows `previous_s` (0: none) for restarts and image pulls: 10 s,
+/// doubling up to 5 min.
 pub(crate) fn next_delay_s(previous_s: u32) -> u32 {
     const FIRST_S: u32 = 10;
     match previous_s {
@@ -453,7 +460,8 @@ fn is_over(pod: &Pod, view: &View, containers: &[(Kind, Container)]) -> bool {
     view.failure.is_some() || pod::ended(pod).is_some() || completed(pod, view, containers)
 }
 
-/// Returns whether every container has ended for good (a sidecar does not keep a pod alive), or an init container has failed for good.
+/// Returns whether every container has ended for good (a sidecar does not keep a pod alive), or an init
+/// container has failed for good.
 fn completed(pod: &Pod, view: &View, containers: &[(Kind, Container)]) -> bool {
     let final_code = |container: &Container| {
         let ended = view.containers.get(&container.name)?.state.ended()?;
@@ -480,8 +488,8 @@ fn grace(pod: &Pod) -> i64 {
     pod.metadata.deletion_grace_period_seconds.unwrap_or(spec).max(1)
 }
 
-/// Stops all containers, and then the sandbox. All preStop hooks run at once. The sidecars get their signals after the other containers
-/// have exited, from the last to the first.
+/// Stops all containers, and then the sandbox. All preStop hooks run at once. The sidecars get their signals
+/// after the other containers have exited, from the last to the first.
 fn terminate(
     pod: &Pod,
     view: &View,
@@ -517,7 +525,8 @@ fn terminate(
                 Some(State::Stopping { grace_s: given, .. }) if grace < *given => {}
                 _ => continue,
             }
-            // The other containers all come later in the pod, except for init containers that ended before the sidecar started.
+            // The other containers all come later in the pod, except for init containers that ended before
+            // the sidecar started.
             let after = match kind {
                 Kind::Sidecar => &to_stop[index + 1..],
                 _ => &[],

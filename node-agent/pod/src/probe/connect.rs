@@ -96,8 +96,8 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Returns a client that connects from the node's network namespace. For a `hostNetwork` pod it connects from the host's, where that
-    /// has a route.
+    /// Returns a client that connects from the node's network namespace. For a `hostNetwork` pod it connects
+    /// from the host's, where that has a route.
     pub fn of(context: &Context, pod: &Pod) -> Self {
         Self {
             network: context.traffic.network_now(),
@@ -131,7 +131,8 @@ impl Client {
             };
             match connected {
                 Ok(stream) => return Ok(stream),
-                // An error without an errno is not the kernel's: the namespace's thread did not create the socket.
+                // An error without an errno is not the kernel's: the namespace's thread did not create the
+                // socket.
                 Err(error) if is_exhaustion(&error) || error.raw_os_error().is_none() => {
                     return Err(ProbeFailure::Errored(refused(address, &error)));
                 }
@@ -169,7 +170,8 @@ fn no_such_host(host: &str) -> ProbeFailure {
     ProbeFailure::Failed(format!("dial tcp: lookup {host}: no such host"))
 }
 
-/// Returns a TLS configuration that accepts any certificate, as the kubelet's probes do: they check for an answer, not for an identity.
+/// Returns a TLS configuration that accepts any certificate, as the kubelet's probes do: they check for an
+/// answer, not for an identity.
 pub(crate) fn trusting_tls() -> ClientConfig {
     skiff_socket::tls::unverified_client().with_no_client_auth()
 }

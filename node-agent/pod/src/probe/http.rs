@@ -36,8 +36,8 @@ pub(crate) enum Caller {
     Lifecycle,
 }
 
-/// Sends the request and returns the last status code. Follows redirects to the same host, on any port; a redirect to another host is
-/// returned as it is.
+/// Sends the request and returns the last status code. Follows redirects to the same host, on any port; a
+/// redirect to another host is returned as it is.
 pub(crate) async fn request(
     client: &Client,
     endpoint: &Endpoint,
@@ -217,7 +217,8 @@ mod tests {
             .unwrap()
     }
 
-    /// Runs an action against a new server. Its certificate is one that rustls cannot parse, like those of X.509 v1.
+    /// Runs an action against a new server. Its certificate is one that rustls cannot parse, like those of
+    /// X.509 v1.
     async fn probe(mut action: Value) -> Result<u16, ProbeFailure> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let key = rcgen::KeyPair::generate()

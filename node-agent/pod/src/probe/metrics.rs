@@ -1,4 +1,5 @@
-//! The results of probes, as the kubelet's `/metrics/probes`. Each pod holds its own, so its series end with it.
+//! The results of probes, as the kubelet's `/metrics/probes`. Each pod holds its own, so its series end with
+//! it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Probes of a running container: startup first, then liveness and readiness. A task runs them and reports verdicts to the worker.
-//! Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
+//! Probes of a running container: startup first, then liveness and readiness. A task runs them and reports
+//! verdicts to the worker. Source: Kubernetes, "Configure Liveness, Readiness and Startup Probes".
 
 mod connect;
 mod early;
@@ -127,10 +127,12 @@ fn seconds(value: Option<i32>, default: u64) -> Duration {
     Duration::from_secs(value.filter(|value| *value > 0).unwrap_or(default))
 }
 
-/// Probes periodically a container that has been running for `ran`. Ends when the startup probe succeeds or the worker is gone.
+/// Probes periodically a container that has been running for `ran`. Ends when the startup probe succeeds or
+/// the worker is gone.
 ///
-/// Failures count from one period after the initial delay, which is the most time that the kubelet gives a container. A server is often
-/// only milliseconds from listening, so early attempts run in quick succession, and only their successes count.
+/// Failures count from one period after the initial delay, which is the most time that the kubelet gives a
+/// container. A server is often only milliseconds from listening, so early attempts run in quick succession,
+/// and only their successes count.
 async fn follow<F>(
     probe: &Probe,
     kind: &'static str,
@@ -354,8 +356,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the verdicts of the first minute, with their milliseconds since the start. `at` gives the result of an attempt at each
-    /// time.
+    /// Returns the verdicts of the first minute, with their milliseconds since the start. `at` gives the
+    /// result of an attempt at each time.
     async fn told(
         kind: &'static str,
         probe: Value,

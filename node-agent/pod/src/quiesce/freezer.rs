@@ -48,8 +48,8 @@ impl Freezer {
         }
     }
 
-    /// Returns whether this cgroup itself is set to freeze. Unlike `cgroup.events`, that does not flicker when a frozen process gets a
-    /// signal.
+    /// Returns whether this cgroup itself is set to freeze. Unlike `cgroup.events`, that does not flicker
+    /// when a frozen process gets a signal.
     pub fn is_set(&self) -> Result<bool, Cause> {
         match self {
             Self::V1(dir) => has_line(&dir.join("freezer.self_freezing"), "1"),
@@ -61,7 +61,8 @@ impl Freezer {
     pub fn freeze(&self, tick: Tick<'_>) -> Result<(), Cause> {
         let (file, frozen, _) = self.control();
         loop {
-            // The write is repeated, because cgroup v1 can miss a process that forks, and scans again at each write.
+            // The write is repeated, because cgroup v1 can miss a process that forks, and scans again at each
+            // write.
             fs::write(&file, frozen).map_err(Cause::at(&file))?;
             let is_frozen = match self {
                 Self::V1(_) => has_line(&file, frozen)?,
@@ -83,7 +84,8 @@ impl Freezer {
     }
 }
 
-/// Returns whether a v2 cgroup and all its descendants are frozen. A cgroup can report `frozen` as soon as its own processes are.
+/// Returns whether a v2 cgroup and all its descendants are frozen. A cgroup can report `frozen` as soon as
+/// its own processes are.
 fn is_tree_frozen(top: &Path) -> Result<bool, Cause> {
     let mut dirs = vec![top.to_owned()];
     while let Some(dir) = dirs.pop() {

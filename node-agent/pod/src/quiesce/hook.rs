@@ -1,5 +1,5 @@
-//! The commands with which a pod stops and resumes its own writes. Only the pod can name them: on a claim, they would let everyone who
-//! may edit claims run commands in pods.
+//! The commands with which a pod stops and resumes its own writes. Only the pod can name them: on a claim,
+//! they would let everyone who may edit claims run commands in pods.
 
 use std::{
     fs::File,
@@ -88,7 +88,8 @@ pub(super) fn can_run(dir: &Path, hook: &Exec) -> Result<bool, Cause> {
     Ok(supervisor::is_listening(dir) && supervisor::Pod::adopt(dir)?.list()?.iter().any(is_it))
 }
 
-/// Runs the post hook, unless its container has ended. A failure may leave the application locked, so it is retried.
+/// Runs the post hook, unless its container has ended. A failure may leave the application locked, so it is
+/// retried.
 pub(super) fn run_post(dir: &Path, hook: &Exec) -> Result<(), Cause> {
     let start = Instant::now();
     let tick = || {
@@ -137,7 +138,8 @@ pub(super) fn run(dir: &Path, key: &str, hook: &Exec, tick: Tick<'_>) -> Result<
     };
     let waited = wait();
     if waited.is_err() {
-        // The hook's children are killed too, because they could take a lock after the post hook has released it.
+        // The hook's children are killed too, because they could take a lock after the post hook has released
+        // it.
         if pod.kill_exec(id, libc::SIGKILL).is_ok()
             && let Some(group) = Pid::from_raw(pid.cast_signed())
         {
@@ -154,8 +156,8 @@ pub(super) fn run(dir: &Path, key: &str, hook: &Exec, tick: Tick<'_>) -> Result<
         });
     }
     if key == PRE {
-        // The pre hook may have left a process that holds a lock. SIGPIPE must not end that process, so the pipes stay open until the
-        // watchdog exits.
+        // The pre hook may have left a process that holds a lock. SIGPIPE must not end that process, so the
+        // pipes stay open until the watchdog exits.
         std::mem::forget(pipes);
     }
     Ok(())

@@ -1,5 +1,6 @@
-//! The journal of the steps that resume a pod, each written before the step that it undoes. The file's lock keeps the watchdog of an
-//! earlier agent from resuming a pod that the next has paused. The file is not synced, because a reboot ends the pod.
+//! The journal of the steps that resume a pod, each written before the step that it undoes. The file's lock
+//! keeps the watchdog of an earlier agent from resuming a pod that the next has paused. The file is not
+//! synced, because a reboot ends the pod.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -85,8 +86,8 @@ impl<'a> Journal<'a> {
                 Undo::PostHook(post) => hooked = hook::run_post(self.dir, post),
             }
         }
-        // After a failure to thaw or continue, the steps stay for another attempt. A failed hook does not keep them, because a wrong
-        // command would outlast its correction.
+        // After a failure to thaw or continue, the steps stay for another attempt. A failed hook does not
+        // keep them, because a wrong command would outlast its correction.
         if resumed.is_ok() {
             self.file.set_len(0)?;
         }
@@ -100,7 +101,8 @@ pub(super) fn has_steps(dir: &Path) -> bool {
     fs::metadata(dir.join(FILE)).is_ok_and(|file| file.len() > 0)
 }
 
-/// Resumes the pod with this run directory if it is paused, after waiting for a watchdog that is alive. Blocks.
+/// Resumes the pod with this run directory if it is paused, after waiting for a watchdog that is alive.
+/// Blocks.
 pub(crate) fn recover(dir: &Path) {
     if has_steps(dir)
         && let Err(error) = Journal::open(dir)

@@ -1,11 +1,12 @@
 //! Pauses pods, so that their volumes can be copied as of one instant.
 //!
-//! A process of its own, the `watchdog`, pauses each pod. It resumes the pod at the limit or when its socket closes, so it does not
-//! depend on the agent, and it needs nothing new from the supervisor. If it is killed, this agent, the next one or `skiff down` undoes
-//! the steps in its `journal`.
+//! A process of its own, the `watchdog`, pauses each pod. It resumes the pod at the limit or when its socket
+//! closes, so it does not depend on the agent, and it needs nothing new from the supervisor. If it is killed,
+//! this agent, the next one or `skiff down` undoes the steps in its `journal`.
 //!
-//! The pauses of one pod take turns, because shared ones could chain beyond every limit. After each pause comes a *rest*, in which the pod
-//! runs for at least as long. A *turn* is the set of locks that a pause holds.
+//! The pauses of one pod take turns, because shared ones could chain beyond every limit. After each pause
+//! comes a *rest*, in which the pod runs for at least as long. A *turn* is the set of locks that a pause
+//! holds.
 
 mod error;
 mod freezer;
@@ -63,8 +64,9 @@ impl Pods {
         })
     }
 
-    /// Pauses pods for at most `limit`, once their other pauses have ended. Their probes, execs and container starts wait meanwhile,
-    /// and a pod that has to stop is resumed early. An error, or dropping the future, resumes all.
+    /// Pauses pods for at most `limit`, once their other pauses have ended. Their probes, execs and container
+    /// starts wait meanwhile, and a pod that has to stop is resumed early. An error, or dropping the future,
+    /// resumes all.
     pub async fn quiesce(
         &self,
         pod_uids: &[String],
@@ -135,7 +137,8 @@ impl Paused {
     /// Resumes the pods, and returns the longest pause.
     ///
     /// # Errors
-    /// Fails if a pod may have written since [`Pods::quiesce`] returned, or did not resume properly. The caller must then discard the copy.
+    /// Fails if a pod may have written since [`Pods::quiesce`] returned, or did not resume properly. The
+    /// caller must then discard the copy.
     pub async fn resume(self) -> Result<Duration, QuiesceError> {
         drop(self.guard);
         let (names, tasks): (Vec<_>, Vec<_>) = self.pods.into_iter().unzip();
@@ -190,13 +193,15 @@ impl Target {
                 let hooks = Hooks::of(&self.state.pod())?;
                 Method::Hook(hooks.resolve(&self.dirs, &containers).await?)
             }
-            // A pod without containers is stopped too, because in a shared PID namespace their children can outlive them.
+            // A pod without containers is stopped too, because in a shared PID namespace their children can
+            // outlive them.
             _ => Method::Stop(handle.pid()),
         };
         Ok(turn)
     }
 
-    /// Keeps the pod paused until `resume`. Runs as a task of its own, so that the turn lasts until the pod runs again.
+    /// Keeps the pod paused until `resume`. Runs as a task of its own, so that the turn lasts until the pod
+    /// runs again.
     async fn pause(
         self,
         turn: Turn,
@@ -236,8 +241,8 @@ impl Target {
     }
 }
 
-/// Returns the pod's freezer. Without one, `SIGSTOP` pauses it: both stop every thread between two system calls, and the copy is
-/// discarded if one has run.
+/// Returns the pod's freezer. Without one, `SIGSTOP` pauses it: both stop every thread between two system
+/// calls, and the copy is discarded if one has run.
 fn freezer(pod_dir: &Path) -> Result<Option<Freezer>, Cause> {
     match Freezer::of(pod_dir) {
         Err(Cause::NoFreezer) => Ok(None),
@@ -264,8 +269,8 @@ fn is_stopping(view: &View) -> bool {
     matches!(view.sandbox, Sandbox::Removing) || states.any(|state| matches!(state, State::Stopping { .. }))
 }
 
-/// Returns whether the pod with this run directory may have processes. A supervisor's state file stays until its containers are gone, also
-/// after a crash.
+/// Returns whether the pod with this run directory may have processes. A supervisor's state file stays until
+/// its containers are gone, also after a crash.
 fn may_have_processes(dir: &Path) -> bool {
     dir.join("state.json").try_exists().unwrap_or(true)
 }

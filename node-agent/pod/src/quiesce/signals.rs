@@ -1,11 +1,12 @@
-//! Stops the descendants of a supervisor. A supervisor starts every container and exec and is a subreaper, so its descendants are the pod's
-//! processes in any PID namespace.
+//! Stops the descendants of a supervisor. A supervisor starts every container and exec and is a subreaper, so
+//! its descendants are the pod's processes in any PID namespace.
 //!
-//! A process is signalled only once its parent has stopped, and is continued before it. So a shell never sees its job stop, and a
-//! parent is never stuck in vfork(2) behind a stopped child.
+//! A process is signalled only once its parent has stopped, and is continued before it. So a shell never sees
+//! its job stop, and a parent is never stuck in vfork(2) behind a stopped child.
 //!
-//! A stopped process gets a second `SIGSTOP`, which stays pending and is called its *seal*. `SIGCONT` discards pending stop signals (POSIX,
-//! "Signal Generation and Delivery"), so a process that still has its seal has not run, even if it is stopped again.
+//! A stopped process gets a second `SIGSTOP`, which stays pending and is called its *seal*. `SIGCONT`
+//! discards pending stop signals (POSIX, "Signal Generation and Delivery"), so a process that still has its
+//! seal has not run, even if it is stopped again.
 
 use std::{
     collections::BTreeSet,
@@ -64,8 +65,8 @@ pub(super) struct Census {
     is_torn: bool,
 }
 
-/// Stops the descendants of a supervisor, and returns once all threads are stopped. `record` is first called with each process that will
-/// have to be continued.
+/// Stops the descendants of a supervisor, and returns once all threads are stopped. `record` is first called
+/// with each process that will have to be continued.
 pub(super) fn stop(
     supervisor: u32,
     mut record: impl FnMut(Process) -> Result<(), Cause>,
@@ -82,7 +83,8 @@ pub(super) fn stop(
         if census.unsealed.is_empty() && !census.is_torn && previous.as_ref() == Some(&census) {
             return Ok(census);
         }
-        // Seals are sent last, because a seal could otherwise stop, unrecorded, a process that another has just continued.
+        // Seals are sent last, because a seal could otherwise stop, unrecorded, a process that another has
+        // just continued.
         let are_stopped = census.unsealed.iter().all(|(_, is_stopped)| *is_stopped);
         for &(process, is_stopped) in census.unsealed.iter().filter(|one| one.1 == are_stopped) {
             // A process that the pod has stopped itself is not recorded, so that it stays stopped.

@@ -1,4 +1,5 @@
-//! The watchdog runs on a thread here, and a shell stands in for the supervisor. `e2e storage::quiesce` has real pods.
+//! The watchdog runs on a thread here, and a shell stands in for the supervisor. `e2e storage::quiesce` has
+//! real pods.
 
 use std::{
     fs,

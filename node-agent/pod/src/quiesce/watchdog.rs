@@ -1,4 +1,5 @@
-//! The process that pauses one pod, and the agent's end of its socket. Both are the same binary, and exchange lines of JSON:
+//! The process that pauses one pod, and the agent's end of its socket. Both are the same binary, and exchange
+//! lines of JSON:
 //!
 //! ```text
 //! agent     Request ─►            closes its end, or dies ─►
@@ -100,8 +101,8 @@ impl Watchdog {
     }
 }
 
-/// Has the watchdog pause the pod, tells `paused`, and has the pod resumed after `until`. Succeeds only if `until` succeeded and the pause
-/// lasted that long.
+/// Has the watchdog pause the pod, tells `paused`, and has the pod resumed after `until`. Succeeds only if
+/// `until` succeeded and the pause lasted that long.
 pub(super) async fn converse(
     socket: UnixStream,
     request: &Request,
@@ -141,7 +142,8 @@ fn line(message: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok((serde_json::to_string(message)? + "\n").into())
 }
 
-/// Pauses a pod and exits if an agent started this process for that; otherwise returns at once. Call it early in `main`.
+/// Pauses a pod and exits if an agent started this process for that; otherwise returns at once. Call it early
+/// in `main`.
 pub fn serve_if_launched() {
     if !std::env::args_os().eq([&*TITLE.to_string_lossy()]) {
         return;

@@ -32,8 +32,8 @@ pub(crate) const CREATING: &str = "ContainerCreating";
 
 pub(crate) const RESIZE_IN_PROGRESS: &str = "PodResizeInProgress";
 
-/// Returns the status to publish. Conditions of other controllers in `pod.status` are left unchanged. `sent` is the last published
-/// status, which may be newer than the one in `pod`.
+/// Returns the status to publish. Conditions of other controllers in `pod.status` are left unchanged. `sent`
+/// is the last published status, which may be newer than the one in `pod`.
 pub(crate) fn status(
     pod: &Pod,
     sent: Option<&PodStatus>,
@@ -64,7 +64,8 @@ pub(crate) fn status(
     let ips: Vec<IpAddr> = match view.sandbox {
         Sandbox::Ready(Some(address)) => own(Some(address)),
         Sandbox::Ready(None) => host_ips.into(),
-        // A terminated pod keeps its address in the status, because users look it up. Lookups by address skip such pods.
+        // A terminated pod keeps its address in the status, because users look it up. Lookups by address skip
+        // such pods.
         Sandbox::Removing | Sandbox::Removed if pod::host_network(pod) => host_ips.into(),
         Sandbox::Removing | Sandbox::Removed => own(view.ip),
         _ => Vec::new(),
@@ -147,7 +148,8 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
     let mut last = instance.last.clone();
     let mut restarts = instance.attempt;
     let (state, container_id) = match &instance.state {
-        // Source: Kubernetes, "Container Lifecycle Hooks": a container is not running until its hook has finished.
+        // Source: Kubernetes, "Container Lifecycle Hooks": a container is not running until its hook has
+        // finished.
         State::Running { .. } if instance.hooking => (waiting(begin, None), id(instance.attempt)),
         State::Running { started_at } | State::Stopping { started_at, .. } => (
             ContainerState {
@@ -204,7 +206,8 @@ fn container_status(pod: &Pod, view: &View, container: &Container, now: Timestam
         }
     };
     let running = instance.state.started_at().is_some();
-    // The status has the applied and the allocated resources. Both are omitted for a container that requests none.
+    // The status has the applied and the allocated resources. Both are omitted for a container that requests
+    // none.
     let granted = match &view.resize_pending {
         Some(pending) => pending.allocated.get(&container.name),
         None => container.resources.as_ref().filter(|_| running),
@@ -488,7 +491,8 @@ fn conditions(
         });
     }
     conditions.extend(resize_condition(pod, view, containers, &old, now));
-    // A pod that exceeded a limit of its own is no disruption: a Job that ignores disruptions would retry it for ever.
+    // A pod that exceeded a limit of its own is no disruption: a Job that ignores disruptions would retry it
+    // for ever.
     if let Some((reason, message)) = &view.failure
         && (message.starts_with(model::NODE_WAS_LOW) || reason == model::SHUTDOWN_REASON)
     {

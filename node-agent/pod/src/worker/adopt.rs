@@ -92,8 +92,8 @@ impl Worker {
     pub(super) fn supervisor_gone(&mut self) {
         let sandbox = match &self.view.sandbox {
             Sandbox::Ready(_) | Sandbox::Creating => Sandbox::Absent,
-            // The supervisor died during adoption, which failed first and is retried when its delay ends. Its containers are gone either
-            // way.
+            // The supervisor died during adoption, which failed first and is retried when its delay ends. Its
+            // containers are gone either way.
             Sandbox::Failed(hold) => Sandbox::Failed(hold.clone()),
             Sandbox::Absent | Sandbox::Removing | Sandbox::Removed => return,
         };

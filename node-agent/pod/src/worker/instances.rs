@@ -183,8 +183,8 @@ impl Worker {
         };
         instance.state = State::Stopping { started_at, grace_s };
         instance.again = again;
-        // As with the kubelet, a deleted pod stays ready until it exits. Its endpoints are marked as terminating, and it keeps serving
-        // clients that have no other backend.
+        // As with the kubelet, a deleted pod stays ready until it exits. Its endpoints are marked as
+        // terminating, and it keeps serving clients that have no other backend.
         instance.ready &= self.pod.metadata.deletion_timestamp.is_some();
         let id = model::instance_id(&name, instance.attempt);
         let signal = instance.stop_signal.clone();

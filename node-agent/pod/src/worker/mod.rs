@@ -1,5 +1,5 @@
-//! The worker: one task per pod. Each event arrives as a [`Msg`], changes the view, and leads to a new plan. The plan's actions run in
-//! tasks of their own and report back with messages.
+//! The worker: one task per pod. Each event arrives as a [`Msg`], changes the view, and leads to a new plan.
+//! The plan's actions run in tasks of their own and report back with messages.
 
 mod adopt;
 mod instances;
@@ -43,7 +43,8 @@ use crate::{
     status,
 };
 
-/// Starts the worker of a pod from the `view` that an earlier agent saved, or an empty one. `done` gets the uid when nothing of the pod is left.
+/// Starts the worker of a pod from the `view` that an earlier agent saved, or an empty one. `done` gets the
+/// uid when nothing of the pod is left.
 pub(crate) fn start(
     context: Arc<Context>,
     pod: Arc<Pod>,
@@ -184,7 +185,8 @@ impl Worker {
             self.save();
             let message = tokio::select! {
                 message = messages.recv() => message,
-                // Plan again when the timer fires, or when the host's addresses change, which the status reports.
+                // Plan again when the timer fires, or when the host's addresses change, which the status
+                // reports.
                 () = due(plan.wake) => Some(Msg::Desired(Arc::clone(&self.pod))),
                 Ok(()) = addresses.changed() => Some(Msg::Desired(Arc::clone(&self.pod))),
                 Ok(()) = freed.changed(), if self.before_resize.is_some() => continue,
@@ -206,14 +208,16 @@ impl Worker {
         }
     }
 
-    /// Saves the latest exits, and only then removes their instances. In the other order, the next agent might find no trace of an
-    /// instance, and run it again. A failed save does not hold the removal back, because a full disk needs the space.
+    /// Saves the latest exits, and only then removes their instances. In the other order, the next agent
+    /// might find no trace of an instance, and run it again. A failed save does not hold the removal back,
+    /// because a full disk needs the space.
     fn remove_exited(&mut self, plan: &Plan) {
         if self.unremoved.is_empty() {
             return;
         }
         self.save();
-        // A teardown removes all but the logs of earlier instances. It can wait for a volume, though, and an eviction needs the space now.
+        // A teardown removes all but the logs of earlier instances. It can wait for a volume, though, and an
+        // eviction needs the space now.
         let is_torn_down = plan.actions.contains(&Action::Teardown) && !self.view.is_evicted();
         for (name, attempt) in std::mem::take(&mut self.unremoved) {
             if !is_torn_down || attempt > 0 {
@@ -361,7 +365,8 @@ impl Worker {
             Msg::SupervisorGone(_) => self.supervisor_gone(),
             Msg::Probed(name, attempt, verdict) => self.probed(&name, attempt, verdict),
             Msg::Evicted(message) => {
-                // It replaces a failure that allows a grace period, but not the outcome of a pod that has just finished.
+                // It replaces a failure that allows a grace period, but not the outcome of a pod that has
+                // just finished.
                 if !self.view.is_evicted() && !self.leaving.is_cancelled() {
                     self.event(None, Severity::Warning, model::EVICTED, &message);
                     self.view.failure = Some((model::EVICTED.into(), message));

@@ -1,4 +1,5 @@
-//! Carries out an in-place resize: gets the new requests allocated, then changes the cgroups of the pod and its running containers.
+//! Carries out an in-place resize: gets the new requests allocated, then changes the cgroups of the pod and
+//! its running containers.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ const RETRY_SECONDS: i64 = 5;
 const FAILED: &str = "Pod resize error: see the PodResizeInProgress condition";
 
 impl Worker {
-    /// Returns the pod with the resources that the node has allocated to it, which containers and cgroups are made from.
+    /// Returns the pod with the resources that the node has allocated to it, which containers and cgroups are
+    /// made from.
     pub(super) fn allocated_pod(&self) -> Arc<Pod> {
         Arc::clone(self.before_resize.as_ref().unwrap_or(&self.pod))
     }

@@ -53,14 +53,15 @@ impl Cluster {
         self.ask(Method::GET, &path, OPTIONAL_TIMEOUT).await.ok()?
     }
 
-    /// Tells the servers about a pull, and does not wait. A lost report only leaves the image unavailable during an outage, and servers up to
-    /// 0.3.0 refuse all reports.
+    /// Tells the servers about a pull, and does not wait. A lost report only leaves the image unavailable
+    /// during an outage, and servers up to 0.3.0 refuse all reports.
     pub(crate) fn report(&self, report: PullReport) {
         let cluster = self.clone();
         tokio::spawn(async move { cluster.post::<()>("pulls", &report, REPORT_TIMEOUT).await });
     }
 
-    /// Returns the image that a name led to before its registry went down, if a server knows one for these credentials.
+    /// Returns the image that a name led to before its registry went down, if a server knows one for these
+    /// credentials.
     pub(crate) async fn recall(&self, recall: &Recall) -> Option<Recalled> {
         self.post("recall", recall, OPTIONAL_TIMEOUT).await.ok()?
     }

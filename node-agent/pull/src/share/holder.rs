@@ -1,4 +1,5 @@
-//! Serves `/images` on transfer streams. Peers may only read blobs and have them checked; all else is for servers.
+//! Serves `/images` on transfer streams. Peers may only read blobs and have them checked; all else is for
+//! servers.
 
 use std::{
     io::{self, ErrorKind},
@@ -20,8 +21,8 @@ use crate::share::{Cluster, uploads::Uploads};
 
 const MAX_REQUEST_BYTES: usize = 4 << 20;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The limits on streams of blobs that are still arriving, by peer. Such streams are as slow as a tenant's registry, so they leave a
-/// quarter of the transfer streams to complete blobs and to volumes.
+/// The limits on streams of blobs that are still arriving, by peer. Such streams are as slow as a tenant's
+/// registry, so they leave a quarter of the transfer streams to complete blobs and to volumes.
 const GROWING_READS: Limits = Limits {
     total: 24,
     per_tenant: 12,

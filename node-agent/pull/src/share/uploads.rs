@@ -1,4 +1,5 @@
-//! Blobs that clients are uploading. They do not survive a restart of the agent: the client starts the blob again.
+//! Blobs that clients are uploading. They do not survive a restart of the agent: the client starts the blob
+//! again.
 
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
@@ -45,7 +46,8 @@ impl Uploads {
         }
     }
 
-    /// Starts an upload. A tenant that has used up its share loses its own idle uploads to make room, the oldest first.
+    /// Starts an upload. A tenant that has used up its share loses its own idle uploads to make room, the
+    /// oldest first.
     pub async fn start(&self, tenant: &str) -> io::Result<Upload> {
         loop {
             if let Some(charge) = self.room.take(tenant, 1) {

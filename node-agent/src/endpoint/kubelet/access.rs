@@ -41,7 +41,8 @@ pub(super) enum ReviewError {
 pub(super) struct Access {
     client: Client,
     node: String,
-    /// Shared by client address for tokens, and by user for access. A forged token can hold its review for seconds.
+    /// Shared by client address for tokens, and by user for access. A forged token can hold its review for
+    /// seconds.
     reviews: Limiter,
     /// By hash of the token.
     users: Cache<[u8; 32], UserInfo>,

@@ -1,4 +1,5 @@
-//! The kubelet endpoint: a read-only HTTPS port for metrics scrapers. Logs, exec and the pod list go only through the tunnel.
+//! The kubelet endpoint: a read-only HTTPS port for metrics scrapers. Logs, exec and the pod list go only
+//! through the tunnel.
 
 mod access;
 mod server;

@@ -1,4 +1,5 @@
-//! Accepts connections and answers one request on each, so that nothing idles and a deadline bounds every connection.
+//! Accepts connections and answers one request on each, so that nothing idles and a deadline bounds every
+//! connection.
 
 use std::{convert::Infallible, net::IpAddr, sync::Arc, time::Duration};
 
@@ -38,7 +39,8 @@ struct Server {
     node: Arc<NodeContext>,
     streams: Arc<Streams>,
     access: Access,
-    /// Built for the first connection, and again after each renewal of the kubeconfig, which may bring another CA.
+    /// Built for the first connection, and again after each renewal of the kubeconfig, which may bring
+    /// another CA.
     tls: tokio::sync::Mutex<Option<(u64, TlsAcceptor)>>,
 }
 
@@ -154,7 +156,8 @@ impl Server {
             | Report::Probes
             | Report::Usage(UsageFormat::Resource | UsageFormat::Cadvisor) => "metrics",
         };
-        // For `/healthz` and `/configz` the kubelet also accepts nodes/proxy, as it did before they had their own subresources.
+        // For `/healthz` and `/configz` the kubelet also accepts nodes/proxy, as it did before they had their
+        // own subresources.
         let is_allowed = self.access.authorize(&user, subresource).await?
             || matches!(report, Report::Health | Report::Configuration)
                 && self.access.authorize(&user, "proxy").await?;

@@ -1,7 +1,7 @@
 //! The endpoint's TLS: a self-signed certificate, and optional client certificates of the cluster CA.
 //!
-//! The CA does not sign the serving certificate. A node chooses its own addresses, and often shares one with an API server, so
-//! such a certificate would let it impersonate that server or another node.
+//! The CA does not sign the serving certificate. A node chooses its own addresses, and often shares one with
+//! an API server, so such a certificate would let it impersonate that server or another node.
 
 use std::{path::Path, sync::Arc};
 

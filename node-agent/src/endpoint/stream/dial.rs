@@ -11,7 +11,8 @@ use tokio::net::TcpStream;
 
 use super::failed;
 
-/// The addresses that a port-forward tries, in containerd's order. A server that binds `localhost` may have only one of them.
+/// The addresses that a port-forward tries, in containerd's order. A server that binds `localhost` may have
+/// only one of them.
 const LOOPBACKS: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// Connects to `port`. Addresses come from the agent's own view of the pod, never from the Pod's status.
@@ -65,14 +66,15 @@ pub(super) async fn dial(
     let address = SocketAddr::new(address, port);
     let connected = match ip {
         None => TcpStream::connect(address).await,
-        // The connection comes from the node namespace, like a probe's: NetworkPolicy admits it, and the pod sees the node's address in the
-        // pod range.
+        // The connection comes from the node namespace, like a probe's: NetworkPolicy admits it, and the pod
+        // sees the node's address in the pod range.
         Some(_) => traffic.network().await.connect(address).await,
     };
     connected.map_err(|error| failed(500, refused(address, &error)))
 }
 
-/// Picks among a pod's addresses, of which the first is the primary one. Addresses that lead to the host's loopback are skipped.
+/// Picks among a pod's addresses, of which the first is the primary one. Addresses that lead to the host's
+/// loopback are skipped.
 fn choose(addresses: &[IpAddr], prefers_ipv6: bool) -> Option<IpAddr> {
     let is_allowed = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
     let allowed = addresses.iter().map(IpAddr::to_canonical).filter(is_allowed);

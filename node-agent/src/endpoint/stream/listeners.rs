@@ -1,6 +1,7 @@
 //! The listening TCP sockets of pods, read on request for `skiff why` and the dashboard.
 //!
-//! The sockets come from sock_diag(7), because each read of `/proc/PID/net/tcp` walks the connection table of the whole host.
+//! The sockets come from sock_diag(7), because each read of `/proc/PID/net/tcp` walks the connection table of
+//! the whole host.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +23,8 @@ const DUMP: u16 = 0x301;
 const IPPROTO_TCP: u8 = 6;
 const TCPF_LISTEN: u32 = 1 << 10;
 
-/// Returns the listening addresses by pod UID, for one namespace or all. Leaves out `hostNetwork` pods, and pods with too many sockets.
+/// Returns the listening addresses by pod UID, for one namespace or all. Leaves out `hostNetwork` pods, and
+/// pods with too many sockets.
 pub(super) async fn report(
     pods: &Pods,
     traffic: &Traffic,
@@ -50,7 +52,8 @@ pub(super) async fn report(
     Ok(serde_json::json!(found))
 }
 
-/// Lists the listeners of this thread's network namespace, unless they exceed `limit`. The kernel answers without blocking.
+/// Lists the listeners of this thread's network namespace, unless they exceed `limit`. The kernel answers
+/// without blocking.
 fn list(limit: usize) -> io::Result<Option<BTreeSet<SocketAddr>>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let mut socket = File::from(rustix::net::socket_with(

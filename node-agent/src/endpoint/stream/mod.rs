@@ -68,7 +68,8 @@ impl Streams {
             .ok_or_else(|| failed(404, format!("pod \"{pod}\" not found in namespace \"{ns}\"")))
     }
 
-    /// Returns the pod, supervisor and attempt of a running container. `otherwise` gives the error message if it is not running.
+    /// Returns the pod, supervisor and attempt of a running container. `otherwise` gives the error message if
+    /// it is not running.
     fn running(
         &self,
         ns: &str,
@@ -238,7 +239,8 @@ impl Node for Streams {
         let control = Control::attach(handle, shared, container.to_owned(), attempt, detached.clone());
         let control = Counted::new(control, permit);
         let mut session = session::open(streams, &request, Box::new(control)).map_err(internal_error)?;
-        // The container's input stays open, so it will not end by itself: the end of the client's input detaches, as in containerd.
+        // The container's input stays open, so it will not end by itself: the end of the client's input
+        // detaches, as in containerd.
         if !stdin_once {
             session.stdin = session
                 .stdin

@@ -174,7 +174,8 @@ impl SessionControl for Control {
                     _ => Err(ended()),
                 }
             }
-            // An attachment has no command that could fail: the pod's status reports how the container exited.
+            // An attachment has no command that could fail: the pod's status reports how the container
+            // exited.
             Kind::Attach {
                 shared,
                 container,
@@ -190,7 +191,8 @@ impl SessionControl for Control {
     }
 
     fn close(&self) {
-        // Without a terminal the command keeps running, as with other runtimes; closing a terminal hangs it up.
+        // Without a terminal the command keeps running, as with other runtimes; closing a terminal hangs it
+        // up.
         if let Kind::Exec { exec, tty: true, .. } = self.kind {
             let handle = Arc::clone(&self.handle);
             tokio::spawn(async move {

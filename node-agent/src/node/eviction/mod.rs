@@ -1,5 +1,5 @@
-//! Node-pressure eviction: reports shortages of memory, disk and PIDs as Node conditions, and evicts one pod at a time until
-//! they end. It needs no API server, which a full disk may have stopped.
+//! Node-pressure eviction: reports shortages of memory, disk and PIDs as Node conditions, and evicts one pod
+//! at a time until they end. It needs no API server, which a full disk may have stopped.
 //!
 //! An idle node only measures the signals. The usage of pods is measured under pressure.
 
@@ -148,7 +148,8 @@ impl Evictor {
         let is_disk = |low: &&Observation| low.threshold.signal.condition() == Condition::Disk;
         if let Some(low) = shortages.iter().find(is_disk) {
             self.remove_dead_containers(*low).await;
-            // The images of sleeping Services go last, but before any pod: a slow wake is better than an eviction.
+            // The images of sleeping Services go last, but before any pod: a slow wake is better than an
+            // eviction.
             for sleeping in [SleepingImages::Keep, SleepingImages::Remove] {
                 if self.shortages().await.iter().any(|low| is_disk(&low)) {
                     self.images.remove_unused(sleeping).await;
@@ -167,7 +168,8 @@ impl Evictor {
         shortages.is_empty()
     }
 
-    /// Commits deletions, which btrfs and others count as free space only then. Otherwise a second pod would be evicted needlessly.
+    /// Commits deletions, which btrfs and others count as free space only then. Otherwise a second pod would
+    /// be evicted needlessly.
     async fn sync_disk(&self) {
         let dir = self.dirs.data.clone();
         let sync = self
@@ -176,7 +178,8 @@ impl Evictor {
         let _ = tokio::time::timeout(pressure::MAX_INTERVAL, sync).await;
     }
 
-    /// Removes the logs of finished pods and of previous container instances; their writable layers are gone already.
+    /// Removes the logs of finished pods and of previous container instances; their writable layers are gone
+    /// already.
     async fn remove_dead_containers(&self, low: Observation) {
         let node_dirs = self.dirs.clone();
         let workers = self.pods.workers();
@@ -203,7 +206,8 @@ impl Evictor {
         .await;
     }
 
-    /// Evicts the first pod in the ranking and waits until it has released its resources. Returns false if there is none.
+    /// Evicts the first pod in the ranking and waits until it has released its resources. Returns false if
+    /// there is none.
     async fn evict_one(&self, low: &Observation) -> bool {
         let node_dirs = self.dirs.clone();
         let workers = self.pods.workers();

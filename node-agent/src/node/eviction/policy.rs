@@ -25,7 +25,8 @@ fn request(pod: &Pod, signal: Signal) -> Option<u64> {
     signal.is_bytes().then(requested)
 }
 
-/// Picks the pod to evict: first those above their request, then the lowest priority, then the furthest above its request.
+/// Picks the pod to evict: first those above their request, then the lowest priority, then the furthest above
+/// its request.
 pub(super) fn victim<'a>(candidates: &'a [Candidate], low: &Observation) -> Option<&'a Candidate> {
     candidates
         .iter()

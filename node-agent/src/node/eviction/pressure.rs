@@ -40,7 +40,8 @@ impl Observation {
     }
 }
 
-/// Measures the signals of one group. Blocks for the disks. Signals that the system does not report are left out, such as inodes on btrfs.
+/// Measures the signals of one group. Blocks for the disks. Signals that the system does not report are left
+/// out, such as inodes on btrfs.
 pub(super) fn observe(thresholds: &Thresholds, data_dir: &Path, group: Group) -> Vec<Observation> {
     let observe = |threshold: Threshold| {
         let (available, capacity) = measure(threshold.signal, data_dir)?;
@@ -106,7 +107,8 @@ pub(super) fn interval(observations: &[Observation]) -> Duration {
 pub(super) struct History(BTreeMap<Condition, Instant>);
 
 impl History {
-    /// Records observations and returns the conditions to report. One ends a `transition` period after it was last observed.
+    /// Records observations and returns the conditions to report. One ends a `transition` period after it was
+    /// last observed.
     pub fn record(
         &mut self,
         observations: &[Observation],

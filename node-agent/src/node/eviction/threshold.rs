@@ -98,8 +98,9 @@ impl Threshold {
         }
     }
 
-    /// Returns the usage below which a pod is left alone. On a shared machine the cause of a full disk is often no pod at all,
-    /// so the defaults spare pods whose eviction would free next to nothing. Explicit thresholds spare none, like the kubelet's.
+    /// Returns the usage below which a pod is left alone. On a shared machine the cause of a full disk is
+    /// often no pod at all, so the defaults spare pods whose eviction would free next to nothing. Explicit
+    /// thresholds spare none, like the kubelet's.
     pub fn negligible_usage(self) -> u64 {
         match (self.level, self.signal) {
             (Level::Default(_), Signal::NodeBytes | Signal::ImageBytes) => 1 << 20,
@@ -109,8 +110,8 @@ impl Threshold {
     }
 }
 
-/// Hard eviction thresholds, such as `memory.available<500Mi,nodefs.available<10%`. Signals that a parsed text does not name
-/// have no threshold.
+/// Hard eviction thresholds, such as `memory.available<500Mi,nodefs.available<10%`. Signals that a parsed
+/// text does not name have no threshold.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Thresholds(Vec<Threshold>);
 
@@ -136,7 +137,8 @@ impl Thresholds {
         }
     }
 
-    /// Returns the signals with their levels, except the default levels that the kubelet's syntax cannot express.
+    /// Returns the signals with their levels, except the default levels that the kubelet's syntax cannot
+    /// express.
     pub(crate) fn levels(&self) -> impl Iterator<Item = (&'static str, String)> {
         self.iter().filter_map(|Threshold { signal, level }| match level {
             Level::Amount(amount) => Some((signal.name(), signal.format(amount))),

@@ -1,4 +1,5 @@
-//! Detects that a log file grew or was rotated: by inotify(7), or by polling when the user's instances or watches are used up.
+//! Detects that a log file grew or was rotated: by inotify(7), or by polling when the user's instances or
+//! watches are used up.
 
 use std::{io, mem::MaybeUninit, os::fd::OwnedFd, path::Path, time::Duration};
 

@@ -189,7 +189,8 @@ struct Reader {
 }
 
 impl Reader {
-    /// Opens the files at the first line to send. This precedes the response, so that a failure can be its status.
+    /// Opens the files at the first line to send. This precedes the response, so that a failure can be its
+    /// status.
     async fn open(log: LogFiles, options: &Options) -> io::Result<Self> {
         let LogFiles { path, stopped } = log;
         // The watch starts before the first read, so that one of the two sees a write in between.
@@ -213,7 +214,8 @@ impl Reader {
         })
     }
 
-    /// Sends the log. As with the kubelet, the cause of a failure is its last line: a client shows none for an aborted response.
+    /// Sends the log. As with the kubelet, the cause of a failure is its last line: a client shows none for
+    /// an aborted response.
     async fn send(mut self, options: &Options, mut output: Output) {
         if let Err(error) = self.copy(options, &mut output).await
             && error.kind() != io::ErrorKind::BrokenPipe
@@ -246,8 +248,9 @@ impl Reader {
     }
 }
 
-/// The files of a log that are not read to their end, the oldest first: a rotation keeps the lines of one container in several. They
-/// are open, so that none is lost to a rotation while a slow client reads those before it.
+/// The files of a log that are not read to their end, the oldest first: a rotation keeps the lines of one
+/// container in several. They are open, so that none is lost to a rotation while a slow client reads those
+/// before it.
 #[derive(Default)]
 struct Files(VecDeque<BufReader<File>>);
 
@@ -261,8 +264,8 @@ impl Files {
         let mut seen = Vec::new();
         let mut younger = VecDeque::new();
         let mut is_missing = false;
-        // A rotation in progress moves files in the direction of this scan: none is missed, one may be seen twice, and one name is
-        // free.
+        // A rotation in progress moves files in the direction of this scan: none is missed, one may be seen
+        // twice, and one name is free.
         for number in 0.. {
             let file = match File::open(rotated(path, number)).await {
                 Ok(file) => BufReader::with_capacity(CHUNK, file),
@@ -366,7 +369,8 @@ async fn copy_lines(reader: &mut BufReader<File>, options: &Options, output: &mu
     }
 }
 
-/// Returns the offset of the last `left` lines of a file, and leaves in `left` how many more are needed from older files.
+/// Returns the offset of the last `left` lines of a file, and leaves in `left` how many more are needed from
+/// older files.
 async fn begin_of_last(file: &mut BufReader<File>, left: &mut usize) -> io::Result<u64> {
     let mut end = file.get_ref().metadata().await?.len();
     if *left == 0 {

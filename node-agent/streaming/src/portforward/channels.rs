@@ -1,5 +1,5 @@
-//! Two channels per port in one WebSocket: `2n` data, `2n + 1` error, for the n-th `ports` of the query. Each channel
-//! begins with its port, two bytes, least significant first.
+//! Two channels per port in one WebSocket: `2n` data, `2n + 1` error, for the n-th `ports` of the query. Each
+//! channel begins with its port, two bytes, least significant first.
 
 use futures::{SinkExt, StreamExt};
 use http::{Request, Response};

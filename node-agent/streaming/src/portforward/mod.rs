@@ -1,5 +1,5 @@
-//! Port-forward, in its three forms: SPDY/3.1 (kubectl before 1.31), SPDY inside a WebSocket (current kubectl), and two WebSocket
-//! channels per port (kube-rs, older browsers).
+//! Port-forward, in its three forms: SPDY/3.1 (kubectl before 1.31), SPDY inside a WebSocket (current
+//! kubectl), and two WebSocket channels per port (kube-rs, older browsers).
 //!
 //! A connection that breaks ends its own streams only; the session goes on.
 
@@ -25,7 +25,8 @@ const VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version")
 const PROTOCOL: &str = "portforward.k8s.io";
 /// Sub-protocol of a WebSocket that carries SPDY.
 const TUNNELLED: [&str; 2] = ["SPDY/3.1+portforward.k8s.io", "v2.portforward.k8s.io"];
-/// The limit on error streams of one session that wait for their data streams. A client that opens more is disconnected.
+/// The limit on error streams of one session that wait for their data streams. A client that opens more is
+/// disconnected.
 const MAX_UNPAIRED: usize = 1024;
 /// Size of one read from the pod.
 const CHUNK: usize = 32 * 1024;
@@ -59,7 +60,8 @@ pub fn upgrade(
     let pod = Pod {
         ns: ns.to_owned(),
         name: pod.to_owned(),
-        // Only the API server can set `podIP`, because it passes on nothing but the ports from a client's `pods/portforward` query.
+        // Only the API server can set `podIP`, because it passes on nothing but the ports from a client's
+        // `pods/portforward` query.
         to: match query.get("podIP") {
             None => Destination::Loopback,
             Some(address) => Destination::PodIp {
@@ -164,8 +166,8 @@ pub async fn carry(mut data: Stream, connected: impl Duplex) {
     };
     let down = async {
         let mut buffer = vec![0; CHUNK];
-        // A pod that resets its connection ends this stream, not the session. Writes are not cancelled: half a frame would corrupt the
-        // connection that all streams share.
+        // A pod that resets its connection ends this stream, not the session. Writes are not cancelled: half
+        // a frame would corrupt the connection that all streams share.
         while let Some(Ok(length @ 1..)) = broken.run_until_cancelled(from_pod.read(&mut buffer)).await {
             if writer.send(&buffer[..length]).await.is_err() {
                 return;

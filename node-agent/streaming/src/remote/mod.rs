@@ -30,11 +30,13 @@ use crate::{
 
 /// Size of one read from a process.
 const CHUNK: usize = 16 * 1024;
-/// The silence after which the output of an exited process is abandoned. Its children may hold that output open.
+/// The silence after which the output of an exited process is abandoned. Its children may hold that output
+/// open.
 const DRAIN: Duration = Duration::from_secs(2);
 /// How long a process may take to read the input of a client that has left.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval of writes that detect a departed client, whose close may be queued behind input that the process does not read.
+/// The interval of writes that detect a departed client, whose close may be queued behind input that the
+/// process does not read.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Input from a client.
@@ -195,7 +197,8 @@ pub(crate) async fn run(session: Session, mut inputs: mpsc::Receiver<Input>, mut
         )
         .await
         else {
-            // The client is gone, but its input may still be queued. The process must not block on its output meanwhile.
+            // The client is gone, but its input may still be queued. The process must not block on its output
+            // meanwhile.
             discard(&mut stdout, &mut stderr, &*control).await;
             return;
         };
@@ -232,8 +235,8 @@ async fn close(stdin: Option<Box<dyn AsyncWrite + Send + Unpin>>) {
 
 type Source = Option<Box<dyn AsyncRead + Send + Unpin>>;
 
-/// Copies both outputs until both have ended, or the process has exited and no more output comes; returns the exit result. The
-/// client may be slow: only reads are ever cancelled.
+/// Copies both outputs until both have ended, or the process has exited and no more output comes; returns the
+/// exit result. The client may be slow: only reads are ever cancelled.
 async fn copy_out<T>(
     stdout: &mut Source,
     stderr: &mut Source,
@@ -247,7 +250,8 @@ async fn copy_out<T>(
     let mut ended = None;
     while stdout.is_some() || stderr.is_some() {
         let (channel, read) = tokio::select! {
-            // Errors first: `kubectl cp` leaves when stdout has the end of an archive, and would not show why it is empty.
+            // Errors first: `kubectl cp` leaves when stdout has the end of an archive, and would not show why
+            // it is empty.
             biased;
             exit = &mut exit, if ended.is_none() => {
                 ended = Some(exit);

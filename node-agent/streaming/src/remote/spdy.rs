@@ -1,5 +1,5 @@
-//! exec and attach over SPDY/3.1 (kubectl before 1.31): one stream each for stdin, stdout, stderr, resize and error,
-//! told apart by their header `streamType`.
+//! exec and attach over SPDY/3.1 (kubectl before 1.31): one stream each for stdin, stdout, stderr, resize and
+//! error, told apart by their header `streamType`.
 
 use std::{collections::HashMap, io, time::Duration};
 

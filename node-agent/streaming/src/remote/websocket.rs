@@ -1,7 +1,7 @@
 //! `v5.channel.k8s.io` and its predecessors over WebSocket: the first byte of a message is its channel.
 //!
-//! 0 stdin, 1 stdout, 2 stderr, 3 the final Status, 4 resize; v5 adds 255: the channel named in the next byte is closed.
-//! The `base64` forms send text: a digit and base64.
+//! 0 stdin, 1 stdout, 2 stderr, 3 the final Status, 4 resize; v5 adds 255: the channel named in the next byte
+//! is closed. The `base64` forms send text: a digit and base64.
 
 use std::{io, time::Duration};
 
@@ -28,9 +28,10 @@ use crate::{
     response::{Body, bad_request},
 };
 
-/// Delay of the first message to a silent v5 client. kubectl 1.30 to 1.33, and other clients built on their library, start
-/// reading before they have created their streams, and discard data for a stream that does not exist yet (Kubernetes issue
-/// 131189); our processes answer faster than that. A terminal client sends first, so it is not delayed.
+/// Delay of the first message to a silent v5 client. kubectl 1.30 to 1.33, and other clients built on their
+/// library, start reading before they have created their streams, and discard data for a stream that does not
+/// exist yet (Kubernetes issue 131189); our processes answer faster than that. A terminal client sends first,
+/// so it is not delayed.
 const FIRST_MESSAGE_DELAY: Duration = Duration::from_millis(25);
 
 /// How long a client may take to close a connection that we have closed.
@@ -155,7 +156,8 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
                 255 if protocol.has_close() && bytes.first() == Some(&0) => Input::StdinEnd,
                 _ => continue,
             };
-            // Input after the process has exited is discarded, but still read, so that the client can close the connection cleanly.
+            // Input after the process has exited is discarded, but still read, so that the client can close
+            // the connection cleanly.
             let _ = sender.send(input).await;
         }
     });
@@ -165,8 +167,8 @@ pub async fn serve(socket: Socket, protocol: Protocol, wanted: ExecRequest, sess
     // A client that has closed already may have sent input, which the session still delivers.
     let _ = output.send(greeting, &[]).await;
     run(session, inputs, output).await;
-    // The client closes the connection when it has read everything. Dropping it before would reset it, and data in transit would
-    // be lost.
+    // The client closes the connection when it has read everything. Dropping it before would reset it, and
+    // data in transit would be lost.
     if tokio::time::timeout(CLOSE_TIMEOUT, &mut reader).await.is_err() {
         reader.abort();
     }

@@ -1,5 +1,5 @@
-//! Header blocks: pairs with 32-bit lengths, compressed by one zlib stream per direction with a dictionary known to both
-//! (SPDY Draft 3.1, section 2.6.10.1).
+//! Header blocks: pairs with 32-bit lengths, compressed by one zlib stream per direction with a dictionary
+//! known to both (SPDY Draft 3.1, section 2.6.10.1).
 
 use std::{collections::HashMap, io, sync::LazyLock};
 

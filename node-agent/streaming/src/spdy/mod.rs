@@ -1,6 +1,6 @@
-//! SPDY/3.1 as far as Kubernetes' streaming uses it: streams opened by the client, replies, data, both ends closed
-//! one by one. Source: the SPDY Protocol, Draft 3.1 (its flow control is not used by these clients; a stream that
-//! is not read holds the connection up, as with them).
+//! SPDY/3.1 as far as Kubernetes' streaming uses it: streams opened by the client, replies, data, both ends
+//! closed one by one. Source: the SPDY Protocol, Draft 3.1 (its flow control is not used by these clients; a
+//! stream that is not read holds the connection up, as with them).
 
 mod frame;
 mod headers;
@@ -104,8 +104,8 @@ impl Stream {
         self.writer.clone()
     }
 
-    /// Returns a token that is cancelled when the client resets the stream or the connection ends, but not on a
-    /// half-close.
+    /// Returns a token that is cancelled when the client resets the stream or the connection ends, but not on
+    /// a half-close.
     pub fn broken(&self) -> CancellationToken {
         self.broken.token().clone()
     }

@@ -1,4 +1,5 @@
-//! Compiles the regular expressions of routes a slice at a time. A namespace's changes wait for its own expressions only.
+//! Compiles the regular expressions of routes a slice at a time. A namespace's changes wait for its own
+//! expressions only.
 
 use std::collections::HashMap;
 
@@ -23,7 +24,8 @@ pub(super) struct Compiler {
     /// The namespace of each route that the server has, by key.
     namespaces: HashMap<String, String>,
     staging: Staging<Changes>,
-    /// Whether a configuration has been compiled. The first is compiled at once, because no earlier one serves meanwhile.
+    /// Whether a configuration has been compiled. The first is compiled at once, because no earlier one
+    /// serves meanwhile.
     has_started: bool,
 }
 
@@ -53,7 +55,8 @@ impl Compiler {
         self.staging.is_busy()
     }
 
-    /// Compiles a slice for each namespace, and returns the changes that are ready. Expressions of the `served` routes are reused.
+    /// Compiles a slice for each namespace, and returns the changes that are ready. Expressions of the
+    /// `served` routes are reused.
     pub fn advance(&mut self, served: &HashMap<String, CompiledRoute>) -> Changes {
         let slice = if self.has_started {
             Pattern::SLICE

@@ -30,7 +30,8 @@ const WARM_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time without a configuration after which the previous agent's report is withdrawn as stale.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the Gateway controller, which is idle until the cluster has a Gateway. Call it after the Ingress controller has started.
+/// Starts the Gateway controller, which is idle until the cluster has a Gateway. Call it after the Ingress
+/// controller has started.
 pub(crate) fn start(
     context: &Arc<Context>,
     dialer: Arc<ClusterDialer>,
@@ -108,7 +109,8 @@ impl Controller {
                 () = &mut report_expires, if self.loading.is_some() => self.publish(Report::default()),
             }
             loaded.cancel();
-            // Clients of the Ingress may be queued on a shared port, so ports open only once the Ingress has its routes too.
+            // Clients of the Ingress may be queued on a shared port, so ports open only once the Ingress has
+            // its routes too.
             if is_configured && self.ingress.borrow().is_some() {
                 let report = self
                     .sockets
@@ -121,7 +123,8 @@ impl Controller {
 
     /// Applies a batch. Backends are added before their routes, and removed after them.
     async fn apply(&mut self, batch: stream::Batch) {
-        // Large tables take a while, so `block_in_place` moves the tasks for leases and pods to another thread.
+        // Large tables take a while, so `block_in_place` moves the tasks for leases and pods to another
+        // thread.
         let has_new_sites =
             block_in_place(|| self.tables.update(batch, &self.proxy, &mut self.backends.uses));
         self.backends.add_used().await;

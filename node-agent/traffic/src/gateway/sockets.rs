@@ -194,7 +194,8 @@ impl Sockets {
     }
 }
 
-/// Releases the ports that Gateways held under the previous agent and have not claimed again, and commits all claims.
+/// Releases the ports that Gateways held under the previous agent and have not claimed again, and commits all
+/// claims.
 pub(super) async fn release_remembered(context: &Context) {
     context.ports.forget(|_, role| role.is_of_gateway());
     context.commit_ports().await;
@@ -239,8 +240,8 @@ impl Entry {
                     .set_weighted(service, &groups)
                     .await
                     .map_err(|error| error.source)?;
-                // Without endpoints nothing is bound, so the port is tested. A port that another program has must not be reported as
-                // open.
+                // Without endpoints nothing is bound, so the port is tested. A port that another program has
+                // must not be reported as open.
                 match ip.filter(|_| groups.iter().all(|group| group.members.is_empty())) {
                     Some(ip) => {
                         binder

@@ -28,7 +28,8 @@ pub(super) struct Batch {
     pub is_complete: bool,
 }
 
-/// Yields batches forever. A batch that was cut short is dropped, and the next connection starts with a complete one.
+/// Yields batches forever. A batch that was cut short is dropped, and the next connection starts with a
+/// complete one.
 pub(super) fn follow(client: Client) -> BoxStream<'static, Batch> {
     stream::unfold((client, None), |(client, mut lines)| async move {
         let mut backoff = retry::backoff(MAX_RETRY_DELAY);
@@ -44,7 +45,8 @@ pub(super) fn follow(client: Client) -> BoxStream<'static, Batch> {
     .boxed()
 }
 
-/// Reads one batch, from a new connection if there is none. Returns `None` if the server has ended the stream.
+/// Reads one batch, from a new connection if there is none. Returns `None` if the server has ended the
+/// stream.
 async fn read(client: &Client, lines: Option<Lines>) -> io::Result<Option<(Batch, Lines)>> {
     let mut batch = Batch {
         items: HashMap::new(),

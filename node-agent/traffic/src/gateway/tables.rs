@@ -1,4 +1,5 @@
-//! The listeners and routes of this node. A route is translated when it changes, and only its listeners' tables are set again.
+//! The listeners and routes of this node. A route is translated when it changes, and only its listeners'
+//! tables are set again.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -45,7 +46,8 @@ impl Tables {
                 items.entry(key.clone()).or_default();
             }
         }
-        // `changed` collects the keys of changed listeners and certificates, and `stale` those of the routes to translate.
+        // `changed` collects the keys of changed listeners and certificates, and `stale` those of the routes
+        // to translate.
         let mut changed = HashSet::new();
         let mut stale = HashSet::new();
         for (key, item) in items {

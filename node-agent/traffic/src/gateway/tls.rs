@@ -1,4 +1,5 @@
-//! The parsed certificates and CAs of Gateways. A setting whose certificate or CA is missing fails its connections.
+//! The parsed certificates and CAs of Gateways. A setting whose certificate or CA is missing fails its
+//! connections.
 
 use std::collections::HashMap;
 
@@ -8,7 +9,8 @@ use skiff_ingress::{
 use skiff_protocol::gateway::{self as config, Item};
 use tracing::warn;
 
-/// The cache of backend settings is emptied at this size, because nothing else removes those that are no longer used.
+/// The cache of backend settings is emptied at this size, because nothing else removes those that are no
+/// longer used.
 const MAX_CACHED: usize = 1024;
 
 #[derive(PartialEq)]
@@ -20,7 +22,8 @@ enum Parsed {
 #[derive(Default)]
 pub(super) struct Keyring {
     items: HashMap<String, Parsed>,
-    /// Backend TLS settings by policy and client certificate. Routes that share a value share their connections.
+    /// Backend TLS settings by policy and client certificate. Routes that share a value share their
+    /// connections.
     backends: HashMap<(config::BackendTls, Option<String>), BackendTls>,
 }
 

@@ -1,4 +1,5 @@
-//! Translates a route into the proxy's model. The server has checked the values; if one is invalid anyway, its requests fail.
+//! Translates a route into the proxy's model. The server has checked the values; if one is invalid anyway,
+//! its requests fail.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -13,7 +14,8 @@ use super::{backends::group_name, compiler::Patterns, tls::Keyring};
 
 const KINDS: [&str; 4] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute"];
 
-/// Returns the proxy's routes for each attachment; none for a UDPRoute. `is_passthrough` takes the key of a listener.
+/// Returns the proxy's routes for each attachment; none for a UDPRoute. `is_passthrough` takes the key of a
+/// listener.
 pub(super) fn route(
     route: &config::Route,
     patterns: &Patterns,
@@ -106,7 +108,8 @@ struct Translator<'a> {
 }
 
 impl Translator<'_> {
-    /// Returns the filter that fails a request. gRPC clients read 503 as `UNAVAILABLE`, which the specification asks for.
+    /// Returns the filter that fails a request. gRPC clients read 503 as `UNAVAILABLE`, which the
+    /// specification asks for.
     fn failure(&self) -> Vec<Filter> {
         vec![Filter::Respond(if self.is_grpc {
             StatusCode::SERVICE_UNAVAILABLE

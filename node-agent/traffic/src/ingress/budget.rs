@@ -1,4 +1,5 @@
-//! Bounds the memory that the Ingresses of one namespace take on a node, and with it the time to translate them.
+//! Bounds the memory that the Ingresses of one namespace take on a node, and with it the time to translate
+//! them.
 //!
 //! An Ingress is charged from its text alone, before anything is compiled or copied.
 
@@ -18,18 +19,22 @@ use super::{
 
 /// The memory budget of a namespace, which is the same as for the routes of Gateways.
 pub(super) const NAMESPACE_BYTES: usize = 64 << 20;
-/// The cost of an Ingress without its routes: its summary, its events, and its entries in the lists of Services and Secrets.
+/// The cost of an Ingress without its routes: its summary, its events, and its entries in the lists of
+/// Services and Secrets.
 const INGRESS_BYTES: usize = 2048;
-/// The cost of a route without its texts: its rule, its place in the indexes, its counters and its backend group.
+/// The cost of a route without its texts: its rule, its place in the indexes, its counters and its backend
+/// group.
 const ROUTE_BYTES: usize = 3072;
-/// The number of copies that a node holds of a path or a host: as written, in the route, in each reading, and in labels.
+/// The number of copies that a node holds of a path or a host: as written, in the route, in each reading, and
+/// in labels.
 const TEXT_COPIES: usize = 8;
 
 /// The estimated bytes of one Ingress.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Cost {
     pub plain: usize,
-    /// The bytes to add if its paths are regular expressions. Another Ingress of the namespace can make them so.
+    /// The bytes to add if its paths are regular expressions. Another Ingress of the namespace can make them
+    /// so.
     patterns: usize,
 }
 
@@ -39,7 +44,8 @@ impl Cost {
             .iter()
             .filter(|(key, _)| key.starts_with(nginx::PREFIX) || *key == traefik::ANNOTATION);
         let lengths = values.map(|(_, value)| value.len());
-        // Each route may hold a copy of each value. Longer values are lists of addresses, which the routes share.
+        // Each route may hold a copy of each value. Longer values are lists of addresses, which the routes
+        // share.
         let copied: usize = lengths.clone().map(|length| length.min(MAX_VALUE_BYTES)).sum();
         let route = |host: &str, path: &str| ROUTE_BYTES + copied + TEXT_COPIES * (host.len() + path.len());
         let mut cost = Self {
@@ -56,7 +62,8 @@ impl Cost {
                 cost.plain += route(host, path);
                 cost.patterns += Pattern::cost(path);
             }
-            // A host also gets a route for a default backend, a reservation, a redirect of `/` or its TLS connections.
+            // A host also gets a route for a default backend, a reservation, a redirect of `/` or its TLS
+            // connections.
             let has_default = spec.default_backend.is_some() || paths.is_empty();
             let derived = [has_default, settings.app_root.is_some(), settings.is_passthrough];
             cost.plain += derived.into_iter().filter(|has| *has).count() * route(host, "");
@@ -77,8 +84,8 @@ impl Cost {
     }
 }
 
-/// The substitute for an Ingress while its namespace has no room for it. It is made once, so that it causes no further translation. All
-/// substitutes compare equal.
+/// The substitute for an Ingress while its namespace has no room for it. It is made once, so that it causes
+/// no further translation. All substitutes compare equal.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Substitute(OnceLock<Arc<Source>>);
 
@@ -88,8 +95,8 @@ impl PartialEq for Substitute {
     }
 }
 
-/// Replaces each Ingress that exceeds its namespace's budget with an unserved substitute. Older Ingresses get room first. `ingresses` must
-/// be sorted by namespace.
+/// Replaces each Ingress that exceeds its namespace's budget with an unserved substitute. Older Ingresses get
+/// room first. `ingresses` must be sorted by namespace.
 pub(super) fn enforce(ingresses: &mut [&Arc<Source>]) {
     for namespace in ingresses.chunk_by_mut(|one, other| one.namespace == other.namespace) {
         let mut settings = namespace.iter().map(|ingress| &ingress.settings);

@@ -33,7 +33,8 @@ impl From<Certificate> for NamedCertificate {
 }
 
 impl NamedCertificate {
-    /// Whether the names cover `host`, which the API has checked to be lowercase. Always true for [`Host::Any`].
+    /// Whether the names cover `host`, which the API has checked to be lowercase. Always true for
+    /// [`Host::Any`].
     pub fn is_valid_for(&self, host: &Host) -> bool {
         let has_wildcard = |domain: &str| self.names.contains(&format!("*.{domain}"));
         match host {

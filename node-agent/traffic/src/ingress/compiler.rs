@@ -1,5 +1,5 @@
-//! Compiles the regular expressions of Ingresses in slices, before they are translated. A namespace keeps its previous Ingresses until
-//! the expressions of its new ones are ready, and no other namespace waits for them.
+//! Compiles the regular expressions of Ingresses in slices, before they are translated. A namespace keeps its
+//! previous Ingresses until the expressions of its new ones are ready, and no other namespace waits for them.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -18,13 +18,14 @@ use super::{
 pub(super) struct Compiler {
     /// The Ingresses to translate, sorted by namespace and name.
     ready: Vec<Arc<Source>>,
-    /// The version being compiled for each namespace. A version takes no further change, so it is finished in bounded time, however often
-    /// its Ingresses are written.
+    /// The version being compiled for each namespace. A version takes no further change, so it is finished in
+    /// bounded time, however often its Ingresses are written.
     pending: HashMap<String, Version>,
     /// The unused budget of each namespace that has no expressions and whose Ingresses all fit.
     room: HashMap<String, usize>,
     is_busy: bool,
-    /// Whether Ingresses have been compiled. The first ones are compiled at once, because no earlier ones serve meanwhile.
+    /// Whether Ingresses have been compiled. The first ones are compiled at once, because no earlier ones
+    /// serve meanwhile.
     has_started: bool,
 }
 
@@ -41,8 +42,8 @@ impl Compiler {
         self.is_busy
     }
 
-    /// Charges `wanted` to the budgets of their namespaces, compiles a slice for each namespace, and returns the Ingresses to translate.
-    /// Both lists are sorted by namespace and name.
+    /// Charges `wanted` to the budgets of their namespaces, compiles a slice for each namespace, and returns
+    /// the Ingresses to translate. Both lists are sorted by namespace and name.
     pub fn advance(&mut self, wanted: &[&Arc<Source>]) -> &[Arc<Source>] {
         if self.apply_plain_edits(wanted) {
             return &self.ready;
@@ -95,8 +96,8 @@ impl Compiler {
         &self.ready
     }
 
-    /// Takes over edits that need neither compiling nor a new division of a budget, without reading the Ingresses that are unchanged.
-    /// Returns whether there was no other change.
+    /// Takes over edits that need neither compiling nor a new division of a budget, without reading the
+    /// Ingresses that are unchanged. Returns whether there was no other change.
     fn apply_plain_edits(&mut self, wanted: &[&Arc<Source>]) -> bool {
         if self.is_busy || !self.has_started || self.ready.len() != wanted.len() {
             return false;
@@ -117,7 +118,8 @@ impl Compiler {
         true
     }
 
-    /// Frees the expressions of Ingresses that have no room, unless a version that is served or being compiled still has them.
+    /// Frees the expressions of Ingresses that have no room, unless a version that is served or being
+    /// compiled still has them.
     fn free(&self, without_room: Vec<&Arc<Source>>) {
         if without_room.is_empty() {
             return;

@@ -14,7 +14,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::relay::{ClusterDialer, FOREIGN_CLIENT, INGRESS_CLIENT};
 
-/// Dials a local pod from the node namespace, a remote one through the relay, and any other address from the host.
+/// Dials a local pod from the node namespace, a remote one through the relay, and any other address from the
+/// host.
 pub(super) struct Connector {
     pub dialer: Arc<ClusterDialer>,
     /// The agent's runtime.
@@ -40,7 +41,8 @@ impl skiff_ingress::Connector for Connector {
             FOREIGN_CLIENT
         };
         if let Some(node) = self.dialer.remote(backend.ip()) {
-            // Relay connections are pooled with the Service proxy's, so they must outlive the HTTP proxy's runtimes.
+            // Relay connections are pooled with the Service proxy's, so they must outlive the HTTP proxy's
+            // runtimes.
             let opening = self
                 .runtime
                 .spawn(async move { node.open(backend, client).await });

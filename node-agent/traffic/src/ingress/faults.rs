@@ -5,8 +5,8 @@ use skiff_ingress::{Fault, FaultSink, Route};
 use skiff_node_client::events::Recorder;
 use skiff_protocol::events::Severity;
 
-/// The recorder bounds the events of each object and namespace, and always writes the first of a reason. So each fault has a reason of
-/// its own, and a frequent one cannot hide another.
+/// The recorder bounds the events of each object and namespace, and always writes the first of a reason. So
+/// each fault has a reason of its own, and a frequent one cannot hide another.
 pub(super) struct Events(pub Recorder);
 
 impl FaultSink for Events {

@@ -30,7 +30,8 @@ impl Scheme {
         }
     }
 
-    /// Claims the port `number` for this scheme, or withdraws the claim on a default port. A configured port is always claimed.
+    /// Claims the port `number` for this scheme, or withdraws the claim on a default port. A configured port
+    /// is always claimed.
     async fn claim(self, context: &Context, number: Option<u16>) -> io::Result<()> {
         let greeting = self.greeting();
         let address = context.config.ingress.address;
@@ -67,7 +68,8 @@ pub(crate) struct Status {
     pub errors: Vec<String>,
 }
 
-/// The node's listeners. Dropping this leaves the sockets open in the process that holds them for the next agent.
+/// The node's listeners. Dropping this leaves the sockets open in the process that holds them for the next
+/// agent.
 #[derive(Default)]
 pub(super) struct Listeners {
     ports: Vec<Arc<Port>>,
@@ -109,7 +111,8 @@ impl Listeners {
         self.status.errors = errors;
     }
 
-    /// Opens the configured port, or else the standard one if that is permitted, or else the unprivileged one.
+    /// Opens the configured port, or else the standard one if that is permitted, or else the unprivileged
+    /// one.
     async fn open_allowed(&mut self, context: &Context, proxy: &Proxy, scheme: Scheme) -> Result<(), String> {
         let config = &context.config.ingress;
         let (configured, standard, unprivileged, flag) = match scheme {

@@ -1,6 +1,8 @@
-//! Applies Traefik's Middlewares to the Ingresses that name them. `skiff_protocol::ingress::traefik` decides their effect.
+//! Applies Traefik's Middlewares to the Ingresses that name them. `skiff_protocol::ingress::traefik` decides
+//! their effect.
 //!
-//! The watches start when the first served Ingress names a Middleware. The kind is a custom resource, so it may not be installed.
+//! The watches start when the first served Ingress names a Middleware. The kind is a custom resource, so it
+//! may not be installed.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -22,7 +24,8 @@ use super::source::Source;
 
 /// How long routes wait for the first lists, so that a restart of the agent does not close them for a moment.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-/// The wait before asking again for a kind that the server does not offer, while an Ingress lacks a Middleware.
+/// The wait before asking again for a kind that the server does not offer, while an Ingress lacks a
+/// Middleware.
 const MISSING_DELAY: Duration = Duration::from_secs(5);
 /// The same wait while no Ingress lacks one. Few clusters have both groups.
 const UNUSED_DELAY: Duration = Duration::from_secs(600);
@@ -164,8 +167,8 @@ impl<const GROUP: usize> Group<GROUP> {
         false
     }
 
-    /// Plans the next attempt, and returns whether the error is the first answer. Known objects stay: those of a deleted kind have
-    /// been deleted one by one.
+    /// Plans the next attempt, and returns whether the error is the first answer. Known objects stay: those
+    /// of a deleted kind have been deleted one by one.
     fn fail(&mut self, error: &watcher::Error) -> bool {
         use watcher::Error::{InitialListFailed, WatchStartFailed};
         if let InitialListFailed(kube::Error::Api(status)) | WatchStartFailed(kube::Error::Api(status)) =
@@ -263,7 +266,8 @@ impl Middlewares {
         }
     }
 
-    /// Replaces each Ingress that names Middlewares by one that has their effect. Returns `None` while the first lists are awaited.
+    /// Replaces each Ingress that names Middlewares by one that has their effect. Returns `None` while the
+    /// first lists are awaited.
     pub fn update<'a>(&'a mut self, mut ingresses: Vec<&'a Arc<Source>>) -> Option<Vec<&'a Arc<Source>>> {
         let mut previous = std::mem::take(&mut self.applied);
         self.is_any_missing = false;

@@ -12,10 +12,12 @@ use kube::{
 use serde::de::DeserializeOwned;
 use tracing::info;
 
-/// The longest wait before asking again for a kind that the server does not offer. With jitter, the mean is 30 s.
+/// The longest wait before asking again for a kind that the server does not offer. With jitter, the mean is
+/// 30 s.
 const UNAVAILABLE_DELAY: Duration = Duration::from_secs(40);
 
-/// Holds a summary `V` of each object, by `namespace/name` or by name. The watch starts at the first call of [`Self::changed`].
+/// Holds a summary `V` of each object, by `namespace/name` or by name. The watch starts at the first call of
+/// [`Self::changed`].
 pub(super) struct Mirror<K, V> {
     events: BoxStream<'static, Event<K>>,
     summarize: fn(K) -> V,
@@ -83,7 +85,8 @@ where
     }
 }
 
-/// Returns a client for lists and watches that waits out 403 and 404, the answers of a 0.1.0 server, instead of failing.
+/// Returns a client for lists and watches that waits out 403 and 404, the answers of a 0.1.0 server, instead
+/// of failing.
 fn waiting_client(client: Client) -> Client {
     let service = tower::service_fn(move |request: Request<Body>| {
         let client = client.clone();

@@ -55,7 +55,8 @@ use crate::{
     services::{Table, subscription::Services},
 };
 
-/// How long the listeners wait for the Secrets to be read, so that no client sees the fallback certificate after a restart.
+/// How long the listeners wait for the Secrets to be read, so that no client sees the fallback certificate
+/// after a restart.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Keeps an overdue timer from spinning while a reconcile waits for Services.
 const MIN_TIMER: Duration = Duration::from_millis(100);
@@ -232,7 +233,8 @@ impl Controller {
         }
     }
 
-    /// Brings the proxy up to date. Returns `None` while an input is missing, and otherwise whether the problems may have changed.
+    /// Brings the proxy up to date. Returns `None` while an input is missing, and otherwise whether the
+    /// problems may have changed.
     fn configure(&mut self) -> Option<bool> {
         let ingresses = self.ingresses.objects.as_ref()?;
         let none = class::Classes::new();
@@ -269,7 +271,8 @@ impl Controller {
             }
         }
         let secrets = self.secrets.loaded();
-        // The notification of a loaded Secret may lag, and the listeners must not open before the Secret is in the table.
+        // The notification of a loaded Secret may lag, and the listeners must not open before the Secret is
+        // in the table.
         let is_warming_up = self.listeners.status == Status::default();
         if changes.secrets || is_warming_up {
             self.shards.compare_secrets(&secrets);
@@ -285,7 +288,8 @@ impl Controller {
         if self.shards.lacks_service(inputs) {
             return None;
         }
-        // Large tables take a while, so `block_in_place` moves the tasks for leases and pods to another thread.
+        // Large tables take a while, so `block_in_place` moves the tasks for leases and pods to another
+        // thread.
         let translated = match self.shards.is_stale() {
             true => block_in_place(|| self.shards.translate(inputs)),
             false => None,
@@ -333,7 +337,8 @@ impl Controller {
             let deadline = *self
                 .warm_up_deadline
                 .get_or_insert_with(|| Instant::now() + WARM_UP_TIMEOUT);
-            // The deadline does not apply during a handover, because the previous agent has the Secrets and serves meanwhile.
+            // The deadline does not apply during a handover, because the previous agent has the Secrets and
+            // serves meanwhile.
             let is_due = deadline <= Instant::now();
             let is_late = is_due && succession::phase() != succession::Phase::Loading;
             // A tenant chooses how long its name takes to resolve, so the deadline always applies to those.

@@ -34,7 +34,8 @@ struct Compiled {
     is_prepared: bool,
 }
 
-/// The cache of an Ingress's compiled expressions. Compiling takes far longer than translating. All caches compare equal.
+/// The cache of an Ingress's compiled expressions. Compiling takes far longer than translating. All caches
+/// compare equal.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Patterns(Arc<Mutex<Compiled>>);
 

@@ -1,8 +1,9 @@
-//! Divides the Ingresses into shards that are translated separately, so that a change costs a small part of a whole translation.
+//! Divides the Ingresses into shards that are translated separately, so that a change costs a small part of a
+//! whole translation.
 //!
-//! Ingresses affect each other only through their hosts, so Ingresses that are linked by exact names share a shard. A *broad* Ingress has a
-//! wildcard, no host or too many paths, and can affect any other. The broad ones have a shard of their own, and are also translated with
-//! every other shard.
+//! Ingresses affect each other only through their hosts, so Ingresses that are linked by exact names share a
+//! shard. A *broad* Ingress has a wildcard, no host or too many paths, and can affect any other. The broad
+//! ones have a shard of their own, and are also translated with every other shard.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -79,7 +80,8 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
             .map_or(0, |first| 1 + hash(ingresses[first]) % SHARDS)
     });
     let mut shards: Vec<_> = shards.collect();
-    // Every shard repeats the broad Ingresses. If those are a large part of the whole, sharding costs more than it saves.
+    // Every shard repeats the broad Ingresses. If those are a large part of the whole, sharding costs more
+    // than it saves.
     let cost = |ingress: &Source| 1 + ingress.cost.plain;
     let broad = shards.iter().zip(ingresses).filter(|(shard, _)| **shard == 0);
     let broad: usize = broad.map(|(_, ingress)| cost(ingress)).sum();
@@ -90,7 +92,8 @@ fn divide(ingresses: &[&Arc<Source>]) -> Vec<usize> {
 }
 
 impl Shards {
-    /// Replaces the served Ingresses, which are sorted by name. Returns whether they may need other Services or Secrets.
+    /// Replaces the served Ingresses, which are sorted by name. Returns whether they may need other Services
+    /// or Secrets.
     pub fn assign(&mut self, ingresses: &[&Arc<Source>], cluster_domain: &str) -> bool {
         self.update_division(ingresses);
         let mut members = vec![Vec::new(); 1 + SHARDS];
@@ -206,7 +209,8 @@ impl Shards {
         needed.any(|name| !inputs.services.contains_key(name))
     }
 
-    /// Translates the stale shards. If there was one, returns the whole table, and whether the backend groups differ.
+    /// Translates the stale shards. If there was one, returns the whole table, and whether the backend groups
+    /// differ.
     pub fn translate(&mut self, inputs: Inputs<'_>) -> Option<(RouteTable, bool)> {
         let mut has_new_groups = None;
         for (number, shard) in self.shards.iter_mut().enumerate() {

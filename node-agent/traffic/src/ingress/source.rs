@@ -42,12 +42,14 @@ pub(super) struct Source {
     /// The access rule that cannot be honoured, for messages. It closes the routes.
     pub closure: Option<String>,
     pub settings: Arc<Settings>,
-    /// The Traefik Middlewares that the Ingress names. They close its routes until [`Self::with_middlewares`] knows better.
+    /// The Traefik Middlewares that the Ingress names. They close its routes until [`Self::with_middlewares`]
+    /// knows better.
     pub middlewares: Option<Box<NamedMiddlewares>>,
     /// The redirect that those Middlewares ask for.
     pub https_redirect: Option<HttpsRedirect>,
     pub patterns: Patterns,
-    /// The Services of an Ingress that is too large and has a restriction. Other routes to them must not be open.
+    /// The Services of an Ingress that is too large and has a restriction. Other routes to them must not be
+    /// open.
     pub unserved_services: BTreeSet<String>,
     pub shared_with: Namespaces,
     pub cost: Cost,
@@ -214,7 +216,8 @@ impl Source {
         (self.created, &self.namespace, &self.name)
     }
 
-    /// Returns the seniority of one of its claims. The server derives the same claims (`admission/ingress_claims`).
+    /// Returns the seniority of one of its claims. The server derives the same claims
+    /// (`admission/ingress_claims`).
     pub fn standing(&self, claim: Claim<'_>) -> Standing<'_> {
         let created = self.created.map_or(0, Timestamp::as_second);
         let late = self.late_claims.get(claim);
@@ -357,7 +360,8 @@ fn settings(ingress: &Ingress) -> Arc<Settings> {
     Arc::new(Settings::parse(annotations, namespace))
 }
 
-/// Returns the [`Source::restriction`] and the [`Source::closure`] that follow from the annotations whose key `counts` accepts.
+/// Returns the [`Source::restriction`] and the [`Source::closure`] that follow from the annotations whose key
+/// `counts` accepts.
 fn access_rules(
     ingress: &Ingress,
     settings: &Settings,

@@ -33,7 +33,8 @@ pub(super) struct Key {
 }
 
 impl Key {
-    /// Reads the key from `file`, or generates one and saves it with mode 0600. A corrupt or newer file is an error.
+    /// Reads the key from `file`, or generates one and saves it with mode 0600. A corrupt or newer file is an
+    /// error.
     pub fn load_or_generate(file: &Path) -> io::Result<Self> {
         let refuse = |problem: String| io::Error::new(io::ErrorKind::InvalidData, problem);
         let saved = FORMAT

@@ -1,4 +1,5 @@
-//! Configures the tunnel and the relay from the other nodes' Node objects, and publishes this node's endpoints in its own.
+//! Configures the tunnel and the relay from the other nodes' Node objects, and publishes this node's
+//! endpoints in its own.
 //!
 //! A single-node cluster opens no listener and creates no device.
 
@@ -45,7 +46,8 @@ const KEY_FILE: &str = "tunnel.json";
 
 /// The interval between checks of the host's address. A check sends no packet.
 const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// Pause between two checks of the path MTUs. A peer with a smaller MTU drops large packets until the next one.
+/// Pause between two checks of the path MTUs. A peer with a smaller MTU drops large packets until the next
+/// one.
 const MTU_CHECK: Duration = Duration::from_secs(10);
 /// Each check visits every node, so large clusters pause this long per node, up to [`MAX_MTU_CHECK`].
 const MTU_CHECK_PER_NODE: Duration = Duration::from_millis(500);
@@ -53,7 +55,8 @@ const MAX_MTU_CHECK: Duration = Duration::from_secs(60);
 const RANGES_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause after a failure.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// A reconfiguration visits every node, so the next one waits this long per node, and changes meanwhile are applied together.
+/// A reconfiguration visits every node, so the next one waits this long per node, and changes meanwhile are
+/// applied together.
 const COOLDOWN_PER_NODE: Duration = Duration::from_micros(500);
 
 /// The tunnel and the relay, once they listen for other nodes.
@@ -63,7 +66,8 @@ struct Listeners {
     _relay: [Task; 2],
 }
 
-/// Follows the other nodes forever. `tried` is dropped after the first attempt to configure the peers, whether or not it succeeds.
+/// Follows the other nodes forever. `tried` is dropped after the first attempt to configure the peers,
+/// whether or not it succeeds.
 pub(crate) async fn follow(
     context: Arc<Context>,
     network: Arc<PodNetwork>,
@@ -141,7 +145,8 @@ pub(crate) async fn follow(
                     Ok(Ok(ranges)) => ranges::apply(&network, ranges).await,
                     Ok(Err(error)) | Err(error) => Err(error),
                 };
-                // The tunnel listens on all addresses, and other Nodes of a cluster that is off the network can only be stale.
+                // The tunnel listens on all addresses, and other Nodes of a cluster that is off the network
+                // can only be stale.
                 if !roster.is_alone() && !context.config.loopback.is_local_only || open.is_some() {
                     outcome = outcome.and(configure_peers(&context, &network, &dialer, &roster, &mut open).await);
                 }
@@ -164,7 +169,8 @@ pub(crate) async fn follow(
     }
 }
 
-/// Publishes the state of the paths to other nodes for the Node's condition, unless the condition holds an error.
+/// Publishes the state of the paths to other nodes for the Node's condition, unless the condition holds an
+/// error.
 fn publish_status(state: &watch::Sender<NetworkStatus>, network: &PodNetwork, dialer: &ClusterDialer) {
     let mut text = describe(network);
     text.push_str(&describe_fallback(
@@ -193,7 +199,8 @@ fn publish_status(state: &watch::Sender<NetworkStatus>, network: &PodNetwork, di
     });
 }
 
-/// Describes the tunnel for the Node's condition. The text has no count of peers, or each join would make every node write its status.
+/// Describes the tunnel for the Node's condition. The text has no count of peers, or each join would make
+/// every node write its status.
 fn describe(network: &PodNetwork) -> String {
     let device = match network.tunnel_kind() {
         Some(TunnelKind::Tun) => "a TUN device".to_owned(),

@@ -1,5 +1,5 @@
-//! Pod ranges that were added to the cluster. They are read when a Node has a podCIDR outside the known ones, so most clusters
-//! pay nothing for them.
+//! Pod ranges that were added to the cluster. They are read when a Node has a podCIDR outside the known ones,
+//! so most clusters pay nothing for them.
 
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Namespace;

@@ -127,7 +127,8 @@ impl Roster {
         self.nodes.get(&self.own).is_some_and(|entry| {
             annotations.iter().all(|(name, value)| {
                 let has = match *name {
-                    // Servers of earlier releases do not show the node key, so its absence is no reason to write it.
+                    // Servers of earlier releases do not show the node key, so its absence is no reason to
+                    // write it.
                     NODE_KEY if entry.node_key.is_none() => return true,
                     NODE_KEY => &entry.node_key,
                     TUNNEL_KEY => &entry.key,
@@ -139,7 +140,8 @@ impl Roster {
         })
     }
 
-    /// The addresses of the other nodes' hosts, including the further ones at which external IPs may be served.
+    /// The addresses of the other nodes' hosts, including the further ones at which external IPs may be
+    /// served.
     pub fn addresses(&self) -> BTreeSet<IpAddr> {
         self.others()
             .flat_map(|(_, entry)| entry.machine.addresses())

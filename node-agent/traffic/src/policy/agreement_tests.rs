@@ -1,4 +1,5 @@
-//! Compares a node's compiled rules with the server's evaluator, which decides who may wake a sleeping Service.
+//! Compares a node's compiled rules with the server's evaluator, which decides who may wake a sleeping
+//! Service.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 

@@ -46,8 +46,8 @@ fn rules(policies: &[Arc<Value>], covers_dns: bool) -> Rules {
     inputs.rules().all()
 }
 
-/// Returns whether the policies of a namespace let UDP and TCP queries through. Checks that the server would warn of the first policy
-/// exactly if UDP is denied.
+/// Returns whether the policies of a namespace let UDP and TCP queries through. Checks that the server would
+/// warn of the first policy exactly if UDP is denied.
 fn passes(name: &str, specs: &[Value]) -> [bool; 2] {
     let policies = policies(name, specs);
     assert!(

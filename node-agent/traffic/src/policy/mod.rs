@@ -1,5 +1,5 @@
-//! Watches NetworkPolicies, and the namespaces and pods that the policies of local pods select as peers, and gives the pod network
-//! its rules. A pod's rules are in force before its first container starts.
+//! Watches NetworkPolicies, and the namespaces and pods that the policies of local pods select as peers, and
+//! gives the pod network its rules. A pod's rules are in force before its first container starts.
 
 #[cfg(test)]
 mod agreement_tests;
@@ -61,13 +61,13 @@ use crate::{
     events::{Finder, Problem},
 };
 
-/// The time after an update within which changes are applied together. The first change after a quiet period is applied at once, because a
-/// held client may wait for that pod.
+/// The time after an update within which changes are applied together. The first change after a quiet period
+/// is applied at once, because a held client may wait for that pod.
 const DEBOUNCE: Duration = Duration::from_millis(50);
 /// The delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The number of consecutive updates that may start a watch before the node watches everything. No rules are applied while a watch is
-/// listing, so a namespace that keeps changing its peers would hold up the others.
+/// The number of consecutive updates that may start a watch before the node watches everything. No rules are
+/// applied while a watch is listing, so a namespace that keeps changing its peers would hold up the others.
 const MAX_UNSETTLED_UPDATES: u32 = 16;
 /// How long the node keeps watching everything after [`MAX_UNSETTLED_UPDATES`].
 const WIDE_PERIOD: Duration = Duration::from_secs(300);
@@ -127,7 +127,8 @@ impl Watches {
         select_all(all).await.0
     }
 
-    /// Starts or ends the watch of the switch that makes policies apply to cluster DNS, and returns whether it is known to be on.
+    /// Starts or ends the watch of the switch that makes policies apply to cluster DNS, and returns whether
+    /// it is known to be on.
     fn follow_dns_switch(&mut self, is_wide: bool) -> bool {
         let may_deny_queries = |policy: &NetworkPolicy| {
             policy.metadata.namespace.as_deref() == Some(cluster_dns::NAMESPACE)
@@ -148,8 +149,8 @@ impl Watches {
         switch.is_some_and(|cache| cache.objects.get(cluster_dns::NAMESPACE) == Some(&true))
     }
 
-    /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new watches have listed,
-    /// because rules from a part of the peers would deny the rest.
+    /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new
+    /// watches have listed, because rules from a part of the peers would deny the rest.
     fn rules(&mut self, own: &[PodFacts]) -> Option<Shares> {
         if self.unsettled >= MAX_UNSETTLED_UPDATES {
             self.unsettled = 0;
@@ -219,7 +220,8 @@ impl Watches {
     }
 }
 
-/// Watches the pods of a scope that are not on `node`. They are filtered here, so that the server can share one watch among nodes.
+/// Watches the pods of a scope that are not on `node`. They are filtered here, so that the server can share
+/// one watch among nodes.
 fn watch_pods(client: Client, scope: &Scope, node: String) -> WatchCache<Pod, PodFacts> {
     let api = match &scope.namespace {
         Some(namespace) => Api::namespaced(client, namespace),
@@ -243,8 +245,9 @@ pub(crate) enum PodEvent {
     Relabelled,
 }
 
-/// Waits until the rules of a newly attached pod are in force; never returns if the agent is stopping. Source: Kubernetes,
-/// "Network Policies", pod lifecycle: a pod is isolated before any of its containers is started.
+/// Waits until the rules of a newly attached pod are in force; never returns if the agent is stopping.
+/// Source: Kubernetes, "Network Policies", pod lifecycle: a pod is isolated before any of its containers is
+/// started.
 ///
 /// # Errors
 /// The kernel refused the rules, and this pod has some.
@@ -313,8 +316,8 @@ struct Update {
     closed: Vec<String>,
 }
 
-/// Calls `set` with the rules, unless they are `in_force`. While they are too large for the kernel, closes the namespace that has the
-/// most. Returns the last update and its outcome.
+/// Calls `set` with the rules, unless they are `in_force`. While they are too large for the kernel, closes
+/// the namespace that has the most. Returns the last update and its outcome.
 async fn apply(
     mut shares: Shares,
     in_force: Option<&Update>,
@@ -343,8 +346,8 @@ async fn apply(
     }
 }
 
-/// Calls `set` with the rules for the local pods that `own` returns. Local pods never come from the API, which learns their
-/// addresses late.
+/// Calls `set` with the rules for the local pods that `own` returns. Local pods never come from the API,
+/// which learns their addresses late.
 async fn follow(
     mut watches: Watches,
     own: impl AsyncFn() -> Vec<PodFacts>,
@@ -378,7 +381,8 @@ async fn follow(
             },
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if has_policies && due.is_some() => {
                 let own = own().await;
-                // Each watch that finishes its list is a change, and so is the deletion of the policy that needs one.
+                // Each watch that finishes its list is a change, and so is the deletion of the policy that
+                // needs one.
                 let Some(shares) = in_place(|| watches.rules(&own)) else {
                     due = None;
                     continue;

@@ -1,6 +1,7 @@
 //! Computes which pods of other nodes the rules of local pods can depend on. No I/O.
 //!
-//! A scope may hold more pods than a rule selects, never fewer. Rules only allow, so a missing pod would be denied, not let in.
+//! A scope may hold more pods than a rule selects, never fewer. Rules only allow, so a missing pod would be
+//! denied, not let in.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -147,7 +148,8 @@ fn without_covered(scopes: BTreeSet<Scope>) -> BTreeSet<Scope> {
 /// The longest label selector of a watch, in bytes.
 const MAX_QUERY: usize = 2048;
 
-/// Returns the terms of a selector that narrow a watch the most: those that require a label to have certain values.
+/// Returns the terms of a selector that narrow a watch the most: those that require a label to have certain
+/// values.
 fn query(selector: &LabelSelector) -> String {
     let labels = selector.match_labels.iter().flatten();
     let equal = labels

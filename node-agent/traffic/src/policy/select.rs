@@ -1,9 +1,10 @@
 //! Computes the rules of this node's pods from NetworkPolicies, pods and namespaces. No I/O.
 //!
-//! Source: Kubernetes, "Network Policies": a pod that some policy selects for a direction may do there what any of these policies
-//! allows, and nothing else.
+//! Source: Kubernetes, "Network Policies": a pod that some policy selects for a direction may do there what
+//! any of these policies allows, and nothing else.
 //!
-//! Each namespace is evaluated alone, within a [`Budget`]. If it exceeds the budget, its policies allow nothing.
+//! Each namespace is evaluated alone, within a [`Budget`]. If it exceeds the budget, its policies allow
+//! nothing.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
@@ -38,7 +39,8 @@ pub(super) struct PodFacts {
 }
 
 impl PodFacts {
-    /// Returns the facts of a pod with the addresses in its status; `None` if it has no address of its own or has terminated.
+    /// Returns the facts of a pod with the addresses in its status; `None` if it has no address of its own or
+    /// has terminated.
     pub fn of(pod: &Pod) -> Option<Self> {
         let spec = pod.spec.as_ref()?;
         let status = pod.status.as_ref()?;
@@ -265,7 +267,8 @@ impl<'w> Evaluation<'w> {
         Ok(())
     }
 
-    /// Returns the traffic that one rule allows. `receiver` is the pod of an ingress rule; the receivers of an egress rule are its peers.
+    /// Returns the traffic that one rule allows. `receiver` is the pod of an ingress rule; the receivers of
+    /// an egress rule are its peers.
     fn allowed(
         &mut self,
         peers: &Peers<'w>,

@@ -1,4 +1,5 @@
-//! Bounds what the policies of one namespace cost a node, which computes and installs the rules of all namespaces together.
+//! Bounds what the policies of one namespace cost a node, which computes and installs the rules of all
+//! namespaces together.
 //!
 //! A namespace beyond its share is *closed*: its policies still isolate pods, but allow nothing.
 
@@ -15,11 +16,13 @@ use skiff_pod_spec::selector::selects;
 const BASE_STEPS: usize = 10_000_000;
 /// The additional steps for each pod and namespace that the node knows.
 const STEPS_PER_OBJECT: usize = 500;
-/// The base budget of items for one namespace. Address ranges, ports and rules count once for each local pod that has them.
+/// The base budget of items for one namespace. Address ranges, ports and rules count once for each local pod
+/// that has them.
 const BASE_ITEMS: usize = 250_000;
 /// The additional items for each pair of a local pod and a known pod or namespace.
 const ITEMS_PER_PAIR: usize = 4;
-/// The limit on the packet rules of one namespace. The kernel's time to install them grows with the square of their number.
+/// The limit on the packet rules of one namespace. The kernel's time to install them grows with the square of
+/// their number.
 const MAX_KERNEL_RULES: usize = 10_000;
 /// The number of address ranges that take as much of a netlink message as one packet rule.
 const RANGES_PER_KERNEL_RULE: usize = 5;

@@ -45,7 +45,8 @@ pub(super) fn resolver() -> Resolver {
     Resolver::new(DNS, Ipv4Addr::new(10, 0, 0, 0))
 }
 
-/// Returns the rules under one policy in the namespace `a`. Each of two namespaces has a local and a remote pod.
+/// Returns the rules under one policy in the namespace `a`. Each of two namespaces has a local and a remote
+/// pod.
 fn rules(spec: Value) -> Rules {
     let own = [
         pod("a", "web", "10.0.0.2", 8080),
@@ -260,8 +261,8 @@ fn api_with(policy: Value) -> Client {
     Client::new(tower::service_fn(answer), "default")
 }
 
-/// Starts two local pods under a policy that isolates the first, with `kernel` as the result of applying rules. Returns the replies to
-/// both pods, and the rules applied until then.
+/// Starts two local pods under a policy that isolates the first, with `kernel` as the result of applying
+/// rules. Returns the replies to both pods, and the rules applied until then.
 async fn start_two(kernel: Result<(), String>) -> ([Result<(), String>; 2], Vec<Rules>) {
     let api = api_with(json!({"metadata": {"name": "p", "namespace": "a"},
         "spec": {"podSelector": {}, "policyTypes": ["Ingress"],

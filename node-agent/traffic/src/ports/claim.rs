@@ -102,7 +102,8 @@ pub struct Claim {
     pub role: Role,
     /// The transport protocol.
     pub protocol: Protocol,
-    /// The address in its one spelling: `[::]` stands for all addresses, and an IPv4 address is never mapped into IPv6.
+    /// The address in its one spelling: `[::]` stands for all addresses, and an IPv4 address is never mapped
+    /// into IPv6.
     pub address: SocketAddr,
 }
 
@@ -144,8 +145,8 @@ impl Claim {
         self.is_everywhere() || self.address.ip() == canonical(ip)
     }
 
-    /// Whether two claims on one protocol and port ask for the same place. All [`Role::Balancer`] claims do, because they stand for the
-    /// node's address, which may change.
+    /// Whether two claims on one protocol and port ask for the same place. All [`Role::Balancer`] claims do,
+    /// because they stand for the node's address, which may change.
     pub(super) fn is_same_place(&self, other: &Self) -> bool {
         self.address == other.address || self.role == Role::Balancer && other.role == Role::Balancer
     }
@@ -156,8 +157,8 @@ fn canonical(ip: IpAddr) -> IpAddr {
     if ip.is_unspecified() { ALL } else { ip }
 }
 
-/// Returns the namespace and the object's name in the name of an owner, which is `NAMESPACE/NAME` with an optional `:SUFFIX`. skiff's own
-/// listeners have neither.
+/// Returns the namespace and the object's name in the name of an owner, which is `NAMESPACE/NAME` with an
+/// optional `:SUFFIX`. skiff's own listeners have neither.
 pub(super) fn object_of(owner: &str) -> Option<(&str, &str)> {
     owner.split(':').next()?.split_once('/')
 }

@@ -60,7 +60,8 @@ struct Holding {
     udp: bool,
 }
 
-/// The open ports of the Ingress and of Gateways, as releases up to 0.4.0 record them in the file and in the Node.
+/// The open ports of the Ingress and of Gateways, as releases up to 0.4.0 record them in the file and in the
+/// Node.
 #[derive(Debug, Default, PartialEq, Deserialize)]
 pub(super) struct Earlier {
     ingress: Option<IngressListeners>,
@@ -79,8 +80,8 @@ fn protocol(is_udp: bool) -> Protocol {
 }
 
 impl Saved {
-    /// Describes a table. It leaves out the claims that the next agent derives from its configuration, but keeps the ports of the Ingress
-    /// for `skiff image pull`.
+    /// Describes a table. It leaves out the claims that the next agent derives from its configuration, but
+    /// keeps the ports of the Ingress for `skiff image pull`.
     pub fn of(table: &Table, server_ports: &BTreeSet<u16>, trust: Trust) -> Self {
         let mut holders: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for request in table.holdings() {
@@ -167,7 +168,8 @@ impl Earlier {
                 |at: SocketAddr| Claim::new(Role::Ingress(greeting), Protocol::Tcp, Some(at.ip()), at.port());
             table.remember(ingress_owner(greeting), address.map(claim).into_iter().collect());
         }
-        // The protocols of the listeners were not recorded, and this role shares a port with the Ingress whatever they are.
+        // The protocols of the listeners were not recorded, and this role shares a port with the Ingress
+        // whatever they are.
         let claim = |socket: &Socket| {
             Claim::new(
                 Role::PoolGateway,

@@ -6,9 +6,9 @@
 //!                                                               file                       └─► registries: whom a pull trusts
 //! ```
 //!
-//! An *owner* is the name under which a listener is known to the proxy. It *holds* a port from the moment its claim is granted until it
-//! withdraws the claim, whether or not it listens. After a restart the holdings of the earlier process are *remembered*, until their
-//! owners claim them again or turn out to be gone.
+//! An *owner* is the name under which a listener is known to the proxy. It *holds* a port from the moment its
+//! claim is granted until it withdraws the claim, whether or not it listens. After a restart the holdings of
+//! the earlier process are *remembered*, until their owners claim them again or turn out to be gone.
 
 mod claim;
 mod file;
@@ -186,12 +186,14 @@ impl Ports {
             .any(|(_, known)| known == role)
     }
 
-    /// Whether the holders under the earlier agent are known. If not, [`Self::infer_holders`] must precede the claims of Services.
+    /// Whether the holders under the earlier agent are known. If not, [`Self::infer_holders`] must precede
+    /// the claims of Services.
     pub(crate) fn knows_holders(&self) -> bool {
         self.state.lock().knows_holders
     }
 
-    /// Remembers the ports that `node` lists for the Ingress and Gateways, and those that `services` are taken to have held.
+    /// Remembers the ports that `node` lists for the Ingress and Gateways, and those that `services` are
+    /// taken to have held.
     pub(crate) fn infer_holders<'a>(
         &self,
         node: &Node,
@@ -205,7 +207,8 @@ impl Ports {
         state.knows_holders = true;
     }
 
-    /// Reserves the ports of the API servers on this machine. A server that has stopped is no longer listed, and keeps its port.
+    /// Reserves the ports of the API servers on this machine. A server that has stopped is no longer listed,
+    /// and keeps its port.
     pub(crate) fn note_servers(&self, slices: &[&EndpointSlice], own_addresses: &[IpAddr]) {
         let ports = own::server_ports(slices, own_addresses);
         if !ports.is_empty() {
@@ -213,7 +216,8 @@ impl Ports {
         }
     }
 
-    /// Returns the ports that are reserved for a registry, and that no Service, pod or Gateway has without being allowed.
+    /// Returns the ports that are reserved for a registry, and that no Service, pod or Gateway has without
+    /// being allowed.
     pub(crate) fn registry_ports(&self) -> BTreeSet<u16> {
         let table = &self.state.lock().table;
         let claims = [OWN, own::REGISTRIES]
@@ -265,7 +269,8 @@ impl Ports {
         self.save().await;
     }
 
-    /// Writes the file if it is outdated. A failed write is repeated by the next call, and listeners open without it.
+    /// Writes the file if it is outdated. A failed write is repeated by the next call, and listeners open
+    /// without it.
     async fn save(&self) {
         let mut saved = self.saved.lock().await;
         let (content, revision) = {
@@ -286,8 +291,8 @@ impl Ports {
         }
     }
 
-    /// Sets a service of the proxy. A spare address that another program has is left to it, and is not tried again, because the service
-    /// would otherwise take the port of a program that restarts.
+    /// Sets a service of the proxy. A spare address that another program has is left to it, and is not tried
+    /// again, because the service would otherwise take the port of a program that restarts.
     ///
     /// # Errors
     /// As [`Proxy::set`], for a listener that is not a spare one.

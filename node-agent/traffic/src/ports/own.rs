@@ -1,5 +1,5 @@
-//! The claims that follow from the node's configuration. A bound socket protects a port only while its process runs, so these claims hold
-//! whether or not anything listens.
+//! The claims that follow from the node's configuration. A bound socket protects a port only while its
+//! process runs, so these claims hold whether or not anything listens.
 
 use std::{
     collections::BTreeSet,
@@ -24,7 +24,8 @@ use super::{
 };
 use crate::{config::Config, context::Context, peers};
 
-/// The API's default port, which is reserved on every node because a server may be started beside it at any time.
+/// The API's default port, which is reserved on every node because a server may be started beside it at any
+/// time.
 const DEFAULT_API_PORT: u16 = 6443;
 /// The owner of the ports that [`follow_registries`] reserves.
 pub(super) const REGISTRIES: &str = "registries";
@@ -36,8 +37,9 @@ pub(super) fn tcp(ip: Option<IpAddr>, port: u16, purpose: Purpose) -> Claim {
     Claim::new(Role::Own(purpose), Protocol::Tcp, ip, port)
 }
 
-/// Returns the claims for the ports of a machine's programs: those that pods reach on loopback, and the `registries` that have an address
-/// of this machine. A registry usually listens on all addresses, so it could not start beside a listener on any of them.
+/// Returns the claims for the ports of a machine's programs: those that pods reach on loopback, and the
+/// `registries` that have an address of this machine. A registry usually listens on all addresses, so it
+/// could not start beside a listener on any of them.
 pub fn of_programs(shared_ports: &[u16], registries: &[(String, u16)]) -> Vec<Claim> {
     let shared = shared_ports
         .iter()
@@ -57,8 +59,8 @@ fn registry(port: u16) -> Claim {
     Claim::new(Role::Registry, Protocol::Tcp, None, port)
 }
 
-/// Reserves the ports of the configured registries that a name, or an address that appears later, shows to be on this machine. A
-/// reservation lasts until the agent ends. Returns when there is no other registry left.
+/// Reserves the ports of the configured registries that a name, or an address that appears later, shows to be
+/// on this machine. A reservation lasts until the agent ends. Returns when there is no other registry left.
 pub(crate) async fn follow_registries(context: &Context) {
     let mut elsewhere = context.config.registries.addresses.clone();
     let mut claims = Vec::new();
@@ -165,7 +167,8 @@ pub(super) fn policy(config: &Config) -> Policy {
     }
 }
 
-/// Closes inherited listeners on skiff's own ports, which an older agent or one with other flags may have given to a Service.
+/// Closes inherited listeners on skiff's own ports, which an older agent or one with other flags may have
+/// given to a Service.
 pub fn release_inherited(config: &Config, handover: &mut Handover) {
     let Ok(host) = std::fs::metadata("/proc/self/ns/net") else {
         return;

@@ -1,7 +1,8 @@
-//! Decides whether a pull may take the server at an address for a registry, when no certificate vouches for that server.
+//! Decides whether a pull may take the server at an address for a registry, when no certificate vouches for
+//! that server.
 //!
-//! Everything that the cluster serves counts as a tenant's, unless `--registry-service` allows it. On this machine the table and the
-//! proxy know who listens. For the addresses of other nodes, the Services tell.
+//! Everything that the cluster serves counts as a tenant's, unless `--registry-service` allows it. On this
+//! machine the table and the proxy know who listens. For the addresses of other nodes, the Services tell.
 
 use std::{
     collections::BTreeSet,
@@ -61,8 +62,9 @@ impl Trust {
         }
     }
 
-    /// Checks an address of this machine. `is_served` says whether a listener of the cluster may get the connection, or is `None` if that
-    /// is unknown. A claim alone proves nothing, because a program of the machine may have been on the port first.
+    /// Checks an address of this machine. `is_served` says whether a listener of the cluster may get the
+    /// connection, or is `None` if that is unknown. A claim alone proves nothing, because a program of the
+    /// machine may have been on the port first.
     pub fn check_local(
         &self,
         table: &Table,
@@ -99,7 +101,8 @@ impl Trust {
         address: SocketAddr,
         place: Place<'_>,
     ) -> Result<(), UntrustedRegistry> {
-        // Every node serves the Ingress and the Gateways, so this node's claims stand for those of the others.
+        // Every node serves the Ingress and the Gateways, so this node's claims stand for those of the
+        // others.
         let is_there = |held: &&Request| match held.claim.role {
             Role::PoolGateway => held.claim.covers(address.ip()),
             Role::Gateway(_) | Role::Ingress(_) | Role::ConfiguredIngress(_) => place.has_node_ports(),
@@ -137,7 +140,8 @@ pub(crate) async fn check_registry(
     if is_local {
         let mut is_served = None;
         if let Some(proxy) = context.proxy() {
-            // An open port of the HTTP proxy is checked first, because it is noted as closed before it stops being open.
+            // An open port of the HTTP proxy is checked first, because it is noted as closed before it stops
+            // being open.
             is_served =
                 Some(context.http_ports.serves(address).await || proxy.may_have_accepted(address, since));
         }
@@ -146,7 +150,8 @@ pub(crate) async fn check_registry(
             .trust()
             .check_local(&state.table, host, address, is_served)?;
     }
-    // In a node of `skiff up --nodes`, a loopback port without a listener leads to the machine. The switch reserves the same registries.
+    // In a node of `skiff up --nodes`, a loopback port without a listener leads to the machine. The switch
+    // reserves the same registries.
     let leads_to_switch = context
         .config
         .machine
@@ -194,7 +199,8 @@ fn is_local(address: SocketAddr) -> Result<bool, UntrustedRegistry> {
         .map_err(|error| UntrustedRegistry::Unknown(format!("list this machine's addresses: {error}")))
 }
 
-/// Checks a server on this machine for another process than the agent, by the holders that the agent has saved in `data_dir`. Blocks.
+/// Checks a server on this machine for another process than the agent, by the holders that the agent has
+/// saved in `data_dir`. Blocks.
 ///
 /// # Errors
 /// An object of the cluster holds the port and is not allowed, or the file cannot be read.

@@ -1,7 +1,8 @@
 //! Decides who gets each address, protocol and port of the host. No I/O.
 //!
-//! Claims are considered in the order of their [`Rank`], and among equals in the order in which they were made. A claim is granted unless
-//! it conflicts with one that was granted before it. The age of an object plays no part.
+//! Claims are considered in the order of their [`Rank`], and among equals in the order in which they were
+//! made. A claim is granted unless it conflicts with one that was granted before it. The age of an object
+//! plays no part.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
@@ -28,7 +29,8 @@ pub struct Policy {
     pub registry_services: RegistryServices,
 }
 
-/// The values of `--registry-service`: `NAMESPACE/NAME` for a Service, or `NAMESPACE/*` for every listener of a namespace.
+/// The values of `--registry-service`: `NAMESPACE/NAME` for a Service, or `NAMESPACE/*` for every listener of
+/// a namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegistryServices(pub Vec<String>);
 
@@ -76,7 +78,8 @@ enum Rank {
     Own,
     ConfiguredIngress,
     Holder,
-    /// A new claim that serves all namespaces, or that is for an address which a controller has given to the claimant.
+    /// A new claim that serves all namespaces, or that is for an address which a controller has given to the
+    /// claimant.
     Entitled,
     /// A holder of an address that nobody has given to it.
     Guest,
@@ -94,8 +97,8 @@ fn rank(request: &Request) -> Rank {
     }
 }
 
-/// Returns a verdict for each request. Claims on different protocols or ports never affect each other, so a caller may pass only those on
-/// the ports that have changed.
+/// Returns a verdict for each request. Claims on different protocols or ports never affect each other, so a
+/// caller may pass only those on the ports that have changed.
 pub(super) fn decide(requests: &[Request], policy: &Policy) -> Vec<Verdict> {
     let mut order: Vec<_> = requests.iter().enumerate().collect();
     order.sort_by_key(|(_, request)| rank(request));
@@ -125,7 +128,8 @@ pub(super) fn decide(requests: &[Request], policy: &Policy) -> Vec<Verdict> {
     verdicts
 }
 
-/// The granted claims on one protocol and port. Thousands of addresses of a pool may share a port, so they are indexed.
+/// The granted claims on one protocol and port. Thousands of addresses of a pool may share a port, so they
+/// are indexed.
 #[derive(Default)]
 struct Grants<'a> {
     all: Vec<&'a Request>,
@@ -171,15 +175,16 @@ fn overlap(one: &Claim, other: &Claim) -> bool {
 fn may_share(one: &Request, other: &Request, policy: &Policy) -> bool {
     let admits = |host: &Request, guest: &Request| match (host.claim.role, guest.claim.role) {
         (Role::Own(_), role) => matches!(role, Role::Own(_) | Role::Registry),
-        // A listener that was there before the registry was configured stays, and pulls refuse it. A registry behind the Ingress is
-        // told apart by its host name.
+        // A listener that was there before the registry was configured stays, and pulls refuse it. A registry
+        // behind the Ingress is told apart by its host name.
         (Role::Registry, role) => {
             guest.is_held
                 || role == Role::Registry
                 || role.ingress_greeting().is_some()
                 || policy.registry_services.allows(&guest.owner, role)
         }
-        // The server has settled the conflicts among Gateways, and the HTTP proxy serves them and the Ingress together.
+        // The server has settled the conflicts among Gateways, and the HTTP proxy serves them and the Ingress
+        // together.
         (Role::PoolGateway, role) => role.is_of_gateway() || role.ingress_greeting().is_some(),
         (Role::Gateway(greeting), role) => role.is_of_gateway() || role.ingress_greeting() == Some(greeting),
         _ => false,
@@ -188,7 +193,8 @@ fn may_share(one: &Request, other: &Request, policy: &Policy) -> bool {
 }
 
 impl Refusal {
-    /// Words the refusal for an event of `claimant`. A tenant reads the event, so it names no object of another namespace.
+    /// Words the refusal for an event of `claimant`. A tenant reads the event, so it names no object of
+    /// another namespace.
     pub fn explain(&self, claimant: &str) -> Reserved {
         let (owner, role) = match self {
             Self::LocalOnly => {

@@ -22,7 +22,8 @@ fn port_of(claim: &Claim) -> Port {
 #[derive(Debug)]
 struct Entry {
     request: Request,
-    /// `None` for a spare address that was left to another program of the machine. Such an entry takes no part in decisions.
+    /// `None` for a spare address that was left to another program of the machine. Such an entry takes no
+    /// part in decisions.
     verdict: Option<Verdict>,
 }
 
@@ -72,7 +73,8 @@ impl Table {
         self.replace(owner, claims, false);
     }
 
-    /// Records that `owner` held `claims` under an earlier process. It keeps them until it sets its claims, or is forgotten.
+    /// Records that `owner` held `claims` under an earlier process. It keeps them until it sets its claims,
+    /// or is forgotten.
     pub fn remember(&mut self, owner: &str, claims: Vec<Claim>) {
         if !claims.is_empty() && !self.owners.contains_key(owner) {
             self.remembered.insert(owner.into());
@@ -128,7 +130,8 @@ impl Table {
                     claim,
                     is_held,
                 };
-                // A holder under the earlier process comes first, because a claim of this one may have preceded the news of it.
+                // A holder under the earlier process comes first, because a claim of this one may have
+                // preceded the news of it.
                 let place = if is_assumed_held { 0 } else { entries.len() };
                 let verdict = Some(Ok(()));
                 entries.insert(place, Entry { request, verdict });
@@ -169,7 +172,8 @@ impl Table {
         }
     }
 
-    /// Leaves the spare claims of `owner` on `address` to another program, until they are withdrawn. Returns whether there were any.
+    /// Leaves the spare claims of `owner` on `address` to another program, until they are withdrawn. Returns
+    /// whether there were any.
     pub fn cede(&mut self, owner: &str, address: SocketAddr) -> bool {
         let mut has_ceded = false;
         for port in [Protocol::Tcp, Protocol::Udp].map(|protocol| (protocol, address.port())) {
@@ -232,7 +236,8 @@ impl Table {
         verdict.map_err(|refusal| refusal.explain(owner))
     }
 
-    /// Rules on a listener of `owner`. One that nothing claims stays closed, and so does a spare one that is refused.
+    /// Rules on a listener of `owner`. One that nothing claims stays closed, and so does a spare one that is
+    /// refused.
     pub fn rule(&self, owner: &str, protocol: Protocol, address: SocketAddr) -> Ruling {
         let mut ruling = Ruling::Omitted;
         for Entry { request, verdict } in self.entries((protocol, address.port())) {

@@ -1,8 +1,9 @@
-//! The rule of `docs/reference/networking.md`, "Who gets a port": for any history of another namespace's objects and edits, a namespace's
-//! clients reach the same backends, and its pods get the same images.
+//! The rule of `docs/reference/networking.md`, "Who gets a port": for any history of another namespace's
+//! objects and edits, a namespace's clients reach the same backends, and its pods get the same images.
 //!
-//! The Services go through the code that the agent runs, into the real table and its file. Only the kernel's sockets and the controller
-//! that writes statuses are modelled. `SKIFF_ISOLATION_SEEDS` sets the number of seeds.
+//! The Services go through the code that the agent runs, into the real table and its file. Only the kernel's
+//! sockets and the controller that writes statuses are modelled. `SKIFF_ISOLATION_SEEDS` sets the number of
+//! seeds.
 
 use std::{collections::BTreeMap, io};
 
@@ -320,7 +321,8 @@ impl Node {
         reached
     }
 
-    /// Checks that no pull takes a listener of the cluster for a registry, and that none is kept from a program of the machine.
+    /// Checks that no pull takes a listener of the cluster for a registry, and that none is kept from a
+    /// program of the machine.
     fn check_pulls(&self) {
         let this = [notice::KnownNode {
             listed: self.cache.location.listed.clone(),
@@ -463,7 +465,8 @@ async fn no_history_of_another_namespace_changes_what_clients_reach_or_what_pods
                 node.set_blues_endpoints(true).await;
             }
             let reached = node.reached();
-            // The one exception of the rule: the Ingress, which serves all namespaces, takes its port from an external IP.
+            // The one exception of the rule: the Ingress, which serves all namespaces, takes its port from an
+            // external IP.
             let is_external_ip = |owner: &str| {
                 node.cache
                     .services

@@ -1,4 +1,5 @@
-//! Decides which UDP flows are relayed between nodes ([`skiff_netns_proxy::udp::relay`]), and which of those a node accepts.
+//! Decides which UDP flows are relayed between nodes ([`skiff_netns_proxy::udp::relay`]), and which of those
+//! a node accepts.
 
 use std::{
     io,
@@ -36,7 +37,8 @@ impl ClusterDialer {
         relay::start(&self.network.node(), address, self.network.clone(), admits).await
     }
 
-    /// Returns the relay of the backend's node if a flow needs it to keep its client's address, and that node has one.
+    /// Returns the relay of the backend's node if a flow needs it to keep its client's address, and that node
+    /// has one.
     pub(super) async fn find_datagram_relay(&self, client: IpAddr, backend: IpAddr) -> Option<SocketAddr> {
         source::usable(client, backend).filter(|client| !self.network.is_inside(*client))?;
         let (address, dialer) = {
@@ -47,7 +49,8 @@ impl ClusterDialer {
         dialer.relays_datagrams().await.then_some(address)
     }
 
-    /// Whether a relayed flow may begin. The tunnel has authenticated the sender's address, and a node may name only outside clients.
+    /// Whether a relayed flow may begin. The tunnel has authenticated the sender's address, and a node may
+    /// name only outside clients.
     fn admits_datagrams(&self, sender: SocketAddr, Ends { client, backend }: Ends) -> bool {
         let peers = self.peers.read();
         let is_from_node = peers

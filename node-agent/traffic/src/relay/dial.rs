@@ -36,8 +36,8 @@ use super::{
     wire::{self, Purpose, Request, Stream},
 };
 
-/// Timeouts for a reply on a pooled connection, after which a new one is tried, and for that new connection, after which the tunnel
-/// is used. The proxy gives a backend one second if there are others.
+/// Timeouts for a reply on a pooled connection, after which a new one is tried, and for that new connection,
+/// after which the tunnel is used. The proxy gives a backend one second if there are others.
 const POOLED_REPLY_TIMEOUT: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval between attempts to reconnect to an unreachable agent.
@@ -46,7 +46,8 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_IDLE_CONNECTIONS: usize = 32;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The time after which an agent is asked for its version again, because it may have been upgraded or rolled back.
+/// The time after which an agent is asked for its version again, because it may have been upgraded or rolled
+/// back.
 const VERSION_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The agent of another node.
@@ -268,8 +269,8 @@ impl NodeDialer {
         if self.is_reconnecting() {
             return None;
         }
-        // No reply means that the peer has closed the connection, the backend is slow, or the agent is unreachable. A new connection
-        // shows which.
+        // No reply means that the peer has closed the connection, the backend is slow, or the agent is
+        // unreachable. A new connection shows which.
         if let Some(mut connection) = self.take_idle()
             && let Ok(Ok(answer)) = timeout(POOLED_REPLY_TIMEOUT, ask_on(&mut connection, request)).await
         {
@@ -302,7 +303,8 @@ impl NodeDialer {
     }
 }
 
-/// Sends a request like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the request.
+/// Sends a request like [`wire::ask`], but answers `Unsupported` itself if the connection's version lacks the
+/// request.
 async fn ask_on(connection: &mut Connection, request: Request) -> io::Result<io::Result<()>> {
     if request.purpose == Purpose::Predial && Version::of(connection) < Version::V2 {
         return Ok(Err(io::ErrorKind::Unsupported.into()));
@@ -368,7 +370,8 @@ mod tests {
         }
     }
 
-    /// A fake peer agent, which ends every stream at once, and a backend that is reachable through the "tunnel".
+    /// A fake peer agent, which ends every stream at once, and a backend that is reachable through the
+    /// "tunnel".
     struct FakePeer {
         /// The peer's listener and its accepted sockets.
         sockets: Arc<Mutex<Vec<Socket>>>,
@@ -414,7 +417,8 @@ mod tests {
             (other, dialer)
         }
 
-        /// Connects to the backend within `limit`, closes cleanly, and returns whether the relay carried the connection.
+        /// Connects to the backend within `limit`, closes cleanly, and returns whether the relay carried the
+        /// connection.
         async fn is_relayed(&self, dialer: &NodeDialer, limit: Duration) -> bool {
             let backend = self.backend.local_addr().unwrap();
             let opened = timeout(limit, dialer.open(backend, CLIENT)).await;

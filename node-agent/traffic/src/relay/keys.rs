@@ -1,5 +1,5 @@
-//! The certificate keys that the Nodes name. A displaced machine still has a valid certificate for its former name, but not the key that
-//! the Node names.
+//! The certificate keys that the Nodes name. A displaced machine still has a valid certificate for its former
+//! name, but not the key that the Node names.
 
 use std::{collections::HashMap, io};
 

@@ -1,5 +1,5 @@
-//! Service connections to backends of other nodes: the two agents relay them as streams over TLS, which costs a fraction of
-//! what packets through the tunnel cost.
+//! Service connections to backends of other nodes: the two agents relay them as streams over TLS, which costs
+//! a fraction of what packets through the tunnel cost.
 //!
 //! ```text
 //! client ─► proxy ═ dial ═ TLS over TCP, host to host ═ serve ═► socket in the node namespace ─► backend
@@ -89,7 +89,8 @@ pub(crate) struct RelayPeer {
     pub key: Option<String>,
 }
 
-/// Connects the proxy to backends: a local one from the node namespace, a remote one through the agent of its node.
+/// Connects the proxy to backends: a local one from the node namespace, a remote one through the agent of its
+/// node.
 pub(crate) struct ClusterDialer {
     network: Arc<PodNetwork>,
     identity: RwLock<Arc<Identity>>,
@@ -175,7 +176,8 @@ impl ClusterDialer {
         self.names(|dialer| dialer.is_reconnecting() && !dialer.is_incompatible())
     }
 
-    /// Returns the nodes whose agents share no relay protocol version with this one; connections to their pods use the tunnel too.
+    /// Returns the nodes whose agents share no relay protocol version with this one; connections to their
+    /// pods use the tunnel too.
     pub fn incompatible(&self) -> Vec<String> {
         self.names(NodeDialer::is_incompatible)
     }
@@ -209,7 +211,8 @@ impl ClusterDialer {
         Ok(())
     }
 
-    /// Sets the backends that other nodes' Ingress proxies may reach whatever NetworkPolicies say, as this node's proxy does.
+    /// Sets the backends that other nodes' Ingress proxies may reach whatever NetworkPolicies say, as this
+    /// node's proxy does.
     pub fn set_ingress_backends(&self, backends: HashSet<SocketAddr>) {
         *self.ingress_backends.write() = backends;
     }
@@ -219,12 +222,13 @@ impl ClusterDialer {
         *self.gateway_backends.write() = backends;
     }
 
-    /// Listens for other agents on the host's `port`, or on any free one if that is taken. Returns the port, and a handle whose drop
-    /// stops the listener.
+    /// Listens for other agents on the host's `port`, or on any free one if that is taken. Returns the port,
+    /// and a handle whose drop stops the listener.
     pub async fn serve(self: &Arc<Self>, port: u16) -> io::Result<(u16, Task)> {
         let host = self.network.host();
         let any = |port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
-        // The socket is named by its purpose instead of its port, because the predecessor may have had to choose another port.
+        // The socket is named by its purpose instead of its port, because the predecessor may have had to
+        // choose another port.
         let name = format!("relay/{}/any", host.id()?);
         let listener = match sockets::claim(&name) {
             Some(inherited) => inherited.into(),
@@ -271,8 +275,8 @@ impl ClusterDialer {
             return self.serve_transfer(&node, &key, connection).await;
         }
         let (home, mut returned) = mpsc::unbounded_channel();
-        // The first request gets a grace period at a handover. The peer repeats a request that a pooled connection drops, but not the first
-        // of a new connection.
+        // The first request gets a grace period at a handover. The peer repeats a request that a pooled
+        // connection drops, but not the first of a new connection.
         let mut grace = Some(HANDSHAKE_TIMEOUT);
         loop {
             let grace = grace.take();
@@ -314,7 +318,8 @@ impl ClusterDialer {
         }
     }
 
-    /// Connects to a local backend with the client's address. The peer times out sooner if there are other backends.
+    /// Connects to a local backend with the client's address. The peer times out sooner if there are other
+    /// backends.
     async fn dial(&self, node: &str, request: Request) -> io::Result<TcpStream> {
         let Request { backend, client, .. } = request;
         if !self.may_speak_for(node, client.ip()) || !self.admits(client, backend) {
@@ -326,7 +331,8 @@ impl ClusterDialer {
         timeout(MAX_CONNECT_TIME, self.network.connect_for(client.ip(), backend)).await?
     }
 
-    /// Whether the network policies of a local backend let a client of any node connect. A loopback client has no privileges here.
+    /// Whether the network policies of a local backend let a client of any node connect. A loopback client
+    /// has no privileges here.
     pub fn admits(&self, client: SocketAddr, backend: SocketAddr) -> bool {
         let is_opened = || {
             self.ingress_backends.read().contains(&backend) || self.gateway_backends.read().contains(&backend)
@@ -335,7 +341,8 @@ impl ClusterDialer {
             || self.network.allows(Flow::between(Protocol::Tcp, client, backend))
     }
 
-    /// Whether `node` may name `client`. A node may name its own pods as clients, and any address outside the cluster.
+    /// Whether `node` may name `client`. A node may name its own pods as clients, and any address outside the
+    /// cluster.
     fn may_speak_for(&self, node: &str, client: IpAddr) -> bool {
         let peers = self.peers.read();
         let owner = peers.at(client.to_canonical());

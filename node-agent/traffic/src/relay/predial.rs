@@ -1,5 +1,6 @@
-//! Pre-dials between nodes. A pod's connection to another node's node port, host port or external address arrives there at a
-//! listener of the host, where no SYN can be held. So the pod's node holds it, and asks the other agent to dial a backend first.
+//! Pre-dials between nodes. A pod's connection to another node's node port, host port or external address
+//! arrives there at a listener of the host, where no SYN can be held. So the pod's node holds it, and asks
+//! the other agent to dial a backend first.
 
 use std::{
     collections::HashMap,
@@ -22,8 +23,8 @@ use super::{
 /// How long the owner of an address, or the lack of one, is cached.
 const OWNER_TTL: Duration = Duration::from_secs(5);
 
-/// Pre-dials in progress or parked for other nodes, of which one node may have a quarter. Further connections are dialled after
-/// accept(2), as those from outside the cluster are.
+/// Pre-dials in progress or parked for other nodes, of which one node may have a quarter. Further connections
+/// are dialled after accept(2), as those from outside the cluster are.
 const MAX_PREDIALS: usize = 4096;
 
 /// The state of pre-dials for and by other nodes.
@@ -43,7 +44,8 @@ impl Default for Predials {
 }
 
 impl ClusterDialer {
-    /// Asks the node that owns `to` to pre-dial. Any node may hold a load balancer address, so all are asked unless the owner is cached.
+    /// Asks the node that owns `to` to pre-dial. Any node may hold a load balancer address, so all are asked
+    /// unless the owner is cached.
     pub(super) async fn predial_at_owner(&self, client: IpAddr, to: SocketAddr) -> Predial {
         let request = Request {
             purpose: Purpose::Predial,
@@ -130,7 +132,8 @@ impl ClusterDialer {
     }
 }
 
-/// Asks a node to pre-dial. Returns `None` if it does not have the address, cannot be reached or does not support pre-dials.
+/// Asks a node to pre-dial. Returns `None` if it does not have the address, cannot be reached or does not
+/// support pre-dials.
 async fn ask(node: &NodeDialer, request: Request) -> Option<Predial> {
     match node.predial(request).await?.map_err(|error| error.raw_os_error()) {
         Ok(()) => Some(Predial::Proceed(None)),

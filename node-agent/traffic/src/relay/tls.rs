@@ -62,7 +62,8 @@ impl Identity {
             roots.add(root.context("the CA")?)?;
         }
         let mut provider = ring::default_provider();
-        // AES-128-GCM goes first: it is the fastest suite on processors with AES instructions, and as secure as any.
+        // AES-128-GCM goes first: it is the fastest suite on processors with AES instructions, and as secure
+        // as any.
         provider
             .cipher_suites
             .sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
@@ -90,7 +91,8 @@ impl Identity {
         })
     }
 
-    /// Returns a client configuration that accepts only `node`. `key` is the key that its Node names, if that is known.
+    /// Returns a client configuration that accepts only `node`. `key` is the key that its Node names, if that
+    /// is known.
     pub fn client(&self, node: &str, key: Option<&str>) -> Result<Arc<ClientConfig>, Error> {
         let common_name = format!("{NODE_PREFIX}{node}");
         let key = key.map(str::to_owned);

@@ -14,7 +14,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{ClusterDialer, Connection, DEAD_PEER_TIMEOUT};
 
-/// The first byte that the acceptor sends. A node that the acceptor does not know yet gets none, and goes through a server.
+/// The first byte that the acceptor sends. A node that the acceptor does not know yet gets none, and goes
+/// through a server.
 const ACCEPTED: u8 = 1;
 
 pub(super) fn is_transfer(connection: &Connection) -> bool {

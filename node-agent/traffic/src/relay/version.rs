@@ -57,7 +57,8 @@ impl Wire for Connection {
 )]
 struct NoCommonVersion;
 
-/// Turns a TLS handshake that failed over ALPN, on either side, into an `Unsupported` error that names the remedy.
+/// Turns a TLS handshake that failed over ALPN, on either side, into an `Unsupported` error that names the
+/// remedy.
 pub(super) fn explain(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(

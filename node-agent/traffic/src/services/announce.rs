@@ -1,16 +1,16 @@
 //! Announces the addresses of the cluster's load balancer pool, each from one node.
 //!
-//! Nodes agree through one Lease per address, in `kube-system`, named `load-balancer.ADDRESS`. The holder adds the address to the
-//! interface whose network contains it and notifies the neighbours, so that switches and hosts send its traffic there. The proxy listens
-//! on the address on every node regardless.
+//! Nodes agree through one Lease per address, in `kube-system`, named `load-balancer.ADDRESS`. The holder
+//! adds the address to the interface whose network contains it and notifies the neighbours, so that switches
+//! and hosts send its traffic there. The proxy listens on the address on every node regardless.
 //!
 //! ```text
 //!   no lease, or an expired one ─► acquire ─► renew periodically ─► release: the Service or its local endpoints go, or the agent stops
 //!                                               └─ failure: the kernel drops the address when its lifetime, the rest of the lease, ends
 //! ```
 //!
-//! Only an agent that runs as root can do this. Where none can (rootless nodes, or an address outside the nodes' networks), something
-//! else must route the address to a node.
+//! Only an agent that runs as root can do this. Where none can (rootless nodes, or an address outside the
+//! nodes' networks), something else must route the address to a node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,7 +69,8 @@ pub(super) struct Announcer {
 }
 
 impl Announcer {
-    /// Starts the announcer. The receiver resolves after the agent's stop, once the addresses have been released.
+    /// Starts the announcer. The receiver resolves after the agent's stop, once the addresses have been
+    /// released.
     pub fn start(context: Arc<Context>) -> (Self, oneshot::Receiver<()>) {
         let (wanted, receiver) = watch::channel(Wanted::new());
         let (released, is_released) = oneshot::channel();
@@ -91,7 +92,8 @@ impl Announcer {
         }
     }
 
-    /// Sets or clears the wanted address of a Service. An address is wanted while any of its Services wants it.
+    /// Sets or clears the wanted address of a Service. An address is wanted while any of its Services wants
+    /// it.
     pub fn set(&mut self, name: &str, address: Option<(Ipv4Addr, Arc<Service>)>) {
         let before = self.by_service.remove(name);
         if before.is_none() && address.is_none() {
@@ -125,7 +127,8 @@ impl Announcer {
 #[derive(Clone, Debug)]
 struct ObservedLease {
     lease: Lease,
-    /// When the lease was last seen to change, by the local clock, because the clocks of other nodes may be wrong.
+    /// When the lease was last seen to change, by the local clock, because the clocks of other nodes may be
+    /// wrong.
     at: Instant,
 }
 
@@ -191,7 +194,8 @@ fn plan(wanted: &Wanted, state: &State, me: &str, now: Instant) -> Vec<(Ipv4Addr
 }
 
 async fn run(context: Arc<Context>, mut wanted: watch::Receiver<Wanted>, stop: CancellationToken) {
-    // The announcer waits until all Services are loaded. With only some, it would give up addresses that its predecessor announced.
+    // The announcer waits until all Services are loaded. With only some, it would give up addresses that its
+    // predecessor announced.
     stop.run_until_cancelled(succession::reached(Phase::Serving))
         .await;
     loop {
@@ -289,7 +293,8 @@ impl Node<'_> {
         };
         let lease = match tokio::time::timeout(RENEW_INTERVAL, written).await {
             Ok(Ok(lease)) => lease,
-            // Another node was first, or the API server is unreachable: the watch or the lease's expiry decides the next step.
+            // Another node was first, or the API server is unreachable: the watch or the lease's expiry
+            // decides the next step.
             Ok(Err(error)) => {
                 debug!(%error, %address, "write the lease of an address");
                 return StepOutcome::Nothing;

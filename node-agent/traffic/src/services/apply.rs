@@ -65,7 +65,8 @@ impl Applied {
         self.notice.send_if_modified(|known| known.replace(new) != *known);
     }
 
-    /// Applies the current state of the Services `names`. Returns each name, and whether all its ports could be bound.
+    /// Applies the current state of the Services `names`. Returns each name, and whether all its ports could
+    /// be bound.
     pub async fn apply(
         &mut self,
         context: &Context,

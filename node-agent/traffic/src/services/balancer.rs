@@ -1,5 +1,5 @@
-//! Tells the `loadbalancer` controller, by annotations of the Node, which LoadBalancer services this node can listen for, and which
-//! addresses of the pool it cannot get packets for.
+//! Tells the `loadbalancer` controller, by annotations of the Node, which LoadBalancer services this node can
+//! listen for, and which addresses of the pool it cannot get packets for.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -37,8 +37,8 @@ impl ServiceCache {
         }
     }
 
-    /// Returns the slices of a Service like [`Self::slices_of`], but also those of a deferred Service that came for this node or for an
-    /// address.
+    /// Returns the slices of a Service like [`Self::slices_of`], but also those of a deferred Service that
+    /// came for this node or for an address.
     pub fn known_slices_of(&self, service: &str) -> Vec<&EndpointSlice> {
         self.slices
             .get(service)
@@ -52,8 +52,8 @@ impl ServiceCache {
         self.covered.as_ref().is_some_and(|covered| covered.has(key))
     }
 
-    /// Returns the addresses that controllers have given to load balancers. `externalIPs` are not among them, because a tenant can
-    /// declare any address there.
+    /// Returns the addresses that controllers have given to load balancers. `externalIPs` are not among them,
+    /// because a tenant can declare any address there.
     pub fn balancer_addresses(&self) -> BTreeSet<IpAddr> {
         let services = self.services.values();
         services

@@ -54,8 +54,8 @@ pub(crate) async fn update(
     if cache.services_listed {
         ports.forget(|owner, role| role.is_of_service() && !cache.services.contains_key(owner));
     }
-    // Deleted Services release their ports first. A load balancer that other nodes serve comes before one that none does, so that on a
-    // new node a port goes to the Service that has it elsewhere.
+    // Deleted Services release their ports first. A load balancer that other nodes serve comes before one
+    // that none does, so that on a new node a port goes to the Service that has it elsewhere.
     let mut names = Vec::from_iter(names);
     names.sort_by_key(|name| {
         let service = cache.services.get(name);
@@ -105,9 +105,9 @@ fn declared_at_spares(cache: &ServiceCache) -> Sockets {
 }
 
 impl Outcome {
-    /// Returns why a LoadBalancer cannot have this node's address. Call it after the Service's listeners have been opened, because until
-    /// then the previous agent may have them. The result depends neither on the status nor on whether there are endpoints, so the
-    /// controller's reaction to it does not change it.
+    /// Returns why a LoadBalancer cannot have this node's address. Call it after the Service's listeners have
+    /// been opened, because until then the previous agent may have them. The result depends neither on the
+    /// status nor on whether there are endpoints, so the controller's reaction to it does not change it.
     pub async fn obstacle(&self, cache: &ServiceCache, ports: &Ports, probe: &impl Probe) -> Option<String> {
         if self.refusal.is_some() {
             return self.refusal.clone();
@@ -169,8 +169,9 @@ fn at(role: Role, service: &Service, addresses: impl IntoIterator<Item = IpAddr>
     addresses.flat_map(claims).collect()
 }
 
-/// Returns the claims at the addresses that a controller has given to a Service. On an address of the pool, which Services may share,
-/// the controller lists the ports that each has got. A server of an earlier release lists none, and then all count.
+/// Returns the claims at the addresses that a controller has given to a Service. On an address of the pool,
+/// which Services may share, the controller lists the ports that each has got. A server of an earlier release
+/// lists none, and then all count.
 fn assigned(service: &Service) -> Vec<Claim> {
     if convert::is_for_gateway(service) {
         return Vec::new();
@@ -209,7 +210,8 @@ pub(crate) fn presumed(service: &Service, location: &NodeLocation) -> Vec<Claim>
 }
 
 impl Claimant<'_> {
-    /// Returns the protocols and numbers of the ports that have a backend for which `is_wanted`, which also gets the port's number.
+    /// Returns the protocols and numbers of the ports that have a backend for which `is_wanted`, which also
+    /// gets the port's number.
     fn ports_with_backend(&self, is_wanted: impl Fn(&Backend, u16) -> bool) -> BTreeSet<(Protocol, u16)> {
         let ports = self.proxied.services.iter().flat_map(|service| &service.ports);
         let ports = ports.filter(|port| port.backends.iter().any(|backend| is_wanted(backend, port.port)));
@@ -224,12 +226,14 @@ impl Claimant<'_> {
         at(Role::Balancer, self.service, self.location.balancer_addresses())
     }
 
-    /// Returns the claims for `externalIPs`. An address that is only declared claims nothing: the machine must have it, and the Service
-    /// must have something to serve there. A port that the Service holds stays its own when either ends.
+    /// Returns the claims for `externalIPs`. An address that is only declared claims nothing: the machine
+    /// must have it, and the Service must have something to serve there. A port that the Service holds stays
+    /// its own when either ends.
     fn external_ips(&self, ports: &Ports) -> Vec<Claim> {
         let machine = &self.location.machine;
         let claimed = ports.claimed_addresses(self.name);
-        // The addresses are sifted first, because a Service may list thousands of them and thousands of ports.
+        // The addresses are sifted first, because a Service may list thousands of them and thousands of
+        // ports.
         let is_relevant = |ip: &IpAddr| machine.has(*ip) || claimed.contains(&ip.to_canonical());
         let mut claims = at(
             Role::ExternalIp,
@@ -248,8 +252,9 @@ impl Claimant<'_> {
         claims
     }
 
-    /// Replaces the Service's claims. A LoadBalancer that cannot have all its ports at the node's address takes no further one there, so
-    /// that it does not block others while it waits. Returns the reason in that case.
+    /// Replaces the Service's claims. A LoadBalancer that cannot have all its ports at the node's address
+    /// takes no further one there, so that it does not block others while it waits. Returns the reason in
+    /// that case.
     async fn claim<'d>(
         &self,
         ports: &Ports,
@@ -269,7 +274,8 @@ impl Claimant<'_> {
                 .spare_addresses()
                 .into_iter()
                 .chain(self.location.localhost());
-            // A load balancer does not start to use a spare address for a port that a Service asks for there by name.
+            // A load balancer does not start to use a spare address for a port that a Service asks for there
+            // by name.
             let is_free = |claim: &Claim| {
                 claim.address.ip().is_loopback()
                     || ports.holds(self.name, claim)
@@ -323,7 +329,8 @@ impl Claimant<'_> {
 pub(crate) enum Place<'a> {
     /// An address of these other nodes. Machines behind different routers may have the same one.
     Nodes(&'a [KnownNode]),
-    /// An address of the machine around the nodes of `skiff up --nodes`, where the switch publishes the cluster's ports.
+    /// An address of the machine around the nodes of `skiff up --nodes`, where the switch publishes the
+    /// cluster's ports.
     Switch,
     /// An address of the Service range, which a root node has a route to.
     ClusterIp,

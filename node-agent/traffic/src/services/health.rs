@@ -1,5 +1,5 @@
-//! Health-check node ports, where a load balancer asks whether this node has endpoints of a Service whose external traffic
-//! policy is `Local`.
+//! Health-check node ports, where a load balancer asks whether this node has endpoints of a Service whose
+//! external traffic policy is `Local`.
 
 use std::{
     collections::HashMap,

@@ -1,8 +1,9 @@
 //! Cluster access for rootless pods with `hostNetwork`.
 //!
-//! An ordinary user cannot add routes to the host, so the runtime gives such a pod sockets of the pod network. Where it cannot, the pod still
-//! has the agent's loopback forwarder as its API server, and cluster DNS on a loopback address. `resolv.conf` cannot name a port for glibc,
-//! musl or Go, so where port 53 needs privilege, the names are also kept in the pod's `/etc/hosts`.
+//! An ordinary user cannot add routes to the host, so the runtime gives such a pod sockets of the pod
+//! network. Where it cannot, the pod still has the agent's loopback forwarder as its API server, and cluster
+//! DNS on a loopback address. `resolv.conf` cannot name a port for glibc, musl or Go, so where port 53 needs
+//! privilege, the names are also kept in the pod's `/etc/hosts`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -102,7 +103,8 @@ async fn keep_attached(context: Arc<Context>) {
     }
 }
 
-/// Makes the name files in `dir`, just written, work without cluster IPs. Waits for the first list of services.
+/// Makes the name files in `dir`, just written, work without cluster IPs. Waits for the first list of
+/// services.
 async fn adapt_names(context: &Context, requests: &Requests, pod: &Pod, dir: &Path) -> io::Result<()> {
     let resolv_conf = dir.join("resolv.conf");
     let text = in_place(|| fs::read_to_string(&resolv_conf))?;
@@ -131,7 +133,8 @@ fn names_server(line: &str, server: Ipv4Addr) -> bool {
         == Some(server)
 }
 
-/// Replaces the cluster's name server in a `resolv.conf` by `local`. Resolvers that skip an address with a port go on to the host's servers.
+/// Replaces the cluster's name server in a `resolv.conf` by `local`. Resolvers that skip an address with a
+/// port go on to the host's servers.
 fn redirect(text: &str, cluster_dns: Ipv4Addr, local: Option<SocketAddr>, host: &[SocketAddr]) -> String {
     let servers: Vec<String> = match local {
         Some(local) if local.port() == DNS_PORT => vec![local.ip().to_string()],
@@ -153,7 +156,8 @@ fn redirect(text: &str, cluster_dns: Ipv4Addr, local: Option<SocketAddr>, host: 
                 .map(|server| format!("nameserver {server}\n"))
                 .collect()
         } else if asks_the_host && line.starts_with("options ") {
-            // The host's servers may fail on the cluster's search domains, and musl gives up at the first failure.
+            // The host's servers may fail on the cluster's search domains, and musl gives up at the first
+            // failure.
             line.replace("ndots:5", "ndots:1") + "\n"
         } else {
             format!("{line}\n")
@@ -251,7 +255,8 @@ pub(super) struct Names {
     lacks_records: bool,
 }
 
-/// The hosts files. They are written on a blocking thread, so that a hung disk does not hold up Services and DNS.
+/// The hosts files. They are written on a blocking thread, so that a hung disk does not hold up Services and
+/// DNS.
 #[derive(Default)]
 struct Files {
     known: Mutex<BTreeMap<PathBuf, HostsFile>>,
@@ -298,12 +303,14 @@ impl Files {
 }
 
 impl Names {
-    /// Whether a pod has or awaits a hosts file. Unlike a DNS query, such a file cannot ask for endpoints on demand.
+    /// Whether a pod has or awaits a hosts file. Unlike a DNS query, such a file cannot ask for endpoints on
+    /// demand.
     pub fn is_used(&self) -> bool {
         self.lacks_records || !self.files.is_unused()
     }
 
-    /// Answers waiting pods, and rewrites all files if the services have `changed`. `records` returns `None` while some are incomplete.
+    /// Answers waiting pods, and rewrites all files if the services have `changed`. `records` returns `None`
+    /// while some are incomplete.
     pub async fn update(
         &mut self,
         context: &Context,
@@ -348,7 +355,8 @@ impl Names {
     }
 }
 
-/// Serves cluster DNS on a loopback address made of the forwarder's port, which is unique on the host and survives restarts.
+/// Serves cluster DNS on a loopback address made of the forwarder's port, which is unique on the host and
+/// survives restarts.
 async fn listen(context: &Context, dns: &Dns) -> Option<SocketAddr> {
     let host = context.network_now()?.host();
     let [high, low] = context.node.forwarder.port().to_be_bytes();

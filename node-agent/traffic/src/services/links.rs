@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Service;
 
-/// Returns the variables for `default/kubernetes` and, if `all` is set, for the Services of the pod's namespace.
+/// Returns the variables for `default/kubernetes` and, if `all` is set, for the Services of the pod's
+/// namespace.
 pub(crate) fn variables<'a>(
     services: impl Iterator<Item = &'a Service>,
     namespace: &str,

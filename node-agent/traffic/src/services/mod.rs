@@ -1,4 +1,5 @@
-//! Follows all Services and the EndpointSlices of a `selection`, and hands them to the proxy and to DNS as plain values.
+//! Follows all Services and the EndpointSlices of a `selection`, and hands them to the proxy and to DNS as
+//! plain values.
 
 mod announce;
 mod apply;
@@ -102,7 +103,8 @@ impl Table {
         self.services.read().values().cloned().collect()
     }
 
-    /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster address of the API server.
+    /// Returns a pod's service links. Waits for the first list of Services. `api` replaces the cluster
+    /// address of the API server.
     async fn links(&self, pod: &Pod, api: Option<SocketAddr>) -> BTreeMap<String, String> {
         self.listed().await;
         let all = pod
@@ -141,8 +143,8 @@ pub(crate) struct Outputs {
     pub dns: Arc<Dns>,
 }
 
-/// Watches until the agent stops, and applies Services once `outputs` is set. The receiver resolves after the stop, when this node has
-/// released the addresses that another node may take over.
+/// Watches until the agent stops, and applies Services once `outputs` is set. The receiver resolves after the
+/// stop, when this node has released the addresses that another node may take over.
 pub(crate) fn start(
     context: Arc<Context>,
     table: Arc<Table>,
@@ -334,8 +336,8 @@ impl ServiceLoop {
         }
     }
 
-    /// Returns whether the table of ports knows who held them under the previous agent. If that agent left no record, they are inferred
-    /// from the Node and the Services, once both are known.
+    /// Returns whether the table of ports knows who held them under the previous agent. If that agent left no
+    /// record, they are inferred from the Node and the Services, once both are known.
     fn learn_holders(&self) -> bool {
         let ports = &self.context.ports;
         let cache = &self.cache;
@@ -379,7 +381,8 @@ impl ServiceLoop {
             .gateway_subscription
             .publish(&self.cache, &self.dirty, &outputs.proxy);
         if self.is_first {
-            // All records are replaced at once, because a name that is briefly missing would be reported as nonexistent.
+            // All records are replaced at once, because a name that is briefly missing would be reported as
+            // nonexistent.
             outputs.dns.replace(self.cache.records());
             outputs.dns.set_address_fetcher(self.selection.address_fetcher());
         }

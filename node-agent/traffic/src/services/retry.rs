@@ -1,5 +1,5 @@
-//! Schedules retries for Services whose ports could not be bound. Another process may hold a host port, and there is no
-//! notification when it releases it.
+//! Schedules retries for Services whose ports could not be bound. Another process may hold a host port, and
+//! there is no notification when it releases it.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,8 +18,8 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    /// Records the result of an attempt. A failure before the retry is due (the Service has changed) does not increase the
-    /// delay.
+    /// Records the result of an attempt. A failure before the retry is due (the Service has changed) does not
+    /// increase the delay.
     pub fn record(&mut self, name: &str, listening: bool, now: Instant) {
         if listening {
             self.waiting.remove(name);

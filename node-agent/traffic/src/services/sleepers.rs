@@ -34,7 +34,8 @@ impl Table {
     }
 }
 
-/// Whether a Service is asleep or waking. The two are not told apart, because a woken pod may arrive before its Service's new state.
+/// Whether a Service is asleep or waking. The two are not told apart, because a woken pod may arrive before
+/// its Service's new state.
 fn is_asleep_or_waking(service: &Service) -> bool {
     let reason = crate::sleep::state(service).and_then(Reason::parse);
     reason.is_some_and(Reason::is_asleep_or_waking)

@@ -1,4 +1,5 @@
-//! Shares the endpoints of selected Services with the Ingress and with Gateways, which therefore need no watch of their own.
+//! Shares the endpoints of selected Services with the Ingress and with Gateways, which therefore need no
+//! watch of their own.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

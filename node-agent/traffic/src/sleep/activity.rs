@@ -11,10 +11,11 @@ use super::{Sleeper, Sleepers};
 /// The wait for an expected withdrawal to arrive, and again for the HTTP proxy to apply it.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns the activity by UID. `asked` has the withdrawal that the leader expects of each Service, if any. `routes_applied` resolves
-/// when the HTTP proxy has all endpoints that were published before its first poll.
+/// Returns the activity by UID. `asked` has the withdrawal that the leader expects of each Service, if any.
+/// `routes_applied` resolves when the HTTP proxy has all endpoints that were published before its first poll.
 ///
-/// Clients are counted after the withdrawal is in force, so no uncounted client can have reached an old endpoint.
+/// Clients are counted after the withdrawal is in force, so no uncounted client can have reached an old
+/// endpoint.
 pub(crate) async fn report(
     sleepers: &Sleepers,
     proxy: &Proxy,

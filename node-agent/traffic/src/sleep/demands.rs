@@ -1,4 +1,5 @@
-//! Posts the proxy's demands to a server. Each Service port has one request at a time, so a flood on one does not delay the others.
+//! Posts the proxy's demands to a server. Each Service port has one request at a time, so a flood on one does
+//! not delay the others.
 //!
 //! The proxy repeats a demand that gets no answer, so dropping one is a retry.
 
@@ -25,7 +26,8 @@ const MAX_REQUESTS: usize = 16;
 /// The limit on the queued demands of one Service port.
 const MAX_QUEUED: usize = 256;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// The pause between the requests for one Service port. After a denial it is shorter, because the Service still sleeps.
+/// The pause between the requests for one Service port. After a denial it is shorter, because the Service
+/// still sleeps.
 const PAUSE: Duration = Duration::from_millis(10);
 const DENIAL_PAUSE: Duration = Duration::from_millis(1);
 
@@ -71,8 +73,8 @@ fn enqueue(queue: &mut VecDeque<Demand>, demand: Demand) {
 
 /// Posts `first`, and returns those of `rest` that still need a request.
 ///
-/// Only a denial depends on the client, since policies apply again when a held client dials. Later demands never share a verdict: the
-/// Service may have gone back to sleep.
+/// Only a denial depends on the client, since policies apply again when a held client dials. Later demands
+/// never share a verdict: the Service may have gone back to sleep.
 async fn round(
     client: &Client,
     permits: &Limiter,
@@ -101,7 +103,8 @@ async fn round(
     (key, rest)
 }
 
-/// Posts a demand, and returns the verdict; `None` for any failure, such as an election or the 404 of an older server.
+/// Posts a demand, and returns the verdict; `None` for any failure, such as an election or the 404 of an
+/// older server.
 async fn post(client: &Client, demand: &Demand) -> Option<Verdict> {
     let service = &demand.service;
     let (namespace, name) = service.split_once('/')?;

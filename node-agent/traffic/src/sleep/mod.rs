@@ -1,7 +1,8 @@
-//! The node's part in scale to zero. The node decides nothing: it counts clients, and holds those that find no backend.
+//! The node's part in scale to zero. The node decides nothing: it counts clients, and holds those that find
+//! no backend.
 //!
-//! A *gate* holds the clients of one Service. A *demand* asks a server to wake a Service. A *withdrawal* is the removal of a Service's
-//! endpoints before it sleeps, and has an id that every node acknowledges.
+//! A *gate* holds the clients of one Service. A *demand* asks a server to wake a Service. A *withdrawal* is
+//! the removal of a Service's endpoints before it sleeps, and has an id that every node acknowledges.
 //!
 //! ```text
 //! Services ─► Sleepers ─► Gate (netns-proxy) ─┬─► demands ──► any server
@@ -51,7 +52,8 @@ pub(crate) fn has_slept(service: &Service, slices: &[&EndpointSlice]) -> bool {
             .any(|slice| slice.annotations().contains_key(WITHDRAWAL))
 }
 
-/// Returns the settings of a Service that may sleep. One that loses its annotation keeps the condition until it has woken.
+/// Returns the settings of a Service that may sleep. One that loses its annotation keeps the condition until
+/// it has woken.
 pub(crate) fn settings(service: &Service) -> Option<Settings> {
     // Invalid values are ignored here, because the server reports them.
     let (settings, _) = Settings::parse(|key| service.annotations().get(key).map(String::as_str));
@@ -83,13 +85,15 @@ struct Sleeper {
     uid: String,
     gate: Arc<Gate>,
     monitor_namespaces: Vec<String>,
-    /// The pod's name and the port of each endpoint. They are kept during a withdrawal, when the pods still run.
+    /// The pod's name and the port of each endpoint. They are kept during a withdrawal, when the pods still
+    /// run.
     targets: Vec<(String, i32)>,
     /// The withdrawal that the Service proxy has applied, and the HTTP proxy's controllers have been sent.
     withdrawal: Option<String>,
     /// Whether the Service was draining, asleep or waking when it was last prepared.
     expects_endpoints: bool,
-    /// For a Service that has opted out of sleep meanwhile, the time until which its gate holds clients. A ready endpoint ends that sooner.
+    /// For a Service that has opted out of sleep meanwhile, the time until which its gate holds clients. A
+    /// ready endpoint ends that sooner.
     leaves_at: Option<Instant>,
 }
 
@@ -197,7 +201,8 @@ impl Sleepers {
         stale.map(|(name, _)| name.clone()).collect()
     }
 
-    /// Counts a connection that bypasses the proxies, for each Service that has this pod and port as an endpoint.
+    /// Counts a connection that bypasses the proxies, for each Service that has this pod and port as an
+    /// endpoint.
     pub fn visit(&self, namespace: &str, pod: &str, port: u16) -> Vec<Visit> {
         let services = self.services.borrow();
         let prefix = format!("{namespace}/");

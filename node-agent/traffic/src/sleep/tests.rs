@@ -73,7 +73,8 @@ impl Node {
         }
     }
 
-    /// Answers demands with a status and a verdict, or never. `answer` also gets the number of earlier requests.
+    /// Answers demands with a status and a verdict, or never. `answer` also gets the number of earlier
+    /// requests.
     fn serve(&self, answer: fn(Demand, usize) -> Option<(u16, &'static str)>) -> Arc<AtomicUsize> {
         let requests = Arc::<AtomicUsize>::default();
         let counter = Arc::clone(&requests);

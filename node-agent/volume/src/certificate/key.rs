@@ -46,8 +46,8 @@ impl Key {
     }
 }
 
-/// Generates an Ed25519 key in version 1 of PKCS #8, which is a fixed header and the seed (RFC 8410, section 7). ring generates version 2,
-/// which OpenSSL 3.0 cannot read.
+/// Generates an Ed25519 key in version 1 of PKCS #8, which is a fixed header and the seed (RFC 8410, section
+/// 7). ring generates version 2, which OpenSSL 3.0 cannot read.
 fn ed25519_pair() -> Result<KeyPair, rcgen::Error> {
     const HEADER: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     KeyPair::try_from([HEADER, &rand::random::<[u8; 32]>()].concat())

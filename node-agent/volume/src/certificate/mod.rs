@@ -1,7 +1,8 @@
 //! The `podCertificate` source of a projected volume.
 //!
-//! Nothing runs in the background. A source advances when its files are collected: at each attempt to set the volume up, and at each
-//! refresh. Like the kubelet, a restarted agent asks again. Meanwhile it serves the files that are in the volume.
+//! Nothing runs in the background. A source advances when its files are collected: at each attempt to set the
+//! volume up, and at each refresh. Like the kubelet, a restarted agent asks again. Meanwhile it serves the
+//! files that are in the volume.
 //!
 //! ```text
 //! Idle ──no certificate, or refresh due──► Asking ──denied or failed──► Refused
@@ -29,7 +30,8 @@ use crate::{atomic, error::Error};
 
 /// The time after `beginRefreshAt` from which a refresh is reported as overdue.
 const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
-/// The limit of sources in a pod. Each costs the node a key, and the API server a read at every attempt. Kubernetes has no limit.
+/// The limit of sources in a pod. Each costs the node a key, and the API server a read at every attempt.
+/// Kubernetes has no limit.
 const MAX_SOURCES_PER_POD: usize = 16;
 const FIRST_BACKOFF: Duration = Duration::from_secs(2);
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
@@ -48,7 +50,8 @@ type Sources = HashMap<(String, usize), Source>;
 struct Source {
     issued: Option<Credential>,
     state: State,
-    /// The latest failure. It stays until a request is read, so that requests which keep vanishing back off too.
+    /// The latest failure. It stays until a request is read, so that requests which keep vanishing back off
+    /// too.
     failure: Option<Failure>,
 }
 
@@ -63,7 +66,8 @@ struct Failure {
 enum State {
     #[default]
     Idle,
-    /// A certificate is being requested. The key outlasts failed and deleted requests, because it may be expensive.
+    /// A certificate is being requested. The key outlasts failed and deleted requests, because it may be
+    /// expensive.
     Asking {
         key: Key,
         request: Option<String>,
@@ -92,7 +96,8 @@ impl Certificates {
     /// Advances a source, and returns the paths and contents of its files.
     ///
     /// # Errors
-    /// Fails only until the first certificate is issued, because a failed refresh must not hold back the volume's other files.
+    /// Fails only until the first certificate is issued, because a failed refresh must not hold back the
+    /// volume's other files.
     pub async fn files(
         &self,
         requester: &Requester<'_>,
@@ -217,7 +222,8 @@ fn paths(source: &PodCertificateProjection) -> [Option<String>; 3] {
 }
 
 impl Credential {
-    /// Reads the files that an earlier agent wrote, if all are there. Their times are not saved, so a refresh is due at once.
+    /// Reads the files that an earlier agent wrote, if all are there. Their times are not saved, so a refresh
+    /// is due at once.
     async fn restore(requester: &Requester<'_>, volume: &str, now: Timestamp) -> Option<Self> {
         let dir = requester.pod_dir.join(SCRATCH).join(volume);
         let names = paths(requester.source);
@@ -232,7 +238,8 @@ impl Credential {
         })
     }
 
-    /// Keeps the certificates without the text and headers around them. The API server has validated the status.
+    /// Keeps the certificates without the text and headers around them. The API server has validated the
+    /// status.
     fn new(source: &PodCertificateProjection, key: &Key, status: PodCertificateRequestStatus) -> Self {
         let blocks = status
             .certificate_chain

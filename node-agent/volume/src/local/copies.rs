@@ -6,7 +6,8 @@
 //!                                                              closed          no pod has used it since a move's final copy began
 //! ```
 //!
-//! A copy has the layout of a volume, so the commands that list, export and delete volumes work on it. Each step is one rename.
+//! A copy has the layout of a volume, so the commands that list, export and delete volumes work on it. Each
+//! step is one rename.
 
 use std::{
     fs::{self, File},
@@ -177,7 +178,8 @@ impl Store {
 
     /// Prepares the directory of another volume of the same claim's name for [`Store::install_copy`].
     ///
-    /// A reclaim policy that keeps the data stays in the description, so that the older PersistentVolume cannot delete it.
+    /// A reclaim policy that keeps the data stays in the description, so that the older PersistentVolume
+    /// cannot delete it.
     pub fn reassign(&self, found: &Volume, info: &Info) -> Result<(), StoreError> {
         let _lock = self.lock()?;
         self.check_own(found)?;
@@ -187,13 +189,15 @@ impl Store {
         found.describe(&Info {
             owner: earlier.owner,
             binding: earlier.binding.filter(|binding| !binding.deletes()),
-            // The directory stays in the inventory until it has the volume's name. The agent then updates this.
+            // The directory stays in the inventory until it has the volume's name. The agent then updates
+            // this.
             succession: earlier.succession,
             ..info.clone()
         })
     }
 
-    /// Makes a complete copy the volume `name`, unless another directory has that name. The volume begins a new tenure.
+    /// Makes a complete copy the volume `name`, unless another directory has that name. The volume begins a
+    /// new tenure.
     pub fn install_copy(
         &self,
         copy: &Volume,
@@ -223,7 +227,8 @@ impl Store {
         volume.rename_aside()
     }
 
-    /// Marks a copy, or a volume that is closed with `seal`, for [`Store::sweep`]. Leaves any other volume, and a copy that was set aside.
+    /// Marks a copy, or a volume that is closed with `seal`, for [`Store::sweep`]. Leaves any other volume,
+    /// and a copy that was set aside.
     pub fn discard(&self, volume: &Volume, seal: Option<Seal>) -> Result<(), StoreError> {
         let _lock = self.lock()?;
         self.check_unused(&volume.name)?;
@@ -237,8 +242,8 @@ impl Store {
         sync_dir(&volume.dir.with_file_name(""))
     }
 
-    /// Removes the files of a volume and its copies that were discarded. Unless the volume `is_filling`, also removes those of an abandoned
-    /// fill.
+    /// Removes the files of a volume and its copies that were discarded. Unless the volume `is_filling`, also
+    /// removes those of an abandoned fill.
     pub fn sweep(&self, name: &str, is_filling: bool) -> Result<(), StoreError> {
         for staging in self
             .dirs()?
@@ -267,7 +272,8 @@ impl Store {
     }
 }
 
-/// Writes a record as the target of a symlink. That needs no data block, so a volume can leave a full disk, or fail over to one.
+/// Writes a record as the target of a symlink. That needs no data block, so a volume can leave a full disk,
+/// or fail over to one.
 fn write_record(path: &Path, id: Id, seal: Seal) -> Result<(), StoreError> {
     tree::remove(path).map_err(StoreError::Remove)?;
     let record = format!("{VERSION}{id} {} {}", seal.epoch, seal.time.as_nanosecond());

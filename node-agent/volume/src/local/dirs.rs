@@ -1,7 +1,9 @@
-//! The directories in which a node stores volumes: `<data>/volumes`, and every `--volume-dir` that it has been given.
+//! The directories in which a node stores volumes: `<data>/volumes`, and every `--volume-dir` that it has
+//! been given.
 //!
-//! `<data>/volume-dirs.json` lists the latter, and each of them holds a marker file. A listed directory without its marker is on a
-//! disk that is not mounted: nothing is created there, and nothing counts as deleted.
+//! `<data>/volume-dirs.json` lists the latter, and each of them holds a marker file. A listed directory
+//! without its marker is on a disk that is not mounted: nothing is created there, and nothing counts as
+//! deleted.
 
 use std::{
     fs,
@@ -106,8 +108,8 @@ impl Store {
         Ok(id.is_some() && id != self.known_id()?)
     }
 
-    /// Returns whether a directory's marker names another data directory of this machine that still lists it, as the original of a copy
-    /// does.
+    /// Returns whether a directory's marker names another data directory of this machine that still lists it,
+    /// as the original of a copy does.
     pub(crate) fn has_original(&self, dir: &Path) -> Result<bool, StoreError> {
         let Some(Marker { owner, .. }) = read(&dir.join(MARKER))? else {
             return Ok(false);
@@ -117,7 +119,8 @@ impl Store {
         Ok(inode(&owner) != inode(&self.data_dir) && lists_it())
     }
 
-    /// Returns whether the node has ever had a volume or a `--volume-dir`. Touches no other disk, which might hang.
+    /// Returns whether the node has ever had a volume or a `--volume-dir`. Touches no other disk, which might
+    /// hang.
     pub fn may_have_volumes(&self) -> bool {
         ["volumes", RECORD]
             .iter()
@@ -166,8 +169,8 @@ impl Store {
             .collect())
     }
 
-    /// Deletes this node's marker, or one without an ID if no volume is left. The directory itself is the user's, and may be a mount
-    /// point.
+    /// Deletes this node's marker, or one without an ID if no volume is left. The directory itself is the
+    /// user's, and may be a mount point.
     pub(crate) fn release_dir(&self, dir: &Path, is_empty: bool) -> Result<(), StoreError> {
         let is_anonymous = read::<Marker>(&dir.join(MARKER))?.is_some_and(|marker| marker.id.is_none());
         if self.has_marked(dir)? || (is_anonymous && is_empty && !self.has_original(dir)?) {
@@ -185,7 +188,8 @@ fn recorded(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
     Ok(read::<Record>(&data_dir.join(RECORD))?.unwrap_or_default().dirs)
 }
 
-/// Removes `..`, which a PersistentVolume's path must not contain. Other symlinks stay, because their targets may not be mounted.
+/// Removes `..`, which a PersistentVolume's path must not contain. Other symlinks stay, because their targets
+/// may not be mounted.
 fn resolve(path: &Path) -> Result<PathBuf, StoreError> {
     let mut resolved = PathBuf::new();
     for component in path.components() {

@@ -1,5 +1,5 @@
-//! Writes a volume as a GNU tar archive, with the owners that the calling process sees. Nanoseconds and extended attributes
-//! are in pax headers. Names and holes are not, so that release 0.2.0 still reads them.
+//! Writes a volume as a GNU tar archive, with the owners that the calling process sees. Nanoseconds and
+//! extended attributes are in pax headers. Names and holes are not, so that release 0.2.0 still reads them.
 
 use std::{
     collections::{HashMap, hash_map},
@@ -24,10 +24,12 @@ use super::{
 use crate::walk::{Entry, at, walk};
 
 impl Store {
-    /// Writes the archive to `out`. Returns one warning for each file that was left out, lost its owner or changed meanwhile.
+    /// Writes the archive to `out`. Returns one warning for each file that was left out, lost its owner or
+    /// changed meanwhile.
     ///
     /// # Errors
-    /// If a file cannot be read or `out` fails. The archive then lacks its end marker, so an import refuses it.
+    /// If a file cannot be read or `out` fails. The archive then lacks its end marker, so an import refuses
+    /// it.
     pub fn export(&self, volume: &Volume, out: impl Write) -> Result<Vec<String>, StoreError> {
         let name = volume.copy_of().map_or(volume.name.as_str(), |(name, ..)| name);
         // A damaged or read-only volume must still be exported. Its archive then continues no lineage.

@@ -1,8 +1,9 @@
 //! Keeps a volume's data when its PersistentVolume goes back in time, as after a restore.
 //!
-//! The volume's description remembers the reclaim policy and the claim. Whenever they change, the agent raises a serial number on the
-//! object, and then in the description. An object with a lower number therefore stems from before that change, whatever was done to
-//! it since. It is trusted only if it retains the data, or agrees with the description.
+//! The volume's description remembers the reclaim policy and the claim. Whenever they change, the agent
+//! raises a serial number on the object, and then in the description. An object with a lower number therefore
+//! stems from before that change, whatever was done to it since. It is trusted only if it retains the data,
+//! or agrees with the description.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::ResourceExt as _;
@@ -16,8 +17,8 @@ pub(crate) struct Binding {
     pub policy: String,
     /// The UID of the claim; empty while there is none.
     pub claim_uid: String,
-    /// The value of the annotation [`CREATED`], which is `true` before the first number. Servers of release 0.2.0 let a node change no
-    /// other annotation.
+    /// The value of the annotation [`CREATED`], which is `true` before the first number. Servers of release
+    /// 0.2.0 let a node change no other annotation.
     pub serial: u64,
 }
 

@@ -154,7 +154,8 @@ pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), StoreEr
     sync_dir(path.parent().unwrap_or(path))
 }
 
-/// Creates a file atomically and durably, unless it exists. Of several writers, also on different machines, one wins.
+/// Creates a file atomically and durably, unless it exists. Of several writers, also on different machines,
+/// one wins.
 pub(crate) fn write_new(path: &Path, content: &impl Serialize) -> Result<(), StoreError> {
     match stage(path, content).and_then(|file| Ok(file.persist_noclobber(path)?)) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || path.is_symlink() => {

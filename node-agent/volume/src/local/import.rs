@@ -1,5 +1,6 @@
-//! Fills a volume from a tar archive. The archive is unpacked into a private directory beside the volume, which takes the place of
-//! the volume's data in one rename, after the archive's end marker has been read and the files are on disk.
+//! Fills a volume from a tar archive. The archive is unpacked into a private directory beside the volume,
+//! which takes the place of the volume's data in one rename, after the archive's end marker has been read and
+//! the files are on disk.
 
 use std::{
     fs::{self, File},
@@ -27,8 +28,8 @@ impl Store {
     /// Makes the archive's files the content of a volume, which is created if this node lacks it.
     ///
     /// # Errors
-    /// Fails if the archive is damaged or unsafe, if the volume is in use or not provably this node's, or if it has files and `replace` is
-    /// false. The volume is then unchanged.
+    /// Fails if the archive is damaged or unsafe, if the volume is in use or not provably this node's, or if
+    /// it has files and `replace` is false. The volume is then unchanged.
     pub fn import(&self, name: &str, archive: impl Read, replace: bool) -> Result<Volume, StoreError> {
         self.import_from(name, Reader::new(archive), replace)
     }
@@ -88,8 +89,8 @@ impl Store {
 
     /// Moves `data` into the volume, and the volume's previous files to `data`.
     ///
-    /// Files that replace others on purpose continue the volume's lineage. Otherwise they continue only their export, so that they
-    /// overwrite no standby copy and expire no backup that was taken after that.
+    /// Files that replace others on purpose continue the volume's lineage. Otherwise they continue only their
+    /// export, so that they overwrite no standby copy and expire no backup that was taken after that.
     fn install(
         &self,
         name: &str,
@@ -111,7 +112,8 @@ impl Store {
         let path = volume.path();
         let has_files = path.exists();
         let is_continued = path.exists() && replace;
-        // The lineage is written first, and claims nothing that the previous files lack, in case the process is killed before the rename.
+        // The lineage is written first, and claims nothing that the previous files lack, in case the process
+        // is killed before the rename.
         if is_continued {
             volume.advance()?;
         } else {
@@ -135,8 +137,8 @@ impl Store {
     }
 }
 
-/// Creates `root` with the archive's files, and returns the origin that an export has named. No other process writes there, so a path
-/// that was checked stays safe.
+/// Creates `root` with the archive's files, and returns the origin that an export has named. No other process
+/// writes there, so a path that was checked stays safe.
 fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<Option<(String, Lineage)>> {
     make_dir(root, 0o777)?;
     let mut dirs = Vec::new();
@@ -147,8 +149,8 @@ fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<Option<(Str
         let unpacked = resolve(root, &name).and_then(|path| {
             create(root, &path, &member, &mut archive)?;
             match member.kind {
-                // Directories get their attributes last, because creating their contents would change their times, and pass on their
-                // default ACLs.
+                // Directories get their attributes last, because creating their contents would change their
+                // times, and pass on their default ACLs.
                 EntryType::Directory => dirs.push((path, member)),
                 EntryType::Link => {}
                 _ => set_attributes(&path, &member)?,
@@ -163,7 +165,8 @@ fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<Option<(Str
     Ok(origin)
 }
 
-/// Returns the place of an archive's path below `root`, and creates missing parents. No parent may be a symlink.
+/// Returns the place of an archive's path below `root`, and creates missing parents. No parent may be a
+/// symlink.
 fn resolve(root: &Path, name: &Path) -> io::Result<PathBuf> {
     let mut path = root.to_owned();
     for component in name.components() {
@@ -228,7 +231,8 @@ fn set_attributes(path: &Path, member: &Member) -> io::Result<()> {
         Err(error) if error.kind() == ErrorKind::InvalidInput => return Err(unmapped()),
         changed => changed?,
     }
-    // Attributes and the mode are set after the owner, whose change clears capabilities and the setuid and setgid bits.
+    // Attributes and the mode are set after the owner, whose change clears capabilities and the setuid and
+    // setgid bits.
     xattr::replace(path, &member.xattrs).map_err(|error| {
         invalid(&format!(
             "{error}; pass --no-xattrs to import without extended attributes"

@@ -1,7 +1,8 @@
 //! Stores a volume's [`Lineage`] beside its files, as one symlink `timeline-<n>` for each timeline.
 //!
-//! A symlink needs no data block, so a volume on a full disk can still be used and moved. A new generation changes one symlink, in one
-//! rename. A directory without any is from an earlier release, and gets a lineage that follows from its other records.
+//! A symlink needs no data block, so a volume on a full disk can still be used and moved. A new generation
+//! changes one symlink, in one rename. A directory without any is from an earlier release, and gets a lineage
+//! that follows from its other records.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,8 +26,8 @@ const PREFIX: &str = "timeline-";
 const UNFINISHED: &str = ".timeline";
 const VERSION: &str = "1 ";
 
-/// The generation that this process has recorded last, by directory. The process may raise the count only of a generation that it recorded
-/// itself.
+/// The generation that this process has recorded last, by directory. The process may raise the count only of
+/// a generation that it recorded itself.
 static WRITTEN: LazyLock<Mutex<HashMap<PathBuf, Generation>>> = LazyLock::new(Mutex::default);
 
 /// The label of a complete replica: an incoming or standby copy, or a checkpoint.
@@ -62,12 +63,14 @@ pub enum Role {
 }
 
 impl Volume {
-    /// Returns the label of an incoming or standby copy. One whose state is unreadable counts as incomplete, so that it can be discarded.
+    /// Returns the label of an incoming or standby copy. One whose state is unreadable counts as incomplete,
+    /// so that it can be discarded.
     pub fn label(&self) -> Option<Label> {
         Label::parse(&Replica::label_of(&self.dir).ok()??)
     }
 
-    /// Describes the directory for a report. `role` and the placement's `epoch` matter only for a directory of an earlier release.
+    /// Describes the directory for a report. `role` and the placement's `epoch` matter only for a directory
+    /// of an earlier release.
     pub fn held(&self, role: Role, epoch: u64) -> Result<HeldCopy, StoreError> {
         let of_label = |Label { seal, lineage }| Content {
             lineage: lineage.unwrap_or_else(|| match seal.epoch > epoch {
@@ -113,7 +116,8 @@ impl Volume {
         Ok(Some(Content { lineage, time }))
     }
 
-    /// Records the lineage of a directory that is about to become a volume, or to be set aside. `None` removes it.
+    /// Records the lineage of a directory that is about to become a volume, or to be set aside. `None`
+    /// removes it.
     pub fn set_content(&self, content: Option<&Content>) -> Result<(), StoreError> {
         write(&self.dir, content).map_err(StoreError::io("record the lineage of", &self.dir))?;
         sync_dir(&self.dir)
@@ -158,7 +162,8 @@ impl Volume {
 }
 
 impl Store {
-    /// Returns the lineage for a copy that was just taken of a volume. The volume's own lineage advances past it.
+    /// Returns the lineage for a copy that was just taken of a volume. The volume's own lineage advances past
+    /// it.
     ///
     /// # Errors
     /// Fails if a move has closed the volume meanwhile. The lineage then belongs to the final copy.
@@ -231,8 +236,8 @@ fn read(dir: &Path) -> io::Result<Option<Content>> {
     }))
 }
 
-/// Records or removes the lineage of a directory. Writes the oldest timeline first, so that an interrupted write claims no more than the
-/// whole.
+/// Records or removes the lineage of a directory. Writes the oldest timeline first, so that an interrupted
+/// write claims no more than the whole.
 pub(super) fn write(dir: &Path, content: Option<&Content>) -> io::Result<()> {
     let mut stale = records(dir)?;
     let unfinished = dir.join(UNFINISHED);

@@ -1,4 +1,5 @@
-//! The persistent volumes that a node stores, as directories. [`Store`] needs no control plane, so the command line uses it too.
+//! The persistent volumes that a node stores, as directories. [`Store`] needs no control plane, so the
+//! command line uses it too.
 
 mod archive;
 mod copies;

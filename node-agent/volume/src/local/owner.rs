@@ -1,7 +1,9 @@
-//! Decides which node owns a volume. Machines that mount one disk see the same paths, so a node is identified by a random ID.
+//! Decides which node owns a volume. Machines that mount one disk see the same paths, so a node is identified
+//! by a random ID.
 //!
-//! The ID is in `<data>/volume-owner.json`, in the marker of each `--volume-dir`, and in each volume's `volume.json`. The marker only
-//! keeps a second node out. Release 0.2.0 could not do that, so the volume's own entry decides whether it may be changed.
+//! The ID is in `<data>/volume-owner.json`, in the marker of each `--volume-dir`, and in each volume's
+//! `volume.json`. The marker only keeps a second node out. Release 0.2.0 could not do that, so the volume's
+//! own entry decides whether it may be changed.
 
 use std::{fs, os::unix::fs::MetadataExt as _, path::Path, time::UNIX_EPOCH};
 
@@ -26,8 +28,8 @@ pub enum Owner {
     ThisNode,
     /// Another node, or this machine before its data directory was replaced.
     OtherNode,
-    /// The owner is unproven: release 0.2.0 created the volume in a `--volume-dir`, or a copy of this data directory used it last, and this
-    /// node's agent has not seen its PersistentVolume since.
+    /// The owner is unproven: release 0.2.0 created the volume in a `--volume-dir`, or a copy of this data
+    /// directory used it last, and this node's agent has not seen its PersistentVolume since.
     Unknown,
 }
 
@@ -48,8 +50,9 @@ impl Store {
         }
     }
 
-    /// Returns the owner that this node writes into its volumes: the ID and the time at which its file was created. A copy of the data
-    /// directory has the same ID, but must not take volumes for its own while the original uses them.
+    /// Returns the owner that this node writes into its volumes: the ID and the time at which its file was
+    /// created. A copy of the data directory has the same ID, but must not take volumes for its own while the
+    /// original uses them.
     pub(crate) fn signature(&self) -> Result<String, StoreError> {
         let id = self.id()?;
         let path = self.data_dir.join(FILE);
@@ -64,7 +67,8 @@ impl Store {
         })
     }
 
-    /// Returns whether a volume directory is part of the data directory, and neither a link, nor another disk, nor used by another node.
+    /// Returns whether a volume directory is part of the data directory, and neither a link, nor another
+    /// disk, nor used by another node.
     pub(crate) fn is_private(&self, dir: &Path) -> Result<bool, StoreError> {
         let default = self.default_dir()?;
         let (Ok(found), Ok(parent)) = (fs::symlink_metadata(&default), fs::metadata(&self.data_dir)) else {
@@ -103,7 +107,8 @@ impl Store {
         }
     }
 
-    /// Finds a volume that the cluster assigns to this node. The assignment is proof enough for a volume whose owner is unknown.
+    /// Finds a volume that the cluster assigns to this node. The assignment is proof enough for a volume
+    /// whose owner is unknown.
     pub(crate) fn find_assigned(&self, name: &str) -> Result<Option<Volume>, StoreError> {
         let found = self.find(name)?;
         match found.as_ref().map(|volume| self.check_own(volume)) {
@@ -112,8 +117,8 @@ impl Store {
         }
     }
 
-    /// Returns whether a volume may be mounted, but neither marked nor deleted: the cluster in a copy of a data directory assigns the same
-    /// volumes as the original's.
+    /// Returns whether a volume may be mounted, but neither marked nor deleted: the cluster in a copy of a
+    /// data directory assigns the same volumes as the original's.
     pub(crate) fn is_borrowed(&self, volume: &Volume) -> Result<bool, StoreError> {
         Ok(self.owner(volume)? != Owner::ThisNode && self.has_original(&volume.dir.with_file_name(""))?)
     }

@@ -16,12 +16,14 @@ impl Store {
         skiff_host_paths::HostPaths::new(&self.data_dir).redirected_files()
     }
 
-    /// Deletes the volumes with these names and everything else in the agent's data directory. Volumes that remain keep the files by
-    /// which a later node finds and owns them. The process must be in the agent's user namespace, and all pods must have stopped.
-    /// With `keeps_host_paths`, the [redirected files](Self::redirected_files) stay too.
+    /// Deletes the volumes with these names and everything else in the agent's data directory. Volumes that
+    /// remain keep the files by which a later node finds and owns them. The process must be in the agent's
+    /// user namespace, and all pods must have stopped. With `keeps_host_paths`, the
+    /// [redirected files](Self::redirected_files) stay too.
     ///
     /// # Errors
-    /// Returns the first failure, such as a named volume that is not this node's. Running the purge again continues it.
+    /// Returns the first failure, such as a named volume that is not this node's. Running the purge again
+    /// continues it.
     pub fn purge(&self, names: &[String], keeps_host_paths: bool) -> Result<(), StoreError> {
         if let Some(path) = skiff_csi::offline::remains(&self.data_dir).pop() {
             return Err(StoreError::CsiRemains(path));
@@ -71,7 +73,8 @@ impl Store {
         if !is_in_use {
             return tree::remove(&self.data_dir).map_err(StoreError::Remove);
         }
-        // The ID and the descriptions are written last, when a full disk has room again. The ID also marks the directory as skiff's.
+        // The ID and the descriptions are written last, when a full disk has room again. The ID also marks
+        // the directory as skiff's.
         self.id()?;
         for volume in others {
             if let (Ok(Owner::ThisNode), Ok(mut info)) = (self.owner(&volume), volume.info()) {
@@ -82,8 +85,8 @@ impl Store {
         Ok(())
     }
 
-    /// Removes the remains of interrupted operations. In a directory where another node may be creating a volume, removes only those of
-    /// deletions.
+    /// Removes the remains of interrupted operations. In a directory where another node may be creating a
+    /// volume, removes only those of deletions.
     fn remove_temporary(&self, dir: &Path) -> Result<(), StoreError> {
         let is_exclusive = self.is_private(dir)? || self.has_marked(dir)?;
         let prefixes = if is_exclusive { &TEMPORARY[..] } else { &[DELETED] };

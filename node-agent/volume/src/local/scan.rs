@@ -1,4 +1,5 @@
-//! Finds all directories of a claim on this node. The admission of pods and the volume's worker both read this.
+//! Finds all directories of a claim on this node. The admission of pods and the volume's worker both read
+//! this.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -136,7 +137,8 @@ impl Store {
         Ok(self.dirs()?.into_iter().filter_map(unknown).collect())
     }
 
-    /// Returns the directories of this node by their volume's name. It reads no file, so it can be called often.
+    /// Returns the directories of this node by their volume's name. It reads no file, so it can be called
+    /// often.
     pub fn presence(&self) -> Result<BTreeMap<String, Presence>, StoreError> {
         let mut all = BTreeMap::<_, Presence>::new();
         if self.may_have_volumes() {
@@ -148,7 +150,8 @@ impl Store {
         Ok(all)
     }
 
-    /// Returns the volumes of which this node has any directory of its own, each with its last claim if that is known.
+    /// Returns the volumes of which this node has any directory of its own, each with its last claim if that
+    /// is known.
     pub fn own_volumes(&self) -> Result<BTreeMap<String, Option<Stray>>, StoreError> {
         let mut all = BTreeMap::new();
         if self.may_have_volumes() {
@@ -172,8 +175,9 @@ impl Store {
         self.list()
     }
 
-    /// Sets aside all but one of this node's directories that have the same name, as after a disk has come back. The
-    /// inventory then compares them as it does any other copies, so it is safe whichever keeps the name.
+    /// Sets aside all but one of this node's directories that have the same name, as after a disk has come
+    /// back. The inventory then compares them as it does any other copies, so it is safe whichever keeps the
+    /// name.
     ///
     /// A directory in `newcomer` gives way. Otherwise the one that was used last keeps the name.
     pub fn separate_twins(&self, newcomer: Option<&Path>) -> Result<(), StoreError> {
@@ -194,7 +198,8 @@ impl Store {
                 (twin.dir.parent() == newcomer, std::cmp::Reverse(last_use))
             });
             for (twin, content) in &ranked[1..] {
-                // A copy that reads the directory would go on in its twin. It ends, and the next scan comes back here.
+                // A copy that reads the directory would go on in its twin. It ends, and the next scan comes
+                // back here.
                 if twin.check_unpinned().is_err() {
                     continue;
                 }
@@ -213,7 +218,8 @@ impl Store {
     }
 }
 
-/// Returns a directory's last claim. A description that cannot be read names none, and fails its own volume's scan.
+/// Returns a directory's last claim. A description that cannot be read names none, and fails its own volume's
+/// scan.
 fn stray_of(found: &Volume) -> Option<Stray> {
     let info = found.info().ok().filter(|info| !info.claim.is_empty())?;
     Some(Stray {

@@ -4,7 +4,8 @@
 //! .imported-<name>/data/ ── seal ──► .imported-<name>/, laid out as a volume ── install ──► <name>/
 //! ```
 //!
-//! The record `installed` marks the files as complete. It is written last, and removed before any other change.
+//! The record `installed` marks the files as complete. It is written last, and removed before any other
+//! change.
 
 use std::{
     fs::{self, File},
@@ -79,7 +80,8 @@ pub(super) fn remove(dir: &Path) -> Result<(), StoreError> {
 }
 
 impl Store {
-    /// Returns the directory in which to fill the volume `name`, with whatever an earlier attempt has left there.
+    /// Returns the directory in which to fill the volume `name`, with whatever an earlier attempt has left
+    /// there.
     pub fn stage(&self, name: &str) -> Result<Staging, StoreError> {
         check_name(name)?;
         let parent = self.current_dir()?;
@@ -135,7 +137,8 @@ impl Store {
     /// Makes the complete staged files the volume `name`. Returns the volume that it has set aside for them.
     ///
     /// # Errors
-    /// Fails with [`StoreError::InUse`] while a pod holds that volume, or the job has not let go of the files.
+    /// Fails with [`StoreError::InUse`] while a pod holds that volume, or the job has not let go of the
+    /// files.
     pub fn install_staged(&self, name: &str) -> Result<Option<Volume>, StoreError> {
         let _lock = self.lock()?;
         let missing = || StoreError::Missing(name.into());

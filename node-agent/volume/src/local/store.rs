@@ -7,8 +7,8 @@
 //!                           timeline-*   their history
 //! ```
 //!
-//! A volume is built as `.new-<name>` and renamed to `.deleted-<name>` before its files are removed, so it exists wholly or not at
-//! all. Paths are made from the name alone, never from a PersistentVolume's `spec`.
+//! A volume is built as `.new-<name>` and renamed to `.deleted-<name>` before its files are removed, so it
+//! exists wholly or not at all. Paths are made from the name alone, never from a PersistentVolume's `spec`.
 
 use std::{
     fs::{self, File},
@@ -136,7 +136,8 @@ impl Store {
         }
     }
 
-    /// Excludes other threads and processes from creating, deleting, replacing and holding volumes, until the result is dropped.
+    /// Excludes other threads and processes from creating, deleting, replacing and holding volumes, until the
+    /// result is dropped.
     pub(crate) fn lock(&self) -> Result<File, StoreError> {
         let locked = File::open(&self.data_dir).and_then(|dir| dir.lock().map(|()| dir));
         locked.map_err(StoreError::io("lock", &self.data_dir))
@@ -146,7 +147,8 @@ impl Store {
         Hold::all(&self.run_dir, name).map_err(StoreError::io("find the users of a volume in", &self.run_dir))
     }
 
-    /// Returns whether a pod on this node uses the volume. A volume whose holds cannot be read counts as used.
+    /// Returns whether a pod on this node uses the volume. A volume whose holds cannot be read counts as
+    /// used.
     pub fn is_in_use(&self, name: &str) -> bool {
         self.check_unused(name).is_err()
     }
@@ -181,7 +183,8 @@ impl Store {
     /// Finds a volume in any of the directories. One of another node is found only if this node has none.
     ///
     /// # Errors
-    /// If the name is invalid, the volume is of a newer format, or its [twins](Store::separate_twins) still have its name.
+    /// If the name is invalid, the volume is of a newer format, or its [twins](Store::separate_twins) still
+    /// have its name.
     pub fn find(&self, name: &str) -> Result<Option<Volume>, StoreError> {
         check_name(name)?;
         let mut found = Vec::<Volume>::new();
@@ -209,7 +212,8 @@ impl Store {
         }
     }
 
-    /// Fails if a volume that was not found may be on an unmounted disk. `home` is the directory that it was provisioned in.
+    /// Fails if a volume that was not found may be on an unmounted disk. `home` is the directory that it was
+    /// provisioned in.
     pub(crate) fn check_absent(&self, home: &Path) -> Result<(), StoreError> {
         let dirs = self.dirs()?;
         let mut candidates = dirs.iter().take(1).chain(dirs.iter().filter(|dir| *dir == home));
@@ -222,7 +226,8 @@ impl Store {
         self.create_locked(name, info, |data| make_dir(data, 0o777))
     }
 
-    /// Like [`Store::create`] for a caller that holds the lock. `make_data` creates the data directory at the given path.
+    /// Like [`Store::create`] for a caller that holds the lock. `make_data` creates the data directory at the
+    /// given path.
     pub(crate) fn create_locked(
         &self,
         name: &str,
@@ -255,8 +260,8 @@ impl Store {
         Ok(Volume { name, dir })
     }
 
-    /// Deletes a volume that no pod uses as its PersistentVolume demands, or finishes an interrupted deletion. For `home` see
-    /// [`Store::check_absent`].
+    /// Deletes a volume that no pod uses as its PersistentVolume demands, or finishes an interrupted
+    /// deletion. For `home` see [`Store::check_absent`].
     pub(crate) fn reclaim(&self, name: &str, home: &Path, binding: Binding) -> Result<(), StoreError> {
         let lock = self.lock()?;
         self.check_unused(name)?;
@@ -319,7 +324,8 @@ pub(crate) fn retire(volume: &Volume) -> Result<(), StoreError> {
     fs::rename(&volume.dir, &deleted).map_err(StoreError::io("delete", &volume.dir))
 }
 
-/// Accepts the names of provisioned volumes only, so that no other entry of a volume directory is ever touched.
+/// Accepts the names of provisioned volumes only, so that no other entry of a volume directory is ever
+/// touched.
 pub fn check_name(name: &str) -> Result<(), StoreError> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     match name.strip_prefix("pvc-") {

@@ -1,7 +1,8 @@
-//! Lets a pod use a provisioned volume only while this node owns it, no move has closed it, and the verdict on its claim is healthy.
+//! Lets a pod use a provisioned volume only while this node owns it, no move has closed it, and the verdict
+//! on its claim is healthy.
 //!
-//! The object that led here may be out of date by the time the pod has its hold. So the object is read again afterwards, if the
-//! volume shows any trace of a handover. A move that begins later waits for the hold.
+//! The object that led here may be out of date by the time the pod has its hold. So the object is read again
+//! afterwards, if the volume shows any trace of a handover. A move that begins later waits for the hold.
 
 use std::{collections::HashMap, path::PathBuf, time::Duration};
 
@@ -35,7 +36,8 @@ pub(crate) async fn check(context: &Context, volume: &PersistentVolume) -> Resul
     await_verdict(context, volume).await
 }
 
-/// Fails unless the verdict on the volume's claim is healthy. Waits briefly for an inspection that is under way.
+/// Fails unless the verdict on the volume's claim is healthy. Waits briefly for an inspection that is under
+/// way.
 pub(crate) async fn await_verdict(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     let name = volume.name_any();
     let status = Status::of_volume(&context.node.name, volume.annotations())?;
@@ -72,7 +74,8 @@ pub(crate) async fn await_verdict(context: &Context, volume: &PersistentVolume) 
     }
 }
 
-/// Confirms a hold, and returns the volume's directory. `was_held` is for a pod that had it before, and may be running.
+/// Confirms a hold, and returns the volume's directory. `was_held` is for a pod that had it before, and may
+/// be running.
 pub(crate) async fn confirm(
     context: &Context,
     volume: &PersistentVolume,
@@ -102,8 +105,8 @@ pub(crate) async fn confirm(
         if is_closed {
             found.reopen()?;
         }
-        // A failure is only logged, because a pod must be able to start on a full disk, to make room. No deletion of a volume rests on its
-        // lineage alone.
+        // A failure is only logged, because a pod must be able to start on a full disk, to make room. No
+        // deletion of a volume rests on its lineage alone.
         if (is_closed || !was_held || !found.has_lineage())
             && let Err(error) = found.advance()
         {

@@ -1,9 +1,10 @@
-//! The node's half of the provisioner `skiff.dev/local`. A controller creates and deletes the PersistentVolumes; the agent creates
-//! a directory on first use ([`open`]), and measures and deletes it ([`monitor`]).
+//! The node's half of the provisioner `skiff.dev/local`. A controller creates and deletes the
+//! PersistentVolumes; the agent creates a directory on first use ([`open`]), and measures and deletes it
+//! ([`monitor`]).
 //!
-//! Data is deleted only on the evidence of an object, never because an object is absent, so an empty or restored control plane
-//! loses nothing. An object from an earlier time is no evidence ([`crate::local::fence`]), and another node's volume is never changed
-//! ([`crate::local::Owner`]).
+//! Data is deleted only on the evidence of an object, never because an object is absent, so an empty or
+//! restored control plane loses nothing. An object from an earlier time is no evidence
+//! ([`crate::local::fence`]), and another node's volume is never changed ([`crate::local::Owner`]).
 
 pub(crate) mod admit;
 pub(crate) mod monitor;
@@ -28,7 +29,8 @@ use crate::{
     local::{Info, Role, StoreError, Subject, store},
 };
 
-/// Whether the provisioner created this volume for this node. Any other `local` volume is mounted by its path and never deleted.
+/// Whether the provisioner created this volume for this node. Any other `local` volume is mounted by its path
+/// and never deleted.
 pub(super) fn is_stored_on(volume: &PersistentVolume, node: &str) -> bool {
     volume.labels().get(NODE_LABEL).is_some_and(|label| label == node) && home(volume).is_some()
 }
@@ -42,8 +44,8 @@ fn home(volume: &PersistentVolume) -> Option<PathBuf> {
     Some(path.parent()?.parent()?.to_owned()).filter(|_| is_provisioned)
 }
 
-/// Returns whether the volume's data is to be deleted, or has been: the object is being deleted, its claim is gone, and its policy is
-/// `Delete`.
+/// Returns whether the volume's data is to be deleted, or has been: the object is being deleted, its claim is
+/// gone, and its policy is `Delete`.
 pub fn is_discarded(volume: &PersistentVolume) -> bool {
     let (Some(spec), Some(status)) = (&volume.spec, &volume.status) else {
         return false;
@@ -85,8 +87,8 @@ pub fn subject(volume: &PersistentVolume, status: &Status, node: &str) -> Subjec
     }
 }
 
-/// Returns the directory of a provisioned volume, and creates it on first use. The creation is recorded on the object before any
-/// pod can write, so that lost data is an error from then on.
+/// Returns the directory of a provisioned volume, and creates it on first use. The creation is recorded on
+/// the object before any pod can write, so that lost data is an error from then on.
 pub(super) async fn open(context: &Context, volume: &PersistentVolume) -> Result<PathBuf, Error> {
     let store = context.store();
     let is_created = volume.annotations().contains_key(CREATED);

@@ -1,5 +1,5 @@
-//! Watches the PersistentVolumes of this node, with one task per volume: it records the volume's binding and reports its usage while
-//! it lives, and deletes the data when the reclaim policy says so.
+//! Watches the PersistentVolumes of this node, with one task per volume: it records the volume's binding and
+//! reports its usage while it lives, and deletes the data when the reclaim policy says so.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +38,8 @@ use crate::{
 
 /// The shortest time between two measurements of a volume that is in use.
 const MEASURE_PERIOD: Duration = Duration::from_secs(30);
-/// A volume with many files is measured less often: the period is at least this multiple of the last measurement's duration.
+/// A volume with many files is measured less often: the period is at least this multiple of the last
+/// measurement's duration.
 const MEASURE_BACKOFF: u32 = 100;
 const FIRST_RETRY: Duration = Duration::from_millis(100);
 const QUICK_RECORD_RETRIES: u32 = 4;
@@ -172,7 +173,8 @@ async fn try_record(context: &Context, volume: &PersistentVolume) -> bool {
     false
 }
 
-/// Brings the volume's description up to date with the object. Returns `false` if its data should be here and is not.
+/// Brings the volume's description up to date with the object. Returns `false` if its data should be here and
+/// is not.
 async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Error> {
     if home(volume).is_none() {
         return Ok(true);
@@ -227,7 +229,8 @@ pub(crate) fn is_to_be_deleted(volume: &PersistentVolume) -> bool {
     super::is_discarded(volume) && volume.finalizers().iter().any(|name| name == FINALIZER)
 }
 
-/// Deletes the data and then the finalizer. A volume that the provisioner did not create only loses the finalizer.
+/// Deletes the data and then the finalizer. A volume that the provisioner did not create only loses the
+/// finalizer.
 async fn reclaim(context: &Context, volume: &PersistentVolume) -> Result<(), Error> {
     // The watch may be behind, and a retry may come after an administrator has changed the policy.
     let api: Api<PersistentVolume> = Api::all(context.node.client.clone());

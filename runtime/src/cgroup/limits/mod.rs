@@ -45,8 +45,8 @@ fn unknown_to_v2(resources: &LinuxResources) -> Option<String> {
     (!ignored.is_empty()).then(|| format!("not known to cgroup v2 and ignored: {}", ignored.join(", ")))
 }
 
-/// Returns the v2 memory files and their values; -1 is `max`. v2 counts swap separately. (`libcgroups` can express neither zero
-/// swap nor a swap limit alone.)
+/// Returns the v2 memory files and their values; -1 is `max`. v2 counts swap separately. (`libcgroups` can
+/// express neither zero swap nor a swap limit alone.)
 fn memory_files(memory: &LinuxMemory) -> io::Result<Vec<(&'static str, i64)>> {
     let given = [memory.limit(), memory.swap(), memory.reservation()];
     let [limit, both, reservation] = given.map(Option::unwrap_or_default);
@@ -97,8 +97,8 @@ impl Cgroup {
         }
     }
 
-    /// Sets limits and returns notes on those that could not be applied. `filters` is the cache file of loaded device filters
-    /// ([`super::devices`]).
+    /// Sets limits and returns notes on those that could not be applied. `filters` is the cache file of
+    /// loaded device filters ([`super::devices`]).
     pub fn apply(&self, resources: &LinuxResources, filters: Option<&Path>) -> io::Result<Vec<String>> {
         if self.version == Version::V1 && resources.unified().as_ref().is_some_and(|u| !u.is_empty()) {
             return Err(invalid("invalid configuration: cannot use unified on cgroup v1"));
@@ -182,7 +182,8 @@ impl Cgroup {
         if let Some(pids) = resources.pids_mut()
             && pids.limit() == 0
         {
-            // No limit, as on v1. `skiff oci` has replaced it by 1 where the configuration's version makes it a limit.
+            // No limit, as on v1. `skiff oci` has replaced it by 1 where the configuration's version makes it
+            // a limit.
             pids.set_limit(-1);
         }
         let rest = ControllerOpt {
@@ -216,8 +217,8 @@ impl Cgroup {
         Ok(())
     }
 
-    /// Sets the v2 block I/O weight (`libcgroups` computes it with too few bits). Without BFQ the scale differs: 10 to 1000
-    /// maps to 1 to 10000.
+    /// Sets the v2 block I/O weight (`libcgroups` computes it with too few bits). Without BFQ the scale
+    /// differs: 10 to 1000 maps to 1 to 10000.
     fn weigh(&self, weight: u16) -> io::Result<()> {
         match self.write("io.bfq.weight", &weight.to_string()) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
@@ -260,7 +261,8 @@ impl Cgroup {
         Ok(())
     }
 
-    /// With `checkBeforeUpdate`, rejects a memory limit below the current usage instead of letting processes be killed.
+    /// With `checkBeforeUpdate`, rejects a memory limit below the current usage instead of letting processes
+    /// be killed.
     fn check_usage(&self, resources: &LinuxResources) -> io::Result<()> {
         let Some(memory) = resources.memory() else {
             return Ok(());

@@ -134,8 +134,9 @@ impl Settings {
 }
 
 impl Cgroup {
-    /// Writes the limits, and retries rejected ones once after the rest. Interdependent limits may need either order: the kernel
-    /// rejects a period that exceeds the parent's share with the old quota, and a memory limit above the old memory+swap limit.
+    /// Writes the limits, and retries rejected ones once after the rest. Interdependent limits may need
+    /// either order: the kernel rejects a period that exceeds the parent's share with the old quota, and a
+    /// memory limit above the old memory+swap limit.
     pub(super) fn limit_v1(&self, resources: &LinuxResources) -> io::Result<()> {
         let mut weights = ["blkio.weight", "blkio.bfq.weight"].into_iter();
         let weight = weights.find(|file| {

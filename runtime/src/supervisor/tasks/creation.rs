@@ -38,7 +38,8 @@ impl Tasks<'_> {
         self.make(poll, container, Start::OnRequest)
     }
 
-    /// Creates a container up to its gate, or with [`Start::AtOnce`] lets it pass the gate as soon as it is ready.
+    /// Creates a container up to its gate, or with [`Start::AtOnce`] lets it pass the gate as soon as it is
+    /// ready.
     fn make(&mut self, poll: &mut Poll, container: Container, start: Start) -> io::Result<ContainerState> {
         let Container {
             id,
@@ -165,8 +166,8 @@ impl Tasks<'_> {
                 task.streams.push((token, stream));
             }
         }
-        // Cleanup finds processes in the pod's cgroup, so the caller need not wait for the save. Outside that cgroup, only processes that
-        // ran no set-user-ID program die with us.
+        // Cleanup finds processes in the pod's cgroup, so the caller need not wait for the save. Outside that
+        // cgroup, only processes that ran no set-user-ID program die with us.
         let is_found = match (&self.cgroup, &task.cgroup) {
             (Some(pod), Some(own)) => pod.holds(own),
             _ => false,
@@ -204,7 +205,8 @@ impl Tasks<'_> {
         let mut own_pid = !self.sandbox.shared_pid && !self.sandbox.host_pid;
         for ns in &listed {
             let Some(path) = ns.path() else {
-                // The other namespaces are the pod's, which are ours. The process creates its cgroup and time namespaces itself.
+                // The other namespaces are the pod's, which are ours. The process creates its cgroup and time
+                // namespaces itself.
                 if ns.typ() == LinuxNamespaceType::User {
                     plan.new |= libc::CLONE_NEWUSER as u64;
                 }

@@ -78,8 +78,8 @@ impl Tasks<'_> {
         Ok((number, pid, kinds, fds))
     }
 
-    /// Sends a signal to a process started by [`Tasks::exec`]. SIGKILL also ends its session, because the process cannot pass that
-    /// signal on.
+    /// Sends a signal to a process started by [`Tasks::exec`]. SIGKILL also ends its session, because the
+    /// process cannot pass that signal on.
     pub fn kill_exec(&mut self, exec: u64, number: i32) -> io::Result<()> {
         let exec = self
             .execs

@@ -14,8 +14,8 @@ impl Tasks<'_> {
         }
     }
 
-    /// Reaps all children until `done`. The first process of a PID namespace exits only after the others are reaped, and exec
-    /// processes are our children. Use it only for conditions that SIGKILL guarantees.
+    /// Reaps all children until `done`. The first process of a PID namespace exits only after the others are
+    /// reaped, and exec processes are our children. Use it only for conditions that SIGKILL guarantees.
     pub(super) fn wait_until(&mut self, poll: &mut Poll, done: impl Fn(&Self) -> bool) {
         while !done(self) {
             match rustix::process::wait(WaitOptions::empty()) {

@@ -1,6 +1,8 @@
-//! Kills the processes that a container leaves behind when it has neither a cgroup nor a PID namespace of its own.
+//! Kills the processes that a container leaves behind when it has neither a cgroup nor a PID namespace of its
+//! own.
 //!
-//! The supervisor is a subreaper, so all of a pod's processes are its descendants, and no others are looked at.
+//! The supervisor is a subreaper, so all of a pod's processes are its descendants, and no others are looked
+//! at.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,7 +14,8 @@ use skiff_sys::process::pidfd_signal;
 
 use crate::container::exec;
 
-/// The most scans of `/proc` in one call, so that processes which fork without end cannot occupy the supervisor.
+/// The most scans of `/proc` in one call, so that processes which fork without end cannot occupy the
+/// supervisor.
 const MAX_SCANS: usize = 16;
 
 /// A process, which its start time tells from a later one with the same PID.
@@ -22,8 +25,8 @@ struct Process {
     start_time: u64,
 }
 
-/// Kills the pod's processes in a mount namespace, and their descendants, best effort. The open descriptor keeps another namespace
-/// from getting the same inode number.
+/// Kills the pod's processes in a mount namespace, and their descendants, best effort. The open descriptor
+/// keeps another namespace from getting the same inode number.
 pub(super) fn kill_in(mount_namespace: &OwnedFd) {
     let identity = |file: Stat| (file.st_dev, file.st_ino);
     if let Ok(wanted) = fstat(mount_namespace).map(identity) {
@@ -74,7 +77,8 @@ fn select(
 }
 
 fn children_by_parent() -> BTreeMap<u32, Vec<Process>> {
-    // The parent and the start time are fields 4 and 22 of proc_pid_stat(5). The name in field 2 may hold any byte.
+    // The parent and the start time are fields 4 and 22 of proc_pid_stat(5). The name in field 2 may hold any
+    // byte.
     let read = |pid: u32| {
         let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
         let stat = String::from_utf8_lossy(&stat);

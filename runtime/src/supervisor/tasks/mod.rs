@@ -1,4 +1,5 @@
-//! The containers of a pod: their saved state, start, limits and removal. The child modules add creation, execs, streams and exits.
+//! The containers of a pod: their saved state, start, limits and removal. The child modules add creation,
+//! execs, streams and exits.
 
 mod creation;
 mod execs;
@@ -243,8 +244,8 @@ impl<'a> Tasks<'a> {
         pidfd_signal(child.pidfd.as_fd(), number)
             .context(|| format!("send signal {number} to container {id:?}"))?;
         if all {
-            // Without a cgroup, we know only the exec processes. The kernel kills the rest with the first process of their PID
-            // namespace.
+            // Without a cgroup, we know only the exec processes. The kernel kills the rest with the first
+            // process of their PID namespace.
             self.signal_execs(id, number);
         }
         Ok(())

@@ -21,9 +21,9 @@ pub(super) struct Pause {
     pub namespace: OwnedFd,
 }
 
-/// Starts PID 1 of a shared PID namespace, which only reaps orphans. The pod's containers see it, and one with CAP_SYS_PTRACE can
-/// inspect it, so it has no capabilities, no open files, and the directory `empty` as its root. The pod's user namespace owns this PID
-/// namespace too.
+/// Starts PID 1 of a shared PID namespace, which only reaps orphans. The pod's containers see it, and one
+/// with CAP_SYS_PTRACE can inspect it, so it has no capabilities, no open files, and the directory `empty` as
+/// its root. The pod's user namespace owns this PID namespace too.
 pub(super) fn start(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> {
     let (ours, theirs) = wire::pair()?;
     let namespaces = (libc::CLONE_NEWPID | libc::CLONE_NEWNS) as u64;
@@ -35,12 +35,14 @@ pub(super) fn start(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> 
         drop(ours);
         let done = wire::receive::<()>(&theirs).and_then(|_| {
             skiff_sys::title::set(c"pause")?;
-            // The standard streams too: they are the host's /dev/null, whose mode could be changed through /proc/1/fd.
+            // The standard streams too: they are the host's /dev/null, whose mode could be changed through
+            // /proc/1/fd.
             skiff_sys::process::close_from(0, &[theirs.as_fd()])?;
             container::drop_all_privileges(empty)
         });
         let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
-        // Process 1 of a namespace cannot see its parent. Only the socket shows that the parent has already died.
+        // Process 1 of a namespace cannot see its parent. Only the socket shows that the parent has already
+        // died.
         if wire::send(&theirs, &done.map_err(Failure::from), &[]).is_err() {
             skiff_sys::process::exit(1)
         }

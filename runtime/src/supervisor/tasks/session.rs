@@ -9,15 +9,17 @@ use nix::{
 use rustix::process::{PidfdFlags, pidfd_open};
 use skiff_sys::process::pidfd_signal;
 
-/// The most scans of `/proc` for one session, so that processes which fork without end cannot occupy the supervisor.
+/// The most scans of `/proc` for one session, so that processes which fork without end cannot occupy the
+/// supervisor.
 const MAX_SCANS: usize = 8;
 
-/// Kills the session of `leader`, best effort. The leader must be an unreaped child of the caller, which keeps its number from being
-/// reused. A daemon that has started a session of its own survives.
+/// Kills the session of `leader`, best effort. The leader must be an unreaped child of the caller, which
+/// keeps its number from being reused. A daemon that has started a session of its own survives.
 pub(super) fn kill(leader: u32) {
     let session = Pid::from_raw(leader.cast_signed());
     let _ = killpg(session, Signal::SIGKILL);
-    // Programs such as `timeout` start other process groups, and the kernel has no call that signals a session.
+    // Programs such as `timeout` start other process groups, and the kernel has no call that signals a
+    // session.
     let is_member = |pid: i32| getsid(Some(Pid::from_raw(pid))) == Ok(session);
     let mut seen = BTreeSet::from([session.as_raw()]);
     for _ in 0..MAX_SCANS {

@@ -1,4 +1,5 @@
-//! Compatibility with other versions. The golden files hold the messages and the state file of 0.1.0, one message per line.
+//! Compatibility with other versions. The golden files hold the messages and the state file of 0.1.0, one
+//! message per line.
 
 use std::{
     fs,
@@ -22,8 +23,8 @@ use crate::{container::exec::start_time, error::Failure, wire};
 const REQUESTS: &str = include_str!("../../../tests/golden/v1/requests.jsonl");
 const STATE_FILE: &str = include_str!("../../../tests/golden/v1/state.json");
 
-/// Makes a message comparable: capability sets have no order, and 0.1.0 ignores the `protocol` that later versions
-/// announce.
+/// Makes a message comparable: capability sets have no order, and 0.1.0 ignores the `protocol` that later
+/// versions announce.
 fn normalize(value: &mut Value) {
     match value {
         Value::Array(items) => {
@@ -52,7 +53,8 @@ fn assert_same(written: &[u8], golden: &str) {
     assert_eq!(written, golden);
 }
 
-/// Receives each message in the framing of 0.1.0, and checks that it is sent again with nothing lost or added.
+/// Receives each message in the framing of 0.1.0, and checks that it is sent again with nothing lost or
+/// added.
 fn round_trip<T: Serialize + DeserializeOwned>(golden: &str) -> Vec<T> {
     let one = |line: &str| {
         let (mut sender, receiver) = UnixStream::pair().unwrap();
@@ -106,7 +108,8 @@ fn a_request_with_an_unknown_field_is_refused() {
     }
 }
 
-/// Answers the two requests of an adoption as a supervisor of this protocol version. Returns whether a third one came.
+/// Answers the two requests of an adoption as a supervisor of this protocol version. Returns whether a third
+/// one came.
 fn fake_supervisor(dir: &Path, protocol: Option<u32>) -> JoinHandle<io::Result<bool>> {
     let listener = UnixListener::bind(dir.join(SOCKET)).unwrap();
     let pid = std::process::id();

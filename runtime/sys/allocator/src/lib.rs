@@ -1,7 +1,9 @@
-//! The global allocator of `skiff`: the C library's, until [`use_mimalloc`] moves small allocations to mimalloc.
+//! The global allocator of `skiff`: the C library's, until [`use_mimalloc`] moves small allocations to
+//! mimalloc.
 //!
-//! Parsed JSON is many small allocations, which glibc handles slowly. mimalloc needs more memory for each thread, so only a busy
-//! process switches. Large allocations, such as stored objects, stay with glibc, which does not round their size up.
+//! Parsed JSON is many small allocations, which glibc handles slowly. mimalloc needs more memory for each
+//! thread, so only a busy process switches. Large allocations, such as stored objects, stay with glibc, which
+//! does not round their size up.
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -23,12 +25,14 @@ const OPTIONS: [(mi::mi_option_t, c_long); 2] = [
     (mi::mi_option_page_full_retain, 0),
 ];
 
-/// Whether [`use_mimalloc`] has run. The flag is never cleared, so a thread that has been handed a block of mimalloc sees it set.
+/// Whether [`use_mimalloc`] has run. The flag is never cleared, so a thread that has been handed a block of
+/// mimalloc sees it set.
 static USES_MIMALLOC: AtomicBool = AtomicBool::new(false);
 
 /// Serves the small allocations of this process from mimalloc from now on. Earlier ones stay valid.
 ///
-/// This also turns transparent huge pages off, which would keep freed memory resident. Child processes inherit that setting.
+/// This also turns transparent huge pages off, which would keep freed memory resident. Child processes
+/// inherit that setting.
 pub fn use_mimalloc() {
     static SWITCH: Once = Once::new();
     SWITCH.call_once(|| {
@@ -42,8 +46,8 @@ pub fn use_mimalloc() {
     });
 }
 
-/// Gives mimalloc's free pages back to the kernel, which mimalloc itself does only while the process allocates. Other threads keep the
-/// pages that they allocate from.
+/// Gives mimalloc's free pages back to the kernel, which mimalloc itself does only while the process
+/// allocates. Other threads keep the pages that they allocate from.
 pub fn purge() {
     if USES_MIMALLOC.load(Ordering::Acquire) {
         // SAFETY: `mi_collect` may be called on any thread at any time.
@@ -58,15 +62,17 @@ fn is_for_mimalloc(size: usize, align: usize) -> bool {
 
 /// Whether a live block came from mimalloc. A small one may date from before the switch.
 fn is_from_mimalloc(block: *mut u8, layout: Layout) -> bool {
-    // SAFETY: `mi_any_heap_contains` looks the address up in mimalloc's page map, and does not dereference it.
+    // SAFETY: `mi_any_heap_contains` looks the address up in mimalloc's page map, and does not dereference
+    // it.
     is_for_mimalloc(layout.size(), layout.align()) && unsafe { mi::mi_any_heap_contains(block.cast()) }
 }
 
 /// The type for `#[global_allocator]`.
 pub struct Allocator;
 
-// SAFETY: both allocators return blocks that fit their layout, and neither unwinds. Each block goes back to the allocator that made
-// it, because a block of mimalloc keeps a layout that `is_for_mimalloc`, and no other block is in its page map.
+// SAFETY: both allocators return blocks that fit their layout, and neither unwinds. Each block goes back to
+// the allocator that made it, because a block of mimalloc keeps a layout that `is_for_mimalloc`, and no other
+// block is in its page map.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match is_for_mimalloc(layout.size(), layout.align()) {
@@ -96,8 +102,8 @@ unsafe impl GlobalAlloc for Allocator {
             // SAFETY: the caller's guarantees are those that `System` needs, and `System` made the block.
             return unsafe { System.realloc(block, layout, size) };
         }
-        // SAFETY: the caller guarantees that `size` is not zero and makes a valid layout, and that the old block is live. The two
-        // blocks are distinct, and both hold the copied length.
+        // SAFETY: the caller guarantees that `size` is not zero and makes a valid layout, and that the old
+        // block is live. The two blocks are distinct, and both hold the copied length.
         unsafe {
             let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
             if !moved.is_null() {

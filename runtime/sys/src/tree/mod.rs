@@ -1,8 +1,8 @@
 //! Recursive deletion that never crosses a mount point.
 //!
-//! `std::fs::remove_dir_all` descends into mounts, so a volume that failed to unmount loses its data. Comparing device
-//! numbers, as `rm --one-file-system` does, misses bind mounts of the same filesystem. `RESOLVE_NO_XDEV` catches both,
-//! atomically with the open. Source: openat2(2).
+//! `std::fs::remove_dir_all` descends into mounts, so a volume that failed to unmount loses its data.
+//! Comparing device numbers, as `rm --one-file-system` does, misses bind mounts of the same filesystem.
+//! `RESOLVE_NO_XDEV` catches both, atomically with the open. Source: openat2(2).
 
 use std::{
     ffi::{OsStr, OsString},
@@ -21,11 +21,12 @@ use rustix::{
 
 /// Removes a file, a symlink or a directory tree of any depth. A missing `path` is not an error. Blocks.
 ///
-/// A mount point, `path` itself included, is left in place with its contents and its parent directories. Directories that
-/// their owner may not read, write or search are given those permissions first.
+/// A mount point, `path` itself included, is left in place with its contents and its parent directories.
+/// Directories that their owner may not read, write or search are given those permissions first.
 ///
 /// # Errors
-/// The first failure, with its path, after everything else has been removed. `ResourceBusy` for a mount point.
+/// The first failure, with its path, after everything else has been removed. `ResourceBusy` for a mount
+/// point.
 pub fn remove(path: impl AsRef<Path>) -> io::Result<()> {
     let path = path.as_ref();
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
@@ -55,7 +56,8 @@ pub fn remove(path: impl AsRef<Path>) -> io::Result<()> {
     }
 }
 
-/// A depth-first walk without recursion and with one open directory: a container chooses how deep its trees are.
+/// A depth-first walk without recursion and with one open directory: a container chooses how deep its trees
+/// are.
 struct Walk {
     current: OwnedFd,
     /// Path of `current`, for messages only.
@@ -85,7 +87,8 @@ impl Walk {
         }
         let child = self.open(name)?;
         if !Mode::from_raw_mode(fstat(&child)?.st_mode).contains(Mode::RWXU) {
-            // By descriptor, because the name may be a symlink by now. If this fails and matters, the next steps fail too.
+            // By descriptor, because the name may be a symlink by now. If this fails and matters, the next
+            // steps fail too.
             let _ = rustix::fs::chmod(format!("/proc/self/fd/{}", child.as_raw_fd()), Mode::RWXU);
         }
         let readable = openat(&child, ".", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;

@@ -20,7 +20,8 @@ pub const TESTS: &[Test] = &[
     ("oci_session_keyring_is_the_containers_own", keyring),
 ];
 
-/// Returns an execution domain, and the output of `uname -m` in it. Some arm64 processors have no 32-bit mode.
+/// Returns an execution domain, and the output of `uname -m` in it. Some arm64 processors have no 32-bit
+/// mode.
 fn personality() -> (&'static str, &'static str) {
     if cfg!(target_arch = "x86_64") {
         return ("LINUX32", "i686");
@@ -91,8 +92,8 @@ fn later_processes(world: &World) -> Outcome {
     let (domain, machine) = personality();
     let path = bundle(world, &["sleep", "1000"], |v| {
         v["linux"]["personality"] = json!({"domain": domain});
-        // The filter forbids setting it later. Calls that the runtime needs before the exec need not be allowed, and loading the
-        // filter leaves the program no capability.
+        // The filter forbids setting it later. Calls that the runtime needs before the exec need not be
+        // allowed, and loading the filter leaves the program no capability.
         v["process"]["noNewPrivileges"] = false.into();
         let names = [
             "personality",
@@ -150,7 +151,8 @@ fn later_processes(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// A foreground `run` first stops and inspects the process, which could make the kernel drop its set-user-ID privileges.
+/// A foreground `run` first stops and inspects the process, which could make the kernel drop its set-user-ID
+/// privileges.
 fn set_user_id(world: &World) -> Outcome {
     if world.rootless {
         return Ok(Some("a user namespace may have no second user".into()));

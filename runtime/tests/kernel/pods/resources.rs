@@ -18,7 +18,8 @@ pub const TESTS: &[Test] = &[
     ("pod_cgroups_work_in_the_unified_hierarchy", unified),
 ];
 
-/// Sums the private anonymous memory of all mappings. `Private_Dirty` alone counts the code of a program in a tmpfs too.
+/// Sums the private anonymous memory of all mappings. `Private_Dirty` alone counts the code of a program in a
+/// tmpfs too.
 fn private_kib(smaps: &str) -> u64 {
     let values = |name: &'static str| {
         smaps.lines().filter_map(move |line| {
@@ -40,8 +41,8 @@ fn small(world: &World) -> Outcome {
     pod.create(&world.shell("a", "exec sleep 1000"))?;
     pod.start("a")?;
     let smaps = || fs::read_to_string(format!("/proc/{}/smaps", pod.pid()));
-    // Memory is released after an idle period. Code is shared with the agent and all other supervisors, so a pod costs
-    // only its private memory.
+    // Memory is released after an idle period. Code is shared with the agent and all other supervisors, so a
+    // pod costs only its private memory.
     eventually("memory is given back", || {
         (1..400).contains(&private_kib(&smaps().ok()?)).then_some(())
     })
@@ -92,7 +93,8 @@ fn limits(world: &World) -> Outcome {
     Ok(None)
 }
 
-/// cgroup v2 where the host has it (on a hybrid host without controllers, which is enough for all but limits).
+/// cgroup v2 where the host has it (on a hybrid host without controllers, which is enough for all but
+/// limits).
 fn unified(world: &World) -> Outcome {
     if world.rootless {
         return Ok(Some(

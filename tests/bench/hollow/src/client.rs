@@ -1,4 +1,5 @@
-//! Untyped calls through the agent's API client. Responses are not parsed, which would cost more than the server's work.
+//! Untyped calls through the agent's API client. Responses are not parsed, which would cost more than the
+//! server's work.
 
 use std::{
     net::SocketAddr,
@@ -22,7 +23,8 @@ const JSON: &str = "application/json";
 /// The delays between retries, before jitter.
 pub const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 
-/// An API client. Its calls retry until they succeed, or return `None` because of the state of the object or its namespace.
+/// An API client. Its calls retry until they succeed, or return `None` because of the state of the object or
+/// its namespace.
 pub struct Client {
     /// The agent's client.
     pub agent: kube::Client,

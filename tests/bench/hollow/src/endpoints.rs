@@ -1,7 +1,8 @@
 //! The endpoints that a node follows on demand, with the agent's own code.
 //!
-//! A pod's annotation `hollow/calls` names the Services that it connects to when it starts, as `namespace/name,...`. Its node
-//! follows them from then on. Each first connection waits for the endpoints, and that wait counts as a call.
+//! A pod's annotation `hollow/calls` names the Services that it connects to when it starts, as
+//! `namespace/name,...`. Its node follows them from then on. Each first connection waits for the endpoints,
+//! and that wait counts as a call.
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
@@ -13,7 +14,8 @@ use tokio::sync::watch;
 
 use crate::{node::Node, stats::Stats};
 
-/// The name for `--without` and the statistics. The EndpointSlice watch, which this module replaces, has the same name.
+/// The name for `--without` and the statistics. The EndpointSlice watch, which this module replaces, has the
+/// same name.
 pub const NAME: &str = "endpointslices";
 
 /// A slice whose content is skipped.

@@ -1,13 +1,13 @@
 //! Hollow nodes: thousands of simulated nodes in one process, for `tests/bench/scale`.
 //!
-//! Each node has its own certificate, and sends the requests of the real agent through the agent's client: `node.rs`
-//! registers it and sends its heartbeats, `watch.rs` and `endpoints.rs` follow the cluster, and `pod.rs` takes a pod from its
-//! volumes to its deletion. With the idle tunnel, that makes two connections. There are no containers, no pod network and
-//! no TCP keepalives.
+//! Each node has its own certificate, and sends the requests of the real agent through the agent's client:
+//! `node.rs` registers it and sends its heartbeats, `watch.rs` and `endpoints.rs` follow the cluster, and
+//! `pod.rs` takes a pod from its volumes to its deletion. With the idle tunnel, that makes two connections.
+//! There are no containers, no pod network and no TCP keepalives.
 //!
-//! Each line on standard input is a command, and is answered with the counters of `stats.rs` as one line of JSON:
-//! `stats` does nothing else, `latency` adds the p99 since its last use, and `start` releases the pods that `--hold`
-//! keeps back. The process ends when its input does.
+//! Each line on standard input is a command, and is answered with the counters of `stats.rs` as one line of
+//! JSON: `stats` does nothing else, `latency` adds the p99 since its last use, and `start` releases the pods
+//! that `--hold` keeps back. The process ends when its input does.
 
 mod client;
 mod credentials;
@@ -48,7 +48,8 @@ struct Options {
     /// Number of nodes
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=30_000))]
     nodes: u16,
-    /// The server is a kube-apiserver: open no tunnel, look up no cluster image, and watch as the kubelet and kube-proxy do
+    /// The server is a kube-apiserver: open no tunnel, look up no cluster image, and watch as the kubelet and
+    /// kube-proxy do
     #[arg(long)]
     kubernetes: bool,
     /// Only register the nodes and renew their leases: open no tunnel, watch nothing and run no pods
@@ -71,8 +72,8 @@ struct Fleet {
     stats: Arc<Stats>,
     /// A pod holds one permit while it starts or stops.
     permits: Semaphore,
-    /// The thread that reads the watches whose events are discarded. Real nodes decompress those on a CPU each. On the main thread, that
-    /// work for all nodes would delay every call, until their leases expire.
+    /// The thread that reads the watches whose events are discarded. Real nodes decompress those on a CPU
+    /// each. On the main thread, that work for all nodes would delay every call, until their leases expire.
     discarding: Handle,
 }
 

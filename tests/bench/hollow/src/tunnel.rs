@@ -1,4 +1,5 @@
-//! A node's second connection: the tunnel for logs and `exec`. The tunnel stays idle, and refuses the server's streams.
+//! A node's second connection: the tunnel for logs and `exec`. The tunnel stays idle, and refuses the
+//! server's streams.
 
 use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! The API reads behind a node's volumes.
 //!
-//! Pods that start together share one GET of each ConfigMap and Secret. The node then reads each once a minute, for
-//! as long as a pod uses it.
+//! Pods that start together share one GET of each ConfigMap and Secret. The node then reads each once a
+//! minute, for as long as a pod uses it.
 
 use std::{
     collections::HashMap,

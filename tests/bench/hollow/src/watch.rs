@@ -1,6 +1,7 @@
 //! The agent's watches: list in pages, then watch, and list again only when the resource version has expired.
 //!
-//! Only pods are parsed. Of the other watches, each chunk is searched from its end for a resource version and dropped.
+//! Only pods are parsed. Of the other watches, each chunk is searched from its end for a resource version and
+//! dropped.
 
 use std::sync::{Arc, LazyLock};
 

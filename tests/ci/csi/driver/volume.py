@@ -101,7 +101,8 @@ class Volume:
     def mount(self) -> None:
         if self.is_block:
             source = run("losetup", "--find", "--show", self.data)
-            # The kernel defers the detach while the device is open, so it goes with this process, however the test ends.
+            # The kernel defers the detach while the device is open, so it goes with this process, however the
+            # test ends.
             os.open(source, os.O_RDONLY)
             run("losetup", "--detach", source)
             pathlib.Path(self.target).touch()

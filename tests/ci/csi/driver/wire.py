@@ -11,7 +11,8 @@ from typing import Any
 import grpc
 
 Json = dict[str, Any]
-# Fields in the order of their numbers, as NAME[:TYPE]. The default type is string, and `*` marks a repeated field.
+# Fields in the order of their numbers, as NAME[:TYPE]. The default type is string, and `*` marks a repeated
+# field.
 MESSAGES = {
     "Empty": "",
     "map": "key value",

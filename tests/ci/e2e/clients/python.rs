@@ -76,7 +76,8 @@ pub fn python() -> Result<PathBuf> {
         if !has_client() {
             let python = skiff_tests::need("python3")?;
             skiff_tests::run(Command::new(python).args(["-m", "venv"]).arg(&venv))?.ok()?;
-            // The timeout of `run` is bypassed, because pip downloads packages. Compiling all of their modules would take most of the time.
+            // The timeout of `run` is bypassed, because pip downloads packages. Compiling all of their
+            // modules would take most of the time.
             let install = ["-m", "pip", "install", "--quiet", "--no-compile", "kubernetes"];
             let output = Command::new(&program).args(install).output()?;
             anyhow::ensure!(

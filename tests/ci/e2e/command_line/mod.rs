@@ -1,5 +1,5 @@
-//! The whole output of the everyday commands and of their errors. Each test compares a [`transcript::Transcript`] with a file in
-//! `snapshots`.
+//! The whole output of the everyday commands and of their errors. Each test compares a
+//! [`transcript::Transcript`] with a file in `snapshots`.
 
 mod one_cluster;
 mod transcript;

@@ -21,8 +21,8 @@ const UNSET: [&str; 6] = [
     "XDG_CONFIG_HOME",
 ];
 
-/// Regular expressions for the output that varies, and their replacements. Ports, addresses and node names need none, because the tests
-/// that start a cluster have a network of their own and name their nodes.
+/// Regular expressions for the output that varies, and their replacements. Ports, addresses and node names
+/// need none, because the tests that start a cluster have a network of their own and name their nodes.
 const FILTERS: &[(&str, &str)] = &[
     // These lines depend on the machine or on the build.
     (

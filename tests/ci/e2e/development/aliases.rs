@@ -86,7 +86,8 @@ fn the_classes_of_kind_and_k3s_work_once_asked_for_and_until_they_exist(user: Us
         )
     })?;
 
-    // ingress-nginx is recognised under any name of its class, and so is any class that has the alias as its name.
+    // ingress-nginx is recognised under any name of its class, and so is any class that has the alias as its
+    // name.
     for (name, controller, alias) in [
         ("edge", "k8s.io/ingress-nginx", "nginx"),
         ("traefik", "a.test/other", "traefik"),

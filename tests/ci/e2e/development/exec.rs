@@ -60,7 +60,8 @@ fn a_host_command_reaches_services_and_the_api_as_its_own_user(user: User) -> Re
     })
 }
 
-/// Runs a command in a mount namespace whose `/etc` stands for the host's, and which replaces its files after the command has started.
+/// Runs a command in a mount namespace whose `/etc` stands for the host's, and which replaces its files after
+/// the command has started.
 fn keeps_cluster_dns_when_the_host_replaces_files(host: &Host, namespace: &str) -> Result<()> {
     let inner = "echo started; read _; getent hosts web; cat /etc/plain /etc/dir/link";
     let outer = r#"users=$(cat /etc/passwd) groups=$(cat /etc/group)

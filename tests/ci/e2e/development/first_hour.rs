@@ -1,4 +1,5 @@
-//! A newcomer's restarts, failed starts and merged kubeconfigs. `command_line` pins the usage errors and tips.
+//! A newcomer's restarts, failed starts and merged kubeconfigs. `command_line` pins the usage errors and
+//! tips.
 
 use anyhow::{Result, ensure};
 use skiff_tests::{Lan, User, run};

@@ -13,8 +13,8 @@ skiff_tests::cases! {
         an_image_from_an_engine_keeps_its_typed_name;
 }
 
-/// Builds an image, saves it as podman does `example/web:v1`, and returns the archive's path. Its layer is unlike those of other tests,
-/// whose containers would count as its users.
+/// Builds an image, saves it as podman does `example/web:v1`, and returns the archive's path. Its layer is
+/// unlike those of other tests, whose containers would count as its users.
 fn save(host: &Host, version: &str) -> Result<String> {
     let dir = host.home().join(version).display().to_string();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/hello-image.sh");

@@ -106,7 +106,8 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
         listens_only_on_loopback(&host, public)
     };
     is_served_locally()?;
-    // No Service gets the connections that pods make to the machine's servers, and no further Node opens the tunnel.
+    // No Service gets the connections that pods make to the machine's servers, and no further Node opens the
+    // tunnel.
     ns.apply(&[json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "stale"}})])?;
     let mut thief = web_service("web");
     thief["metadata"]["name"] = "thief".into();

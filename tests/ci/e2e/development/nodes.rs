@@ -194,7 +194,8 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
         Ok(())
     };
     let resolver = start_resolver("127.0.0.53:53")?;
-    // The file is outside the host's directory, or the harness would take every process with this mount for the cluster's.
+    // The file is outside the host's directory, or the harness would take every process with this mount for
+    // the cluster's.
     let resolv_conf = tempfile::NamedTempFile::new()?;
     fs::write(&resolv_conf, "nameserver 127.0.0.53\n")?;
     user.own(resolv_conf.path())?;
@@ -249,7 +250,8 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
         has(&fetch(at(registry.address(), address)).fails(1)?, &["refused"])?;
     }
 
-    // A node that asks a closed port of the machine's loopback is refused, and not reset after it has connected.
+    // A node that asks a closed port of the machine's loopback is refused, and not reset after it has
+    // connected.
     ns.apply(&[web_pod("closed", "127.0.0.1:1/absent")].map(|mut pod| {
         pod["spec"]["nodeSelector"] = json!({});
         pod

@@ -1,5 +1,5 @@
-//! A full disk: writes are refused with the reason, no acknowledged write is lost, and freeing space recovers. The pod that
-//! filled it is evicted, or can be deleted.
+//! A full disk: writes are refused with the reason, no acknowledged write is lost, and freeing space
+//! recovers. The pod that filled it is evicted, or can be deleted.
 
 use std::{fs::File, io::Read as _, process::Command};
 
@@ -25,8 +25,9 @@ skiff_tests::cases! {
 /// The most writes to try. This is more than fit, and makes the test fail if the disk never fills up.
 const MAX_WRITES: usize = 2000;
 
-/// A dedicated disk for everything the cluster writes. It is linked from the cluster's directory, not mounted below it: clusters
-/// that start meanwhile have it in their mount namespaces too, and must not be taken for this one.
+/// A dedicated disk for everything the cluster writes. It is linked from the cluster's directory, not mounted
+/// below it: clusters that start meanwhile have it in their mount namespaces too, and must not be taken for
+/// this one.
 struct SmallDisk<'a> {
     cluster: &'a Cluster,
     run: Option<Disk>,

@@ -1,5 +1,5 @@
-//! A multi-threaded HTTP client that counts responses by backend. It opens one connection per request, like the least forgiving
-//! client. Plain blocking sockets; the same code also runs inside a pod ([`from_a_pod`]).
+//! A multi-threaded HTTP client that counts responses by backend. It opens one connection per request, like
+//! the least forgiving client. Plain blocking sockets; the same code also runs inside a pod ([`from_a_pod`]).
 
 use std::{
     collections::BTreeMap,
@@ -141,7 +141,8 @@ fn request(target: SocketAddr) -> Result<String, String> {
 /// The environment variable that configures the client in a pod: `ADDRESS THREADS REQUESTS`.
 pub const LOAD_VARIABLE: &str = "SKIFF_TEST_LOAD";
 
-/// Sends `requests` requests from a pod, which runs this test binary and its loaded libraries from a host directory.
+/// Sends `requests` requests from a pod, which runs this test binary and its loaded libraries from a host
+/// directory.
 pub fn from_a_pod(
     space: &Namespace<'_>,
     target: SocketAddr,
@@ -203,7 +204,8 @@ pub fn from_a_pod(
     Ok(outcome)
 }
 
-/// Sends the requests that the value of [`LOAD_VARIABLE`] describes, and prints the outcome for [`from_a_pod`].
+/// Sends the requests that the value of [`LOAD_VARIABLE`] describes, and prints the outcome for
+/// [`from_a_pod`].
 pub fn act_as_client(task: &str) {
     let words: Vec<&str> = task.split(' ').collect();
     let number = |index: usize| words[index].parse::<u64>().expect("a number");

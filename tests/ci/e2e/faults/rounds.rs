@@ -95,7 +95,8 @@ fn every_acknowledged_write_and_every_pod_survives_kills_of_any_process(user: Us
     bounded(&cluster)
 }
 
-/// Checks that all processes run, the node and all pods are ready, and former pods and processes left nothing.
+/// Checks that all processes run, the node and all pods are ready, and former pods and processes left
+/// nothing.
 fn converged(cluster: &Cluster, space: &Namespace<'_>) -> Result<()> {
     eventually("the cluster to converge", || {
         let pods = cluster

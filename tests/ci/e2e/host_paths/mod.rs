@@ -13,7 +13,8 @@ use skiff_tests::{Host, Lan, Namespace, User, eventually, need_root, run, shell_
 
 use crate::has;
 
-/// Runs `test` on a machine with an empty `/var/log` and `/var/lib`, a private `/etc`, and shared mounts as under systemd.
+/// Runs `test` on a machine with an empty `/var/log` and `/var/lib`, a private `/etc`, and shared mounts as
+/// under systemd.
 fn on_own_machine(user: User, options: &str, test: impl FnOnce(&Host) -> Result<()> + Send) -> Result<()> {
     need_root()?;
     let lan = Lan::new()?;

@@ -1,6 +1,6 @@
 #!/bin/bash
-# syslog-ng-image.sh ARCHIVE: makes an OCI image archive of Debian's syslog-ng. The package is only unpacked, because it would replace
-# the machine's own logger.
+# syslog-ng-image.sh ARCHIVE: makes an OCI image archive of Debian's syslog-ng. The package is only unpacked,
+# because it would replace the machine's own logger.
 set -euo pipefail
 archive=$1
 work=$(mktemp -d)

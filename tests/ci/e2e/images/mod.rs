@@ -29,7 +29,8 @@ fn join(lan: &Lan, server: &Host, options: &[&str]) -> Result<Host> {
     Ok(node)
 }
 
-/// Builds an OCI layout of two layers, whose image `v1` has `version` in the file `/version`. All versions share the lower layer.
+/// Builds an OCI layout of two layers, whose image `v1` has `version` in the file `/version`. All versions
+/// share the lower layer.
 fn build(host: &Host, version: &str) -> Result<String> {
     let home = host.home().display().to_string();
     if !host.home().join("base").exists() {
@@ -50,7 +51,8 @@ fn build(host: &Host, version: &str) -> Result<String> {
     Ok(layout)
 }
 
-/// Creates a pod that prints the version of `image` on `node`, with the pull secret `login` if the namespace has it.
+/// Creates a pod that prints the version of `image` on `node`, with the pull secret `login` if the namespace
+/// has it.
 fn create_pod(ns: &Namespace, node: &Host, image: &str) -> Result<String> {
     let name = format!("pod-{:x}", rand::random::<u32>());
     let mut pod = shell_pod(&name, image, "head -n 1 /version");

@@ -96,7 +96,8 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
     ns.kubectl("delete secret users").ok()?;
     sign_in("new", "HTTP/1.1 503")?;
 
-    // Naming another namespace's Service does not lift its NetworkPolicy, even if that has opened it for its own Ingress.
+    // Naming another namespace's Service does not lift its NetworkPolicy, even if that has opened it for its
+    // own Ingress.
     sso.kubectl("create ingress sso --rule sso.test/*=sso:80").ok()?;
     expect("http://sso.test/", &[], &["Hello from sso-"])?;
     eventually("the event", || {

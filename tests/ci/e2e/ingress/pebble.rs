@@ -13,12 +13,14 @@ pub struct Pebble {
     pub options: Vec<String>,
     /// The file with the root of the certificates that this CA issues.
     pub root: String,
-    /// The CA's files. They are not below a host's directory, because a server whose flags name that would count as the host's process.
+    /// The CA's files. They are not below a host's directory, because a server whose flags name that would
+    /// count as the host's process.
     _files: tempfile::TempDir,
 }
 
 impl Pebble {
-    /// Starts a CA that validates all hosts at `node`. `settings` are further members of its JSON configuration.
+    /// Starts a CA that validates all hosts at `node`. `settings` are further members of its JSON
+    /// configuration.
     pub fn start(lan: &Lan, node: &Host, settings: &str) -> Result<Self> {
         need("pebble")?;
         let files = tempfile::Builder::new()

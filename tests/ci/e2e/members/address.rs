@@ -26,7 +26,8 @@ fn endpoints_and_certificates_follow_a_servers_address(user: User) -> Result<()>
     kubeconfigs_work_or_say_why_not(&first, &second)
 }
 
-/// Gives the joined server another address, as a VPN does, and exports kubeconfigs for the names of its machine.
+/// Gives the joined server another address, as a VPN does, and exports kubeconfigs for the names of its
+/// machine.
 fn kubeconfigs_work_or_say_why_not(first: &Host, joined: &Host) -> Result<()> {
     joined.link().netns().ip("address add 10.8.0.2/24 dev eth0")?;
     joined.link().netns().ip("address add 169.254.7.7/16 dev eth0")?;

@@ -43,7 +43,8 @@ fn a_clock_that_is_years_ahead_costs_the_others_nothing() -> Result<()> {
     members.serves(ahead)?;
     writers.more(20)?;
 
-    // The leader's clock jumps while it leads. Its connections are established, and it may continue while they last.
+    // The leader's clock jumps while it leads. Its connections are established, and it may continue while
+    // they last.
     members.set_clock(leader, TWO_YEARS)?;
     let begun = Instant::now();
     writers.more(20)?;
@@ -85,9 +86,9 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
         })
     };
     says("node registered", 1)?;
-    // A node's certificate is valid for 90 days and renewed in the last 30; a server's is valid for 14. Each renewal of the
-    // node's needs the previous certificate, and a server that has renewed its own. The second renewal is long after the original
-    // certificate has expired.
+    // A node's certificate is valid for 90 days and renewed in the last 30; a server's is valid for 14. Each
+    // renewal of the node's needs the previous certificate, and a server that has renewed its own. The second
+    // renewal is long after the original certificate has expired.
     for (renewals, days) in [(1, 65), (2, 130)] {
         clock.set(days)?;
         says("this node's certificate is renewed", renewals)
@@ -103,8 +104,8 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
     )?;
     says("node registered", 2)?;
     answers()?;
-    // The clock was wrong all along. After its correction, the node's certificate is not valid yet, and a restart leaves no
-    // connection from before.
+    // The clock was wrong all along. After its correction, the node's certificate is not valid yet, and a
+    // restart leaves no connection from before.
     node.end("agent", Signal::TERM)?;
     clock.set(0)?;
     eventually("an answer", answers)?;

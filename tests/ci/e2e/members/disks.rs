@@ -71,7 +71,8 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
     members.launch(other, "")?;
     members.serves(other)?;
 
-    // The log's tail is damaged while the server is down: any damage is refused with instructions, and they work.
+    // The log's tail is damaged while the server is down: any damage is refused with instructions, and they
+    // work.
     writers.more(20)?;
     let id = members.id(third, other)?;
     members.kill(third);
@@ -172,7 +173,8 @@ fn a_disk_that_fails_under_the_leader_costs_nobody_a_write() -> Result<()> {
     // A later write is refused, whereas an fsync in progress gets the I/O error itself.
     let reasons = ["Read-only file system", "Input/output error"];
     ensure!(reasons.iter().any(|reason| checks.contains(reason)), "{checks}");
-    // The read accepts stale data, because only members that can write know whether anything has changed since.
+    // The read accepts stale data, because only members that can write know whether anything has changed
+    // since.
     let stale = ListParams {
         resource_version: Some("0".into()),
         ..ListParams::default()
@@ -192,7 +194,8 @@ fn a_disk_that_fails_under_the_leader_costs_nobody_a_write() -> Result<()> {
     Ok(())
 }
 
-/// Uses up some of the log's preallocated space, for which the writers' small objects need over a minute on a busy machine.
+/// Uses up some of the log's preallocated space, for which the writers' small objects need over a minute on a
+/// busy machine.
 async fn write_ballast(members: &Members, number: usize) -> Result<()> {
     let mut ballast = map("")?;
     ballast.metadata.generate_name = Some("ballast-".into());

@@ -33,7 +33,8 @@ fn current(host: &Host) -> Result<(String, String)> {
     ))
 }
 
-/// Sends requests, each on a new connection, until `stop` is signalled or dropped. Returns the longest time without a response.
+/// Sends requests, each on a new connection, until `stop` is signalled or dropped. Returns the longest time
+/// without a response.
 fn ask(host: &Host, stop: &mpsc::Receiver<()>) -> Duration {
     let mut last = Instant::now();
     let mut longest = Duration::ZERO;

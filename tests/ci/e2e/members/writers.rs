@@ -99,7 +99,8 @@ pub async fn refused(members: &Members, number: usize, reason: &str) -> Result<D
     Ok(took)
 }
 
-/// Waits until a write through this member succeeds. A member that was partitioned may briefly have a stale view of who leads.
+/// Waits until a write through this member succeeds. A member that was partitioned may briefly have a stale
+/// view of who leads.
 pub fn takes_writes(members: &Members, number: usize) -> Result<()> {
     eventually("a member that takes writes", || {
         members.block_on(async {
@@ -154,7 +155,8 @@ impl<'a> Writers<'a> {
         self.more(WRITERS + 1)?;
         let acknowledged = locked(&self.acknowledged);
         let times: Vec<Instant> = acknowledged.iter().map(|write| write.answered).collect();
-        // The gap is the longest pause that ends after `since`, because writes in flight may still be answered just after that time.
+        // The gap is the longest pause that ends after `since`, because writes in flight may still be
+        // answered just after that time.
         let pauses = times.windows(2).filter(|pair| pair[1] > since);
         let longest = pauses.map(|pair| pair[1] - pair[0].max(since)).max();
         longest.context("nothing was acknowledged")

@@ -1,5 +1,6 @@
 #!/bin/bash
-# prometheus-image.sh ARCHIVE BINARY: makes an OCI image archive whose entrypoint is a static Prometheus binary.
+# prometheus-image.sh ARCHIVE BINARY: makes an OCI image archive whose entrypoint is a static Prometheus
+# binary.
 set -euo pipefail
 archive=$1 binary=$2
 work=$(mktemp -d)

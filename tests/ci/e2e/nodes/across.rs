@@ -18,8 +18,8 @@ skiff_tests::cases! {
 /// How long a policy may take on a busy machine, in seconds. Usually it is a hundredth of that.
 const POLICY_DEADLINE: f64 = 5.0;
 
-/// On the far node: a pod with a host port on its host's address, and one on the host network. On both nodes: a backend of the Services
-/// `both` and `spread`. On the near node: a client with its own settings.
+/// On the far node: a pod with a host port on its host's address, and one on the host network. On both nodes:
+/// a backend of the Services `both` and `spread`. On the near node: a client with its own settings.
 fn names_ports_and_settings_hold_across_nodes(user: User) -> Result<()> {
     let pair = Pair::start(user, user)?;
     let server = &pair.server;
@@ -195,7 +195,8 @@ fn the_backend_sees_its_client(ns: &Namespace<'_>, ways: &[String]) -> Result<()
     Ok(())
 }
 
-/// A policy isolates the far pod while the near one keeps sending requests. The near host's own programs get no exemption.
+/// A policy isolates the far pod while the near one keeps sending requests. The near host's own programs get
+/// no exemption.
 fn policies_reach_another_node_soon(
     ns: &Namespace<'_>,
     ways: &[String],
@@ -218,7 +219,8 @@ fn policies_reach_another_node_soon(
         let took = refused.parse::<f64>()? - applied;
         println!("{url} is closed {took:.2} s after the policy was there");
         ensure!(took < POLICY_DEADLINE, "{url}: {took} s");
-        // The host's request takes another path than the pod's, and each path gets the policy at its own moment.
+        // The host's request takes another path than the pod's, and each path gets the policy at its own
+        // moment.
         while ask_from_host().is_ok() {
             ensure!(
                 uptime()? - applied < POLICY_DEADLINE,

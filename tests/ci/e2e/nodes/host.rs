@@ -1,4 +1,5 @@
-//! A node's handling of its host: the host's networks, the ports it may use, and the file system of the data directory.
+//! A node's handling of its host: the host's networks, the ports it may use, and the file system of the data
+//! directory.
 
 use std::{fs, process::Command};
 

@@ -454,7 +454,8 @@ fn partitions_new_addresses_and_dead_nodes_heal(user: User) -> Result<()> {
     server.link().rejoin()?;
     whole()?;
 
-    // After a new DHCP lease, the far node is seen at its new address, and reports it too. That takes about 4 s.
+    // After a new DHCP lease, the far node is seen at its new address, and reports it too. That takes about 4
+    // s.
     let begun = Instant::now();
     far.link()
         .change_address(std::net::Ipv4Addr::new(192, 168, 50, 99))?;

@@ -164,7 +164,8 @@ fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) ->
     let connected = logged("node connected")?;
     let disconnected = logged("node disconnected")?;
     two.link().lose_nat_mappings()?;
-    // This request leaves unacknowledged data in the dead tunnel, which stops keepalive. The request itself may fail.
+    // This request leaves unacknowledged data in the dead tunnel, which stops keepalive. The request itself
+    // may fail.
     let _ = ns.kubectl("logs two --request-timeout=5s").ok();
     eventually(
         "the worker to reconnect, and the server to close the dead tunnel",

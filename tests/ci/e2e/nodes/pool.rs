@@ -118,7 +118,8 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
         same(holder(&hosts, FIRST)?.name(), next.name())
     })?;
 
-    // An agent that stops announces that, so there is no wait. A freed address goes to the Service that waits for one.
+    // An agent that stops announces that, so there is no wait. A freed address goes to the Service that waits
+    // for one.
     next.end("agent", Signal::TERM)?;
     let left = holder(&[next], FIRST);
     ensure!(left.is_err(), "{} still has {FIRST}", next.name());

@@ -17,7 +17,8 @@ const TWO_FAMILIES: &str =
 /// An external address that the far host has besides its own.
 const EXTERNAL: &str = "192.168.50.200";
 
-/// Tries all of `targets` ("HOST PORT") at once from the pod `here`; fails unless all, or none, complete the handshake.
+/// Tries all of `targets` ("HOST PORT") at once from the pod `here`; fails unless all, or none, complete the
+/// handshake.
 fn expect(ns: &Namespace<'_>, targets: &[String], is_open: bool) -> Result<()> {
     let probe = |target| format!("(busybox nc -w 2 {target} -e true 2>/dev/null && echo '{target}') & ");
     let script = targets.iter().map(probe).collect::<String>() + "wait";
@@ -35,7 +36,8 @@ fn deny_all(app: &str, direction: &str) -> Value {
         "spec": {"podSelector": {"matchLabels": {"app": app}}, "policyTypes": [direction]}})
 }
 
-/// The client's node belongs to `user`, so its egress is by sockets or by masquerading; the backend's node is rootless.
+/// The client's node belongs to `user`, so its egress is by sockets or by masquerading; the backend's node is
+/// rootless.
 fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) -> Result<()> {
     let pair = Pair::start_with(user, User::Ordinary, TWO_FAMILIES)?;
     let server = &pair.server;
@@ -77,7 +79,8 @@ fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) 
     for (app, direction) in [("here", "Egress"), ("there", "Ingress")] {
         ns.apply(&[deny_all(app, direction)])?;
         eventually("the policy", || {
-            // In a new cluster, an egress policy covers cluster DNS. That also tells the second policy from the first.
+            // In a new cluster, an egress policy covers cluster DNS. That also tells the second policy from
+            // the first.
             expect(&ns, &["10.43.0.10 53".to_owned()], direction == "Ingress")?;
             expect(&ns, &open, false)
         })?;

@@ -1,4 +1,5 @@
-//! The dask-kubernetes operator, installed by its own Helm chart, turns a DaskCluster into Deployments that compute.
+//! The dask-kubernetes operator, installed by its own Helm chart, turns a DaskCluster into Deployments that
+//! compute.
 //!
 //! `SKIFF_DASK_VERSION` is the version of the pip package.
 

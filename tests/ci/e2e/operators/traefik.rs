@@ -1,6 +1,7 @@
 //! Traefik routes requests by an IngressRoute.
 //!
-//! `SKIFF_TRAEFIK_BIN` is its binary. `SKIFF_TRAEFIK_CRDS` may name a manifest of its own CRDs, in place of schemaless ones.
+//! `SKIFF_TRAEFIK_BIN` is its binary. `SKIFF_TRAEFIK_CRDS` may name a manifest of its own CRDs, in place of
+//! schemaless ones.
 
 use std::{fs, process::Command};
 

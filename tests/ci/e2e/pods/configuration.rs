@@ -162,7 +162,8 @@ fn a_changed_config_map_reaches_the_volume(cluster: &Cluster) -> Result<()> {
     same(ns.kubectl("exec p -- cat /map/key").ok()?.as_str(), "old")?;
     ns.apply(&[map("annotated")])?;
     ns.kubectl("annotate pod p note=seen").ok()?;
-    // The files of a volume change together, so the update that brings the annotation must have read the ConfigMap too.
+    // The files of a volume change together, so the update that brings the annotation must have read the
+    // ConfigMap too.
     eventually("the annotation", || {
         same(ns.exec("p", None, &["cat", "/map/note"])?.as_str(), "seen")
     })?;

@@ -1,4 +1,5 @@
-//! Eviction under memory and PID pressure, caused by thresholds that no machine meets. Disk pressure is in `faults::disk`.
+//! Eviction under memory and PID pressure, caused by thresholds that no machine meets. Disk pressure is in
+//! `faults::disk`.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{Event, Node, Pod};

@@ -4,8 +4,8 @@ use std::{fs, path::Path};
 
 use serde_json::{Value, json};
 
-/// The machine's C library and what else is installed, as volumes and their mounts: for programs that the small image
-/// of the tests does not have.
+/// The machine's C library and what else is installed, as volumes and their mounts: for programs that the
+/// small image of the tests does not have.
 pub fn libraries() -> (Vec<Value>, Vec<Value>) {
     let folders = ["/lib", "/lib64", "/usr"];
     let there = folders.iter().filter(|path| Path::new(path).exists());

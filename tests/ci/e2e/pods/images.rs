@@ -199,7 +199,8 @@ fn the_nodes_login_serves_pods_and_the_command(cluster: &Cluster) -> Result<()> 
     same(output?.as_str(), "let in\n")
 }
 
-/// Adds to the test image: a layer with directories, an empty layer twice, and a layer with files but no directories.
+/// Adds to the test image: a layer with directories, an empty layer twice, and a layer with files but no
+/// directories.
 const ODD_IMAGE: &str = r#"
     bash "$0" . -
     mkdir -p files/home/web files/data

@@ -68,8 +68,8 @@ fn no_process_in_a_pod_has_the_arguments_environment_or_memory_of_the_agent(user
         same((name, seen), (name, expected))?;
     }
 
-    // Containers, exec, probes and hooks begin as forks of the supervisor. They exec too soon to be caught reliably, but
-    // have nothing that it lacks.
+    // Containers, exec, probes and hooks begin as forks of the supervisor. They exec too soon to be caught
+    // reliably, but have nothing that it lacks.
     let supervisors = node.processes_with(Role::Supervisor);
     same(supervisors.len(), 2)?;
     for supervisor in supervisors {

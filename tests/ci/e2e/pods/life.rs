@@ -162,7 +162,8 @@ fn exit_codes_make_the_phase(cluster: &Cluster) -> Result<()> {
     same(code.as_str(), "5")?;
     let table = ns.kubectl("get pods").ok()?;
     has(&table, &["Completed", "Error"])?;
-    // Containers that exited before their start was observed also have events, and their location is still visible.
+    // Containers that exited before their start was observed also have events, and their location is still
+    // visible.
     for name in ["good", "bad", "killed"] {
         eventually("the events", || {
             let reasons = "-o jsonpath={.items[*].reason}";

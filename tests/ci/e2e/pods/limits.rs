@@ -1,8 +1,8 @@
-//! Limits of an ordinary user's pods. They need cgroup v2 and a systemd that delegates, which the machines that run these tests
-//! often lack: the test asks for a guest that has both.
+//! Limits of an ordinary user's pods. They need cgroup v2 and a systemd that delegates, which the machines
+//! that run these tests often lack: the test asks for a guest that has both.
 //!
-//! Booting one takes minutes, so the test is reported as skipped unless `SKIFF_VM_DIR` names the folder of `vm-run.sh`, normally
-//! `tests/release-checks/vm`. `tests/release-checks/vm/all` runs it.
+//! Booting one takes minutes, so the test is reported as skipped unless `SKIFF_VM_DIR` names the folder of
+//! `vm-run.sh`, normally `tests/release-checks/vm`. `tests/release-checks/vm/all` runs it.
 
 use std::{fs, path::Path, process::Command};
 

@@ -203,7 +203,8 @@ fn a_service_without_endpoints_refuses_at_once(cluster: &Cluster) -> Result<()> 
     Ok(())
 }
 
-/// Measures from the condition that decides a pod's readiness, through its status and the EndpointSlice, to the listener.
+/// Measures from the condition that decides a pod's readiness, through its status and the EndpointSlice, to
+/// the listener.
 fn listeners_follow_readiness(cluster: &Cluster) -> Result<()> {
     const GATE: &str = "example.test/open";
     let ns = cluster.namespace()?;
@@ -258,7 +259,8 @@ fn what_services_carry_is_shown(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Checks the rows of the Service `web`, with an open connection, and of `closed`, whose backends refuse. Each has two backends.
+/// Checks the rows of the Service `web`, with an open connection, and of `closed`, whose backends refuse.
+/// Each has two backends.
 fn shows_traffic(table: &str) -> Result<()> {
     has_columns(
         table,

@@ -22,8 +22,8 @@ fn server(cluster: &Cluster, name: &str, probes: Value) -> Result<Value> {
     fs::create_dir_all(&dir)?;
     let program = dir.join("skiff-test-server");
     if !program.exists() {
-        // The program is copied, because the cluster's user may not be able to read the build directory. The copy is renamed into place,
-        // because other tests make it too.
+        // The program is copied, because the cluster's user may not be able to read the build directory. The
+        // copy is renamed into place, because other tests make it too.
         let copy = tempfile::NamedTempFile::new_in(&dir)?;
         fs::copy(env!("CARGO_BIN_EXE_skiff-test-server"), copy.path())?;
         fs::set_permissions(copy.path(), fs::Permissions::from_mode(0o755))?;

@@ -63,7 +63,8 @@ fn given(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<i32> {
     Ok(status.restart_count)
 }
 
-/// Checks the kernel's limits, where they are enforced: the CPU quota in microseconds per 100 ms, and memory in bytes.
+/// Checks the kernel's limits, where they are enforced: the CPU quota in microseconds per 100 ms, and memory
+/// in bytes.
 fn enforced(ns: &Namespace<'_>, quota: u32, bytes: u32) -> Result<()> {
     if ns.cluster().user() != User::Root {
         return Ok(());

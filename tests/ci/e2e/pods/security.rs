@@ -78,7 +78,8 @@ fn capabilities_are_dropped_and_added(cluster: &Cluster) -> Result<()> {
     )
 }
 
-/// Any process with CAP_MKNOD, which containers have by default, can create a node for any device; opening it is another matter.
+/// Any process with CAP_MKNOD, which containers have by default, can create a node for any device; opening it
+/// is another matter.
 fn devices_of_the_host_are_for_the_privileged(cluster: &Cluster) -> Result<()> {
     let script = "busybox mknod /tmp/kmsg c 1 11 && (: </tmp/kmsg) && echo opened || echo refused; \
                   test -c /dev/kmsg && echo there || echo none";

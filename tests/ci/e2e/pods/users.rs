@@ -104,7 +104,8 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     Ok(())
 }
 
-/// Returns the host's uid and the command of each process in a pod. The containers' loops and probes start and end some all the time.
+/// Returns the host's uid and the command of each process in a pod. The containers' loops and probes start
+/// and end some all the time.
 fn host_uids(cluster: &Cluster) -> Result<Vec<(u32, String)>> {
     let mut found = Vec::new();
     for process in cluster.processes_with(Role::Container) {

@@ -1,4 +1,5 @@
-//! The agent under faults of its own: hung filesystems and floods of Events. Its test of panics is `fatal::tests`.
+//! The agent under faults of its own: hung filesystems and floods of Events. Its test of panics is
+//! `fatal::tests`.
 
 use std::{fs, path::Path, process::Command};
 
@@ -117,7 +118,8 @@ fn probed_pod(cluster: &Cluster, name: &str) -> Result<Value> {
     Ok(pod)
 }
 
-/// Checks that the lease is renewed, that the probe of a [`probed_pod`] runs, and that DNS learns of a new Service.
+/// Checks that the lease is renewed, that the probe of a [`probed_pod`] runs, and that DNS learns of a new
+/// Service.
 fn check_node_works(ns: &Namespace<'_>, pod: &str) -> Result<()> {
     let renewed = || {
         ns.cluster()
@@ -197,8 +199,8 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
 
     first.signal(Signal::TERM);
     eventually("the next agent", || {
-        // The first agent's main thread exits. Its other threads may wait in the kernel, uninterruptibly, for a lock that a hung call of
-        // its successor holds.
+        // The first agent's main thread exits. Its other threads may wait in the kernel, uninterruptibly, for
+        // a lock that a hung call of its successor holds.
         let has_exited = fs::read_link(format!("/proc/{}/exe", first.pid)).is_err();
         ensure!(
             has_exited && agent(&cluster)? != first,

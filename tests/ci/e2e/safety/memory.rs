@@ -59,7 +59,8 @@ fn list(cluster: &Cluster, client: &Client) -> Result<String> {
     Ok(cluster.block_on(client.request_text(Request::get(CONFIG_MAPS).body(Vec::new())?))?)
 }
 
-/// Sends `count` requests on a connection each, reads none of the bodies, and runs `meanwhile` once `refusals` of them have got 429.
+/// Sends `count` requests on a connection each, reads none of the bodies, and runs `meanwhile` once
+/// `refusals` of them have got 429.
 fn flood(
     cluster: &Cluster,
     client: &Client,

@@ -34,7 +34,8 @@ pub struct App<'a> {
 }
 
 impl<'a> App<'a> {
-    /// Prepares the manifests. The pod runs on node 1, and exits at SIGTERM, so a connection that is still sent to it breaks.
+    /// Prepares the manifests. The pod runs on node 1, and exits at SIGTERM, so a connection that is still
+    /// sent to it breaks.
     pub fn new(site: &'a Site) -> Result<Self> {
         let mut app = Self {
             site,

@@ -1,7 +1,7 @@
 //! Connections that are timed around the scale-down, during rollouts, leader changes and agent restarts.
 //!
-//! `SKIFF_SLEEP_RACES` sets the number of races, and `SKIFF_SLEEP_SEED` repeats the choices of a run. A connection counts as a race
-//! only if its Service has withdrawn its endpoints since the previous one.
+//! `SKIFF_SLEEP_RACES` sets the number of races, and `SKIFF_SLEEP_SEED` repeats the choices of a run. A
+//! connection counts as a race only if its Service has withdrawn its endpoints since the previous one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,5 @@
-//! Backups of volumes to a directory. `tests/release-checks/programs/volume-backups` covers S3, restic's locks and killed processes.
+//! Backups of volumes to a directory. `tests/release-checks/programs/volume-backups` covers S3, restic's
+//! locks and killed processes.
 
 use std::{fs, process::Command};
 
@@ -32,7 +33,8 @@ pub(super) fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<
 
 fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User) -> Result<()> {
     let program = need("restic")?;
-    // The disk is not below a cluster's folder: other tests' namespaces copy the mount, and their processes would count as its leftovers.
+    // The disk is not below a cluster's folder: other tests' namespaces copy the mount, and their processes
+    // would count as its leftovers.
     let dir = tempfile::Builder::new().prefix("disk-").tempdir_in("/tmp")?;
     let disk = Disk::mount(dir.path(), DiskKind::Memory, 4)?;
     let base = disk.path().display();

@@ -23,7 +23,8 @@ fn class(name: &str, mode: &str) -> Value {
         "provisioner": "example.com/disk", "volumeBindingMode": mode})
 }
 
-/// Returns a hostPath volume of the class that is named after the namespace. Its directory holds the file `marker`.
+/// Returns a hostPath volume of the class that is named after the namespace. Its directory holds the file
+/// `marker`.
 fn volume(ns: &Namespace<'_>, name: &str, size: &str) -> Result<Value> {
     let path = ns.cluster().home().join(name);
     fs::create_dir(&path)?;

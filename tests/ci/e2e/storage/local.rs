@@ -1,4 +1,5 @@
-//! Volumes on the node: the default StorageClass, `local` and `hostPath` PersistentVolumes, `--volume-dir` and `skiff volume`.
+//! Volumes on the node: the default StorageClass, `local` and `hostPath` PersistentVolumes, `--volume-dir`
+//! and `skiff volume`.
 
 use std::{fs, path::PathBuf};
 

@@ -1,4 +1,5 @@
-//! NFS without a server, and the warnings about all else that needs root. `tests/release-checks/vm/nfs` has the real mounts.
+//! NFS without a server, and the warnings about all else that needs root. `tests/release-checks/vm/nfs` has
+//! the real mounts.
 
 use anyhow::{Result, ensure};
 use serde_json::json;

@@ -20,7 +20,8 @@ skiff_tests::cases! {
     ordinary: the_post_hook_runs_whatever_ends_the_pause;
 }
 
-/// Appends to `first` and then to `last`. The large file between them keeps changing, so that a copy takes a while.
+/// Appends to `first` and then to `last`. The large file between them keeps changing, so that a copy takes a
+/// while.
 const WRITER: &str = "busybox yes | head -c 2000000 >/a/large; while :; do echo >>/a/first; echo >>/a/large; echo >>/a/last; done";
 
 /// The pod `db`, with the claims `a` and `b`.
@@ -167,7 +168,8 @@ fn a_pod_is_still_for_a_snapshot_and_never_stays_paused(user: User) -> Result<()
     db.ns.kubectl(["exec", "db", "--", "sh", "-c", &orphan]).ok()?;
     db.expect_writes()?;
 
-    // If the agent hangs, the limit ends the pause, and the copy is taken again. The other volume waits for its turn.
+    // If the agent hangs, the limit ends the pause, and the copy is taken again. The other volume waits for
+    // its turn.
     let name = db.catch_pause("hung", "--max-pause 1s")?;
     db.snapshot("b other --no-wait").ok()?;
     db.expect_writes()?;

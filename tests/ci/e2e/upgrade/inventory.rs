@@ -10,7 +10,8 @@ use skiff_tests::Cluster;
 pub struct Inventory(BTreeMap<String, Value>);
 
 impl Inventory {
-    /// Lists every kind that the server serves, except events, which expire, and metrics, which are not stored.
+    /// Lists every kind that the server serves, except events, which expire, and metrics, which are not
+    /// stored.
     pub fn take(cluster: &Cluster) -> Result<Self> {
         let kinds = cluster.kubectl("api-resources --verbs=list -o name").ok()?;
         let is_kept = |kind: &&str| !kind.starts_with("events") && !kind.ends_with("metrics.k8s.io");
@@ -57,8 +58,9 @@ fn key(object: &Value) -> String {
     parts.map(|part| part.as_str().unwrap_or_default()).join("/")
 }
 
-/// Removes the records that a volume may gain, if it lacked them `before`: its place among the volumes of its claim's
-/// name, and a placement without orders, through which its node reports on a missing directory or after a restore.
+/// Removes the records that a volume may gain, if it lacked them `before`: its place among the volumes of its
+/// claim's name, and a placement without orders, through which its node reports on a missing directory or
+/// after a restore.
 fn without_new_records(after: &Value, before: &Value) -> Value {
     let mut after = after.clone();
     if after["kind"] != "PersistentVolume" {

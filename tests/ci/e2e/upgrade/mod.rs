@@ -1,7 +1,8 @@
 //! Upgrades from an earlier release.
 //!
-//! `SKIFF_OLD_BIN` names that release's binary; `tests/release-checks/upgrade` sets it. Without it, the tests that need one start from a copy of
-//! the binary under test, which still checks rolling restarts, and report the upgrade itself as skipped.
+//! `SKIFF_OLD_BIN` names that release's binary; `tests/release-checks/upgrade` sets it. Without it, the tests
+//! that need one start from a copy of the binary under test, which still checks rolling restarts, and report
+//! the upgrade itself as skipped.
 
 mod cluster_files;
 mod inventory;
@@ -29,7 +30,8 @@ fn golden(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../golden").join(name)
 }
 
-/// Copies of the old and the new binary that any user can run and that [`skiff_tests::Cluster::install`] can link.
+/// Copies of the old and the new binary that any user can run and that [`skiff_tests::Cluster::install`] can
+/// link.
 struct Releases {
     old: PathBuf,
     new: PathBuf,
@@ -63,8 +65,8 @@ impl Releases {
             .tempdir_in("/tmp")?;
         let copy = |from: &Path, name: &str| {
             let to = dir.path().join(name);
-            // In a child: a file that this process has open for writing is inherited by the forks of other tests, and cannot be
-            // executed until they exec (ETXTBSY).
+            // In a child: a file that this process has open for writing is inherited by the forks of other
+            // tests, and cannot be executed until they exec (ETXTBSY).
             run(Command::new("cp").arg(from).arg(&to))?.ok()?;
             fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).context("make it executable")?;
             anyhow::Ok(to)

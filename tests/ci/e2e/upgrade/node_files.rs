@@ -22,7 +22,8 @@ const UNITS: [&str; 3] = [
     "skiff-pods.service",
 ];
 
-/// Unpacks the golden archive into the host's home. Its text files get the host's paths in place of the recorded ones.
+/// Unpacks the golden archive into the host's home. Its text files get the host's paths in place of the
+/// recorded ones.
 fn unpack(host: &Host) -> Result<()> {
     let home = host.home();
     let mut tar = host.user().command("tar")?;

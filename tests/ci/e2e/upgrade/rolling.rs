@@ -27,7 +27,8 @@ fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
     let workload = Workload::start(&host, &[host.name()])?;
     let volumes = Volumes::start(&releases, &host, &[&host])?;
     let before = Inventory::take(&host)?;
-    // The oldest of each role: in release 0.1.0 the init process of a shared PID namespace looks like an agent.
+    // The oldest of each role: in release 0.1.0 the init process of a shared PID namespace looks like an
+    // agent.
     let oldest = |role| {
         host.processes_with(role)
             .into_iter()
@@ -105,8 +106,8 @@ fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<
     let snapshot = first.home().join("snapshot").display().to_string();
     first.skiff(["snapshot", "save", &snapshot]).ok()?;
 
-    // A follower first and then the leader, so that each release leads the other. The nodes go in between, so that each release
-    // of the agent meets both releases of the server and of the agent.
+    // A follower first and then the leader, so that each release leads the other. The nodes go in between, so
+    // that each release of the agent meets both releases of the server and of the agent.
     let writers = Writers::start(&servers, &[0, 1, 2], "load")?;
     let steps = [
         ("server", &servers[1]),

@@ -1,4 +1,5 @@
-//! A server's data directory as release 0.1.0 left it (`tests/golden/record`), and state files that cannot be read.
+//! A server's data directory as release 0.1.0 left it (`tests/golden/record`), and state files that cannot be
+//! read.
 
 use std::{fs, path::Path};
 
@@ -87,7 +88,8 @@ fn a_snapshot_of_release_0_1_0_restores(user: User) -> Result<()> {
     has_the_recorded_objects(&server)
 }
 
-/// Checks that each command refuses a corrupt and a newer `file` and leaves it unchanged. Then restores the file.
+/// Checks that each command refuses a corrupt and a newer `file` and leaves it unchanged. Then restores the
+/// file.
 fn refuses(host: &Host, file: &Path, commands: &[&str]) -> Result<()> {
     let original = fs::read(file)?;
     let name = file.display().to_string();

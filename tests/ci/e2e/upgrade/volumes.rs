@@ -13,7 +13,8 @@ use crate::{has, same};
 
 pub struct Volumes<'c> {
     ns: Namespace<'c>,
-    /// The nodes, each of which gives its name to a claim and its pod. Empty if the old release has no volumes.
+    /// The nodes, each of which gives its name to a claim and its pod. Empty if the old release has no
+    /// volumes.
     nodes: Vec<&'c Host>,
 }
 
@@ -77,7 +78,8 @@ impl<'c> Volumes<'c> {
         Ok(Some(dir))
     }
 
-    /// Checks that the new release restores and expires the old one's backup, and goes on with its standby copy.
+    /// Checks that the new release restores and expires the old one's backup, and goes on with its standby
+    /// copy.
     pub fn check_still_protected(&self) -> Result<()> {
         let old = self.on_first("backups -o json")?;
         self.on_first("verify")?;
@@ -127,7 +129,8 @@ impl<'c> Volumes<'c> {
         })
     }
 
-    /// Checks that the new release knows the volumes to be in use, gives them to new pods, and deletes them with their claims.
+    /// Checks that the new release knows the volumes to be in use, gives them to new pods, and deletes them
+    /// with their claims.
     pub fn check_still_managed(&self) -> Result<()> {
         for node in &self.nodes {
             let name = node.name();

@@ -77,7 +77,8 @@ impl<'c> Workload<'c> {
         Ok(())
     }
 
-    /// Checks that the new agents can restart containers in pods that the old ones started, and replace those pods.
+    /// Checks that the new agents can restart containers in pods that the old ones started, and replace those
+    /// pods.
     pub fn check_still_managed(&self) -> Result<()> {
         for replica in &self.replicas {
             // The container's end may cut the exec off.

@@ -18,7 +18,8 @@ const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/postgre
 pub const IMAGE: &str = "localhost/postgres:v1";
 
 pub fn image() -> Result<ImageArchive> {
-    // Only `pg_ctlcluster` is in `PATH` where the package is installed, and only `postgres` where it is unpacked.
+    // Only `pg_ctlcluster` is in `PATH` where the package is installed, and only `postgres` where it is
+    // unpacked.
     need("pg_ctlcluster")
         .or_else(|_| need("postgres"))
         .map_err(|_| UnmetNeed("the package postgresql is not installed".into()))?;
@@ -44,7 +45,8 @@ pub fn helm(server: &Host, ns: &Namespace<'_>, verb: &str, options: &[&str]) -> 
     run(&mut command)?.ok().map(drop)
 }
 
-/// Returns a pod that inserts rows without end, and appends the id of each committed row to `/backups/committed`.
+/// Returns a pod that inserts rows without end, and appends the id of each committed row to
+/// `/backups/committed`.
 fn writer() -> Value {
     let script = r#"while :; do psql -qtAc "INSERT INTO notes (body) VALUES ('row') RETURNING id" >/tmp/id && cat /tmp/id >>/backups/committed; sleep 0.1; done"#;
     pod(

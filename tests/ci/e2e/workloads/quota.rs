@@ -114,7 +114,8 @@ fn creates_and_deletes_through_three_servers_never_exceed_a_quota() -> Result<()
         }
         Ok(terms.into_iter().max().unwrap_or_default())
     };
-    // Only an election excuses a 503. Such a request may or may not have taken effect, and the quota must hold all the same.
+    // Only an election excuses a 503. Such a request may or may not have taken effect, and the quota must
+    // hold all the same.
     let excuse = |error: &kube::Error, before: u64| -> Result<()> {
         ensure!(has_code(error, 503), "{error}");
         let after = eventually(&format!("the election that explains {error}"), || {

@@ -36,7 +36,8 @@ pub fn rolled_out(ns: &Namespace<'_>, target: &str, path: &str) -> Result<String
         .ok()
 }
 
-/// Takes `target`, which has just gone from `hello:v1` to `hello:v2`, through `rollout history`, `undo` and `restart`.
+/// Takes `target`, which has just gone from `hello:v1` to `hello:v2`, through `rollout history`, `undo` and
+/// `restart`.
 pub fn undo_and_restart(ns: &Namespace<'_>, target: &str) -> Result<()> {
     has(
         &ns.kubectl(format!("rollout history {target} --revision=1"))

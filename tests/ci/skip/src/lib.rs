@@ -1,8 +1,8 @@
 //! Reports skipped tests by name, and the times that tests have measured.
 //!
-//! libtest cannot skip at run time: a test that returns early counts as passed, and its output is hidden. These functions
-//! print past that capture and append to the file `SKIFF_SKIP_LOG`, which `./test` lists when it finishes.
-//! `tests/lib/skip.sh` does the same for scripts.
+//! libtest cannot skip at run time: a test that returns early counts as passed, and its output is hidden.
+//! These functions print past that capture and append to the file `SKIFF_SKIP_LOG`, which `./test` lists when
+//! it finishes. `tests/lib/skip.sh` does the same for scripts.
 
 use std::{fmt::Display, fs::OpenOptions, io::Write, time::Duration};
 
@@ -21,7 +21,8 @@ pub fn unmet(reason: impl Display) {
     unavailable(reason);
 }
 
-/// Skips the calling `#[test]`, in CI too, for a requirement that cannot be installed, such as a kernel feature.
+/// Skips the calling `#[test]`, in CI too, for a requirement that cannot be installed, such as a kernel
+/// feature.
 pub fn unavailable(reason: impl Display) {
     // libtest names each thread after its test.
     report(std::thread::current().name().unwrap_or("unnamed test"), reason);
@@ -39,8 +40,9 @@ pub fn report(test: &str, reason: impl Display) {
     append("SKIFF_SKIP_LOG", &line);
 }
 
-/// Records how long something took, beside its goal. It never fails the test, because tests share the cores: `tests/bench/latencies`
-/// runs them one at a time, and judges the lines that this appends to the file `SKIFF_TIME_LOG`.
+/// Records how long something took, beside its goal. It never fails the test, because tests share the cores:
+/// `tests/bench/latencies` runs them one at a time, and judges the lines that this appends to the file
+/// `SKIFF_TIME_LOG`.
 ///
 /// # Panics
 /// If the line cannot be written.

@@ -1,5 +1,5 @@
-//! A probe target that runs inside a pod: the gRPC health service on one port and HTTPS on another, both with an untrusted
-//! certificate. It is healthy until `/tmp/sick` exists.
+//! A probe target that runs inside a pod: the gRPC health service on one port and HTTPS on another, both with
+//! an untrusted certificate. It is healthy until `/tmp/sick` exists.
 //!
 //! `skiff-test-server GRPC_PORT HTTPS_PORT`
 

@@ -49,7 +49,8 @@ impl Link {
         Ok(link)
     }
 
-    /// Adds a link behind this one, which becomes a masquerading router. The inner link has an MTU of `mtu` bytes.
+    /// Adds a link behind this one, which becomes a masquerading router. The inner link has an MTU of `mtu`
+    /// bytes.
     pub(super) fn plug_behind(&self, number: u8, mtu: u32) -> Result<Self> {
         let link = Self::connect(&self.netns, ROUTER, number)?;
         let port = port(number);
@@ -70,8 +71,8 @@ impl Link {
         Ok(link)
     }
 
-    /// Adds a link behind this one, which maps its own address to that link, as a hosting provider does. It does not hairpin: the inner link
-    /// cannot reach itself at the public address.
+    /// Adds a link behind this one, which maps its own address to that link, as a hosting provider does. It
+    /// does not hairpin: the inner link cannot reach itself at the public address.
     pub(super) fn plug_mapped(&self, number: u8) -> Result<Self> {
         let mut link = self.plug_behind(number, 1500)?;
         let table = format!(
@@ -116,7 +117,8 @@ impl Link {
         *locked(&self.address)
     }
 
-    /// Returns the address at which the other hosts reach the link: its own, unless a provider maps one to it.
+    /// Returns the address at which the other hosts reach the link: its own, unless a provider maps one to
+    /// it.
     pub fn public_address(&self) -> Ipv4Addr {
         self.public.unwrap_or_else(|| self.address())
     }
@@ -139,7 +141,8 @@ impl Link {
         self.configure()
     }
 
-    /// Makes the link's router forget all mappings. Packets of old connections get no reset, and new mappings get other ports.
+    /// Makes the link's router forget all mappings. Packets of old connections get no reset, and new mappings
+    /// get other ports.
     ///
     /// # Errors
     /// Fails if `nft` or `ip` does, or if the link is not behind a router.

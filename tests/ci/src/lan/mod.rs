@@ -48,7 +48,8 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// Address of the bridge, the hosts' default gateway. Its listeners stand for the world outside the cluster.
+    /// Address of the bridge, the hosts' default gateway. Its listeners stand for the world outside the
+    /// cluster.
     pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(192, 168, 50, 1);
 
     /// Idle timeout of a UDP flow in the routers, as short as that of the strictest real ones.
@@ -105,8 +106,8 @@ impl Lan {
         self.host_at(self.link()?, user)
     }
 
-    /// Creates a host behind its own masquerading router (see [`Self::NAT_UDP_TIMEOUT`]), so that only peers that it has
-    /// contacted can reach it. Its link has an MTU of `mtu` bytes.
+    /// Creates a host behind its own masquerading router (see [`Self::NAT_UDP_TIMEOUT`]), so that only peers
+    /// that it has contacted can reach it. Its link has an MTU of `mtu` bytes.
     ///
     /// # Errors
     /// As [`Self::host`].
@@ -183,7 +184,8 @@ impl Host {
             .create(true)
             .append(true)
             .open(self.home().join(format!("{role}.log")))?;
-        // The directories go on the command line, not only in the environment, because that is how the cluster's processes are found.
+        // The directories go on the command line, not only in the environment, because that is how the
+        // cluster's processes are found.
         let folder = |dir: PathBuf| dir.to_string_lossy().into_owned();
         let mut all = vec!["--data-dir".to_owned(), folder(self.data_dir())];
         all.extend(["--run-dir".to_owned(), folder(self.run_dir())]);
@@ -239,7 +241,8 @@ impl Host {
         self.start_ready(words)
     }
 
-    /// Starts a program as [`Self::start`] does, and waits for its readiness notification, as systemd does (sd_notify(3)).
+    /// Starts a program as [`Self::start`] does, and waits for its readiness notification, as systemd does
+    /// (sd_notify(3)).
     fn start_ready(&self, words: Vec<String>) -> Result<()> {
         let socket = self.notify_socket();
         let _ = fs::remove_file(&socket);
@@ -275,7 +278,8 @@ impl Host {
         self.start_ready(words)
     }
 
-    /// Joins `server`, and runs the agent under a monitor, which restarts it. Waits until its network is up and the Node is ready.
+    /// Joins `server`, and runs the agent under a monitor, which restarts it. Waits until its network is up
+    /// and the Node is ready.
     pub fn join_monitored(&self, server: &Self, options: impl Words) -> Result<()> {
         self.join(server, "")?;
         self.end("agent", Signal::TERM)?;

@@ -115,7 +115,8 @@ impl Program {
         let copy = COPY.get_or_start(|| {
             let copy = tempfile::Builder::new().prefix("skiff-bin-").tempdir()?;
             fs::set_permissions(copy.path(), fs::Permissions::from_mode(0o755))?;
-            // A child makes the copy: a program cannot be executed while another thread's fork still has it open for writing.
+            // A child makes the copy: a program cannot be executed while another thread's fork still has it
+            // open for writing.
             let mut install = Command::new("install");
             crate::run(install.arg(&path).arg(copy.path().join("skiff")))?.ok()?;
             Ok(copy)

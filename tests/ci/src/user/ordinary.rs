@@ -1,11 +1,12 @@
-//! An ordinary user for tests that root runs. The runtime's kernel tests, which are below this package, include this module too,
-//! so it uses only the standard library, `nix` and `anyhow`.
+//! An ordinary user for tests that root runs. The runtime's kernel tests, which are below this package,
+//! include this module too, so it uses only the standard library, `nix` and `anyhow`.
 
 use std::{fs, path::Path, process::Command, sync::OnceLock};
 
 use anyhow::{Context, Result, ensure};
 
-/// The user that is created when root runs the tests on a machine without an ordinary user, and removed at the end.
+/// The user that is created when root runs the tests on a machine without an ordinary user, and removed at
+/// the end.
 const TEST_USER: &str = "skiff-test";
 
 /// Returns the first user with a home directory and a subordinate ID range, or a new one.
@@ -23,7 +24,8 @@ pub fn name() -> Option<String> {
     name.clone()
 }
 
-/// Every process that needs the user holds a shared lock on this file; removing the user waits for the last of them.
+/// Every process that needs the user holds a shared lock on this file; removing the user waits for the last
+/// of them.
 const LOCK: &str = "/run/lock/skiff-test-user";
 
 /// Test binaries run beside each other, and the one that creates the user holds this lock meanwhile.

@@ -49,7 +49,8 @@ class Site:
 
         with connection, connection.makefile("rb") as stream:
             connection.sendall("\r\n".join([f"{method} {target} HTTP/1.1", f"Host: {self.host}", *fields, "", ""]).encode())
-            # A proxy may answer before it has the body. The pause keeps nginx from finding a whole chunked body behind the head.
+            # A proxy may answer before it has the body. The pause keeps nginx from finding a whole chunked
+            # body behind the head.
             if body:
                 threading.Timer(0.1, upload).start()
             return read_response(stream, method), name

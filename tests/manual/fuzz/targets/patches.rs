@@ -39,7 +39,8 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     }
 });
 
-/// Applies as two managers. The second one forces its apply, and then repeats it without a conflict or a change.
+/// Applies as two managers. The second one forces its apply, and then repeats it without a conflict or a
+/// change.
 fn check_apply(first: &Value, second: &Value, pod: Type) {
     let writer = |manager| Writer {
         manager,

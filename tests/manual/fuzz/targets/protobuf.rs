@@ -1,4 +1,5 @@
-//! Kubernetes protobuf. The first byte chooses a kind; the rest is read as a whole body and as the object inside one.
+//! Kubernetes protobuf. The first byte chooses a kind; the rest is read as a whole body and as the object
+//! inside one.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../../control/api/src/request/protobuf/mod.rs"]

@@ -58,7 +58,8 @@ fn stream<C: Wire>(connection: C) -> Stream<C> {
     Stream::new(connection, mpsc::unbounded_channel().0.downgrade())
 }
 
-/// The first byte is the size of the transport's buffer. Each line is one write, and urgent if it is a single byte.
+/// The first byte is the size of the transport's buffer. Each line is one write, and urgent if it is a single
+/// byte.
 async fn check_round_trip(data: &[u8]) {
     let [buffer, data @ ..] = data else { return };
     let (ours, theirs) = duplex(usize::from(*buffer) + 1);

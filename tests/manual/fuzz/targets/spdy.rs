@@ -1,4 +1,5 @@
-//! SPDY: the input as a client's bytes, as an uncompressed header block, and as headers and data that must arrive.
+//! SPDY: the input as a client's bytes, as an uncompressed header block, and as headers and data that must
+//! arrive.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
 #[path = "../../../../node-agent/streaming/src"]

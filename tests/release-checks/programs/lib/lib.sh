@@ -2,7 +2,8 @@
 # Sourced by each program's script, which calls `sandbox` first. See docs/reference/programs.md.
 set -euo pipefail
 
-# sandbox SOURCE:PACKAGE...: installs the packages, and starts the script again as an ordinary user in new namespaces.
+# sandbox SOURCE:PACKAGE...: installs the packages, and starts the script again as an ordinary user in new
+# namespaces.
 sandbox() {
     [ -n "${SANDBOX_NODE:-}" ] || exec "$(dirname "$0")/lib/sandbox" "${0##*/}" "$@"
     export NODE=$SANDBOX_NODE IMAGE=programs.test/base:v1 FILES=/mnt/suite/files LANG=C.UTF-8 PYTHONPATH=/mnt/program/pip
@@ -35,7 +36,8 @@ up() {
     eventually "the cluster admits pods" '*host-usr*' kubectl run probe --image "$IMAGE" --dry-run=server -o yaml
 }
 
-# image [OPTION...]: imports $IMAGE, with the files in ./root and these options of `umoci config`. mounts.yaml supplies the rest.
+# image [OPTION...]: imports $IMAGE, with the files in ./root and these options of `umoci config`. mounts.yaml
+# supplies the rest.
 # shellcheck disable=SC2120 # Few scripts pass options.
 image() {
     mkdir -p root/{etc,tmp,var}
@@ -80,7 +82,8 @@ with_token() {
 # refused COMMAND...: succeeds if the command fails, and prints its errors as output.
 refused() { ! "$@" 2>&1; }
 
-# within SECONDS CLAIM PATTERN COMMAND...: repeats the command until it succeeds with output that matches the glob pattern.
+# within SECONDS CLAIM PATTERN COMMAND...: repeats the command until it succeeds with output that matches the
+# glob pattern.
 within() {
     local deadline=$((SECONDS + $1)) output
     # shellcheck disable=SC2053 # The right side is a pattern.

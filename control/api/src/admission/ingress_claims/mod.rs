@@ -1,8 +1,9 @@
 //! Ranks the new claims of an Ingress behind those that other namespaces already have on the same hosts.
 //!
-//! A claim is a host, path, default backend or default certificate that an Ingress asks for. Its rank is a time, and the earliest rank
-//! wins. The record is the annotation that holds the ranks (`skiff_protocol::ingress::claims`). An Ingress without a rival gets no record,
-//! and no clock is involved. Ingresses of all classes take part, because an administrator may hand any class to the nodes later.
+//! A claim is a host, path, default backend or default certificate that an Ingress asks for. Its rank is a
+//! time, and the earliest rank wins. The record is the annotation that holds the ranks
+//! (`skiff_protocol::ingress::claims`). An Ingress without a rival gets no record, and no clock is involved.
+//! Ingresses of all classes take part, because an administrator may hand any class to the nodes later.
 
 mod routes;
 mod size;
@@ -45,7 +46,8 @@ pub(super) struct IngressClaims {
 }
 
 impl IngressClaims {
-    /// Replaces the record of an Ingress or a route that is being written. Runs after everything else that may change the object.
+    /// Replaces the record of an Ingress or a route that is being written. Runs after everything else that
+    /// may change the object.
     pub(super) async fn record(&self, attributes: &Attributes<'_>, object: &mut Value) -> Result<(), Status> {
         let Attributes { storage, old, .. } = *attributes;
         if attributes.payload.is_some() || !storage.profile().has_additions {
@@ -98,7 +100,8 @@ impl IngressClaims {
         Ok(())
     }
 
-    /// Returns the Ingresses of all other namespaces. Parses only the Ingresses that have changed since the last call.
+    /// Returns the Ingresses of all other namespaces. Parses only the Ingresses that have changed since the
+    /// last call.
     fn holders_outside(&self, storage: &Storage, namespace: &str) -> Result<Vec<Arc<Holder>>, Status> {
         let page = storage.scan(skiff_store::key::prefix(GROUP, "ingresses", None))?;
         let own = skiff_store::key::prefix(GROUP, "ingresses", Some(namespace));
@@ -148,7 +151,8 @@ impl Holder {
     }
 }
 
-/// Passes on the ranks of the same claims in the namespace, so that an Ingress can replace another ahead of waiting rivals.
+/// Passes on the ranks of the same claims in the namespace, so that an Ingress can replace another ahead of
+/// waiting rivals.
 fn inherit(attributes: &Attributes<'_>, ranks: &mut HashMap<Claim<'_>, i64>) -> Result<(), Status> {
     let (_, siblings) = attributes
         .storage
@@ -170,10 +174,11 @@ fn inherit(attributes: &Attributes<'_>, ranks: &mut HashMap<Claim<'_>, i64>) -> 
     Ok(())
 }
 
-/// Returns the `new` claims that overlap a claim of `rivals`, each with a rank behind all claims that it overlaps.
+/// Returns the `new` claims that overlap a claim of `rivals`, each with a rank behind all claims that it
+/// overlaps.
 fn ranks_behind<'a>(rivals: &[Arc<Holder>], new: &[Claim<'a>], created: i64) -> HashMap<Claim<'a>, i64> {
-    // These hold the highest rank of a rival on each host, on each wildcard, on the names directly under each domain, on any claim, and on
-    // the default certificate.
+    // These hold the highest rank of a rival on each host, on each wildcard, on the names directly under each
+    // domain, on any claim, and on the default certificate.
     let mut on_host: HashMap<&str, Option<i64>> = HashMap::new();
     let mut on_wildcard: HashMap<&str, Option<i64>> = HashMap::new();
     let mut under: HashMap<&str, Option<i64>> = HashMap::new();

@@ -24,7 +24,8 @@ pub(super) fn is_route(resource: &Resource) -> bool {
     plurals.iter().any(|plural| resource.is(GROUP, plural))
 }
 
-/// Returns the host names of a route in `namespace`. One that lists none has those of the listeners that it refers to.
+/// Returns the host names of a route in `namespace`. One that lists none has those of the listeners that it
+/// refers to.
 fn hostnames(storage: &Storage, namespace: &str, route: &Value) -> Vec<String> {
     let own = list(route, "spec.hostnames");
     if !own.is_empty() {
@@ -54,7 +55,8 @@ fn hostnames(storage: &Storage, namespace: &str, route: &Value) -> Vec<String> {
 }
 
 impl IngressClaims {
-    /// Replaces the record of a route. An entry lasts until a write finds that its namespace no longer has the name.
+    /// Replaces the record of a route. An entry lasts until a write finds that its namespace no longer has
+    /// the name.
     pub(super) async fn record_route(
         &self,
         attributes: &Attributes<'_>,
@@ -84,7 +86,8 @@ impl IngressClaims {
                 .extend(overlapping.map(|rival| (host, rival.namespace.as_str())));
         }
         if !record.0.is_empty() {
-            // The siblings include the stored route itself. Any of them passes on its place, so that one route can replace another.
+            // The siblings include the stored route itself. Any of them passes on its place, so that one
+            // route can replace another.
             for sibling in storage.all(attributes.resource, namespace)?.1 {
                 let held = hostnames(storage, namespace, &sibling);
                 let late = RouteRecord::parse(recorded(&sibling));

@@ -7,9 +7,11 @@ use skiff_resources::value::text;
 use super::{Attributes, GROUP};
 use crate::status::Status;
 
-/// The limit per namespace, enough for over 10,000 usual Ingresses. Every node holds every Ingress, even one that it does not serve.
+/// The limit per namespace, enough for over 10,000 usual Ingresses. Every node holds every Ingress, even one
+/// that it does not serve.
 const MAX_NAMESPACE_BYTES: usize = 32 << 20;
-/// The bytes that a server admits between two counts. With several servers, a namespace can exceed its limit by this much per server.
+/// The bytes that a server admits between two counts. With several servers, a namespace can exceed its limit
+/// by this much per server.
 const BYTES_PER_COUNT: usize = 256 << 10;
 
 /// The namespace that was counted last, and the bytes that it may still write without another count.
@@ -44,7 +46,8 @@ impl SizeLimit {
                 &why,
             ));
         }
-        // Only half of the remaining room is granted, because the store holds more of an object than admission sees.
+        // Only half of the remaining room is granted, because the store holds more of an object than
+        // admission sees.
         let room = MAX_NAMESPACE_BYTES.saturating_sub(used + whole) / 2;
         *self.0.lock() = (attributes.namespace.to_owned(), room.min(BYTES_PER_COUNT));
         Ok(())

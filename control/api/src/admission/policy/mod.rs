@@ -1,5 +1,5 @@
-//! Admission policies. This file finds the invocations of a request: each policy that matches it, with each of its
-//! bindings that matches, and each parameter object. `validating` and `mutating` evaluate them.
+//! Admission policies. This file finds the invocations of a request: each policy that matches it, with each
+//! of its bindings that matches, and each parameter object. `validating` and `mutating` evaluate them.
 
 mod mutating;
 mod params;
@@ -223,7 +223,8 @@ impl<R> Policy<R> {
     }
 }
 
-/// The 403 of a request that a policy denies. kubectl prints the cause, and not the message, for the reason `Invalid`.
+/// The 403 of a request that a policy denies. kubectl prints the cause, and not the message, for the reason
+/// `Invalid`.
 fn forbidden(attributes: &Attributes<'_>, object: &Value, message: String) -> Status {
     let name = attributes
         .payload

@@ -154,7 +154,8 @@ async fn admit(
     }
 }
 
-/// Applies the mutations in turn, for each parameter object. A policy that fails open skips only the one that fails.
+/// Applies the mutations in turn, for each parameter object. A policy that fails open skips only the one that
+/// fails.
 async fn mutate(
     policy: &Policy<Mutations>,
     invocation: &Invocation<'_>,

@@ -61,7 +61,8 @@ impl Rules for Validations {
 }
 
 impl Validation {
-    /// The message of a failure. A `messageExpression` that fails or yields no single line falls back to `message`.
+    /// The message of a failure. A `messageExpression` that fails or yields no single line falls back to
+    /// `message`.
     fn message(&self, evaluator: &mut Evaluator<'_>) -> String {
         let computed = self
             .message_expression

@@ -25,10 +25,12 @@ const REASONS: [&str; 10] = [
     "Unauthorized",
 ];
 
-/// The limit on one warning, which becomes a header of the response. Kubernetes allows this much for all warnings together.
+/// The limit on one warning, which becomes a header of the response. Kubernetes allows this much for all
+/// warnings together.
 const MAX_WARNING_BYTES: usize = 4096;
 
-/// The limit on a webhook's response. It fits a patch that replaces an object of the largest size, which takes 4 MiB in base64.
+/// The limit on a webhook's response. It fits a patch that replaces an object of the largest size, which
+/// takes 4 MiB in base64.
 const MAX_RESPONSE: Limit = Limit::mebibytes(5).plus_request_times(2);
 
 /// Why a call did not admit the request.

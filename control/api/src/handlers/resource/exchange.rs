@@ -123,7 +123,8 @@ impl Parts {
     }
 }
 
-/// Waits for the memory of the stored objects that a request changes. A small patch parses all of a large object.
+/// Waits for the memory of the stored objects that a request changes. A small patch parses all of a large
+/// object.
 pub(super) async fn reserve_stored(
     storage: &Storage,
     call: &Call,
@@ -133,7 +134,8 @@ pub(super) async fn reserve_stored(
         return Ok(Reservation::default());
     }
     if call.info.verb == "deletecollection" {
-        // The objects of a collection are not known yet, so it reserves half of the pool, and two such deletes run at a time.
+        // The objects of a collection are not known yet, so it reserves half of the pool, and two such
+        // deletes run at a time.
         let mut reservation = call.budget.reservation(Pool::Objects);
         Box::pin(reservation.reserve(POOL_BYTES / 2)).await?;
         return Ok(reservation);

@@ -18,8 +18,9 @@ use write::{create, delete, delete_collection, patch, review_answer, update};
 use super::review;
 use crate::{app::App, request::Call, response::Body, status::Status};
 
-/// The time by which watchers learn of a write before its author, under envtest. Operators' tests often expect an informer to have an
-/// object by the time of their next request, which a server that is faster than kube-apiserver would defeat.
+/// The time by which watchers learn of a write before its author, under envtest. Operators' tests often
+/// expect an informer to have an object by the time of their next request, which a server that is faster than
+/// kube-apiserver would defeat.
 const WATCHERS_LEAD: Duration = Duration::from_millis(3);
 
 pub(crate) async fn answer(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {

@@ -53,7 +53,8 @@ fn stale(app: &App, at_least: Option<skiff_store::Revision>) -> Vec<String> {
 /// Lists of at least this size are streamed in chunks.
 const MIN_STREAMED_BYTES: usize = 256 << 10;
 
-/// Bounds the large lists that are being converted or compressed, which takes several times their size in memory.
+/// Bounds the large lists that are being converted or compressed, which takes several times their size in
+/// memory.
 static RENDERING: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limits::new(2)));
 
 pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Result<Response<Body>, Status> {
@@ -175,7 +176,8 @@ pub(super) async fn watch(
     let watch = watch::start(&app.registry, &app.watches, request, app.stop.clone()).await?;
     if let Some(handshake) = handshake {
         let protobuf = accepted.format == Format::Protobuf;
-        // A piece counts until the connection asks for the next one. Over the budget the watch ends, and its client resumes it.
+        // A piece counts until the connection asks for the next one. Over the budget the watch ends, and its
+        // client resumes it.
         let budget = call.budget;
         let events = watch.pieces.scan((), move |(), piece| {
             let mut reservation = Reservation::default();

@@ -1,4 +1,5 @@
-//! The reviews of `authentication.k8s.io` and `authorization.k8s.io`. They are created and answered, but never stored.
+//! The reviews of `authentication.k8s.io` and `authorization.k8s.io`. They are created and answered, but
+//! never stored.
 
 mod selectors;
 pub(crate) mod token;

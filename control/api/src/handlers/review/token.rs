@@ -151,8 +151,8 @@ fn check_uid(request: &Value, account: &Value) -> Result<(), Status> {
     Err(Status::new(409, "Conflict", message).about(name, "authentication.k8s.io", "TokenRequest"))
 }
 
-/// Lets a node get a token only for an audience that the pod projects, that one of its CSI drivers asks for, or that RBAC grants the node
-/// (Kubernetes, `ServiceAccountNodeAudienceRestriction`).
+/// Lets a node get a token only for an audience that the pod projects, that one of its CSI drivers asks for,
+/// or that RBAC grants the node (Kubernetes, `ServiceAccountNodeAudienceRestriction`).
 fn check_audiences(
     registry: &Registry,
     user: &User,

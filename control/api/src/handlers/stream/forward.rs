@@ -146,12 +146,13 @@ pub(super) async fn exchange(
     Ok(switched)
 }
 
-/// Relays bytes between a client and a node until the node has finished and the client has closed the connection, or has had
-/// [`CLOSE_TIMEOUT`] to do so.
+/// Relays bytes between a client and a node until the node has finished and the client has closed the
+/// connection, or has had [`CLOSE_TIMEOUT`] to do so.
 ///
-/// A finished node stops reading, and the client may write at that moment (a key, the terminal size, a ping). That write error must
-/// not cost the client the output still in flight, above all the exit code. Closing a socket with unread bytes resets the
-/// connection, so the relay drains it and lets the client, which may be slow, close first.
+/// A finished node stops reading, and the client may write at that moment (a key, the terminal size, a ping).
+/// That write error must not cost the client the output still in flight, above all the exit code. Closing a
+/// socket with unread bytes resets the connection, so the relay drains it and lets the client, which may be
+/// slow, close first.
 pub(crate) async fn relay(
     client: impl AsyncRead + AsyncWrite,
     node: impl AsyncRead + AsyncWrite,

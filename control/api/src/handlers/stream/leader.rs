@@ -1,7 +1,7 @@
 //! Relays reads to the leader while this member's disk is full, because it cannot apply what it cannot write.
 //!
-//! This member's roles and revocations are as stale as its objects. So it vouches only for the client's TLS handshake, and the
-//! leader authenticates and authorizes the request again.
+//! This member's roles and revocations are as stale as its objects. So it vouches only for the client's TLS
+//! handshake, and the leader authenticates and authorizes the request again.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -71,7 +71,8 @@ pub(crate) fn should_relay(app: &App, call: &Call) -> bool {
         && !call.request.headers().contains_key(header::UPGRADE)
 }
 
-/// Returns the leader's response. After `None` the caller answers from its own state, if that is fresh enough for the request.
+/// Returns the leader's response. After `None` the caller answers from its own state, if that is fresh enough
+/// for the request.
 pub(crate) async fn read(app: &App, call: &Call, client: &Client) -> Option<Response<Body>> {
     let permit = app.relayed_reads.take(&call.user)?;
     let stream = app.members.as_ref()?.open_leader(&client.to_query()).await?;

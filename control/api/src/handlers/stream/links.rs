@@ -1,7 +1,7 @@
 //! Rewrites the links of a proxied page and its redirects, so that they lead through the proxy again.
 //!
-//! A tenant chooses the page and the prefix, and a proxy request takes no flow control seat. So a page is rewritten as it passes,
-//! and at most the start of one tag is held back.
+//! A tenant chooses the page and the prefix, and a proxy request takes no flow control seat. So a page is
+//! rewritten as it passes, and at most the start of one tag is held back.
 
 use std::sync::LazyLock;
 

@@ -1,5 +1,5 @@
-//! Logs, exec, attach, port-forward and the proxies of nodes, pods and services. They use the tunnel that each agent keeps open (see
-//! [`crate::tunnels`]).
+//! Logs, exec, attach, port-forward and the proxies of nodes, pods and services. They use the tunnel that
+//! each agent keeps open (see [`crate::tunnels`]).
 
 pub(crate) mod aggregated;
 mod forward;
@@ -118,7 +118,8 @@ pub(crate) async fn answer(
     if !fits {
         return Err(Status::method_not_allowed());
     }
-    // A WebSocket opens with GET, which read-only users may do, so it also requires the permission for a POST.
+    // A WebSocket opens with GET, which read-only users may do, so it also requires the permission for a
+    // POST.
     if connect && *method == Method::GET {
         check_may_create(app, &call)?;
     }
@@ -319,7 +320,8 @@ fn log_options(pod: &str, query: &Query) -> Result<(), Status> {
     }
 }
 
-/// Returns the container that a request refers to. Source: `pkg/registry/core/pod/strategy.go`, `LogLocation`.
+/// Returns the container that a request refers to. Source: `pkg/registry/core/pod/strategy.go`,
+/// `LogLocation`.
 fn container(target: &Target<'_>, pod: &Value, asked: Option<&str>) -> Result<String, Status> {
     let names = |list: &str| -> Vec<String> {
         let containers = pod["spec"][list].as_array().into_iter().flatten();

@@ -1,6 +1,6 @@
-//! `pods/{name}/proxy` and `services/{name}/proxy`: an HTTP request to a port of a pod, or of one of a service's ready
-//! pods. Names are `name`, `name:port` or `scheme:name:port`. Source: `pkg/registry/core/{pod,service}` of Kubernetes,
-//! `ResourceLocation`.
+//! `pods/{name}/proxy` and `services/{name}/proxy`: an HTTP request to a port of a pod, or of one of a
+//! service's ready pods. Names are `name`, `name:port` or `scheme:name:port`. Source:
+//! `pkg/registry/core/{pod,service}` of Kubernetes, `ResourceLocation`.
 
 use std::sync::Arc;
 
@@ -86,7 +86,8 @@ fn split(path: &str) -> (&str, &str) {
     }
 }
 
-/// Scheme, name and port of `name`, `name:port` or `scheme:name:port`. Source: apimachinery `SplitSchemeNamePort`.
+/// Scheme, name and port of `name`, `name:port` or `scheme:name:port`. Source: apimachinery
+/// `SplitSchemeNamePort`.
 pub(super) fn parts(id: &str) -> Result<(&str, &str, &str), Status> {
     let pieces: Vec<&str> = id.split(':').collect();
     match pieces.as_slice() {

@@ -1,4 +1,5 @@
-//! Resolves the IP family policy and IP families of a Service from the client's fields and the cluster's families. No I/O.
+//! Resolves the IP family policy and IP families of a Service from the client's fields and the cluster's
+//! families. No I/O.
 //!
 //! Source of the rules and messages: Kubernetes, "IPv4/IPv6 dual-stack", and the responses of its API server.
 
@@ -44,8 +45,8 @@ fn invalid(field: &str, value: &Value, why: &str) -> FieldError {
     }
 }
 
-/// Sets the policy and families of a Service, in a cluster whose primary family is IPv4. Removes the addresses that it gives
-/// up; the allocator adds new ones.
+/// Sets the policy and families of a Service, in a cluster whose primary family is IPv4. Removes the
+/// addresses that it gives up; the allocator adds new ones.
 pub(super) fn settle(is_dual: bool, old: Option<&Value>, new: &mut Value) -> Result<(), Vec<FieldError>> {
     if new["spec"]["type"] == "ExternalName" || prefers_as_before(old, new) {
         return Ok(());
@@ -60,7 +61,8 @@ pub(super) fn settle(is_dual: bool, old: Option<&Value>, new: &mut Value) -> Res
     errors.extend(infer(is_dual, new));
     refuse(errors)?;
     if is_headless(new) && !has_selector(new) {
-        // The endpoints of such a Service are not managed here, so any families are accepted, even in a single-stack cluster.
+        // The endpoints of such a Service are not managed here, so any families are accepted, even in a
+        // single-stack cluster.
         complete(new, policy != SINGLE);
         return Ok(());
     }
@@ -73,8 +75,8 @@ fn refuse(errors: Vec<FieldError>) -> Result<(), Vec<FieldError>> {
     if errors.is_empty() { Ok(()) } else { Err(errors) }
 }
 
-/// Whether a Service prefers dual-stack and that is unchanged. It then keeps its families, even if the cluster has gained or
-/// lost one.
+/// Whether a Service prefers dual-stack and that is unchanged. It then keeps its families, even if the
+/// cluster has gained or lost one.
 fn prefers_as_before(old: Option<&Value>, new: &Value) -> bool {
     old.is_some_and(|old| {
         policy(old) == Some(PREFER)

@@ -215,7 +215,8 @@ impl Registry {
                 .filter_map(|port| Some((port["port"].as_u64(), asked(port)?)))
                 .collect();
             for port in ports.iter_mut().filter(|port| asked(port).is_none()) {
-                // The protocols of one port share a node port. As in Kubernetes, that applies only to a new Service.
+                // The protocols of one port share a node port. As in Kubernetes, that applies only to a new
+                // Service.
                 if let (None, Some(shared)) = (old, by_port.get(&port["port"].as_u64())) {
                     port["nodePort"] = json!(shared);
                     continue;
@@ -299,8 +300,8 @@ impl Registry {
         Err(Status::invalid(resource, meta::name(service), &[error]))
     }
 
-    /// Returns a free service address. As in Kubernetes, the lower part of the range (up to 256 addresses) is left for static
-    /// assignment.
+    /// Returns a free service address. As in Kubernetes, the lower part of the range (up to 256 addresses) is
+    /// left for static assignment.
     fn free_address(&self, family: &str) -> Result<String, Status> {
         let full = || Status::internal("failed to allocate a serviceIP: range is full");
         let range = self.service_range(family).ok_or_else(full)?;
@@ -342,7 +343,8 @@ fn bits(address: IpAddr) -> u128 {
     }
 }
 
-/// Returns the assignable addresses of a range: all but the network address and, for IPv4, the broadcast address.
+/// Returns the assignable addresses of a range: all but the network address and, for IPv4, the broadcast
+/// address.
 fn usable(range: IpNet) -> std::ops::RangeInclusive<u128> {
     let last = bits(range.broadcast());
     let last = match range {
@@ -352,8 +354,8 @@ fn usable(range: IpNet) -> std::ops::RangeInclusive<u128> {
     bits(range.network()) + 1..=last
 }
 
-/// Returns the node ports that are allocated first; lower ones are left for static assignment. Source: Kubernetes, "Avoiding
-/// collisions assigning ports to NodePort services".
+/// Returns the node ports that are allocated first; lower ones are left for static assignment. Source:
+/// Kubernetes, "Avoiding collisions assigning ports to NodePort services".
 fn dynamic_ports(range: &std::ops::RangeInclusive<u16>) -> std::ops::RangeInclusive<u16> {
     const SMALLEST: usize = 16;
     const LARGEST: usize = 128;

@@ -1,4 +1,5 @@
-//! Maps the field managers of an object's replicas to its Scale and back. Source: `ScaleHandler` in Kubernetes.
+//! Maps the field managers of an object's replicas to its Scale and back. Source: `ScaleHandler` in
+//! Kubernetes.
 
 use std::collections::HashSet;
 
@@ -17,7 +18,8 @@ pub(super) fn to_scale(object: &Value, replicas: &str, scale: &mut Value) {
 
 /// Makes the managers of a Scale's replicas the only ones of the object's field at the pointer `replicas`.
 ///
-/// An `Update` entry has another identity in the Scale, so the replicas that it keeps move to a second entry of the same manager.
+/// An `Update` entry has another identity in the Scale, so the replicas that it keeps move to a second entry
+/// of the same manager.
 pub(super) fn to_object(scale: &Value, replicas: &str, object: &mut Value) {
     let before: HashSet<_> = owners(object, replicas).map(identity).collect();
     let after: HashSet<_> = owners(scale, REPLICAS).map(identity).collect();
@@ -77,14 +79,16 @@ fn owning_only(entry: &Value, api_version: &str, field: &str) -> Value {
     entry
 }
 
-/// Removes a field from an entry, with the parents that only led to it. Returns whether it was the entry's last field.
+/// Removes a field from an entry, with the parents that only led to it. Returns whether it was the entry's
+/// last field.
 fn disown(entry: &mut Value, mut pointer: &str) -> bool {
     while let Some((parent, name)) = pointer.rsplit_once('/')
         && let Some(Value::Object(siblings)) = entry.pointer_mut(parent)
         && siblings.remove(name).is_some()
     {
         if !siblings.is_empty() {
-            // The key "." marks a parent that is owned itself. Without children, such a field is written as `{}`.
+            // The key "." marks a parent that is owned itself. Without children, such a field is written as
+            // `{}`.
             if siblings.len() == 1 {
                 siblings.remove(".");
             }

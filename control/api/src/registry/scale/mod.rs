@@ -173,7 +173,8 @@ impl Registry {
             .map_or(Replicas::Omitted, |_| Replicas::Stated);
         self.change_scale(ctx, target, replicas, |live, old| {
             let mut base = old.clone();
-            // The managers of a sleeping workload have set the saved replicas, so only another number is a conflict.
+            // The managers of a sleeping workload have set the saved replicas, so only another number is a
+            // conflict.
             if replicas == Replicas::Stated
                 && let Some(saved) = sleep::replicas_to_restore(target.resource, live)
             {
@@ -184,8 +185,8 @@ impl Registry {
         .await
     }
 
-    /// Changes the Scale and passes it through admission, again if the object changes meanwhile. `change` gets the object and its
-    /// Scale, and updates the Scale's managed fields.
+    /// Changes the Scale and passes it through admission, again if the object changes meanwhile. `change`
+    /// gets the object and its Scale, and updates the Scale's managed fields.
     async fn change_scale(
         &self,
         ctx: &RequestContext,
@@ -214,7 +215,8 @@ impl Registry {
                 let mut object = object.clone();
                 let is_changed = count != int(&old, "spec.replicas").unwrap_or(0);
                 if replicas == Replicas::Omitted && is_changed && count == 0 {
-                    // Replicas that their last manager gives up get their default. Kubernetes would stop the workload.
+                    // Replicas that their last manager gives up get their default. Kubernetes would stop the
+                    // workload.
                     remove(&mut object, &paths.spec_replicas[1..].replace('/', "."));
                 } else if replicas == Replicas::Stated || is_changed {
                     set(&mut object, paths.spec_replicas, count.into());
@@ -245,8 +247,8 @@ impl Registry {
         Err(Status::modified(target.resource, target.name))
     }
 
-    /// Asks webhooks and policies whether an object may be scaled to `replicas`, and returns the number that they admit. They may
-    /// change it, but not from or to zero.
+    /// Asks webhooks and policies whether an object may be scaled to `replicas`, and returns the number that
+    /// they admit. They may change it, but not from or to zero.
     pub(super) async fn admit_scale(
         &self,
         ctx: &RequestContext,

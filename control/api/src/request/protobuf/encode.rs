@@ -1,5 +1,5 @@
-//! Encodes stored JSON values as protobuf. Absent fields are not written: readers take them as zero, which is what
-//! absence means.
+//! Encodes stored JSON values as protobuf. Absent fields are not written: readers take them as zero, which is
+//! what absence means.
 
 use serde_json::{Map, Value};
 
@@ -16,7 +16,8 @@ pub(crate) fn encode(object: &Value) -> Result<Vec<u8>, Error> {
     encode_with_items(object, std::iter::empty())
 }
 
-/// Writes a list as [`encode`] does, but takes its `items` separately, so that only one of them has to be parsed at a time.
+/// Writes a list as [`encode`] does, but takes its `items` separately, so that only one of them has to be
+/// parsed at a time.
 pub(crate) fn encode_with_items(
     object: &Value,
     items: impl Iterator<Item = Result<Value, Error>>,
@@ -67,8 +68,8 @@ pub(crate) fn encode_with_items(
     Ok(out)
 }
 
-/// One frame of a watch: four bytes of length, big-endian, and a `WatchEvent` without the envelope, whose object has
-/// one. Source: apimachinery `serializer/protobuf` (raw serializer, length-delimited framer).
+/// One frame of a watch: four bytes of length, big-endian, and a `WatchEvent` without the envelope, whose
+/// object has one. Source: apimachinery `serializer/protobuf` (raw serializer, length-delimited framer).
 pub(crate) fn frame(event: &str, object: &Value) -> Result<Vec<u8>, Error> {
     let object = encode(object)?;
     let mut extension = Vec::with_capacity(object.len() + 8);

@@ -1,10 +1,10 @@
-//! Kubernetes' protobuf encoding (`application/vnd.kubernetes.protobuf`): `k8s\0`, then a `runtime.Unknown` with the
-//! type and the object. A request body becomes the same JSON value a JSON client would have sent; [`encode`] writes
-//! answers from JSON values by the same table.
+//! Kubernetes' protobuf encoding (`application/vnd.kubernetes.protobuf`): `k8s\0`, then a `runtime.Unknown`
+//! with the type and the object. A request body becomes the same JSON value a JSON client would have sent;
+//! [`encode`] writes answers from JSON values by the same table.
 //!
 //! Field numbers and JSON names are facts from the published `.proto` files and OpenAPI definitions, in
-//! `generated.rs`. Go clients put every field that is no pointer on the wire, zero or not: canonical form drops
-//! those where zero means "not given".
+//! `generated.rs`. Go clients put every field that is no pointer on the wire, zero or not: canonical form
+//! drops those where zero means "not given".
 
 mod encode;
 #[rustfmt::skip]
@@ -62,7 +62,8 @@ enum Kind {
     Items,
     /// An index of [`MESSAGES`].
     Message(u16),
-    /// The same for a message whose JSON is the value of its last present field (`JSONSchemaPropsOrBool` and the like).
+    /// The same for a message whose JSON is the value of its last present field (`JSONSchemaPropsOrBool` and
+    /// the like).
     Union(u16),
 }
 
@@ -130,8 +131,8 @@ pub(crate) fn decode(bytes: &[u8], api_version: &str, kind: &str) -> Result<Valu
     Ok(object)
 }
 
-/// The message of a kind: `apps/v1` is in `api.apps.v1`, `rbac.authorization.k8s.io/v1` in `api.rbac.v1`; options such
-/// as `DeleteOptions` are in the meta group whatever version they are sent under.
+/// The message of a kind: `apps/v1` is in `api.apps.v1`, `rbac.authorization.k8s.io/v1` in `api.rbac.v1`;
+/// options such as `DeleteOptions` are in the meta group whatever version they are sent under.
 fn find(api_version: &str, kind: &str) -> Option<&'static Message> {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let own = !group.contains('.') || group.ends_with(".k8s.io");
@@ -210,7 +211,8 @@ fn utf8(bytes: &[u8]) -> Result<String, Error> {
     String::from_utf8(bytes.to_vec()).map_err(|_| Error::Utf8)
 }
 
-/// Reads a message into an object. `depth` counts the objects around it, because `JSONSchemaProps` contains itself.
+/// Reads a message into an object. `depth` counts the objects around it, because `JSONSchemaProps` contains
+/// itself.
 fn read(message: &Message, bytes: &[u8], object: &mut Map<String, Value>, depth: usize) -> Result<(), Error> {
     if depth > MAX_DEPTH {
         return Err(Error::Depth);

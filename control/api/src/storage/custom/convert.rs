@@ -1,7 +1,7 @@
 //! Conversion and defaulting of custom objects on their way from and to the store.
 //!
-//! Readers pass the entries of a custom resource through [`Storage::present`] first. Everything after that sees entries in the version
-//! of the request, and treats them like those of a built-in kind.
+//! Readers pass the entries of a custom resource through [`Storage::present`] first. Everything after that
+//! sees entries in the version of the request, and treats them like those of a built-in kind.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -21,7 +21,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Calls conversion webhooks.
 #[async_trait]
 pub(crate) trait Converter: Send + Sync + 'static {
-    /// Converts objects to `api_version` with the webhook of their definition. Returns as many, in the same order.
+    /// Converts objects to `api_version` with the webhook of their definition. Returns as many, in the same
+    /// order.
     async fn convert(
         &self,
         storage: &Storage,
@@ -37,8 +38,8 @@ impl Storage {
         self.inner.converter.get_or_init(|| converter);
     }
 
-    /// Rewrites stored entries of a custom resource in its version, pruned and defaulted by the current schemas. Leaves those of a
-    /// built-in resource, and unreadable ones, as they are.
+    /// Rewrites stored entries of a custom resource in its version, pruned and defaulted by the current
+    /// schemas. Leaves those of a built-in resource, and unreadable ones, as they are.
     pub(crate) async fn present(&self, resource: &Resource, entries: Vec<&mut Entry>) -> Result<(), Status> {
         let Some(custom) = &resource.custom else {
             return Ok(());
@@ -82,7 +83,8 @@ impl Storage {
         Ok(entry)
     }
 
-    /// An object that a strategy works on, as a client of `resource` sees it. That is any version of the object's resource.
+    /// An object that a strategy works on, as a client of `resource` sees it. That is any version of the
+    /// object's resource.
     pub(crate) async fn in_version(&self, resource: &Resource, mut object: Value) -> Result<Value, Status> {
         let api_version = api_version_of(resource);
         let Some(custom) = resource
@@ -158,11 +160,13 @@ impl Storage {
     }
 }
 
-/// Prunes and defaults a stored object by the schema of its own version, which may have changed since it was written.
+/// Prunes and defaults a stored object by the schema of its own version, which may have changed since it was
+/// written.
 fn coerce(definition: &Definition, object: &mut Value) -> Result<(), Status> {
     if let Some(schema) = definition.schemas.get(meta::text(object, "apiVersion")) {
         schema.prune(object).map_err(Status::internal)?;
-        // An object that a later schema makes too large is served with the defaults that fit, so that it can be repaired or deleted.
+        // An object that a later schema makes too large is served with the defaults that fit, so that it can
+        // be repaired or deleted.
         let _ = schema.root.apply_defaults(object);
     }
     Ok(())

@@ -1,7 +1,8 @@
 //! Keeps the catalog in step with the stored CustomResourceDefinitions.
 //!
-//! A background task follows them, but requests do not rely on it: each checks the revision of its definition. A definition
-//! that a client has seen as established is therefore served by every server, with the schema that the client has written.
+//! A background task follows them, but requests do not rely on it: each checks the revision of its
+//! definition. A definition that a client has seen as established is therefore served by every server, with
+//! the schema that the client has written.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -77,7 +78,8 @@ impl Storage {
         Ok(served())
     }
 
-    /// Brings the catalog up to date with the cluster, for discovery. Without a quorum it shows what this member has.
+    /// Brings the catalog up to date with the cluster, for discovery. Without a quorum it shows what this
+    /// member has.
     pub(crate) async fn refresh_catalog(&self) {
         if self.store().leadership().borrow().leader.is_some() {
             let _ = tokio::time::timeout(REFRESH_TIMEOUT, self.fresh(None)).await;
@@ -85,7 +87,8 @@ impl Storage {
         self.load_definitions();
     }
 
-    /// Refuses to create an object whose definition is being deleted. Returns the condition under which that stays true.
+    /// Refuses to create an object whose definition is being deleted. Returns the condition under which that
+    /// stays true.
     pub(crate) fn definition_guard(&self, resource: &Resource) -> Result<Option<Compare>, Status> {
         let Some(custom) = &resource.custom else {
             return Ok(None);
@@ -162,7 +165,8 @@ impl Storage {
         *definitions.loaded.write() = after.into_iter().collect();
     }
 
-    /// A change of the status alone keeps the resources, and with them the open watches. An unreadable definition serves nothing.
+    /// A change of the status alone keeps the resources, and with them the open watches. An unreadable
+    /// definition serves nothing.
     fn load_definition(&self, entry: &Entry, known: Option<&Arc<Loaded>>) -> Loaded {
         let crd = self.parse(entry).unwrap_or_default();
         let names = &crd["status"]["acceptedNames"];

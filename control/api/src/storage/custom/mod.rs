@@ -1,5 +1,5 @@
-//! Custom resources in the store: `definitions` keeps the catalog in step with the CustomResourceDefinitions, and `convert` moves
-//! objects between the version in which they are stored and the version of a request.
+//! Custom resources in the store: `definitions` keeps the catalog in step with the CustomResourceDefinitions,
+//! and `convert` moves objects between the version in which they are stored and the version of a request.
 
 mod convert;
 mod definitions;

@@ -18,7 +18,8 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 const MAPS: &str = "/api/v1/namespaces/team/configmaps";
 const THINGS: &str = "/apis/example.com/v1/namespaces/team/things";
 
-/// Serves `things.example.com` from a second API server, whose controllers have stopped. Both have the namespace `team`.
+/// Serves `things.example.com` from a second API server, whose controllers have stopped. Both have the
+/// namespace `team`.
 async fn extend(admin: &Client) -> anyhow::Result<(Cluster, ExtensionServer)> {
     let (backend, client, _controllers) = cluster().await?;
     let versions = json!([version("v1", true, json!({"type": "object"}))]);

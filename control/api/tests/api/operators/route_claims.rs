@@ -1,4 +1,5 @@
-//! The records and refusals with which the API server keeps the Ingresses of a namespace safe from other namespaces.
+//! The records and refusals with which the API server keeps the Ingresses of a namespace safe from other
+//! namespaces.
 
 use serde_json::{Value, json};
 use skiff_protocol::ingress::claims::ANNOTATION;

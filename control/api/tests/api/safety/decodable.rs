@@ -71,7 +71,8 @@ fn decoder(object: &Value) -> Option<Decoder> {
     found.map(|(_, _, decode)| *decode)
 }
 
-/// Fails if an answer of the API is an object of a stored built-in kind that does not decode. Returns whether it is such an object.
+/// Fails if an answer of the API is an object of a stored built-in kind that does not decode. Returns whether
+/// it is such an object.
 pub fn ensure_decodable(answer: &[u8]) -> Result<bool> {
     let object: Value = serde_json::from_slice(answer).unwrap_or_default();
     let Some(decode) = decoder(&object) else {
@@ -89,7 +90,8 @@ impl Generator {
         Ok(Self(admin.get("/openapi/v2").await?.json()["definitions"].take()))
     }
 
-    /// Returns the name of the definition that a schema refers to, or nothing, and the schema without that reference.
+    /// Returns the name of the definition that a schema refers to, or nothing, and the schema without that
+    /// reference.
     fn resolve<'a>(&'a self, schema: &'a Value) -> (&'a str, &'a Value) {
         match schema["$ref"].as_str().and_then(|path| path.rsplit('/').next()) {
             Some(name) => (name, &self.0[name]),
@@ -97,7 +99,8 @@ impl Generator {
         }
     }
 
-    /// Returns the values at the edges of a type. The first is an ordinary one, with the fields that the schema requires.
+    /// Returns the values at the edges of a type. The first is an ordinary one, with the fields that the
+    /// schema requires.
     fn edges(&self, schema: &Value) -> Vec<Value> {
         let (name, schema) = self.resolve(schema);
         let values = match (
@@ -134,7 +137,8 @@ impl Generator {
         names.map(|name| (name, ordinary(name))).collect()
     }
 
-    /// Returns values of a type that each have one field at an edge, or lack it. The fields of a definition are visited once.
+    /// Returns values of a type that each have one field at an edge, or lack it. The fields of a definition
+    /// are visited once.
     fn variants<'a>(&'a self, schema: &'a Value, seen: &mut BTreeSet<&'a str>) -> Vec<Value> {
         let mut all = self.edges(schema);
         let (name, schema) = self.resolve(schema);
@@ -207,7 +211,8 @@ fn every_stored_kind_has_a_sample_and_a_decoder() {
     }
 }
 
-/// This test skips validation, because that differs between releases. The server serves whatever passes `verify`.
+/// This test skips validation, because that differs between releases. The server serves whatever passes
+/// `verify`.
 #[tokio::test(flavor = "multi_thread")]
 async fn whatever_any_release_may_have_stored_decodes() -> Result<()> {
     let (cluster, admin) = cluster().await?;

@@ -1,4 +1,5 @@
-//! The table of skiff's annotations, labels and conditions: it is complete, and no tenant's write gets past it.
+//! The table of skiff's annotations, labels and conditions: it is complete, and no tenant's write gets past
+//! it.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

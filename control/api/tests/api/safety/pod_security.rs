@@ -1,5 +1,5 @@
-//! Pod Security treats `image: bundle:///…` as a hostPath volume on every way into a pod, and trusts `hostUsers: false` only where
-//! it has an effect.
+//! Pod Security treats `image: bundle:///…` as a hostPath volume on every way into a pod, and trusts
+//! `hostUsers: false` only where it has an effect.
 
 use serde_json::json;
 

@@ -1,4 +1,5 @@
-//! Property: whatever any write path stores can be read by the server and by typed clients, and can be deleted.
+//! Property: whatever any write path stores can be read by the server and by typed clients, and can be
+//! deleted.
 
 use std::collections::BTreeSet;
 

@@ -91,8 +91,8 @@ impl Network {
             .for_each(|message| members[&SLOW].receive(message));
     }
 
-    /// Returns the result of a request that the slow member gets while it lags. The held messages are released when it answers or
-    /// asks for them.
+    /// Returns the result of a request that the slow member gets while it lags. The held messages are
+    /// released when it answers or asks for them.
     pub(crate) async fn behind(
         &self,
         request: impl Future<Output = anyhow::Result<Answer>>,

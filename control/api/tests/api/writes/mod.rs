@@ -1,4 +1,5 @@
-//! The semantics of writes: validation, dry run, field validation, services, finalizers, subresources, authorization.
+//! The semantics of writes: validation, dry run, field validation, services, finalizers, subresources,
+//! authorization.
 
 mod bodies;
 mod canonical;

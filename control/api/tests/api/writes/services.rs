@@ -88,8 +88,8 @@ async fn services_have_addresses_of_the_families_they_ask_for() -> anyhow::Resul
     assert!(second.starts_with("fd00:96::"), "{second}");
     assert_eq!(dual["spec"]["clusterIP"], dual["spec"]["clusterIPs"][0]);
 
-    // The policy adds and removes the secondary address, and only then can another Service take it. All spellings of it
-    // are equal.
+    // The policy adds and removes the secondary address, and only then can another Service take it. All
+    // spellings of it are equal.
     let long = second.replace("::", ":0:0:0:0:0:");
     let wanting = service("wanting", json!({"clusterIP": long}));
     let refused = client.post(&path, &wanting).await?;

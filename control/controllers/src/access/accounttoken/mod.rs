@@ -1,5 +1,6 @@
-//! Fills in the Secrets of the type `kubernetes.io/service-account-token`, and makes their ServiceAccount their owner, so that they are
-//! deleted with it. The API server, which has the keys, adds the token once the account's UID is recorded.
+//! Fills in the Secrets of the type `kubernetes.io/service-account-token`, and makes their ServiceAccount
+//! their owner, so that they are deleted with it. The API server, which has the keys, adds the token once the
+//! account's UID is recorded.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Fills in the `rules` of aggregated ClusterRoles. Authorization does not wait for this: the API server aggregates the rules itself.
+//! Fills in the `rules` of aggregated ClusterRoles. Authorization does not wait for this: the API server
+//! aggregates the rules itself.
 
 use std::sync::Arc;
 
@@ -49,7 +50,8 @@ fn all() -> Key {
     Key::new("", "all")
 }
 
-/// Returns the aggregated rules of a role, if they differ from its `rules`. Nested aggregation follows with the inner role's next change.
+/// Returns the aggregated rules of a role, if they differ from its `rules`. Nested aggregation follows with
+/// the inner role's next change.
 fn outdated(role: &ClusterRole, roles: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>> {
     let selectors = role
         .aggregation_rule

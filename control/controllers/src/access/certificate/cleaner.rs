@@ -1,4 +1,5 @@
-//! Deletes a request an hour after it is issued, denied or failed, when its certificate expires, or after a day without an outcome.
+//! Deletes a request an hour after it is issued, denied or failed, when its certificate expires, or after a
+//! day without an outcome.
 
 use std::{sync::Arc, time::Duration};
 

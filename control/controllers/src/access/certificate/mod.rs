@@ -1,5 +1,5 @@
-//! CertificateSigningRequests: `signing` issues certificates for the built-in signers by the rules in `policy`, and `cleaner` deletes
-//! old requests.
+//! CertificateSigningRequests: `signing` issues certificates for the built-in signers by the rules in
+//! `policy`, and `cleaner` deletes old requests.
 
 pub mod cleaner;
 pub mod pod_cleaner;
@@ -15,7 +15,8 @@ use skiff_resources::kinds::certificate_signing_request::Request;
 
 /// The cluster's CA.
 pub trait CertificateAuthority: std::fmt::Debug + Send + Sync {
-    /// Returns the certificate chain in PEM. It has the subject, key and alternative names of `request`, and is never a CA's.
+    /// Returns the certificate chain in PEM. It has the subject, key and alternative names of `request`, and
+    /// is never a CA's.
     ///
     /// # Errors
     /// The reason, for the `Failed` condition. The request is not tried again.

@@ -1,4 +1,5 @@
-//! The subjects, names and usages that each built-in signer accepts (Kubernetes, "Kubernetes signers"), less those of skiff's servers.
+//! The subjects, names and usages that each built-in signer accepts (Kubernetes, "Kubernetes signers"), less
+//! those of skiff's servers.
 
 use skiff_resources::kinds::certificate_signing_request::{
     CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, Request, RequestError,
@@ -58,7 +59,8 @@ impl Signer {
     /// Returns the usages of the certificate, or why there will be none.
     pub(super) fn check(self, request: &Request, usages: &[String]) -> Result<Vec<Usage>, SigningError> {
         check_subject(request)?;
-        // Agents recognize each other by the common name alone, so every certificate with such a name is a node's.
+        // Agents recognize each other by the common name alone, so every certificate with such a name is a
+        // node's.
         if self != Self::Client || has_node_name(request) {
             self.check_node(request)?;
         }
@@ -112,7 +114,8 @@ fn has_node_name(request: &Request) -> bool {
 }
 
 fn check_subject(request: &Request) -> Result<(), SigningError> {
-    // Programs disagree on which of several counts, so the approver could be shown another user than the server sees.
+    // Programs disagree on which of several counts, so the approver could be shown another user than the
+    // server sees.
     if request.common_names.len() > 1 {
         return Err(SigningError::SeveralCommonNames);
     }

@@ -1,9 +1,9 @@
-//! ResourceQuota status: recounts a namespace when usage may have dropped. Admission raises `status.used` itself, in the
-//! transaction of the write that it admits.
+//! ResourceQuota status: recounts a namespace when usage may have dropped. Admission raises `status.used`
+//! itself, in the transaction of the write that it admits.
 //!
-//! A recount never lowers `status.used` below the truth. It takes the quota first, then lists the objects from the API and not
-//! from a cache, and writes on condition of the quota's resourceVersion: an object admitted before that version is in the list,
-//! and one admitted later makes the write fail.
+//! A recount never lowers `status.used` below the truth. It takes the quota first, then lists the objects
+//! from the API and not from a cache, and writes on condition of the quota's resourceVersion: an object
+//! admitted before that version is in the list, and one admitted later makes the write fail.
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +33,8 @@ use crate::{
     storage::{record, volume::matching},
 };
 
-/// After a recount its namespace pauses for this many times as long as the recount took, to bound the CPU that churn costs.
+/// After a recount its namespace pauses for this many times as long as the recount took, to bound the CPU
+/// that churn costs.
 const PAUSE_FACTOR: u32 = 5;
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 

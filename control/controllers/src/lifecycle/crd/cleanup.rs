@@ -1,4 +1,5 @@
-//! Deletes the objects of a terminating CustomResourceDefinition, waits for their finalizers, and then removes its own.
+//! Deletes the objects of a terminating CustomResourceDefinition, waits for their finalizers, and then
+//! removes its own.
 //!
 //! The API creates no object once the deletion has begun, so an empty list is final.
 

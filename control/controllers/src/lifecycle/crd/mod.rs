@@ -1,4 +1,5 @@
-//! CustomResourceDefinitions: `naming` accepts their names and establishes them, and `cleanup` deletes the objects of terminating ones.
+//! CustomResourceDefinitions: `naming` accepts their names and establishes them, and `cleanup` deletes the
+//! objects of terminating ones.
 
 pub mod cleanup;
 mod definition;

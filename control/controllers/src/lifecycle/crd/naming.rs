@@ -1,4 +1,5 @@
-//! Accepts the names of a CustomResourceDefinition that no other one of its group uses, and establishes it once it has all of them.
+//! Accepts the names of a CustomResourceDefinition that no other one of its group uses, and establishes it
+//! once it has all of them.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -157,7 +158,8 @@ fn plan<'a>(crd: &Definition, others: impl Iterator<Item = &'a Names>, now: &Tim
     status
 }
 
-/// Sets the condition that says whether a definition in a Kubernetes group has passed the project's API review.
+/// Sets the condition that says whether a definition in a Kubernetes group has passed the project's API
+/// review.
 fn set_approval(crd: &Definition, status: &mut Status, now: &Time) {
     const CONDITION: &str = "KubernetesAPIApprovalPolicyConformant";
     let group = format!(".{}", crd.spec.group);

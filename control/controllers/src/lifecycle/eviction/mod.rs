@@ -1,6 +1,8 @@
-//! Taint eviction: deletes pods that do not tolerate their node's NoExecute taints, or whose toleration has expired.
+//! Taint eviction: deletes pods that do not tolerate their node's NoExecute taints, or whose toleration has
+//! expired.
 //!
-//! Each pod is its own key, because an unreachable node may have many. A change of the pod or its node, or a timer, queues it.
+//! Each pod is its own key, because an unreachable node may have many. A change of the pod or its node, or a
+//! timer, queues it.
 
 mod taints;
 

@@ -52,7 +52,8 @@ impl Timer {
     }
 }
 
-/// Returns the period of each taint that evicts a pod. It starts when the taint was added, or when the pod came to the node if that is later.
+/// Returns the period of each taint that evicts a pod. It starts when the taint was added, or when the pod
+/// came to the node if that is later.
 fn periods(node: &Node, pod: &Pod) -> Vec<Period> {
     let made = pod.metadata.creation_timestamp.as_ref().map(|t| t.0);
     let bound = pods::condition(pod, "PodScheduled").and_then(|c| Some(c.last_transition_time.as_ref()?.0));

@@ -1,6 +1,7 @@
 //! Deletes Events an hour after their last write, as Kubernetes does (`--event-ttl`).
 //!
-//! Events may outnumber all other objects, so they have no cache: a periodic sweep reads the store's bytes in batches.
+//! Events may outnumber all other objects, so they have no cache: a periodic sweep reads the store's bytes in
+//! batches.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -125,7 +126,8 @@ fn metadata(json: &[u8]) -> Option<ObjectMeta> {
     object.ok().map(|object| object.metadata)
 }
 
-/// Returns the time of the last write by the API server's clock. The timestamps in either form of Event come from a node's clock.
+/// Returns the time of the last write by the API server's clock. The timestamps in either form of Event come
+/// from a node's clock.
 fn last_write(metadata: &ObjectMeta) -> Option<Timestamp> {
     let managed = metadata.managed_fields.iter().flatten();
     let writes = managed.filter_map(|fields| fields.time.as_ref());

@@ -1,5 +1,5 @@
-//! The ownership graph over all kinds. It holds only the metadata of objects that have owners or are being deleted. Other objects need no
-//! decision, and a live read tells whether such an owner exists.
+//! The ownership graph over all kinds. It holds only the metadata of objects that have owners or are being
+//! deleted. Other objects need no decision, and a live read tells whether such an owner exists.
 
 use std::{
     borrow::Borrow,
@@ -19,7 +19,8 @@ use crate::{
     machinery::{COALESCE_DELAY, Meta, Queue, queue::QueueKey},
 };
 
-/// How long a kind is still watched after its definition is deleted, to receive the deletions that preceded that.
+/// How long a kind is still watched after its definition is deleted, to receive the deletions that preceded
+/// that.
 const RETIRED_GRACE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -108,7 +109,8 @@ pub struct Entry {
 #[derive(Clone, Debug)]
 pub struct Dependent {
     pub uid: Uid,
-    /// The owner must wait for it. False where it waits for the owner too: in a cycle, each would wait forever.
+    /// The owner must wait for it. False where it waits for the owner too: in a cycle, each would wait
+    /// forever.
     pub blocks: bool,
 }
 
@@ -136,8 +138,8 @@ pub struct Graph {
 struct State {
     entries: HashMap<Uid, Arc<Entry>>,
     dependents: HashMap<Uid, HashSet<Uid>>,
-    /// The owners whose deletion was seen, and whether each was namespaced. The API cannot be asked about an owner whose definition is gone
-    /// too.
+    /// The owners whose deletion was seen, and whether each was namespaced. The API cannot be asked about an
+    /// owner whose definition is gone too.
     deleted: HashMap<Uid, bool>,
 }
 
@@ -264,7 +266,8 @@ impl Graph {
             .send_if_modified(|missing| missing.as_mut().is_some_and(|missing| missing.remove(kind)));
     }
 
-    /// Queues the objects with an owner of a kind that has just appeared: nothing could be decided about them so far.
+    /// Queues the objects with an owner of a kind that has just appeared: nothing could be decided about them
+    /// so far.
     fn queue_dependents_of(&self, kind: &ResourceKind) {
         let state = self.state.lock();
         let is_owned = |entry: &&Arc<Entry>| {
@@ -400,8 +403,8 @@ impl Graph {
             .for_each(|listener| listener(namespace));
     }
 
-    /// Drops the objects that a relist did not include: they are deleted, or have lost their owners. Owners outside the graph may be deleted
-    /// too, so everything is queued.
+    /// Drops the objects that a relist did not include: they are deleted, or have lost their owners. Owners
+    /// outside the graph may be deleted too, so everything is queued.
     fn drop_absent(&self, kind: &Arc<ResourceKind>, listing: u32) {
         let absent: Vec<Arc<Entry>> = {
             let state = self.state.lock();
@@ -416,7 +419,8 @@ impl Graph {
     }
 }
 
-/// Whether an object has owners or is being deleted. The same field names elsewhere in its JSON give a false positive.
+/// Whether an object has owners or is being deleted. The same field names elsewhere in its JSON give a false
+/// positive.
 fn may_matter(json: &str) -> bool {
     json.contains(r#""ownerReferences":"#) || json.contains(r#""deletionTimestamp":"#)
 }

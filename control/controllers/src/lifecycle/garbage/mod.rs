@@ -1,7 +1,7 @@
 //! The garbage collector: deletes an object when its last owner is gone.
 //!
-//! [`graph`] tracks the metadata of every kind, and [`plan`] decides about one object. This module applies the decision, after a live read
-//! confirms that an owner which the graph lacks is gone.
+//! [`graph`] tracks the metadata of every kind, and [`plan`] decides about one object. This module applies
+//! the decision, after a live read confirms that an owner which the graph lacks is gone.
 
 mod graph;
 mod plan;
@@ -178,8 +178,8 @@ impl Controller {
     }
 }
 
-/// Whether Kubernetes can look the owner up: a built-in kind must be named in a served version, and a namespaced owner needs the
-/// dependent's namespace.
+/// Whether Kubernetes can look the owner up: a built-in kind must be named in a served version, and a
+/// namespaced owner needs the dependent's namespace.
 fn can_resolve(owner: &graph::Owner, kind: &ResourceKind, dependent: &Entry) -> bool {
     let is_served = kind.is_custom
         || kind.is_aggregated

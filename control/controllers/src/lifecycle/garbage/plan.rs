@@ -9,7 +9,8 @@ pub enum OwnerState {
     WaitsForDependents,
     /// The API says that it does not exist.
     Gone,
-    /// The owner's kind or version is unknown, or its scope does not fit the reference. The dependent is left alone.
+    /// The owner's kind or version is unknown, or its scope does not fit the reference. The dependent is left
+    /// alone.
     Unknown,
 }
 
@@ -29,7 +30,8 @@ pub enum Decision {
     Finish,
 }
 
-/// Decides the next step. `owners` has one state per owner reference, and is not needed for an object that is being deleted.
+/// Decides the next step. `owners` has one state per owner reference, and is not needed for an object that is
+/// being deleted.
 pub fn decide(subgraph: &Subgraph, owners: &[OwnerState]) -> Decision {
     let entry = &subgraph.entry;
     if entry.deleting {

@@ -1,5 +1,6 @@
-//! StorageVersionMigration: rewrites the objects of a custom resource in its storage version, then drops the other versions from
-//! `status.storedVersions` of its definition. A built-in resource has only one stored version, so its migration succeeds at once.
+//! StorageVersionMigration: rewrites the objects of a custom resource in its storage version, then drops the
+//! other versions from `status.storedVersions` of its definition. A built-in resource has only one stored
+//! version, so its migration succeeds at once.
 
 use std::{sync::Arc, time::Duration};
 

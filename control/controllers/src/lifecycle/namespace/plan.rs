@@ -12,7 +12,8 @@ use crate::{ResourceKind, machinery::seconds};
 pub struct Content {
     pub kind: Arc<ResourceKind>,
     pub objects: Vec<Arc<Value>>,
-    /// Why an extension API server did not list them. The other kinds are deleted, and the namespace waits for this one.
+    /// Why an extension API server did not list them. The other kinds are deleted, and the namespace waits
+    /// for this one.
     pub failure: Option<String>,
 }
 
@@ -24,8 +25,8 @@ pub struct Plan {
     pub done: bool,
 }
 
-/// Plans the next step. While there are pods, only pods are deleted, so that they keep their dependencies during a graceful shutdown. Objects
-/// that are already terminating are waited for.
+/// Plans the next step. While there are pods, only pods are deleted, so that they keep their dependencies
+/// during a graceful shutdown. Objects that are already terminating are waited for.
 pub fn plan(namespace: &Namespace, content: &[Content], now: Timestamp) -> Plan {
     let is_pods = |c: &&Content| c.kind.plural == "pods" && c.kind.group.is_empty();
     let pods_left = content.iter().any(|c| is_pods(&c) && !c.objects.is_empty());

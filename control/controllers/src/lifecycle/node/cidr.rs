@@ -15,15 +15,17 @@ use crate::machinery::Object;
 #[derive(Default)]
 pub struct Allocator {
     given: HashMap<String, Vec<IpNet>>,
-    /// The nodes whose allocated podCIDRs overlap a user's choice. The podCIDRs stay reserved until the node asks again, because their
-    /// write may be under way.
+    /// The nodes whose allocated podCIDRs overlap a user's choice. The podCIDRs stay reserved until the node
+    /// asks again, because their write may be under way.
     contested: HashSet<String>,
-    /// The allocated and the stored podCIDRs. The set is kept between allocations, because building it reads every Node.
+    /// The allocated and the stored podCIDRs. The set is kept between allocations, because building it reads
+    /// every Node.
     used: Option<UsedNetworks>,
 }
 
 impl Allocator {
-    /// Returns the lowest free podCIDRs of the first range with room, IPv4 first; the same ones when asked again.
+    /// Returns the lowest free podCIDRs of the first range with room, IPv4 first; the same ones when asked
+    /// again.
     pub fn take(
         &mut self,
         node: &str,
@@ -87,7 +89,8 @@ fn stored(node: &Node) -> Vec<IpNet> {
     cidrs
 }
 
-/// Networks in use, sorted and disjoint. They may have any size, because the mask can change and users can set podCIDRs.
+/// Networks in use, sorted and disjoint. They may have any size, because the mask can change and users can
+/// set podCIDRs.
 struct UsedNetworks(Vec<IpNet>);
 
 impl UsedNetworks {

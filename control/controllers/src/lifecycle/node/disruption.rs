@@ -1,7 +1,7 @@
 //! Limits the rate at which unhealthy nodes get their NoExecute taint. No I/O.
 //!
-//! When many nodes fail at once, the network or the control plane is the likelier cause, and evicting would overload the rest.
-//! Source of the rules and numbers: Kubernetes, "Nodes", rate limits on eviction.
+//! When many nodes fail at once, the network or the control plane is the likelier cause, and evicting would
+//! overload the rest. Source of the rules and numbers: Kubernetes, "Nodes", rate limits on eviction.
 //!
 //! | zone | time between two nodes |
 //! | --- | --- |

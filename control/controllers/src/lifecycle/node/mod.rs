@@ -1,4 +1,5 @@
-//! Node lifecycle: allocates podCIDRs, monitors heartbeats, sets taints, and marks the pods of an unready node as not ready.
+//! Node lifecycle: allocates podCIDRs, monitors heartbeats, sets taints, and marks the pods of an unready
+//! node as not ready.
 
 mod cidr;
 mod disruption;
@@ -257,8 +258,8 @@ impl Controller {
         let mut by_node = self.liveness.lock();
         let now = Instant::now();
         if limiter.needs_count(now) {
-            // Nodes that are about to time out count as unhealthy: when all fail for one reason, the first to time out must not count the
-            // others as healthy.
+            // Nodes that are about to time out count as unhealthy: when all fail for one reason, the first to
+            // time out must not count the others as healthy.
             let is_healthy = |n: &Node| {
                 ready(n) == Some("True") && by_node.get(n.name()).is_none_or(|p| now - p.at < self.grace / 2)
             };

@@ -1,7 +1,7 @@
 //! The cluster's pod ranges: the one it was created with, and those added later.
 //!
-//! Added ranges are a JSON list in an annotation of the Namespace `kube-system`, which is replicated, cannot be deleted, and may
-//! be read by nodes.
+//! Added ranges are a JSON list in an annotation of the Namespace `kube-system`, which is replicated, cannot
+//! be deleted, and may be read by nodes.
 
 use std::{fmt, ops::RangeInclusive};
 

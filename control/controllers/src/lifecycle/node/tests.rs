@@ -117,7 +117,8 @@ fn nodes(count: usize) -> (Cluster, Vec<String>) {
     (cluster, names)
 }
 
-/// Lets time pass in which `alive` renew their leases, and returns how many nodes have a NoExecute taint then.
+/// Lets time pass in which `alive` renew their leases, and returns how many nodes have a NoExecute taint
+/// then.
 async fn evicting_after(cluster: &Cluster, seconds: u64, alive: &[String]) -> usize {
     for _ in 0..seconds / 5 {
         alive.iter().for_each(|name| cluster.beat(name));

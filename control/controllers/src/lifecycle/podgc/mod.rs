@@ -1,4 +1,5 @@
-//! The pod garbage collector: deletes the pods of deleted nodes, the oldest terminal pods, and terminating pods that no node will stop.
+//! The pod garbage collector: deletes the pods of deleted nodes, the oldest terminal pods, and terminating
+//! pods that no node will stop.
 
 pub mod plan;
 
@@ -67,7 +68,8 @@ impl Controller {
         let w = candidates.clone();
         client.caches.listen::<Pod>(move |caches, old, new| {
             w.lock().note(old.map(|old| &**old), new.map(|new| &**new));
-            // A terminating pod's replacement, and the detach of its volumes, should not wait for the next sweep.
+            // A terminating pod's replacement, and the detach of its volumes, should not wait for the next
+            // sweep.
             let terminating = new.filter(|pod| pod.is_terminating() && !pods::is_terminal(pod));
             let node = terminating.and_then(|pod| caches.nodes.get("", pods::node_name(pod)));
             if node.is_some_and(|node| is_out_of_service(&node)) || new.is_some_and(|pod| is_never_bound(pod))

@@ -7,12 +7,15 @@ use parking_lot::Mutex;
 
 use crate::machinery::{Meta, Object, pods::Summary, selector::Labels};
 
-/// How many bytes of JSON stay decoded after a change. Most objects are read only by the reconcile that follows.
+/// How many bytes of JSON stay decoded after a change. Most objects are read only by the reconcile that
+/// follows.
 const CHANGED_BYTES: usize = 512 << 10;
-/// How many bytes of JSON stay decoded after a reader had to decode them again: about 1 500 pods. Decoded, they take three times as much.
+/// How many bytes of JSON stay decoded after a reader had to decode them again: about 1 500 pods. Decoded,
+/// they take three times as much.
 const READ_BYTES: usize = 4 << 20;
 
-/// Holds an object while it is decoded. A weak reference would keep its allocation, which is 1.4 KB for a pod.
+/// Holds an object while it is decoded. A weak reference would keep its allocation, which is 1.4 KB for a
+/// pod.
 type Slot<T> = Arc<Mutex<Option<Arc<T>>>>;
 
 /// One cached object.
@@ -139,7 +142,8 @@ impl<T> DecodedObjects<T> {
     }
 }
 
-/// Decodes the object that `meta` was parsed from, without `managedFields`: they would take most of the time, and no controller reads them.
+/// Decodes the object that `meta` was parsed from, without `managedFields`: they would take most of the time,
+/// and no controller reads them.
 pub fn decode<T: Object>(json: &[u8], meta: &Meta<'_>) -> Result<Arc<T>, serde_json::Error> {
     let cut = meta
         .managed_fields_in(json)

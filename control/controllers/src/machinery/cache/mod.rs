@@ -1,19 +1,21 @@
 //! The shared cache of one resource: objects with indexes, fed by a watch and by own writes.
 //!
-//! Own writes go in at once, so that the next plan sees them. That raises three questions about order, answered by
-//! the one revision counter of the store:
+//! Own writes go in at once, so that the next plan sees them. That raises three questions about order,
+//! answered by the one revision counter of the store:
 //! - a watch event older than the cached object is ignored;
-//! - the result of an own write is ignored when the watch has already passed its revision (the object may have
-//!   been deleted since);
-//! - an own write which the watch never confirms (the object vanished while the watch was re-listing) is checked
-//!   with a live read by [`Cache::feed`].
+//! - the result of an own write is ignored when the watch has already passed its revision (the object may
+//!   have been deleted since);
+//! - an own write which the watch never confirms (the object vanished while the watch was re-listing) is
+//!   checked with a live read by [`Cache::feed`].
 //!
-//! A delete returns no object, so it is remembered by uid ([`Cache::mark_deleting`]) until the watch shows it.
+//! A delete returns no object, so it is remembered by uid ([`Cache::mark_deleting`]) until the watch shows
+//! it.
 //!
-//! An object that cannot be decoded is reported, and keeps its last decodable version: it exists, so no listener may see it deleted.
+//! An object that cannot be decoded is reported, and keeps its last decodable version: it exists, so no
+//! listener may see it deleted.
 //!
-//! An object is kept as the store's own JSON bytes and decoded on demand; recently decoded ones stay so ([`entry`]). A cluster of 100 000 pods
-//! is thus not held three times in memory.
+//! An object is kept as the store's own JSON bytes and decoded on demand; recently decoded ones stay so
+//! ([`entry`]). A cluster of 100 000 pods is thus not held three times in memory.
 
 mod entry;
 mod index;
@@ -89,7 +91,8 @@ impl<T: Object> Default for Cache<T> {
 }
 
 impl<T: Object> Cache<T> {
-    /// Creates an empty cache of the objects whose JSON passes `wanted` (see [`Api::watch`]). The filter must test only immutable fields.
+    /// Creates an empty cache of the objects whose JSON passes `wanted` (see [`Api::watch`]). The filter must
+    /// test only immutable fields.
     pub fn new(wanted: fn(&str) -> bool) -> Self {
         Self {
             state: RwLock::new(State {
@@ -129,7 +132,8 @@ impl<T: Object> Cache<T> {
         self
     }
 
-    /// Adds the index behind [`with_all`](Self::with_all) and [`with_any`](Self::with_any), of an object's labels or its selector.
+    /// Adds the index behind [`with_all`](Self::with_all) and [`with_any`](Self::with_any), of an object's
+    /// labels or its selector.
     pub fn indexed_by_labels(mut self, labels: fn(&T) -> Option<&Labels>) -> Self {
         self.state.get_mut().indexes.labels = labels;
         self
@@ -262,15 +266,16 @@ impl<T: Object> Cache<T> {
             .collect()
     }
 
-    /// The objects whose controller is in this namespace and has this uid. A reference from another namespace counts for nothing,
-    /// because a tenant can name any uid as an owner.
+    /// The objects whose controller is in this namespace and has this uid. A reference from another namespace
+    /// counts for nothing, because a tenant can name any uid as an owner.
     pub fn owned_by(&self, namespace: &str, uid: &str) -> Vec<Arc<T>> {
         let mut objects = self.naming_controller(uid);
         objects.retain(|object| object.namespace() == namespace);
         objects
     }
 
-    /// The objects of all namespaces that name this uid as their controller. They must not affect that controller.
+    /// The objects of all namespaces that name this uid as their controller. They must not affect that
+    /// controller.
     pub fn naming_controller(&self, uid: &str) -> Vec<Arc<T>> {
         let state = self.state.read();
         state.resolve(state.indexes.by_owner.get(uid), |_| true)
@@ -417,7 +422,8 @@ impl<T: Object> Cache<T> {
 
     fn notify(&self, old: Option<&Arc<T>>, new: Option<&Arc<T>>) {
         for listener in self.listeners.read().iter() {
-            // A listener belongs to one controller, whose fault must not reach the others. Its resync makes up for the event.
+            // A listener belongs to one controller, whose fault must not reach the others. Its resync makes
+            // up for the event.
             if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| listener(old, new))).is_err() {
                 tracing::error!(kind = T::KIND, "a controller's cache listener panicked");
             }
@@ -550,7 +556,8 @@ impl<T: Object> State<T> {
         Some(old)
     }
 
-    /// Looks up the keys of an index. A workload's pods are mostly neighbours by name, so the next entry is tried before a search.
+    /// Looks up the keys of an index. A workload's pods are mostly neighbours by name, so the next entry is
+    /// tried before a search.
     fn entries<'a>(&'a self, keys: Option<&'a Keys>) -> impl Iterator<Item = (&'a Arc<Key>, &'a Entry<T>)> {
         let mut rest = self.objects.range::<Key, _>(..);
         keys.into_iter().flatten().filter_map(move |key| {

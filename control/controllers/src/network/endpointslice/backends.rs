@@ -150,7 +150,8 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
     })
 }
 
-/// Drops an invalid name that an earlier release stored, because the API server would refuse the whole slice for it.
+/// Drops an invalid name that an earlier release stored, because the API server would refuse the whole slice
+/// for it.
 pub fn if_valid(name: &Option<String>, rule: NameRule) -> Option<String> {
     name.clone().filter(|name| rule(name).is_empty())
 }

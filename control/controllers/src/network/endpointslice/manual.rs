@@ -1,5 +1,5 @@
-//! Mirrors into EndpointSlices the Endpoints that a user wrote for a Service without a selector, such as one for a database outside the
-//! cluster. Proxies read only slices.
+//! Mirrors into EndpointSlices the Endpoints that a user wrote for a Service without a selector, such as one
+//! for a database outside the cluster. Proxies read only slices.
 //!
 //! Source: Kubernetes, "Service", EndpointSlice mirroring; its `endpointslicemirroring` controller.
 

@@ -66,13 +66,14 @@ impl Controller {
         let existing = caches.endpoints.get_key(&key);
         let Some(service) = caches.services.get_key(&key) else {
             self.triggers.forget(&key);
-            // Endpoints have no owner reference. Those that other clients created may exist before their Service, and must stay.
+            // Endpoints have no owner reference. Those that other clients created may exist before their
+            // Service, and must stay.
             let is_due = |e: &Arc<Endpoints>| {
                 e.labels().get(MANAGED_BY).is_some_and(|m| m == MANAGER)
                     || self.abandoned.lock().contains(e.uid())
             };
-            // The cache may not show yet that the Service was recreated. A live read checks, because nothing could restore a user's
-            // Endpoints.
+            // The cache may not show yet that the Service was recreated. A live read checks, because nothing
+            // could restore a user's Endpoints.
             if let Some(endpoints) = existing.filter(is_due)
                 && self
                     .client
@@ -107,7 +108,8 @@ impl Controller {
     }
 }
 
-/// Returns a set that holds the UID of each Endpoints object from the deletion of its Service until its own deletion.
+/// Returns a set that holds the UID of each Endpoints object from the deletion of its Service until its own
+/// deletion.
 fn track_abandoned(caches: &Arc<Caches>) -> Arc<Mutex<HashSet<String>>> {
     let abandoned: Arc<Mutex<HashSet<String>>> = Arc::default();
     let uids = abandoned.clone();

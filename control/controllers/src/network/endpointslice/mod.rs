@@ -1,8 +1,9 @@
 //! EndpointSlice and Endpoints: the addresses behind a service.
 //!
-//! [`backends`] turns a Service and its pods into endpoints; [`slices`] fits those into EndpointSlices with as few changes as possible, and
-//! [`mirror`] writes them as one Endpoints object for older clients. For a Service without a selector, users write either slices or an
-//! Endpoints object, which [`manual`] mirrors into slices.
+//! [`backends`] turns a Service and its pods into endpoints; [`slices`] fits those into EndpointSlices with
+//! as few changes as possible, and [`mirror`] writes them as one Endpoints object for older clients. For a
+//! Service without a selector, users write either slices or an Endpoints object, which [`manual`] mirrors
+//! into slices.
 
 pub mod backends;
 pub mod manual;
@@ -95,8 +96,8 @@ impl Controller {
         Ok(None)
     }
 
-    /// Returns the Service's slices that have no owner, such as those of an earlier Service of this name. Their addresses would get
-    /// traffic forever.
+    /// Returns the Service's slices that have no owner, such as those of an earlier Service of this name.
+    /// Their addresses would get traffic forever.
     async fn strays(&self, service: &Service) -> Result<Vec<Arc<EndpointSlice>>, Error> {
         let namespace = service.namespace();
         let name = service.name();

@@ -38,8 +38,8 @@ pub struct Plan {
 /// The address family and ports that all endpoints of a slice share.
 pub type Group = (&'static str, Vec<Port>);
 
-/// Plans the slices of a service with a selector. One without endpoints keeps one empty slice per family, so that
-/// watchers see "none".
+/// Plans the slices of a service with a selector. One without endpoints keeps one empty slice per family, so
+/// that watchers see "none".
 pub fn plan(service: &Service, backends: &[Backend], existing: Vec<Arc<EndpointSlice>>) -> Plan {
     let mut groups: BTreeMap<Group, Vec<Endpoint>> = BTreeMap::new();
     for backend in backends {
@@ -74,8 +74,8 @@ pub fn common(owner: &impl Object, manager: &str, mut labels: Labels) -> ObjectM
     }
 }
 
-/// Distributes endpoints over slices. Endpoints stay in their slice; new ones fill slices that change anyway, then slices with room, then new
-/// slices. A group without endpoints has one empty slice.
+/// Distributes endpoints over slices. Endpoints stay in their slice; new ones fill slices that change anyway,
+/// then slices with room, then new slices. A group without endpoints has one empty slice.
 pub fn arrange(
     common: &ObjectMeta,
     groups: BTreeMap<Group, Vec<Endpoint>>,
@@ -232,7 +232,8 @@ fn slice_of(common: &ObjectMeta, (family, ports): &Group, endpoints: Vec<Endpoin
     }
 }
 
-/// Returns an endpoint's topology hints, by the Service's `trafficDistribution`. An endpoint that is not ready has none.
+/// Returns an endpoint's topology hints, by the Service's `trafficDistribution`. An endpoint that is not
+/// ready has none.
 ///
 /// Source: Kubernetes, "Service", traffic distribution; KEP-3015 (`PreferSameNode` falls back to the zone).
 fn hints(service: &Service, backend: &Backend) -> Option<EndpointHints> {

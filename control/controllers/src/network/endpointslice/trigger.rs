@@ -1,4 +1,5 @@
-//! Tracks the time of the change that triggered a write of endpoints. Clients measure propagation latency by it.
+//! Tracks the time of the change that triggered a write of endpoints. Clients measure propagation latency by
+//! it.
 //!
 //! Source: Kubernetes, `TriggerTimeTracker`.
 

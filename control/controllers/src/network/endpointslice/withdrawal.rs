@@ -25,7 +25,8 @@ pub fn plan(
     if id.is_some() {
         backends.clear();
     } else if sleep::service::holds_connections(service) {
-        // Proxies fall back to terminating pods that still serve. This Service's clients can wait for a new pod instead.
+        // Proxies fall back to terminating pods that still serve. This Service's clients can wait for a new
+        // pod instead.
         for backend in backends
             .iter_mut()
             .filter(|backend| caches.pods.is_deleting(&backend.pod))

@@ -1,4 +1,5 @@
-//! Reads the objects of the Gateway API that the resolver's types refuse. A CRD other than the published one may admit any value.
+//! Reads the objects of the Gateway API that the resolver's types refuse. A CRD other than the published one
+//! may admit any value.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -8,8 +9,8 @@ use skiff_gateway::{Kind, Resolver};
 /// The fields that are maps of strings. In these, Go reads a null as an empty value and keeps its key.
 const STRING_MAPS: [&str; 4] = ["annotations", "labels", "matchLabels", "options"];
 
-/// Passes an object to the resolver. Returns the object if it is undecodable; it then counts as absent, or is replaced by a stand-in that
-/// fails closed.
+/// Passes an object to the resolver. Returns the object if it is undecodable; it then counts as absent, or is
+/// replaced by a stand-in that fails closed.
 pub(super) fn set(resolver: &mut Resolver, kind: Kind, json: Bytes, exists: bool) -> Option<Undecodable> {
     resolver.set(kind, json.clone(), exists).err()?;
     let mut object: Value = serde_json::from_slice(&json).ok()?;
@@ -26,7 +27,8 @@ pub(super) fn set(resolver: &mut Resolver, kind: Kind, json: Bytes, exists: bool
     Some(Undecodable::new(version, kind.name(), &object["metadata"], cause))
 }
 
-/// Rewrites the values that only Go's types accept: a null is the zero value, and the number of attempts is any integer.
+/// Rewrites the values that only Go's types accept: a null is the zero value, and the number of attempts is
+/// any integer.
 fn read_as_go(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(read_as_go),
@@ -50,8 +52,8 @@ fn read_as_go(value: &mut Value) {
 
 /// Returns the specs that may stand in for an undecodable one, the narrowest first.
 ///
-/// A route needs a stand-in, or its requests could match a wider route. A TLS policy needs one, or its backend would get plain text. The
-/// absence of any other kind allows nothing.
+/// A route needs a stand-in, or its requests could match a wider route. A TLS policy needs one, or its
+/// backend would get plain text. The absence of any other kind allows nothing.
 fn closed_specs(kind: Kind, spec: &Value) -> Vec<Value> {
     let items = |field: &str| spec[field].as_array().into_iter().flatten();
     match kind {

@@ -1,4 +1,5 @@
-//! Feeds the resolver from the store. Unlike a controller, this runs on every server, because each serves its own nodes.
+//! Feeds the resolver from the store. Unlike a controller, this runs on every server, because each serves its
+//! own nodes.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,7 +22,8 @@ const MAX_BATCHES: usize = 64;
 
 type Output = watch::Sender<Option<Arc<Resolution>>>;
 
-/// Publishes the resolution of the Gateway API's objects until the future is dropped. Watches nothing while the CRDs are absent.
+/// Publishes the resolution of the Gateway API's objects until the future is dropped. Watches nothing while
+/// the CRDs are absent.
 pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, output: Output) {
     // A member that is still catching up must not tell nodes that their routes are gone.
     while api
@@ -45,7 +47,8 @@ pub async fn resolve_gateways(api: Arc<dyn Api>, has_pool: bool, output: Output)
     }
 }
 
-/// Watches `kinds` and publishes their resolutions. Returns when a watch has fallen behind, so that everything must be listed again.
+/// Watches `kinds` and publishes their resolutions. Returns when a watch has fallen behind, so that
+/// everything must be listed again.
 async fn follow(api: &Arc<dyn Api>, kinds: &BTreeSet<Kind>, mut resolver: Resolver, output: &Output) {
     if kinds.is_empty() {
         output.send_replace(Some(Arc::new(resolver.resolve(""))));

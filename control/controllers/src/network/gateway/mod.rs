@@ -1,4 +1,5 @@
-//! The leader's part of the Gateway API: the built-in class, the Services that hold addresses, and all statuses.
+//! The leader's part of the Gateway API: the built-in class, the Services that hold addresses, and all
+//! statuses.
 //!
 //! `skiff-gateway` resolves the objects, `follow` feeds it, and this controller writes the results.
 
@@ -28,7 +29,8 @@ use crate::{
     network::loadbalancer,
 };
 
-/// The minimum time between two passes over the Gateways, because each new route and each node's report changes their statuses.
+/// The minimum time between two passes over the Gateways, because each new route and each node's report
+/// changes their statuses.
 const GATEWAY_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -74,7 +76,8 @@ struct NamespaceInputs {
     unused_services: Vec<Arc<Service>>,
 }
 
-/// Returns the resource of a kind. The version matters only for core kinds: controllers get custom resources in their storage version.
+/// Returns the resource of a kind. The version matters only for core kinds: controllers get custom resources
+/// in their storage version.
 fn resource(kind: Kind) -> ResourceName<'static> {
     ResourceName {
         group: kind.group(),
@@ -106,7 +109,8 @@ pub struct Controller {
     is_enabled: bool,
     /// Writes the statuses of Gateways, with one group per namespace.
     gateway_writer: Writer,
-    /// Writes the resolution's other statuses. It is separate, so that the statuses of many routes do not delay a Gateway's.
+    /// Writes the resolution's other statuses. It is separate, so that the statuses of many routes do not
+    /// delay a Gateway's.
     route_writer: Writer,
 }
 
@@ -189,7 +193,8 @@ impl Controller {
         Ok((!is_done).then_some(RETRY_DELAY))
     }
 
-    /// Creates the built-in class, or deletes it if the component is disabled. Returns false if its CRD is not ready.
+    /// Creates the built-in class, or deletes it if the component is disabled. Returns false if its CRD is
+    /// not ready.
     async fn reconcile_class(&self) -> Result<bool, Error> {
         let api = &self.client.api;
         let classes = resource(Kind::GatewayClass);
@@ -259,7 +264,8 @@ impl Controller {
         }
     }
 
-    /// Reconciles the Services and the statuses of a namespace's Gateways. Returns false if something must be retried.
+    /// Reconciles the Services and the statuses of a namespace's Gateways. Returns false if something must be
+    /// retried.
     async fn reconcile_namespace(&self, name: &str) -> Result<bool, Error> {
         let Some(inputs) = self.namespaces.lock().get(name).cloned() else {
             return Ok(true);

@@ -1,7 +1,7 @@
 //! The Services of Gateways. None has endpoints, so the Service proxy does not listen for them.
 //!
-//! With a pool, each Gateway owns a LoadBalancer Service, through which its address is allocated and announced. One more Service tells
-//! nodes that there are Gateways.
+//! With a pool, each Gateway owns a LoadBalancer Service, through which its address is allocated and
+//! announced. One more Service tells nodes that there are Gateways.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -83,8 +83,9 @@ pub async fn reconcile_marker(client: &Client, resolution: &Resolution) -> Resul
     write(client, old.as_deref(), &new).await
 }
 
-/// Returns the Services to delete: those of Gateways that another controller has taken over, or all if there is no pool. The garbage
-/// collector deletes the Services of deleted Gateways. A Gateway whose class is only missing keeps its address.
+/// Returns the Services to delete: those of Gateways that another controller has taken over, or all if there
+/// is no pool. The garbage collector deletes the Services of deleted Gateways. A Gateway whose class is only
+/// missing keeps its address.
 pub fn unused(client: &Client, resolution: &Resolution, has_pool: bool) -> Vec<Arc<Service>> {
     let services = &client.caches.services;
     let mut unused: Vec<_> = match has_pool {
@@ -103,7 +104,8 @@ pub fn unused(client: &Client, resolution: &Resolution, has_pool: bool) -> Vec<A
     unused
 }
 
-/// Creates or updates the Service of a Gateway. An unavailable address is not requested, so the Gateway keeps the one that it has.
+/// Creates or updates the Service of a Gateway. An unavailable address is not requested, so the Gateway keeps
+/// the one that it has.
 pub async fn allocate(client: &Client, pool: &Pool, gateway: &Gateway) -> Result<(), Fault> {
     let meta = gateway.meta();
     let mut owned = client
@@ -125,7 +127,8 @@ pub async fn allocate(client: &Client, pool: &Pool, gateway: &Gateway) -> Result
         outcome = request(&mut new, requested, pool, &client.caches.services.all());
     }
     if old.is_some() || may_allocate && outcome.is_ok() {
-        // A conflict is no fault: the cache is about to show the other writer's change, which causes another reconcile.
+        // A conflict is no fault: the cache is about to show the other writer's change, which causes another
+        // reconcile.
         if let Err(error) = write(client, old.as_deref(), &new).await
             && !error.is_conflict()
         {
@@ -196,7 +199,8 @@ fn empty_service(gateway: &Meta) -> Service {
     service
 }
 
-/// Copies `spec.infrastructure` to the Service once per generation, so as not to fight with other clients that label Services.
+/// Copies `spec.infrastructure` to the Service once per generation, so as not to fight with other clients
+/// that label Services.
 fn set_metadata(service: &mut Service, gateway: &Gateway) {
     let meta = gateway.meta();
     let generation = gateway.meta().generation.to_string();

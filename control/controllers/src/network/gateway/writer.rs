@@ -38,8 +38,8 @@ impl fmt::Display for Target {
 #[derive(Default)]
 pub struct Writer {
     queue: Queue<Target>,
-    /// The updates by group and UID. An update stays in the resolution until the watch shows its result, and forever if an older CRD prunes
-    /// one of its fields. Therefore only a changed update is written again.
+    /// The updates by group and UID. An update stays in the resolution until the watch shows its result, and
+    /// forever if an older CRD prunes one of its fields. Therefore only a changed update is written again.
     groups: Mutex<HashMap<String, HashMap<String, Arc<Update>>>>,
 }
 

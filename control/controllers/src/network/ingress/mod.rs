@@ -1,6 +1,7 @@
 //! Writes `status.loadBalancer.ingress` of the Ingresses that the nodes serve.
 //!
-//! Each node publishes its listeners in an annotation of its Node. All Ingresses get the same list of addresses.
+//! Each node publishes its listeners in an annotation of its Node. All Ingresses get the same list of
+//! addresses.
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +29,8 @@ use crate::{
 
 /// Every node receives every status, so its size must not grow with the cluster.
 const MAX_ADDRESSES: usize = 64;
-/// The minimum time between two writes of one status, so that nodes which start to listen together cause few writes.
+/// The minimum time between two writes of one status, so that nodes which start to listen together cause few
+/// writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 
 type Addresses = Arc<[IngressLoadBalancerIngress]>;
@@ -45,7 +47,8 @@ pub struct Controller {
     queue: Arc<Queue<Key>>,
     /// The cached list of addresses. A change of a node or a class clears it.
     addresses: Mutex<Option<Addresses>>,
-    /// The UID and the last written status of each Ingress. They tell our status from another controller's when the class changes.
+    /// The UID and the last written status of each Ingress. They tell our status from another controller's
+    /// when the class changes.
     written: Mutex<HashMap<Key, (String, Addresses)>>,
 }
 
@@ -193,7 +196,8 @@ fn status(ingress: &Ingress) -> &[IngressLoadBalancerIngress] {
         .unwrap_or_default()
 }
 
-/// Returns where clients reach a node's listeners; nothing for a node that is not Ready or that load balancers exclude.
+/// Returns where clients reach a node's listeners; nothing for a node that is not Ready or that load
+/// balancers exclude.
 fn listeners(node: &Node) -> Vec<SocketAddr> {
     let published = node.annotations().get(LISTENERS);
     let Some(Ok(Listeners { http, https })) = published.map(|json| serde_json::from_str(json)) else {

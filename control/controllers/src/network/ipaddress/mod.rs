@@ -1,4 +1,5 @@
-//! Keeps an IPAddress for each cluster IP of a Service. These objects show the allocation; the API server does not read them.
+//! Keeps an IPAddress for each cluster IP of a Service. These objects show the allocation; the API server
+//! does not read them.
 
 use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
 

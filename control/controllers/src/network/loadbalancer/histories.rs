@@ -1,4 +1,5 @@
-//! Tests with generated histories that a namespace keeps its address of the pool and its ports, whatever another namespace does.
+//! Tests with generated histories that a namespace keeps its address of the pool and its ports, whatever
+//! another namespace does.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -23,7 +24,8 @@ fn sharing(namespace: &str, name: &str, ports: &[i32]) -> Value {
     })
 }
 
-/// Returns the ports of [`ADDRESS`] that a Service's status grants, or `None` if it has another address or none.
+/// Returns the ports of [`ADDRESS`] that a Service's status grants, or `None` if it has another address or
+/// none.
 fn granted(service: &Service) -> Option<BTreeSet<i32>> {
     let entry = pool::ingress(service).filter(|entry| entry.ip.as_deref() == Some(ADDRESS))?;
     let ports = entry.ports.iter().flatten().filter(|port| port.error.is_none());
@@ -40,7 +42,8 @@ fn some_ports(random: &mut StdRng) -> Vec<i32> {
     [1, 2, 3, 4, 5].sample(random, count).copied().collect()
 }
 
-/// Creates, edits or deletes a Service of `red`. Unless red `may_withdraw`, it goes on admitting others to the address.
+/// Creates, edits or deletes a Service of `red`. Unless red `may_withdraw`, it goes on admitting others to
+/// the address.
 fn act(cluster: &Cluster, random: &mut StdRng, may_withdraw: bool) {
     let name = *["first", "second", "third"].choose(random).unwrap();
     let api = &cluster.api;
@@ -93,7 +96,8 @@ async fn a_namespace_keeps_its_address_and_its_ports_whatever_another_does() {
         cluster.pool = Some("192.0.2.1-192.0.2.2".parse().unwrap());
         let api = cluster.api.clone();
         cluster.start();
-        // Red's Service is older than blue's in either case. A guest has the address only while the owner consents.
+        // Red's Service is older than blue's in either case. A guest has the address only while the owner
+        // consents.
         let is_lent = seed % 2 == 0;
         let founder = (!is_lent).then(|| sharing("blue", "founder", &[9]));
         for service in founder

@@ -8,7 +8,8 @@ use skiff_protocol::names::load_balancer::MISSING_ADDRESSES;
 use super::is_ready;
 use crate::machinery::Object;
 
-/// Returns the addresses that a node neither has nor can announce. A node of release 0.4.0 or earlier lists none.
+/// Returns the addresses that a node neither has nor can announce. A node of release 0.4.0 or earlier lists
+/// none.
 fn listed(node: &Node) -> impl Iterator<Item = Ipv4Addr> {
     let text = node.annotations().get(MISSING_ADDRESSES).into_iter();
     text.flat_map(|text| text.split(','))
@@ -21,7 +22,8 @@ pub(super) fn is_unreachable(address: Ipv4Addr, nodes: &[Arc<Node>]) -> bool {
     ready.peek().is_some() && ready.all(|node| listed(node).any(|missing| missing == address))
 }
 
-/// Returns the addresses for which the change of one node may change [`is_unreachable`]. `all` lists the nodes.
+/// Returns the addresses for which the change of one node may change [`is_unreachable`]. `all` lists the
+/// nodes.
 pub(super) fn affected(
     old: Option<&Arc<Node>>,
     new: Option<&Arc<Node>>,

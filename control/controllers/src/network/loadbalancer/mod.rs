@@ -1,9 +1,11 @@
-//! Load balancers without a cloud provider. A Service of type LoadBalancer gets an address from the [`Pool`], which the agents announce,
-//! or without a pool the addresses of the nodes. The nodes' proxies listen there on the Service's own ports.
+//! Load balancers without a cloud provider. A Service of type LoadBalancer gets an address from the [`Pool`],
+//! which the agents announce, or without a pool the addresses of the nodes. The nodes' proxies listen there
+//! on the Service's own ports.
 //!
-//! A Service with a `loadBalancerClass` belongs to another controller. Without a pool, only nodes with an endpoint are listed when other
-//! nodes would not forward to one: with `externalTrafficPolicy: Local`, and for host-network pods that use the Service's port. Agents
-//! annotate their Nodes with what they can listen on; a Node without the annotations (release 0.1.0) is assumed to serve everything.
+//! A Service with a `loadBalancerClass` belongs to another controller. Without a pool, only nodes with an
+//! endpoint are listed when other nodes would not forward to one: with `externalTrafficPolicy: Local`, and
+//! for host-network pods that use the Service's port. Agents annotate their Nodes with what they can listen
+//! on; a Node without the annotations (release 0.1.0) is assumed to serve everything.
 
 #[cfg(test)]
 mod histories;
@@ -45,7 +47,8 @@ pub struct Controller {
 #[derive(Default)]
 struct Choices {
     addresses: BTreeMap<Key, Tenure>,
-    /// The Services that may have been refused an address or a port because of `addresses`. They try again if one of those is not written.
+    /// The Services that may have been refused an address or a port because of `addresses`. They try again if
+    /// one of those is not written.
     refused: BTreeSet<Key>,
 }
 
@@ -67,13 +70,15 @@ impl Controller {
         let caches = &client.caches;
         let q = queue.clone();
         let has_pool = pool.is_some();
-        // `dependents` holds the Services whose status depends on the Nodes: with a pool, only those that wait for an address.
+        // `dependents` holds the Services whose status depends on the Nodes: with a pool, only those that
+        // wait for an address.
         let dependents: Arc<Mutex<BTreeSet<Key>>> = Arc::default();
         let keys = dependents.clone();
         caches.listen::<Service>(move |caches, old, new| {
             let ours = |service: &&Arc<Service>| is_ours(service);
             if let Some(service) = new.filter(ours).or(old.filter(ours)) {
-                // The cached Service decides, not `new`, because the listeners of two changes may run out of order.
+                // The cached Service decides, not `new`, because the listeners of two changes may run out of
+                // order.
                 let key = service.key();
                 let mut keys = keys.lock();
                 let depends =
@@ -157,7 +162,8 @@ impl Controller {
         }
         let mut status = service.status.clone().unwrap_or_default();
         match &self.pool {
-            // The Service is no longer a LoadBalancer. The API server cleared its address when the type changed.
+            // The Service is no longer a LoadBalancer. The API server cleared its address when the type
+            // changed.
             _ if !is_ours(&service) => set_conditions(&mut status, Vec::new()),
             Some(pool) => {
                 let nodes = caches.nodes.all();
@@ -200,7 +206,8 @@ impl Controller {
 
     /// Chooses an address that fits with those that other Services have or are being given.
     fn choose(&self, pool: &Pool, service: &Arc<Service>) -> Result<Tenure, Refusal> {
-        // A write enters the cache before its choice ends, so under this lock each address is in the cache or in `choices`.
+        // A write enters the cache before its choice ends, so under this lock each address is in the cache or
+        // in `choices`.
         let mut choices = self.choices.lock();
         let all = self.client.caches.services.all();
         let now = self.client.time().0;
@@ -261,7 +268,8 @@ fn is_local(service: &Service) -> bool {
         == Some("Local")
 }
 
-/// Whether host-network endpoints listen on a port of the Service. The proxies of all nodes then leave that port to them.
+/// Whether host-network endpoints listen on a port of the Service. The proxies of all nodes then leave that
+/// port to them.
 fn is_on_hosts(service: &Service, nodes: &[Arc<Node>], slices: &[Arc<EndpointSlice>]) -> bool {
     let ports = || service.spec.iter().flat_map(|s| s.ports.iter().flatten());
     let hosts: BTreeSet<&str> = nodes
@@ -290,7 +298,8 @@ fn listed(node: &Node) -> &[NodeAddress] {
     status.and_then(|s| s.addresses.as_deref()).unwrap_or_default()
 }
 
-/// Returns a node's addresses for external clients; empty for an excluded node. External addresses take precedence over internal ones.
+/// Returns a node's addresses for external clients; empty for an excluded node. External addresses take
+/// precedence over internal ones.
 pub(crate) fn addresses(node: &Node) -> Vec<&str> {
     if !is_ready(node) || node.is_terminating() || node.labels().contains_key(EXCLUDED) {
         return Vec::new();
@@ -307,7 +316,8 @@ pub(crate) fn addresses(node: &Node) -> Vec<&str> {
     }
 }
 
-/// Returns the addresses at which a node serves load balancers. A node that stays off the network has one on loopback.
+/// Returns the addresses at which a node serves load balancers. A node that stays off the network has one on
+/// loopback.
 fn balancer_addresses(node: &Node) -> Vec<&str> {
     let is_loopback = |text: &&String| text.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
     let usual = addresses(node);

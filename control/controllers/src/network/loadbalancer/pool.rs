@@ -14,8 +14,9 @@ use crate::machinery::{Key, Object};
 /// A CIDR of at least this length has no network and broadcast address of its own (RFC 3021).
 const POINT_TO_POINT: u8 = 31;
 
-/// Addresses for services of type LoadBalancer: ranges (`192.0.2.10-192.0.2.20`), single addresses and CIDRs, separated by
-/// commas. The first and last address of a CIDR are left out, as they may be the network's own; a range is taken as it is.
+/// Addresses for services of type LoadBalancer: ranges (`192.0.2.10-192.0.2.20`), single addresses and CIDRs,
+/// separated by commas. The first and last address of a CIDR are left out, as they may be the network's own;
+/// a range is taken as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pool {
     /// As written.
@@ -124,15 +125,16 @@ impl Pool {
             .flat_map(|(first, last)| (u32::from(first)..=u32::from(last)).map(Ipv4Addr::from))
     }
 
-    /// Chooses the address of a Service: the one it requests, else the one it has, else one that it can share within its namespace, else
-    /// the lowest free one. `services` lists all Services.
+    /// Chooses the address of a Service: the one it requests, else the one it has, else one that it can share
+    /// within its namespace, else the lowest free one. `services` lists all Services.
     pub fn choose(&self, service: &Service, services: &[Arc<Service>]) -> Result<Ipv4Addr, Refusal> {
         let service = Arc::new(service.clone());
         let tenure = self.choose_beside(&service, services, &BTreeMap::new(), Timestamp::now());
         tenure.map(|tenure| tenure.address)
     }
 
-    /// Like [`Self::choose`], but also respects the addresses that are about to be written for other Services.
+    /// Like [`Self::choose`], but also respects the addresses that are about to be written for other
+    /// Services.
     pub(super) fn choose_beside(
         &self,
         service: &Arc<Service>,
@@ -163,7 +165,8 @@ impl Pool {
                 Some(_) => Refusal::NotShared(address, holders[0].service.key(), conflict),
             })
         };
-        // A finalizer can keep a Service for ever, so the rules of sharing still apply to it. It gets no other address.
+        // A finalizer can keep a Service for ever, so the rules of sharing still apply to it. It gets no
+        // other address.
         if let Some(kept) = address(service).filter(|_| service.is_terminating()) {
             return take(kept);
         }

@@ -1,11 +1,12 @@
 //! Decides which Services may have one address of the pool together. No I/O.
 //!
-//! The rules are MetalLB's: the same sharing key, different ports, and nodes that can announce the address for all of them. A key is no
-//! secret, so in addition the *owner* must consent to Services of other namespaces, which are its *guests*. The owner is the Service that
-//! has had the address longest among those that are no guests.
+//! The rules are MetalLB's: the same sharing key, different ports, and nodes that can announce the address
+//! for all of them. A key is no secret, so in addition the *owner* must consent to Services of other
+//! namespaces, which are its *guests*. The owner is the Service that has had the address longest among those
+//! that are no guests.
 //!
-//! A Service that the owner does not admit loses the address. A conflict over a port costs nobody the address: the port stays with the
-//! Service whose status lists it.
+//! A Service that the owner does not admit loses the address. A conflict over a port costs nobody the
+//! address: the port stays with the Service whose status lists it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -56,8 +57,8 @@ pub(super) struct Tenure {
     pub since: Timestamp,
     /// Whether another namespace owns the address.
     pub is_guest: bool,
-    /// The ports that the Service holds, or `None` for a status of release 0.4.0 or earlier. A port that has left the spec is held until
-    /// it has left the status too, so that two statuses never list one port.
+    /// The ports that the Service holds, or `None` for a status of release 0.4.0 or earlier. A port that has
+    /// left the spec is held until it has left the status too, so that two statuses never list one port.
     pub ports: Option<BTreeSet<Port>>,
 }
 
@@ -111,7 +112,8 @@ impl Tenure {
         }
     }
 
-    /// Whether this Service keeps `port` from `other`. Both hold it only if the status of an earlier release is involved.
+    /// Whether this Service keeps `port` from `other`. Both hold it only if the status of an earlier release
+    /// is involved.
     fn keeps_from(&self, other: &Self, port: &Port) -> bool {
         let [own, others] = [self, other].map(|one| (one.ports.is_none(), one.seniority()));
         self.holds(port) && (!other.holds(port) || own < others)
@@ -137,15 +139,16 @@ pub enum Conflict {
     Port(Port),
 }
 
-/// Returns the sharing key of a Service. The Service of a Gateway has none, because a Gateway owns all ports of its address.
+/// Returns the sharing key of a Service. The Service of a Gateway has none, because a Gateway owns all ports
+/// of its address.
 pub(super) fn key(service: &Service) -> Option<&str> {
     let annotations = service.annotations();
     let key = KEYS.iter().find_map(|name| annotations.get(*name))?;
     (!key.is_empty() && !annotations.contains_key(SERVICE_ANNOTATION)).then_some(key.as_str())
 }
 
-/// Updates the tenure of a Service beside the `others` on its address, which are sorted by seniority. The Service gets those ports of its
-/// spec that no other holds.
+/// Updates the tenure of a Service beside the `others` on its address, which are sorted by seniority. The
+/// Service gets those ports of its spec that no other holds.
 pub(super) fn renew(tenure: Tenure, others: &[&Tenure]) -> Result<Tenure, Conflict> {
     let service = &tenure.service;
     let owner = others
@@ -164,7 +167,8 @@ pub(super) fn renew(tenure: Tenure, others: &[&Tenure]) -> Result<Tenure, Confli
     })
 }
 
-/// Lets a Service onto an address after the `others`, which are sorted by seniority, if it can have all its ports there.
+/// Lets a Service onto an address after the `others`, which are sorted by seniority, if it can have all its
+/// ports there.
 pub(super) fn join(
     service: &Arc<Service>,
     address: Ipv4Addr,
@@ -207,7 +211,8 @@ fn consents(owner: &Service, namespace: &str) -> bool {
     owner.namespace() == namespace || listed.any(|name| name == namespace || name == "*")
 }
 
-/// Whether the same nodes are eligible to announce the addresses of two Services: all nodes, or those that run the same pods.
+/// Whether the same nodes are eligible to announce the addresses of two Services: all nodes, or those that
+/// run the same pods.
 fn have_same_announcers(one: &Service, other: &Service) -> bool {
     fn pods(service: &Service) -> Option<(&str, &BTreeMap<String, String>, bool)> {
         let selector = service.spec.as_ref()?.selector.as_ref()?;
@@ -235,7 +240,8 @@ mod tests {
 
     use super::*;
 
-    /// Builds a Service with the key `k` and one port, in the namespace `a`. `changes` replaces the values at JSON pointers.
+    /// Builds a Service with the key `k` and one port, in the namespace `a`. `changes` replaces the values at
+    /// JSON pointers.
     fn tenure(port: i32, changes: &[(&str, Value)]) -> Tenure {
         let mut service = json!({
             "metadata": {"namespace": "a", "annotations": {KEYS[1]: "k"}},

@@ -1,4 +1,5 @@
-//! Checks the claims of pods before they sleep. Sleep must not get a claim deleted, or hide its pod from a volume move.
+//! Checks the claims of pods before they sleep. Sleep must not get a claim deleted, or hide its pod from a
+//! volume move.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
@@ -26,7 +27,8 @@ pub fn is_owned_by(caches: &Caches, claim: &str, pod: &Pod) -> bool {
     })
 }
 
-/// Whether the volume is moving, or follows its pod. A drain waits only for pods, and would leave the volume of a sleeping pod behind.
+/// Whether the volume is moving, or follows its pod. A drain waits only for pods, and would leave the volume
+/// of a sleeping pod behind.
 pub fn is_mobile(volume: &PersistentVolume) -> bool {
     record::placement(volume)
         .is_some_and(|placement| placement.handover.is_some() || placement.settings.follows_pod)

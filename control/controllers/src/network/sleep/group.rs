@@ -21,7 +21,8 @@ use crate::network::endpointslice::slices::{MANAGED_BY, MANAGER};
 
 /// The most Services and workloads in one transaction.
 const MAX_OBJECTS: usize = 32;
-/// The annotation with which a custom workload states (`true`) that its operator keeps the data when it scales to zero.
+/// The annotation with which a custom workload states (`true`) that its operator keeps the data when it
+/// scales to zero.
 const KEEPS_DATA: &str = "skiff.dev/keeps-data-at-zero";
 
 /// A reason other than traffic to stay awake. Its text is the condition's message.

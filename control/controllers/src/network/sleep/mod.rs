@@ -1,8 +1,10 @@
-//! Scale to zero: puts idle Services to sleep, and follows their wakes. `docs/internals/sleep.md` has the protocol.
+//! Scale to zero: puts idle Services to sleep, and follows their wakes. `docs/internals/sleep.md` has the
+//! protocol.
 //!
-//! A reconcile gives the facts from `observe` to the state machine of `skiff-sleep-plan`, and commits its step. Once the idle time has
-//! passed, it runs an `attempt` for the Service's `group`: the Services and workloads that share its pods. A *withdrawal* empties the
-//! group's EndpointSlices before its pods are deleted, and a *survey* asks all nodes for their activity.
+//! A reconcile gives the facts from `observe` to the state machine of `skiff-sleep-plan`, and commits its
+//! step. Once the idle time has passed, it runs an `attempt` for the Service's `group`: the Services and
+//! workloads that share its pods. A *withdrawal* empties the group's EndpointSlices before its pods are
+//! deleted, and a *survey* asks all nodes for their activity.
 
 mod attempt;
 mod claims;
@@ -79,7 +81,8 @@ impl Controller {
         let Some(service) = client.caches.services.get_key(&key) else {
             return Ok(None);
         };
-        // A key whose memory lags the cache is skipped: the listener queues it again once it has seen this state.
+        // A key whose memory lags the cache is skipped: the listener queues it again once it has seen this
+        // state.
         let is_current = |memory: &Memory| !memory.is_claimed && memory.reason == service::reason(&service);
         let Some(memory) = self.tracker.get(&key).filter(is_current) else {
             return Ok(None);

@@ -14,7 +14,8 @@ use super::{
 use crate::machinery::{Client, Object, pods};
 
 const MAX_MESSAGE_BYTES: usize = 1024;
-/// The restarts after which a wake counts as failed. A first crash may only mean that a dependency is waking too.
+/// The restarts after which a wake counts as failed. A first crash may only mean that a dependency is waking
+/// too.
 const FATAL_RESTARTS: i32 = 2;
 
 pub struct Observed<'a> {
@@ -57,7 +58,8 @@ impl<'a> Observed<'a> {
             pods,
             ..
         } = self;
-        // A record without a condition counts as waking, because a server of an earlier release lets clients remove the condition.
+        // A record without a condition counts as waking, because a server of an earlier release lets clients
+        // remove the condition.
         let reason = service::reason(service).or(record.as_ref().map(|_| Reason::Waking));
         let is_withdrawn = record.as_ref().is_some_and(|record| record.withdrawal.is_some());
         let has_replicas = self.workloads.iter().any(|workload| workload.replicas > Some(0));
@@ -91,7 +93,8 @@ impl<'a> Observed<'a> {
         }
     }
 
-    /// Whether the selector has changed, a volume needs its pod, or a Service that could not wake the pods would select them.
+    /// Whether the selector has changed, a volume needs its pod, or a Service that could not wake the pods
+    /// would select them.
     fn is_outdated(&self, record: &Record) -> bool {
         let mut users = record
             .pods
@@ -111,7 +114,8 @@ impl<'a> Observed<'a> {
             Reason::Blocked => self.memory.blocker.clone()?,
             Reason::Unsupported => service::why_unsupported(self.service)?,
             Reason::WakeFailed => {
-                // The recorded cause of a crash loop stays during its short runs. The cause of a slow start ends with that start.
+                // The recorded cause of a crash loop stays during its short runs. The cause of a slow start
+                // ends with that start.
                 let is_lasting = self.pods.iter().all(|pod| has_restarted(pod));
                 let known = service::condition(self.service)
                     .filter(|known| is_lasting && known.reason == reason.as_str());

@@ -1,4 +1,5 @@
-//! The leader's memory of each Service, and the listeners that queue work. Losing the memory only postpones sleep.
+//! The leader's memory of each Service, and the listeners that queue work. Losing the memory only postpones
+//! sleep.
 
 use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 
@@ -48,7 +49,8 @@ pub struct Memory {
     pub reason: Option<Reason>,
     /// The time of the last change of `reason`.
     pub entered: Instant,
-    /// The time of the last change of the Service's pods or settings. The idle time counts from then at the earliest.
+    /// The time of the last change of the Service's pods or settings. The idle time counts from then at the
+    /// earliest.
     pub changed: Instant,
     /// The time of the next attempt, after one that failed.
     pub retry: Option<Instant>,
@@ -191,7 +193,8 @@ impl Tracker {
             });
             shared.for_each(|(other, _)| self.queue.add(Work::Service(other.clone())));
         }
-        // The cached Service decides, because the listeners of a write and of the watch can run in either order.
+        // The cached Service decides, because the listeners of a write and of the watch can run in either
+        // order.
         let Some(current) = caches
             .services
             .get_key(&key)
@@ -235,7 +238,8 @@ impl Tracker {
 
     fn workload_changed<T: Scalable>(&self, caches: &Caches, old: Option<&T>, new: Option<&T>) {
         let Some(workload) = new.or(old) else { return };
-        // A workload can have saved replicas without a sleeping Service, for example from a manifest that was exported during sleep.
+        // A workload can have saved replicas without a sleeping Service, for example from a manifest that was
+        // exported during sleep.
         let is_saved = |workload: &T| workload.annotations().contains_key(SAVED_REPLICAS);
         let is_recorded = |labels| service::has_record_for(caches, workload.namespace(), labels);
         if is_saved(workload)

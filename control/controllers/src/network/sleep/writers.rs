@@ -1,7 +1,7 @@
 //! Keeps a woken pod from running beside its terminating predecessor, where both would write one volume.
 //!
-//! A ReplicaSet replaces a terminating pod at once. The mark that prevents this is on the old pod, so it holds however the workload
-//! wakes, even through the deletion of its Service.
+//! A ReplicaSet replaces a terminating pod at once. The mark that prevents this is on the old pod, so it
+//! holds however the workload wakes, even through the deletion of its Service.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,10 +12,12 @@ use crate::machinery::{Caches, Client, Error, Object, pods};
 
 /// The annotation of a pod that sleep deletes. Its workload creates no pod until the marked one has ended.
 const EXCLUSIVE: &str = "skiff.dev/sleep-exclusive";
-/// The polling interval of a ReplicaSet that [`must_wait`], because the end of another set's pod does not queue it.
+/// The polling interval of a ReplicaSet that [`must_wait`], because the end of another set's pod does not
+/// queue it.
 pub const RECHECK: Duration = Duration::from_millis(250);
 
-/// Marks the pods that a set is about to delete for sleep, if they write a shared volume or their strategy is `Recreate`.
+/// Marks the pods that a set is about to delete for sleep, if they write a shared volume or their strategy is
+/// `Recreate`.
 pub async fn mark(client: &Client, set: &ReplicaSet, victims: &[Arc<Pod>]) -> Result<(), Error> {
     let is_recreate = || {
         let deployment = client

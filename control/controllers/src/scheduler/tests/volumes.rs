@@ -1,4 +1,5 @@
-//! The scheduler runs alone here, and the tests play binder and provisioner, so that every state in between can be seen.
+//! The scheduler runs alone here, and the tests play binder and provisioner, so that every state in between
+//! can be seen.
 
 use std::sync::Arc;
 

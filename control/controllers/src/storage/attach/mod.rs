@@ -1,9 +1,12 @@
-//! The attach/detach controller: keeps a VolumeAttachment for each CSI volume that the pods of a node need. The driver's attacher acts on it.
+//! The attach/detach controller: keeps a VolumeAttachment for each CSI volume that the pods of a node need.
+//! The driver's attacher acts on it.
 //!
-//! A node adds a volume to `volumesInUse`, and mounts it only if it then finds it in `volumesAttached`. Before a detach, the controller takes
-//! the volume out of `volumesAttached`, at a resourceVersion at which it is not in use. So one of the two always sees the other.
+//! A node adds a volume to `volumesInUse`, and mounts it only if it then finds it in `volumesAttached`.
+//! Before a detach, the controller takes the volume out of `volumesAttached`, at a resourceVersion at which
+//! it is not in use. So one of the two always sees the other.
 //!
-//! Nodes are reconciled one at a time, so that no two take the same volume. A new leader only has to restart the unmount timeouts.
+//! Nodes are reconciled one at a time, so that no two take the same volume. A new leader only has to restart
+//! the unmount timeouts.
 
 mod demand;
 mod events;
@@ -47,7 +50,8 @@ const LATE_WRITES: Duration = Duration::from_secs(120);
 #[derive(Clone, PartialEq, Eq, Hash)]
 enum Task {
     Node(String),
-    /// Queues the waiting nodes. As a task it runs after the current reconcile, which may be about to add a waiting node.
+    /// Queues the waiting nodes. As a task it runs after the current reconcile, which may be about to add a
+    /// waiting node.
     Wake,
 }
 
@@ -73,7 +77,8 @@ pub struct Controller {
     waiting: Mutex<BTreeSet<String>>,
     /// The unmount deadlines of each node.
     deadlines: Mutex<HashMap<String, Deadlines>>,
-    /// The time of the controller's start, or of the last failed create. All other creates enter the cache at once.
+    /// The time of the controller's start, or of the last failed create. All other creates enter the cache at
+    /// once.
     uncertain_since: Mutex<Instant>,
 }
 
@@ -243,7 +248,8 @@ impl Controller {
         result.map(|()| delays.into_iter().min())
     }
 
-    /// Creates the VolumeAttachment, unless the volume is exclusive and has one, in any state, on another node.
+    /// Creates the VolumeAttachment, unless the volume is exclusive and has one, in any state, on another
+    /// node.
     async fn attach(&self, need: &Need, node: &str) -> Result<(), Error> {
         if need.is_exclusive() {
             let cache = &self.client.caches.attachments;

@@ -35,8 +35,8 @@ pub struct Plan<'a> {
     pub deadlines: Deadlines,
 }
 
-/// Plans the changes to a node's `attachments`, none of which is being deleted. `node` is `None` if the Node was deleted; the machine may
-/// still run, with any volume mounted.
+/// Plans the changes to a node's `attachments`, none of which is being deleted. `node` is `None` if the Node
+/// was deleted; the machine may still run, with any volume mounted.
 pub fn plan<'a>(
     node: Option<&Node>,
     demand: &Demand,

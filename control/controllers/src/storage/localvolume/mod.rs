@@ -1,5 +1,5 @@
-//! The provisioner `skiff.dev/local`, which acts as an external provisioner and resizer does. It writes only objects; the node's
-//! agent creates the directory on first use and deletes it.
+//! The provisioner `skiff.dev/local`, which acts as an external provisioner and resizer does. It writes only
+//! objects; the node's agent creates the directory on first use and deletes it.
 //!
 //! ```text
 //! claim with a selected node ──► volume, pinned to the node, with a finalizer ──► the binder binds them
@@ -32,10 +32,12 @@ use crate::{
     },
 };
 
-/// Annotation of a PersistentVolume that a restore gave the policy `Retain`: the UID of its claim at that time.
+/// Annotation of a PersistentVolume that a restore gave the policy `Retain`: the UID of its claim at that
+/// time.
 pub const RETAINED_BY_RESTORE: &str = "skiff.dev/retained-by-restore";
 
-/// The retry delay of a clone whose source is being moved or filled. `SOURCE_RETRY` applies to an unusable source.
+/// The retry delay of a clone whose source is being moved or filled. `SOURCE_RETRY` applies to an unusable
+/// source.
 const BUSY_SOURCE_RETRY: Duration = Duration::from_millis(500);
 const SOURCE_RETRY: Duration = Duration::from_secs(5);
 

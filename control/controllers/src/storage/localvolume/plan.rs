@@ -149,7 +149,8 @@ pub fn is_requested(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool
         && !claim.is_terminating()
 }
 
-/// Returns the name of a claim's volume. It is derived from the UID, so a repeated attempt creates no second volume.
+/// Returns the name of a claim's volume. It is derived from the UID, so a repeated attempt creates no second
+/// volume.
 pub fn volume_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.uid())
 }
@@ -205,8 +206,8 @@ pub fn volume(
     Ok(volume)
 }
 
-/// Starts a survey if a node may have the volume already, so that pods wait for the nodes' reports. That happens when a restore takes a
-/// claim back to before its volume was provisioned.
+/// Starts a survey if a node may have the volume already, so that pods wait for the nodes' reports. That
+/// happens when a restore takes a claim back to before its volume was provisioned.
 pub fn surveyed(mut volume: PersistentVolume, caches: &Caches) -> PersistentVolume {
     let may_have_copy = |node: &Arc<Node>| {
         node.annotations().contains_key(NODE_LINEAGE)
@@ -375,7 +376,8 @@ pub fn with_real_owner(volume: &PersistentVolume, caches: &Caches) -> Option<Per
     pinned_to(name).filter(|pinned| pinned.spec == volume.spec)
 }
 
-/// Decides how to reclaim a provisioned volume. Without its Node the data cannot be deleted, so the object does not wait for that.
+/// Decides how to reclaim a provisioned volume. Without its Node the data cannot be deleted, so the object
+/// does not wait for that.
 pub fn reclaim(volume: &PersistentVolume, has_node: bool) -> Reclaim {
     let phase = matching::volume_phase(volume);
     let is_due = record::is_due(volume);

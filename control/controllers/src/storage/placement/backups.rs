@@ -9,13 +9,16 @@ use skiff_resources::kinds::cron_job::Schedule;
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::storage::record::new_id;
 
-/// The lower limit of a backup's grace period. A backup is late once the next is due, but within `MIN_GRACE` and `MAX_GRACE`.
+/// The lower limit of a backup's grace period. A backup is late once the next is due, but within `MIN_GRACE`
+/// and `MAX_GRACE`.
 const MIN_GRACE: SignedDuration = SignedDuration::from_mins(1);
 const MAX_GRACE: SignedDuration = SignedDuration::from_hours(1);
-/// The tolerated clock skew. A stored time that is further in the future comes from a clock that has since been set back.
+/// The tolerated clock skew. A stored time that is further in the future comes from a clock that has since
+/// been set back.
 const MAX_SKEW: SignedDuration = SignedDuration::from_secs(10);
 
-/// Returns when a schedule that last ran at `last` is due. If `last` is in the future, the schedule is due at once.
+/// Returns when a schedule that last ran at `last` is due. If `last` is in the future, the schedule is due at
+/// once.
 fn next_due(schedule: &Schedule, last: Timestamp, now: Timestamp) -> Option<Timestamp> {
     if last.duration_since(now) > MAX_SKEW {
         return Some(now);
@@ -93,8 +96,8 @@ impl Pass<'_> {
                 time: self.now,
             });
         }
-        // If the last backup is dated in the future, the deadline counts from the order. One that counted from now would move with each
-        // pass.
+        // If the last backup is dated in the future, the deadline counts from the order. One that counted
+        // from now would move with each pass.
         let due = match &mut placement.backup {
             Some(order) if last > due => {
                 order.time = order.time.min(self.now);

@@ -10,7 +10,8 @@ use crate::{
     storage::record::{self, COPIES_FINALIZER},
 };
 
-/// The most former owners that are remembered in case they return. A forgotten owner keeps its data, and still cannot mount it.
+/// The most former owners that are remembered in case they return. A forgotten owner keeps its data, and
+/// still cannot mount it.
 const MAX_FORMER_OWNERS: usize = 8;
 
 impl Pass<'_> {
@@ -44,8 +45,8 @@ impl Pass<'_> {
             volume.status.placement.fill = None;
             volume.status.is_unused = false;
         }
-        // The provisioner removes both finalizers at once when the data is to stay. So `COPIES_FINALIZER` alone proves that the owner has
-        // deleted its data.
+        // The provisioner removes both finalizers at once when the data is to stay. So `COPIES_FINALIZER`
+        // alone proves that the owner has deleted its data.
         if stored.has_finalizer(FINALIZER) || !stored.has_finalizer(COPIES_FINALIZER) {
             return;
         }

@@ -19,14 +19,16 @@ use crate::{
     storage::record::{inventory, new_id},
 };
 
-/// How long pods wait after a restore for a node that is ready but does not report, for example because its disk hangs.
+/// How long pods wait after a restore for a node that is ready but does not report, for example because its
+/// disk hangs.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub struct Inventories {
     /// The nodes that have a copy, by volume name.
     holders: HashMap<String, Vec<String>>,
-    /// The volumes of the namespace that nodes have although the cluster does not, with those nodes, by claim name.
+    /// The volumes of the namespace that nodes have although the cluster does not, with those nodes, by claim
+    /// name.
     strays: HashMap<String, Vec<(String, Namesake)>>,
     /// Whether a ready node has yet to take its inventory after the restore.
     is_pending: bool,
@@ -59,7 +61,8 @@ impl Inventories {
         all
     }
 
-    /// Returns the volumes of a claim's name that the cluster does not know, each with a node that has a directory of it.
+    /// Returns the volumes of a claim's name that the cluster does not know, each with a node that has a
+    /// directory of it.
     pub fn strays(&self, claim: &str) -> &[(String, Namesake)] {
         self.strays.get(claim).map_or(&[], Vec::as_slice)
     }
@@ -87,7 +90,8 @@ impl Pass<'_> {
         status.placement.holders.retain(is_kept);
     }
 
-    /// Adds the nodes whose inventories name the volume or a later one of its claim to its holders, and ends a survey once all ready nodes have reported.
+    /// Adds the nodes whose inventories name the volume or a later one of its claim to its holders, and ends
+    /// a survey once all ready nodes have reported.
     pub fn survey(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         let holders = self

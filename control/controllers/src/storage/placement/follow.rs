@@ -1,4 +1,5 @@
-//! Moves a volume whose pod is being drained, or cannot run on its node. The API server's part of a drain is in `registry/drain.rs`.
+//! Moves a volume whose pod is being drained, or cannot run on its node. The API server's part of a drain is
+//! in `registry/drain.rs`.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -29,7 +30,8 @@ impl Pass<'_> {
             .any(|volume| volume.drain.is_some() && self.is_cordoned(&volume.status.owner))
     }
 
-    /// Whether the group's pods run, and no drain has evicted one. A move that nobody requested does not stop them.
+    /// Whether the group's pods run, and no drain has evicted one. A move that nobody requested does not stop
+    /// them.
     pub fn awaits_eviction(&self, group: &[usize]) -> bool {
         !self.running_pods(group).is_empty()
             && !self
@@ -79,7 +81,8 @@ impl Pass<'_> {
             return;
         }
         let group = self.with_peers(index);
-        // Where there is no pod to evict, as between the runs of a CronJob, a drain cannot be told from a cordon.
+        // Where there is no pod to evict, as between the runs of a CronJob, a drain cannot be told from a
+        // cordon.
         let owner = self.volumes[index].status.owner.clone();
         if !is_drained
             && self.is_cordoned(&owner)
@@ -122,10 +125,12 @@ impl Pass<'_> {
                     .is_none_or(|time| self.timers.has_passed(time, MIN_STAY)))
     }
 
-    /// Whether a search for a node is due. The second attempt follows at once, so that a drain keeps waiting while another node is tried.
+    /// Whether a search for a node is due. The second attempt follows at once, so that a drain keeps waiting
+    /// while another node is tried.
     fn may_search(&mut self, group: &[usize]) -> bool {
         let volume = &self.volumes[group[0]];
-        // A relaxed budget lets the drain's next eviction pass, so the search must not wait for its period then.
+        // A relaxed budget lets the drain's next eviction pass, so the search must not wait for its period
+        // then.
         let situation = (
             volume.notes.group,
             self.check_stoppable(group).is_ok(),

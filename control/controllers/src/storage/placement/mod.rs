@@ -1,12 +1,14 @@
 //! Keeps the placement of provisioned volumes: moves, standby copies, failover, recovery and backup orders.
 //!
-//! A key is a namespace, because pods and clones tie its volumes together. [`Pass::plan`] decides; this file writes. Each volume gets at
-//! most one write in a pass, conditional on the version that was read, and its pods are stopped only after that.
+//! A key is a namespace, because pods and clones tie its volumes together. [`Pass::plan`] decides; this file
+//! writes. Each volume gets at most one write in a pass, conditional on the version that was read, and its
+//! pods are stopped only after that.
 //!
 //! `skiff-volume-plan` has the rules for a single volume. This module's own terms:
 //! - A *pass* is one reconcile of a namespace.
 //! - *Peers* are volumes that share a pod, and a *group* is the set of volumes that move together.
-//! - A *setback* is a handover that failed, and a *survey* is the wait for the nodes' reports after a restore.
+//! - A *setback* is a handover that failed, and a *survey* is the wait for the nodes' reports after a
+//!   restore.
 
 mod backups;
 mod cleanup;
@@ -96,7 +98,8 @@ fn volume_key(volume: &PersistentVolume) -> Option<Key> {
         .then(|| Key::new("", namespace_of(volume)))
 }
 
-/// Returns the key of a volume without a placement whose claim shows, or should show, that its node is not ready.
+/// Returns the key of a volume without a placement whose claim shows, or should show, that its node is not
+/// ready.
 fn stranded_key(caches: &Caches, volume: &PersistentVolume) -> Option<Key> {
     if nodes::readiness(caches, record::owner(volume)) != Some(true) {
         return Some(Key::new("", namespace_of(volume)));
@@ -105,7 +108,8 @@ fn stranded_key(caches: &Caches, volume: &PersistentVolume) -> Option<Key> {
     claim_key(&*caches.claims.get(namespace_of(volume), name)?)
 }
 
-/// Whether another volume, or a directory that the cluster does not know, has had the claim's name of this volume.
+/// Whether another volume, or a directory that the cluster does not know, has had the claim's name of this
+/// volume.
 fn has_namesakes(caches: &Caches, volume: &PersistentVolume) -> bool {
     let claim_of = |volume| {
         Some((
@@ -150,8 +154,8 @@ fn all_keys(caches: &Caches) -> Vec<Key> {
     keys_with_inventories(caches, caches.nodes.all().iter().map(Arc::as_ref))
 }
 
-/// Returns the keys of all placed volumes, of those whose node is not ready, and of those that the inventories of `nodes`
-/// name.
+/// Returns the keys of all placed volumes, of those whose node is not ready, and of those that the
+/// inventories of `nodes` name.
 fn keys_with_inventories<'a>(caches: &Caches, nodes: impl Iterator<Item = &'a Node>) -> Vec<Key> {
     let provisioned = caches
         .volumes
@@ -193,7 +197,8 @@ impl Controller {
         });
         listen::related::<Node>(caches, &queue, |caches, old, new| match old.zip(new) {
             Some((old, new)) if !nodes::differs(old, new) => Vec::new(),
-            // Reading the inventories of the other nodes too would take quadratic time when many nodes join or fail.
+            // Reading the inventories of the other nodes too would take quadratic time when many nodes join
+            // or fail.
             _ => keys_with_inventories(caches, old.into_iter().chain(new)),
         });
         listen::related::<PodDisruptionBudget>(caches, &queue, |caches, old, new| {
@@ -278,8 +283,8 @@ impl Controller {
         }
     }
 
-    /// Copies the status to the claim, or removes one that came with a copied manifest. A claim whose volume has no
-    /// placement has a status only while there is something to tell.
+    /// Copies the status to the claim, or removes one that came with a copied manifest. A claim whose volume
+    /// has no placement has a status only while there is something to tell.
     async fn show(&self, volume: &Volume) -> Result<(), Error> {
         let Some(claim) = volume.claim.as_deref() else {
             return Ok(());

@@ -1,7 +1,8 @@
 //! Starts, advances and cancels moves.
 //!
-//! The volumes of a group are written one by one, so a pass may find only some of them started or cancelled. The pass completes the change:
-//! peers join the move until the pods stop, and a member whose move ended anywhere but on the target cancels the rest.
+//! The volumes of a group are written one by one, so a pass may find only some of them started or cancelled.
+//! The pass completes the change: peers join the move until the pods stop, and a member whose move ended
+//! anywhere but on the target cancels the rest.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::{
 
 /// How long pods or a drain wait for a target that is not ready, or for a copy that fails without progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3 * 60);
-/// How long stopped pods wait for nodes that report neither progress nor a failure. It is long because a disk sync shows no progress.
+/// How long stopped pods wait for nodes that report neither progress nor a failure. It is long because a disk
+/// sync shows no progress.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
 /// How long an eviction is retried. Other pods of the volume may be down meanwhile.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,7 +40,8 @@ impl Pass<'_> {
         Ok(self.trial(group).check(&*self.in_service(to)?)?)
     }
 
-    /// Checks that all volumes of the group can move to node `to`, and returns the ones that have yet to start.
+    /// Checks that all volumes of the group can move to node `to`, and returns the ones that have yet to
+    /// start.
     pub fn check_start(&self, group: &[usize], to: &str) -> Result<Vec<usize>, Obstacle> {
         let mut starting = Vec::new();
         for &index in group {
@@ -73,8 +76,8 @@ impl Pass<'_> {
         self.is_source(index).map(drop)
     }
 
-    /// Whether a clone or snapshot is being filled from the volume. A failing fill is an obstacle, because it would make a move wait
-    /// forever.
+    /// Whether a clone or snapshot is being filled from the volume. A failing fill is an obstacle, because it
+    /// would make a move wait forever.
     fn is_source(&self, index: usize) -> Result<bool, Obstacle> {
         let name = Some(self.volumes[index].stored.name());
         let clones = self
@@ -93,7 +96,8 @@ impl Pass<'_> {
         Ok(is_source)
     }
 
-    /// Starts to move all of these volumes to node `to`, or none. If one is already moving, the others join its group.
+    /// Starts to move all of these volumes to node `to`, or none. If one is already moving, the others join
+    /// its group.
     pub fn start_moves(&mut self, group: &[usize], to: &str) -> Result<(), Obstacle> {
         let id = group
             .iter()
@@ -128,7 +132,8 @@ impl Pass<'_> {
             .unwrap_or(Step::Copy)
     }
 
-    /// Whether the target has all the data, and the owner may never return. Cancelling would then discard the last copy.
+    /// Whether the target has all the data, and the owner may never return. Cancelling would then discard the
+    /// last copy.
     pub fn depends_on_target(&self, volume: &Volume) -> bool {
         volume.moving().is_some()
             && reachable_step(&volume.status) >= Some(Step::Install)
@@ -216,7 +221,8 @@ impl Pass<'_> {
         Ok(step)
     }
 
-    /// Checks that a move can still finish. If it `is_urgent`, because pods or a drain wait for it, it must also make progress.
+    /// Checks that a move can still finish. If it `is_urgent`, because pods or a drain wait for it, it must
+    /// also make progress.
     fn check_progress(&mut self, index: usize, to: &str, is_urgent: bool) -> Result<(), Obstacle> {
         self.in_service(to)?;
         if is_urgent && self.is_gone(to, STALL_TIMEOUT) {

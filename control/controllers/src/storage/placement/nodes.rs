@@ -21,7 +21,8 @@ use crate::{
     storage::volume::matching,
 };
 
-/// The time after which an unready node is not just restarting: its standby copies are replaced, and deletions do not wait for it.
+/// The time after which an unready node is not just restarting: its standby copies are replaced, and
+/// deletions do not wait for it.
 pub const LONG_GONE: Duration = Duration::from_secs(10 * 60);
 
 /// Whether a change of a node may change a plan. Heartbeats do not.
@@ -111,7 +112,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Lists the nodes that may get all of these volumes, except the first volume's owner. The best come first; a hash breaks ties.
+    /// Lists the nodes that may get all of these volumes, except the first volume's owner. The best come
+    /// first; a hash breaks ties.
     pub fn candidates(&self, group: &[usize]) -> Vec<Arc<Node>> {
         let first = &self.volumes[group[0]];
         let pods = self.live_pods(group);

@@ -83,7 +83,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Runs each planning step for all volumes before the next step, because volumes that share a pod depend on each other.
+    /// Runs each planning step for all volumes before the next step, because volumes that share a pod depend
+    /// on each other.
     pub fn plan(&mut self) {
         let steps = [
             Self::read_settings,
@@ -176,7 +177,8 @@ impl<'a> Pass<'a> {
         }
     }
 
-    /// Returns a volume, followed by its peers: the volumes that share a pod with it, directly or through other peers.
+    /// Returns a volume, followed by its peers: the volumes that share a pod with it, directly or through
+    /// other peers.
     pub fn with_peers(&self, index: usize) -> Vec<usize> {
         let mut found = vec![index];
         let mut next = 0;

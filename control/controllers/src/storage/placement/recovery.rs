@@ -35,7 +35,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Fills a volume from its latest backup, unless that may lose more than the writes on an unreachable owner.
+    /// Fills a volume from its latest backup, unless that may lose more than the writes on an unreachable
+    /// owner.
     pub fn recover_latest(&mut self, index: usize, node: Option<&str>) -> Result<String, Obstacle> {
         let volume = &self.volumes[index];
         let status = &volume.status;
@@ -99,7 +100,8 @@ impl Pass<'_> {
         if !volume.status.is_unused || !volume.is_claimed() {
             return;
         }
-        // The records do not say which node had the volume. One that is away may have later writes than the backup.
+        // The records do not say which node had the volume. One that is away may have later writes than the
+        // backup.
         let mut nodes = self.caches.nodes.all().into_iter();
         if !nodes.all(|node| self.is_ready(node.name())) {
             return;
@@ -135,7 +137,8 @@ impl Pass<'_> {
         }
         let to = self.recovery_node(index, node)?;
         let id = new_id();
-        // An agent of release 0.3.0 deletes a retired copy without comparing it, so the copies in the way are only forgotten.
+        // An agent of release 0.3.0 deletes a retired copy without comparing it, so the copies in the way are
+        // only forgotten.
         let placement = &mut status.placement;
         placement.standbys.retain(|standby| {
             self.knows_lineage(&standby.node)
@@ -175,8 +178,8 @@ impl Pass<'_> {
                 let group = self.with_peers(index);
                 let mut nodes = self.candidates(&group);
                 let mut trial = self.trial(&group);
-                // Pods may not exist yet to show which volumes fit together. The volumes of one lost node did, so its successors are
-                // preferred.
+                // Pods may not exist yet to show which volumes fit together. The volumes of one lost node
+                // did, so its successors are preferred.
                 let successors = self.successors(owner);
                 nodes.sort_by_cached_key(|node| {
                     let is_here = |other: &usize| {
@@ -201,7 +204,8 @@ impl Pass<'_> {
         Ok(node.name().into())
     }
 
-    /// Returns the nodes that volumes of this namespace have been recovered on, or are failing over to, after the loss of `node`.
+    /// Returns the nodes that volumes of this namespace have been recovered on, or are failing over to, after
+    /// the loss of `node`.
     fn successors(&self, node: &str) -> Vec<&str> {
         let successors = self
             .volumes

@@ -1,4 +1,5 @@
-//! Finds the data of a claim that is not a copy of its volume: snapshots, earlier volumes, and the backup that it came from.
+//! Finds the data of a claim that is not a copy of its volume: snapshots, earlier volumes, and the backup
+//! that it came from.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,5 @@
-//! Carries out the request on a claim. `handled` is set in the same write as the effect, so that a request takes effect once.
+//! Carries out the request on a claim. `handled` is set in the same write as the effect, so that a request
+//! takes effect once.
 
 use skiff_protocol::volume::{Action, Answer, BackupOrder, Choice, Id, REQUEST, Request, decode};
 use skiff_volume_plan::controller::{self, Refusal};
@@ -69,7 +70,8 @@ impl Pass<'_> {
         if volume.is_ephemeral() {
             return Err(Obstacle::Ephemeral);
         }
-        // A sleeping pod blocks the move, because only a pod tells which volumes move together, and where they fit.
+        // A sleeping pod blocks the move, because only a pod tells which volumes move together, and where
+        // they fit.
         if let Some(service) = sleeping_user(self.caches, self.namespace, volume.claim_name()) {
             return Err(Obstacle::Asleep(service.name().into()));
         }

@@ -64,8 +64,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Retires the standby copy. If its last update failed, the owner may have lost its own data. A copy on an agent of release 0.3.0,
-    /// which does not compare before it deletes, is then only forgotten.
+    /// Retires the standby copy. If its last update failed, the owner may have lost its own data. A copy on
+    /// an agent of release 0.3.0, which does not compare before it deletes, is then only forgotten.
     fn end_standby(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         let failure = volume
@@ -95,8 +95,8 @@ impl Pass<'_> {
         controller::set_standby(&mut volume.status, None, Id::default());
     }
 
-    /// Chooses the node for the standby copy: the one that the settings name, or else one node for all volumes that share a pod. A usable
-    /// current node is kept.
+    /// Chooses the node for the standby copy: the one that the settings name, or else one node for all
+    /// volumes that share a pod. A usable current node is kept.
     fn standby_node(&mut self, index: usize) -> Result<String, Obstacle> {
         let owner = self.volumes[index].status.owner.clone();
         let mut group = self.with_peers(index);
@@ -145,7 +145,8 @@ impl Pass<'_> {
             .into())
     }
 
-    /// Starts the failover of one volume. A failover loses writes, so the volumes that share its pod need a request each.
+    /// Starts the failover of one volume. A failover loses writes, so the volumes that share its pod need a
+    /// request each.
     pub fn fail_over(&mut self, index: usize, request: Option<Id>) -> Result<(), Obstacle> {
         let (standby, seal) = self.volumes[index]
             .status

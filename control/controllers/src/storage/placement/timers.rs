@@ -1,10 +1,12 @@
-//! Measures how long conditions have held, and when the next pass is due. A new leader starts again from zero, which only delays actions.
+//! Measures how long conditions have held, and when the next pass is due. A new leader starts again from
+//! zero, which only delays actions.
 
 use std::{collections::HashMap, time::Duration};
 
 use jiff::Timestamp;
 
-/// The start and furthest progress of each condition, by a text that names it. A condition that a pass does not query has ended.
+/// The start and furthest progress of each condition, by a text that names it. A condition that a pass does
+/// not query has ended.
 #[derive(Default)]
 pub struct Timers {
     now: Timestamp,

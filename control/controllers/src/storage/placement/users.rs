@@ -75,7 +75,8 @@ impl Pass<'_> {
         }
     }
 
-    /// Checks that the running pods of these volumes would come back, and that their budgets can let all of them be down.
+    /// Checks that the running pods of these volumes would come back, and that their budgets can let all of
+    /// them be down.
     pub fn check_stoppable(&self, group: &[usize]) -> Result<(), Obstacle> {
         let running = self.running_pods(group);
         running.iter().try_for_each(|pod| self.check_replaceable(pod))?;
@@ -90,7 +91,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Names a budget that does not cover all running pods of these volumes now. Evicting only some would prolong their outage.
+    /// Names a budget that does not cover all running pods of these volumes now. Evicting only some would
+    /// prolong their outage.
     pub fn exhausted_budget(&self, group: &[usize]) -> Option<String> {
         // A budget's status may not show the evictions of other moves yet.
         let stopping: Vec<_> = (0..self.volumes.len())
@@ -137,7 +139,8 @@ impl Pass<'_> {
                 return (self.is_stopping(index) && !is_deleting && self.check_replaceable(pod).is_ok())
                     .then_some(Removal::Evict);
             }
-            // A pod that was created after the switch has named the wrong node itself, and so would its replacement.
+            // A pod that was created after the switch has named the wrong node itself, and so would its
+            // replacement.
             if pod
                 .metadata
                 .creation_timestamp

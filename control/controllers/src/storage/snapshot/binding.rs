@@ -22,7 +22,8 @@ use crate::{
     storage::{localvolume::source_volume, record, volume::matching},
 };
 
-/// The finalizer of a snapshot. It is not upstream's, whose controller would remove it if it had not seen the content yet.
+/// The finalizer of a snapshot. It is not upstream's, whose controller would remove it if it had not seen the
+/// content yet.
 const FINALIZER: &str = "skiff.dev/volume-snapshot";
 const IS_DEFAULT: &str = "snapshot.storage.kubernetes.io/is-default-class";
 
@@ -205,7 +206,8 @@ fn status(caches: &Caches, snapshot: &VolumeSnapshot, content: &VolumeSnapshotCo
         let volume = content::volume(caches, content, content.handle()?).ok()?;
         Some(matching::capacity(&volume).to_string().into())
     };
-    // VolSync may delete the source once the snapshot is bound. So the binding waits for the volume, which keeps the source's data.
+    // VolSync may delete the source once the snapshot is bound. So the binding waits for the volume, which
+    // keeps the source's data.
     let bound = content::volume_name(caches, content).map(|_| content.name().to_owned());
     SnapshotStatus {
         bound_volume_snapshot_content_name: bound.or(old.bound_volume_snapshot_content_name),
@@ -216,8 +218,8 @@ fn status(caches: &Caches, snapshot: &VolumeSnapshot, content: &VolumeSnapshotCo
     }
 }
 
-/// Writes a status. An error of upstream's controller is replaced only together with another field, because that controller would
-/// write it again at once, without end.
+/// Writes a status. An error of upstream's controller is replaced only together with another field, because
+/// that controller would write it again at once, without end.
 async fn report(client: &Client, snapshot: &VolumeSnapshot, status: SnapshotStatus) -> Result<(), Error> {
     let old = &snapshot.status;
     if let Some(error) = status.error.as_ref().filter(|_| status.error != old.error) {

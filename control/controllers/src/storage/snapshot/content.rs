@@ -1,7 +1,8 @@
 //! Takes, keeps and deletes the data of a VolumeSnapshotContent.
 //!
-//! A content orders its data with a snapshot claim of its own name. Once that claim's volume is filled, the content records the volume's
-//! name as its handle, and from then on trusts only the volume, which no tenant can write.
+//! A content orders its data with a snapshot claim of its own name. Once that claim's volume is filled, the
+//! content records the volume's name as its handle, and from then on trusts only the volume, which no tenant
+//! can write.
 
 use std::{sync::Arc, time::Duration};
 
@@ -143,14 +144,16 @@ async fn order(client: &Client, content: &VolumeSnapshotContent) -> Outcome {
         new_claim(caches, content, &source),
     ) {
         (Some(claim), Ok(wanted)) if matching::requested(&claim) >= matching::requested(&wanted) => {}
-        // The source has grown or is gone. The empty claim would wait forever, or copy a later claim of the same name.
+        // The source has grown or is gone. The empty claim would wait forever, or copy a later claim of the
+        // same name.
         (Some(claim), _) => client.delete(&*claim, DeleteOptions::default()).await?,
         (None, Err(problem)) => report(client, content, Err(problem)).await?,
         (None, Ok(wanted)) if caches.claims.get_key(&wanted.key()).is_some() => {
             report(client, content, Err(Problem::NameTaken(wanted.name().into()))).await?;
         }
         (None, Ok(wanted)) => {
-            // A webhook's message may differ each time, and each write of it causes another attempt. So a recent error stays.
+            // A webhook's message may differ each time, and each write of it causes another attempt. So a
+            // recent error stays.
             let reported = content
                 .status
                 .error
@@ -245,7 +248,8 @@ fn status(
     if let Some(failure) = failures(&state, Task::Fill).next() {
         return Err(Problem::Copy(failure.message.clone()));
     }
-    // The creation time must wait for the copy, because CloudNativePG ends PostgreSQL's backup mode when it appears.
+    // The creation time must wait for the copy, because CloudNativePG ends PostgreSQL's backup mode when it
+    // appears.
     if state.placement.fill.is_some() {
         return Ok(ContentStatus {
             ready_to_use: Some(false),
@@ -292,7 +296,8 @@ async fn report(
     client.patch_if_exists(content, &new, "status").await
 }
 
-/// Applies the deletion policy, unless another content needs the volume. A content that was never bound deletes nothing.
+/// Applies the deletion policy, unless another content needs the volume. A content that was never bound
+/// deletes nothing.
 async fn finalize(client: &Client, content: &VolumeSnapshotContent) -> Result<(), Error> {
     let caches = &client.caches;
     let deletes = content.deletes_data() && content.snapshot_uid().is_some();

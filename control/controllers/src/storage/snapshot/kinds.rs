@@ -1,4 +1,5 @@
-//! The fields of the snapshot API's kinds that skiff reads or writes. Change a stored object only with a patch.
+//! The fields of the snapshot API's kinds that skiff reads or writes. Change a stored object only with a
+//! patch.
 
 use k8s_openapi::{
     ClusterResourceScope, Metadata, NamespaceResourceScope, Resource,
@@ -129,7 +130,8 @@ pub struct StatusError {
 }
 
 impl VolumeSnapshot {
-    /// Returns the key of the snapshot's content. Upstream's controller derives the same name, and so accepts the content.
+    /// Returns the key of the snapshot's content. Upstream's controller derives the same name, and so accepts
+    /// the content.
     pub fn content_key(&self) -> Key {
         let named = self.spec.source.volume_snapshot_content_name.clone();
         Key::new("", named.unwrap_or_else(|| format!("snapcontent-{}", self.uid())))
@@ -166,7 +168,8 @@ impl VolumeSnapshotContent {
             .filter(|uid| !uid.is_empty())
     }
 
-    /// Whether the content names this snapshot. A tenant can name any content in a snapshot, so only this direction proves a binding.
+    /// Whether the content names this snapshot. A tenant can name any content in a snapshot, so only this
+    /// direction proves a binding.
     pub fn is_bound_to(&self, snapshot: &VolumeSnapshot) -> bool {
         self.snapshot_key() == snapshot.key() && self.snapshot_uid() == Some(snapshot.uid())
     }

@@ -4,8 +4,9 @@
 //! VolumeSnapshot ──binding.rs──► VolumeSnapshotContent ──content.rs──► snapshot claim ──the provisioner──► volume
 //! ```
 //!
-//! `binding.rs` has the part of upstream's snapshot controller, which refuses volumes without `spec.csi`. That controller may run too:
-//! both derive the same status from the content. `content.rs` has the part of a CSI driver and its sidecar.
+//! `binding.rs` has the part of upstream's snapshot controller, which refuses volumes without `spec.csi`.
+//! That controller may run too: both derive the same status from the content. `content.rs` has the part of a
+//! CSI driver and its sidecar.
 
 mod binding;
 mod content;
@@ -33,10 +34,12 @@ use crate::machinery::{
 pub const SNAPSHOT_CONTENT: &str = "skiff.dev/snapshot-content";
 /// The finalizer with which upstream's controller keeps a claim until its snapshot is ready.
 pub const SOURCE_FINALIZER: &str = "snapshot.storage.kubernetes.io/pvc-as-source-protection";
-/// The class that skiff creates. It is not marked as the default, so that a user's default never competes with it.
+/// The class that skiff creates. It is not marked as the default, so that a user's default never competes
+/// with it.
 const BUILT_IN_CLASS: &str = "skiff";
 
-/// The controller. A key with a namespace is a snapshot's, one without is a content's, and the empty key is the built-in class's.
+/// The controller. A key with a namespace is a snapshot's, one without is a content's, and the empty key is
+/// the built-in class's.
 pub struct Controller {
     client: Client,
     queue: Arc<Queue<Key>>,
@@ -54,7 +57,8 @@ fn all_keys(caches: &Caches) -> Vec<Key> {
 impl machinery::Controller for Controller {
     async fn run(&self, worker: &Worker) {
         let all = || all_keys(&self.client.caches);
-        // Each kind is followed by itself, because finalizers must still be removed when only some of the CRDs are left.
+        // Each kind is followed by itself, because finalizers must still be removed when only some of the
+        // CRDs are left.
         tokio::join!(
             self.follow::<VolumeSnapshot>(),
             self.follow::<VolumeSnapshotContent>(),

@@ -26,7 +26,8 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// Returns the problem as the error of a status. An unchanged error keeps its time, so that it causes no write.
+    /// Returns the problem as the error of a status. An unchanged error keeps its time, so that it causes no
+    /// write.
     pub fn to_status(&self, old: Option<&StatusError>, now: Time) -> StatusError {
         let message = format!("{PROVISIONER}: {self}");
         let time = old

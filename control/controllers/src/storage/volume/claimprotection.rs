@@ -72,8 +72,8 @@ fn is_shut_down(pod: &Pod) -> bool {
     pod.is_terminating() && pod.metadata.deletion_grace_period_seconds == Some(0)
 }
 
-/// Whether the pod blocks the claim's deletion. A shut-down pod does not block a claim that it owns, because in a foreground deletion it
-/// waits for that claim.
+/// Whether the pod blocks the claim's deletion. A shut-down pod does not block a claim that it owns, because
+/// in a foreground deletion it waits for that claim.
 fn holds(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     !pods::node_name(pod).is_empty()
         && matching::uses(pod, claim)

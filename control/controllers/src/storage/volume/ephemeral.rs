@@ -1,4 +1,5 @@
-//! Creates the claims of generic ephemeral volumes. The pod owns them, so the garbage collector deletes them with it.
+//! Creates the claims of generic ephemeral volumes. The pod owns them, so the garbage collector deletes them
+//! with it.
 
 use std::sync::Arc;
 

@@ -2,7 +2,8 @@
 
 use crate::machinery::{Cached, Client, Error, Outcome};
 
-/// Adds `finalizer` to a live object that lacks it, and removes it from a terminating object unless `in_use` resolves to true.
+/// Adds `finalizer` to a live object that lacks it, and removes it from a terminating object unless `in_use`
+/// resolves to true.
 pub async fn reconcile<T: Cached>(
     client: &Client,
     object: &T,

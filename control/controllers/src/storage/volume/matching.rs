@@ -82,7 +82,8 @@ pub fn class_holding(caches: &Caches, volume: &PersistentVolume) -> Option<Arc<S
     class_alias::holder(volume_class(volume), &classes(caches)).map(|class| Arc::clone(&class.0))
 }
 
-/// Whether the class's binding mode is `WaitForFirstConsumer`. A claim whose class does not exist binds immediately.
+/// Whether the class's binding mode is `WaitForFirstConsumer`. A claim whose class does not exist binds
+/// immediately.
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
@@ -110,7 +111,8 @@ pub fn volume_phase(volume: &PersistentVolume) -> &str {
     phase.unwrap_or_default()
 }
 
-/// Whether the volume's phase says that its claim is gone. Do not reserve it before the phase changes: its provisioner could delete it.
+/// Whether the volume's phase says that its claim is gone. Do not reserve it before the phase changes: its
+/// provisioner could delete it.
 pub fn is_released(volume: &PersistentVolume) -> bool {
     matches!(volume_phase(volume), "Released" | "Failed")
 }
@@ -136,7 +138,8 @@ pub fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
-/// Whether the volume's `claimRef` names this claim. A reference without a UID matches any claim of that name.
+/// Whether the volume's `claimRef` names this claim. A reference without a UID matches any claim of that
+/// name.
 pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     claim_ref(volume).is_some_and(|reference| {
         let uid = reference.uid.as_deref().unwrap_or_default();
@@ -146,7 +149,8 @@ pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim)
     })
 }
 
-/// Returns the volume with its `claimRef` set to the claim. Writing it pre-binds the volume, and the binder completes the binding.
+/// Returns the volume with its `claimRef` set to the claim. Writing it pre-binds the volume, and the binder
+/// completes the binding.
 pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> PersistentVolume {
     let mut new = volume.clone();
     if !is_reserved_for(volume, claim) {
@@ -190,7 +194,8 @@ pub enum Mismatch {
     Class,
 }
 
-/// Checks that a volume can serve a claim. It ignores the claim's selector and the volume's `claimRef` and node affinity.
+/// Checks that a volume can serve a claim. It ignores the claim's selector and the volume's `claimRef` and
+/// node affinity.
 pub fn check_fit(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), Mismatch> {
     let has = volume.spec.as_ref();
     let wants = claim.spec.as_ref();
@@ -226,7 +231,8 @@ fn access_modes(volume: &PersistentVolume) -> &[String] {
     modes.unwrap_or_default()
 }
 
-/// Finds a volume that is reserved for the claim and can serve it. A reservation overrides class and selector.
+/// Finds a volume that is reserved for the claim and can serve it. A reservation overrides class and
+/// selector.
 pub fn reserved_match<'a>(
     claim: &PersistentVolumeClaim,
     volumes: &'a [Arc<PersistentVolume>],
@@ -235,9 +241,11 @@ pub fn reserved_match<'a>(
     reserved.find(|volume| matches!(check_fit(volume, claim), Ok(()) | Err(Mismatch::Class)))
 }
 
-/// Finds the best volume for a claim among those that `usable` accepts (the scheduler checks node affinity there).
+/// Finds the best volume for a claim among those that `usable` accepts (the scheduler checks node affinity
+/// there).
 ///
-/// A [reserved](reserved_match) volume is the only candidate. Otherwise the unclaimed volume with the fewest access modes wins, then the smallest.
+/// A [reserved](reserved_match) volume is the only candidate. Otherwise the unclaimed volume with the fewest
+/// access modes wins, then the smallest.
 pub fn best_match<'a>(
     claim: &PersistentVolumeClaim,
     volumes: &'a [Arc<PersistentVolume>],
@@ -263,7 +271,8 @@ pub fn best_match<'a>(
 pub struct PodClaim<'a> {
     /// Name of the claim, in the pod's namespace.
     pub name: Cow<'a, str>,
-    /// Template of a generic ephemeral volume. The pod may use such a claim only if it [controls](is_controlled_by) it.
+    /// Template of a generic ephemeral volume. The pod may use such a claim only if it
+    /// [controls](is_controlled_by) it.
     pub template: Option<&'a PersistentVolumeClaimTemplate>,
 }
 

@@ -382,7 +382,8 @@ async fn an_ephemeral_volume_does_not_take_over_a_foreign_claim() {
     assert_eq!(created.labels()["a"], "b");
 }
 
-/// Runs the controllers until the API dies after `writes`, restarts them, and returns whether the API survived.
+/// Runs the controllers until the API dies after `writes`, restarts them, and returns whether the API
+/// survived.
 async fn interrupt(cluster: &mut Cluster, writes: i64) -> bool {
     cluster.api.die_after(Some(writes));
     cluster.start();

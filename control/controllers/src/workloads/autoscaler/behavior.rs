@@ -50,7 +50,8 @@ impl History {
         self.changes.push((now, change));
     }
 
-    /// Records a recommendation, and follows it only as far as all others in the window of that direction agree.
+    /// Records a recommendation, and follows it only as far as all others in the window of that direction
+    /// agree.
     pub fn stabilize(
         &mut self,
         spec: &HorizontalPodAutoscalerSpec,

@@ -1,4 +1,5 @@
-//! The reasons why an autoscaler cannot read or scale its target, or use a metric. Their texts go into conditions and events.
+//! The reasons why an autoscaler cannot read or scale its target, or use a metric. Their texts go into
+//! conditions and events.
 
 use crate::ApiError;
 

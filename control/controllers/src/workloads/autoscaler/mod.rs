@@ -1,8 +1,9 @@
 //! HorizontalPodAutoscalers: scales any object with a `scale` subresource to its metrics.
 //!
-//! Every period, `target` reads the scale and `metrics` the metrics. `plan` decides, from the replicas that each metric proposes
-//! (`replicas`) and the limits of `spec.behavior` (`behavior`). As in Kubernetes, the history of recommendations is only in memory: a
-//! new leader starts from the current replicas, and waits a whole stabilization window before it scales down.
+//! Every period, `target` reads the scale and `metrics` the metrics. `plan` decides, from the replicas that
+//! each metric proposes (`replicas`) and the limits of `spec.behavior` (`behavior`). As in Kubernetes, the
+//! history of recommendations is only in memory: a new leader starts from the current replicas, and waits a
+//! whole stabilization window before it scales down.
 
 mod behavior;
 mod error;
@@ -42,7 +43,8 @@ use target::{Scale, Target};
 const PERIOD: Duration = Duration::from_secs(15);
 /// A reconcile mostly waits for metrics.
 const PARALLEL: usize = 128;
-/// The most concurrent reconciles of one namespace, because a metrics adapter that hangs holds a worker until the request times out.
+/// The most concurrent reconciles of one namespace, because a metrics adapter that hangs holds a worker until
+/// the request times out.
 const PARALLEL_PER_NAMESPACE: usize = 8;
 
 pub struct Controller {
@@ -115,7 +117,8 @@ impl Controller {
         Ok(Some(PERIOD))
     }
 
-    /// Has no resourceVersion precondition: an edit while the metrics were read would lose the record of a rescale.
+    /// Has no resourceVersion precondition: an edit while the metrics were read would lose the record of a
+    /// rescale.
     async fn write_status(
         &self,
         autoscaler: &HorizontalPodAutoscaler,
@@ -181,8 +184,8 @@ impl Controller {
         plan.report
     }
 
-    /// Returns the autoscaler with `minReplicas: 0` raised to 1 if a Service of its pods can sleep, because connections only wake what
-    /// sleep has scaled to zero.
+    /// Returns the autoscaler with `minReplicas: 0` raised to 1 if a Service of its pods can sleep, because
+    /// connections only wake what sleep has scaled to zero.
     fn leaving_zero_to_sleep(
         &self,
         autoscaler: &HorizontalPodAutoscaler,

@@ -1,4 +1,5 @@
-//! The replicas that one metric proposes. Source: "Algorithm details" in Kubernetes' Horizontal Pod Autoscaling guide.
+//! The replicas that one metric proposes. Source: "Algorithm details" in Kubernetes' Horizontal Pod
+//! Autoscaling guide.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -20,7 +21,8 @@ use super::{
 use crate::machinery::{Object, pods};
 
 const DEFAULT_TOLERANCE: f64 = 0.1;
-/// For this long after its start, a pod's CPU usage counts only if it was measured entirely while the pod was ready.
+/// For this long after its start, a pod's CPU usage counts only if it was measured entirely while the pod was
+/// ready.
 const CPU_INITIALIZATION: SignedDuration = SignedDuration::from_mins(5);
 /// A pod that has been unready since this soon after its start has never been ready.
 const INITIAL_READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
@@ -159,7 +161,8 @@ impl Calculator<'_> {
         let replicas = if self.is_tolerated(damped) || (ratio > 1.0) != (damped > 1.0) {
             now
         } else if damped > 1.0 {
-            // The number of pods can differ from the replicas, as in a rollout. That must not reverse the direction.
+            // The number of pods can differ from the replicas, as in a rollout. That must not reverse the
+            // direction.
             wanted.max(now)
         } else {
             wanted.min(now)

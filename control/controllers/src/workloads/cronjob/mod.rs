@@ -1,7 +1,7 @@
 //! CronJob: creates Jobs on a schedule and deletes old ones.
 //!
-//! A Job's name and an annotation record the time it was scheduled for, so a leader that dies between creating a Job and writing
-//! the status does not cause a second run.
+//! A Job's name and an annotation record the time it was scheduled for, so a leader that dies between
+//! creating a Job and writing the status does not cause a second run.
 
 mod plan;
 #[cfg(test)]

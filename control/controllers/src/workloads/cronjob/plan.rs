@@ -18,7 +18,8 @@ use crate::{
     workloads::job::conditions::{self, COMPLETE, FAILED},
 };
 
-/// The annotation with the time that a Job was scheduled for. A Job that a user creates from the CronJob does not have it.
+/// The annotation with the time that a Job was scheduled for. A Job that a user creates from the CronJob does
+/// not have it.
 const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
 /// More missed runs than this get a warning.
 const MANY_MISSED: usize = 100;
@@ -240,7 +241,8 @@ impl Plan {
     }
 }
 
-/// The Job of one run. Its name ends in the minutes since the epoch, or in the seconds if minutes would not be unique.
+/// The Job of one run. Its name ends in the minutes since the epoch, or in the seconds if minutes would not
+/// be unique.
 fn job_for(cron: &CronJob, schedule: &Schedule, run: Timestamp) -> Job {
     let template = cron.spec.job_template.clone();
     let from = template.metadata.unwrap_or_default();

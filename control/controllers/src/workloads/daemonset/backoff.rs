@@ -1,4 +1,5 @@
-//! The backoff between replacements of a DaemonSet's failed pods on one node. A new leader starts without one.
+//! The backoff between replacements of a DaemonSet's failed pods on one node. A new leader starts without
+//! one.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -1,6 +1,7 @@
 //! DaemonSet: one pod on every node that its template fits.
 //!
-//! The controller chooses the nodes ([`placement`]) and ties each pod to one by node affinity; the scheduler binds it.
+//! The controller chooses the nodes ([`placement`]) and ties each pod to one by node affinity; the scheduler
+//! binds it.
 
 mod backoff;
 mod placement;

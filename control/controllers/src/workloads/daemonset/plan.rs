@@ -133,7 +133,8 @@ fn delete_terminal(slot: &Slot, delay: Option<Duration>, plan: &mut Plan) {
     }
 }
 
-/// Keeps the first active pod of a node and deletes the rest. With surge, a ready outdated pod stays until the updated one is available.
+/// Keeps the first active pod of a node and deletes the rest. With surge, a ready outdated pod stays until
+/// the updated one is available.
 fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> Kept<'a> {
     let mut outdated = None;
     let mut updated = None;
@@ -167,7 +168,8 @@ fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> Kept<
     }
 }
 
-/// Deletes outdated pods: unavailable ones at once, the others while fewer than `limit` nodes are unavailable.
+/// Deletes outdated pods: unavailable ones at once, the others while fewer than `limit` nodes are
+/// unavailable.
 fn replace(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
     let is_unavailable = |k: &&Kept<'_>| {
         k.slot.placement == Placement::Run && !k.outdated.or(k.updated).is_some_and(|r| r.available)
@@ -176,7 +178,8 @@ fn replace(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
     delete_within(kept.iter().filter_map(|k| k.outdated), room, plan);
 }
 
-/// Creates updated pods beside outdated ones: at once beside unavailable ones, else while fewer than `limit` nodes wait for theirs.
+/// Creates updated pods beside outdated ones: at once beside unavailable ones, else while fewer than `limit`
+/// nodes wait for theirs.
 fn surge(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
     let nodes = || kept.iter().filter(|k| k.slot.placement == Placement::Run);
     // A terminal pod is a failed attempt that waits out its backoff.
@@ -204,7 +207,8 @@ fn surge(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
     }
 }
 
-/// Deletes the outdated pods of nodes that get no updated one: unavailable ones at once, the others while more than `desired` nodes are available.
+/// Deletes the outdated pods of nodes that get no updated one: unavailable ones at once, the others while
+/// more than `desired` nodes are available.
 fn retire(kept: &[Kept<'_>], desired: i32, plan: &mut Plan) {
     let serving = kept.iter().filter_map(|k| k.outdated.or(k.updated));
     let room = count(serving.filter(|r| r.available)) - desired;

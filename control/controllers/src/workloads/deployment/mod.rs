@@ -98,7 +98,8 @@ impl Controller {
         for action in plan.actions {
             match action {
                 Action::Annotate(new) => {
-                    // The annotations are written through the status, so that they do not count as a change of the spec.
+                    // The annotations are written through the status, so that they do not count as a change
+                    // of the spec.
                     if let Some(written) = self.client.patch(&*deployment, &new, "status").await? {
                         deployment = written;
                     }
@@ -141,7 +142,8 @@ impl Controller {
         Ok(())
     }
 
-    /// Handles a failed create. The name may be taken by our own set, which the cache did not show yet, or by another with the same hash.
+    /// Handles a failed create. The name may be taken by our own set, which the cache did not show yet, or by
+    /// another with the same hash.
     async fn creation_failed(&self, deployment: &Arc<Deployment>, set: &ReplicaSet, error: Error) -> Outcome {
         let mut new = (**deployment).clone();
         let status = new.status.get_or_insert_default();

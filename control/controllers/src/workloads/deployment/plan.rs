@@ -1,7 +1,8 @@
 //! Computes the plan for one Deployment.
 //!
-//! The planner modifies copies of the sets ([`Work`]). Their differences become the actions, in the order in which the sets were first
-//! changed, so that a scale-up comes before or after a scale-down as the strategy demands.
+//! The planner modifies copies of the sets ([`Work`]). Their differences become the actions, in the order in
+//! which the sets were first changed, so that a scale-up comes before or after a scale-down as the strategy
+//! demands.
 
 use std::{cmp::Reverse, collections::HashSet, sync::Arc, time::Duration};
 

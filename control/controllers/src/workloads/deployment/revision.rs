@@ -42,8 +42,8 @@ const OWN: [&str; 7] = [
     "deprecated.deployment.rollback.to",
 ];
 
-/// Whether a ReplicaSet's template is the Deployment's, apart from the hash label. Release 0.1.0 stored templates as
-/// they were sent, so either may have zero values that the other lacks.
+/// Whether a ReplicaSet's template is the Deployment's, apart from the hash label. Release 0.1.0 stored
+/// templates as they were sent, so either may have zero values that the other lacks.
 pub fn same_template(of_set: Option<&PodTemplateSpec>, wanted: &PodTemplateSpec) -> bool {
     of_set.is_some_and(|t| {
         (t.spec == wanted.spec && plain(t) == plain(wanted)) || canonical(t) == canonical(wanted)
@@ -68,8 +68,8 @@ fn plain(template: &PodTemplateSpec) -> ObjectMeta {
     metadata
 }
 
-/// The ReplicaSet with the Deployment's template. Of several it is the one at the highest revision, then the oldest:
-/// release 0.1.0 rolled out to a second ReplicaSet when only zero values differed.
+/// The ReplicaSet with the Deployment's template. Of several it is the one at the highest revision, then the
+/// oldest: release 0.1.0 rolled out to a second ReplicaSet when only zero values differed.
 pub fn newest_template<'a>(
     deployment: &Deployment,
     sets: &'a [Arc<ReplicaSet>],

@@ -23,7 +23,8 @@ pub fn is_recreate(deployment: &Deployment) -> bool {
     deployment.spec.strategy.as_ref().and_then(|s| s.type_.as_deref()) == Some("Recreate")
 }
 
-/// Returns `maxSurge` (a percentage rounded up) and `maxUnavailable` (rounded down). If both are zero, one pod may be unavailable.
+/// Returns `maxSurge` (a percentage rounded up) and `maxUnavailable` (rounded down). If both are zero, one
+/// pod may be unavailable.
 fn bounds(deployment: &Deployment) -> (i32, i32) {
     let rolling = deployment
         .spec
@@ -86,8 +87,9 @@ pub fn new_size(deployment: &Deployment, total: i32, current: i32) -> i32 {
     }
 }
 
-/// Spreads the Deployment's new size over `sets` (index, set) in proportion to their sizes; the largest gets the remainder. `before` is the
-/// replicas in the Deployment's status. Returns the index and new size of each.
+/// Spreads the Deployment's new size over `sets` (index, set) in proportion to their sizes; the largest gets
+/// the remainder. `before` is the replicas in the Deployment's status. Returns the index and new size of
+/// each.
 pub fn proportional(
     deployment: &Deployment,
     sets: &[(usize, &ReplicaSet)],

@@ -29,8 +29,8 @@ fn remove(status: &mut DeploymentStatus, type_: &str) {
         .for_each(|c| c.retain(|c| c.type_.as_deref() != Some(type_)));
 }
 
-/// Sets a condition; one with the same status and reason stays as it is, and with the same status keeps the time of
-/// its last transition.
+/// Sets a condition; one with the same status and reason stays as it is, and with the same status keeps the
+/// time of its last transition.
 pub fn set(
     status: &mut DeploymentStatus,
     type_: &str,
@@ -141,7 +141,8 @@ fn is_progressing(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
         || n(new.available_replicas) > n(old.available_replicas)
 }
 
-/// Sets the conditions `Progressing` and `ReplicaFailure`. Returns the time until the deadline, if one is running.
+/// Sets the conditions `Progressing` and `ReplicaFailure`. Returns the time until the deadline, if one is
+/// running.
 pub fn progress(
     deployment: &Deployment,
     sets: &[&ReplicaSet],
@@ -168,7 +169,8 @@ pub fn progress(
             set(status, "Progressing", "True", DONE, text, now);
         } else if is_progressing(&old, status) {
             let text = format!("{kind} {name:?} is progressing.");
-            // The update time advances even with the same reason, because the deadline counts from the last progress.
+            // The update time advances even with the same reason, because the deadline counts from the last
+            // progress.
             let since = current
                 .filter(|c| c.status.as_deref() == Some("True"))
                 .and_then(|c| c.last_transition_time);

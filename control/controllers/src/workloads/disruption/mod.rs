@@ -1,5 +1,5 @@
-//! PodDisruptionBudgets: computes how many pods may be evicted. The API server performs an eviction: it decrements
-//! `status.disruptionsAllowed` and records the pod in `status.disruptedPods`.
+//! PodDisruptionBudgets: computes how many pods may be evicted. The API server performs an eviction: it
+//! decrements `status.disruptionsAllowed` and records the pod in `status.disruptedPods`.
 
 mod owners;
 mod plan;
@@ -90,7 +90,8 @@ impl Controller {
     }
 }
 
-/// Whether a budget selects pods with these labels. A missing selector matches no pod, and an empty one matches all.
+/// Whether a budget selects pods with these labels. A missing selector matches no pod, and an empty one
+/// matches all.
 fn selects(budget: &PodDisruptionBudget, labels: &Labels) -> bool {
     let selector = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
     selector.is_some_and(|s| selector::matches(s, labels))

@@ -15,7 +15,8 @@ use crate::{
     machinery::{Cached, Caches, Client, Object, Scalable},
 };
 
-/// A controller that is gone or cannot be scaled, such as a DaemonSet or a Job. The messages are those of Kubernetes.
+/// A controller that is gone or cannot be scaled, such as a DaemonSet or a Job. The messages are those of
+/// Kubernetes.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum OwnerError {
     #[error("found no controllers for pod {0:?}")]

@@ -1,5 +1,6 @@
-//! Resets the `DisruptionTarget` condition of a pod that was marked and then not deleted, for example because the leader changed in the
-//! middle of a preemption. Left alone, it would make a Job's failure policy take a later crash for a disruption.
+//! Resets the `DisruptionTarget` condition of a pod that was marked and then not deleted, for example because
+//! the leader changed in the middle of a preemption. Left alone, it would make a Job's failure policy take a
+//! later crash for a disruption.
 
 use std::{sync::Arc, time::Duration};
 
@@ -63,7 +64,8 @@ impl Controller {
     }
 }
 
-/// Returns when the condition becomes stale, unless the disruption is under way or over. A node ends pods without deleting them.
+/// Returns when the condition becomes stale, unless the disruption is under way or over. A node ends pods
+/// without deleting them.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let condition = pods::condition(pod, CONDITION).filter(|c| c.status == "True")?;
     if pod.is_terminating()

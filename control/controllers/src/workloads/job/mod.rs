@@ -1,11 +1,12 @@
 //! Job: runs pods until enough have succeeded, and counts each finished pod exactly once.
 //!
-//! Every pod is created with the tracking finalizer, so it cannot disappear before it is counted. Counting takes three writes,
-//! and a new leader can continue after any of them:
+//! Every pod is created with the tracking finalizer, so it cannot disappear before it is counted. Counting
+//! takes three writes, and a new leader can continue after any of them:
 //!
 //! 1. The uid of the finished pod is added to `status.uncountedTerminatedPods`.
 //! 2. The finalizer is removed.
-//! 3. Once the cache shows the pod without the finalizer, the uid is removed and the counter goes up, in one write.
+//! 3. Once the cache shows the pod without the finalizer, the uid is removed and the counter goes up, in one
+//!    write.
 //!
 //! While pods succeed in quick succession, they are replaced at once but counted in batches.
 
@@ -167,7 +168,8 @@ impl Controller {
         self.act(job, spec, plan(&observed, self.client.now())).await
     }
 
-    /// Removes the finalizer from pods whose Job is not in the cache, once the API confirms that the Job is gone.
+    /// Removes the finalizer from pods whose Job is not in the cache, once the API confirms that the Job is
+    /// gone.
     async fn release_strays(&self, key: &Key, mut pods: Vec<Arc<Pod>>) -> Result<(), Error> {
         pods.retain(|pod| pod::is_tracked(pod));
         if !pods.is_empty() {
@@ -221,8 +223,8 @@ impl Controller {
         }
     }
 
-    /// Removes the tracking finalizer. Returns the uids of the pods that keep it because they changed meanwhile; that change
-    /// queues them again.
+    /// Removes the tracking finalizer. Returns the uids of the pods that keep it because they changed
+    /// meanwhile; that change queues them again.
     async fn untrack<'a>(&self, pods: &'a [Arc<Pod>]) -> Result<HashSet<&'a str>, Error> {
         let tracked: Vec<&Pod> = pods
             .iter()

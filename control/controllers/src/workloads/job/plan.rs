@@ -20,7 +20,8 @@ use crate::{
     workloads::replicaset::rank::deletion_victims,
 };
 
-/// The most pods that one reconcile creates, deletes or counts. It also bounds the size of `uncountedTerminatedPods`.
+/// The most pods that one reconcile creates, deletes or counts. It also bounds the size of
+/// `uncountedTerminatedPods`.
 pub const MAX_WRITES: usize = 500;
 
 /// The state that a plan is computed from.
@@ -117,7 +118,8 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
 }
 
 impl Plan {
-    /// Returns whether the plan only counts the successes and the active pods of a Job that goes on. Those writes can wait.
+    /// Returns whether the plan only counts the successes and the active pods of a Job that goes on. Those
+    /// writes can wait.
     pub fn is_routine(&self, job: &Job) -> bool {
         let mut all = self.status.conditions.iter().flatten();
         all.all(|condition| condition.status != "True")
@@ -130,7 +132,8 @@ impl Plan {
             && self.untrack.iter().all(|pod| pods::phase(pod) == "Succeeded")
     }
 
-    /// Deletes the active pods of a Job whose outcome is decided, and sets the terminal condition once all are ended and counted.
+    /// Deletes the active pods of a Job whose outcome is decided, and sets the terminal condition once all
+    /// are ended and counted.
     fn finish(&mut self, observed: &Observed<'_>, verdict: JobCondition, now: Timestamp) {
         let untracked: HashSet<&str> = self.untrack.iter().map(|pod| pod.uid()).collect();
         let deletable = observed
@@ -242,7 +245,8 @@ fn surplus(observed: &Observed<'_>, wanted: usize, now: Timestamp) -> Vec<Arc<Po
                 .is_some_and(|attempt| seen.insert(attempt.index))
     });
     let excess = kept.len().saturating_sub(wanted);
-    // Pods without the finalizer go first: an interrupted scale-down has left them, and their result would not be counted.
+    // Pods without the finalizer go first: an interrupted scale-down has left them, and their result would
+    // not be counted.
     let (tracked, untracked): (Vec<_>, Vec<_>) = kept.into_iter().partition(|pod| pod::is_tracked(pod));
     let from_tracked = excess.saturating_sub(untracked.len());
     surplus.extend(untracked.into_iter().take(excess));

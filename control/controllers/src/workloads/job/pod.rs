@@ -146,7 +146,8 @@ pub fn terminated(container: &ContainerStatus) -> Option<&ContainerStateTerminat
     container.state.as_ref()?.terminated.as_ref()
 }
 
-/// The time at which the last container ended or, if none has, the pod was deleted, became unready or was created.
+/// The time at which the last container ended or, if none has, the pod was deleted, became unready or was
+/// created.
 pub fn finish_time(pod: &Pod) -> Timestamp {
     let metadata = &pod.metadata;
     let ends = pods::container_statuses(pod).filter_map(|c| Some(terminated(c)?.finished_at.as_ref()?.0));

@@ -86,7 +86,8 @@ pub fn until_deadline(spec: &JobSpec, start: Timestamp, now: Timestamp) -> Optio
     Some(remaining(start, seconds, now).unwrap_or_default())
 }
 
-/// The `FailureTarget` or `SuccessCriteriaMet` condition, once the outcome of the Job is decided. A stored one is final.
+/// The `FailureTarget` or `SuccessCriteriaMet` condition, once the outcome of the Job is decided. A stored
+/// one is final.
 pub fn verdict(
     observed: &Observed<'_>,
     tally: &Tally,

@@ -30,8 +30,9 @@ pub struct Tally {
     pub failed_indexes: Indexes,
     /// The message of a `FailJob` rule that matched.
     pub fatal: Option<String>,
-    /// With `backoffLimitPerIndex`, the last failed pod of each index that awaits a retry. It keeps its finalizer until the
-    /// replacement exists, because only its annotations hold the failure count of the index.
+    /// With `backoffLimitPerIndex`, the last failed pod of each index that awaits a retry. It keeps its
+    /// finalizer until the replacement exists, because only its annotations hold the failure count of the
+    /// index.
     pub retries: BTreeMap<i64, (Attempt, Arc<Pod>)>,
 }
 
@@ -131,7 +132,8 @@ impl Tally {
         }
     }
 
-    /// Updates the counters and lists in `status`. Returns the pods whose finalizer may be removed once that is stored.
+    /// Updates the counters and lists in `status`. Returns the pods whose finalizer may be removed once that
+    /// is stored.
     pub fn record(&self, observed: &Observed<'_>, status: &mut JobStatus, stage: Stage) -> Vec<Arc<Pod>> {
         let spec = observed.spec;
         let tracked: HashSet<&str> = observed.tracked().map(|pod| pod.uid()).collect();

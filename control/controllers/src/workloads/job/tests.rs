@@ -336,7 +336,8 @@ async fn a_finished_job_and_its_pods_are_deleted_after_the_ttl_despite_a_restart
     }
 }
 
-/// Kills the controllers after each write in turn. Pods that have finished by then are deleted while there is no leader.
+/// Kills the controllers after each write in turn. Pods that have finished by then are deleted while there is
+/// no leader.
 async fn assert_exact(
     spec: Value,
     code: fn(&Pod, usize) -> Option<i32>,

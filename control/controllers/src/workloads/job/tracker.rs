@@ -1,7 +1,8 @@
 //! An index of the pods that a reconcile has to read.
 //!
-//! Finished pods stay until their Job is deleted. Reading them all on every change would make a large Job quadratic, so a pod leaves
-//! the index once it is finished and counted. After a leader change the listeners rebuild it from the initial list.
+//! Finished pods stay until their Job is deleted. Reading them all on every change would make a large Job
+//! quadratic, so a pod leaves the index once it is finished and counted. After a leader change the listeners
+//! rebuild it from the initial list.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -22,7 +23,8 @@ use tokio::time::Instant;
 use super::{backoff::Streak, pod};
 use crate::machinery::{Key, Object, cache::Cache, pods};
 
-/// The time for which successes gather after a count. Kubernetes' controller gathers all changes of pods for a second.
+/// The time for which successes gather after a count. Kubernetes' controller gathers all changes of pods for
+/// a second.
 const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The index, by the name of the Job. An entry outlives its Job until the pods have lost their finalizers.
@@ -42,7 +44,8 @@ struct Entry {
 impl Tracker {
     /// Adds a pod that has changed, if a Job controls it.
     ///
-    /// The controller also adds the pods it creates or adopts: a listener on another thread can run later than the next reconcile.
+    /// The controller also adds the pods it creates or adopts: a listener on another thread can run later
+    /// than the next reconcile.
     pub fn add(&self, pod: &Pod) {
         if let Some(job) = job_of(pod) {
             self.0

@@ -1,4 +1,5 @@
-//! ReplicaSet: keeps the desired number of pods of its template. ReplicationControllers use the same code through [`Replicated`].
+//! ReplicaSet: keeps the desired number of pods of its template. ReplicationControllers use the same code
+//! through [`Replicated`].
 
 mod plan;
 pub mod rank;
@@ -136,7 +137,8 @@ impl<T: Replicated> Replicator<T> {
         rank::deletion_victims(candidates, &self.related(set), count, self.client.now())
     }
 
-    /// Active pods of all ReplicaSets of the same owner: a scale-down prefers nodes where several of them are.
+    /// Active pods of all ReplicaSets of the same owner: a scale-down prefers nodes where several of them
+    /// are.
     fn related(&self, set: &ReplicaSet) -> Vec<Arc<Pod>> {
         let caches = &self.client.caches;
         let sets = match set.controller() {

@@ -7,11 +7,12 @@ use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 
 use crate::machinery::{Object, cache::Member, selector};
 
-/// One run creates or deletes at most this many pods, or a quarter of the set if that is more, so that the number of runs does not
-/// grow in proportion to the set.
+/// One run creates or deletes at most this many pods, or a quarter of the set if that is more, so that the
+/// number of runs does not grow in proportion to the set.
 const BURST: usize = 500;
 
-/// The delay before a rejected pod is replaced. Nodes reject a pod at once, and its successor too, so without it they would fill the store.
+/// The delay before a rejected pod is replaced. Nodes reject a pod at once, and its successor too, so without
+/// it they would fill the store.
 const REJECTED_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// The state that a plan is computed from.

@@ -10,9 +10,10 @@ use crate::machinery::{Object, pods};
 /// Annotation: the higher, the later a pod is deleted.
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// The `count` pods to delete. Order (Kubernetes, "ReplicaSet", scaling): not bound; Pending before Unknown before
-/// Running; not ready; lower deletion cost; more related pods on the same node; ready for less time; more restarts;
-/// younger. Ages are compared by their order of magnitude, so that the victims of equal age are spread.
+/// The `count` pods to delete. Order (Kubernetes, "ReplicaSet", scaling): not bound; Pending before Unknown
+/// before Running; not ready; lower deletion cost; more related pods on the same node; ready for less time;
+/// more restarts; younger. Ages are compared by their order of magnitude, so that the victims of equal age
+/// are spread.
 pub fn deletion_victims(
     mut from: Vec<Arc<Pod>>,
     related: &[Arc<Pod>],

@@ -25,7 +25,8 @@ pub struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Creates a pod after its claims. Does nothing while one of them is being deleted; its removal queues the set again.
+    /// Creates a pod after its claims. Does nothing while one of them is being deleted; its removal queues
+    /// the set again.
     pub async fn create_pod(&self, pod: &Pod) -> Result<(), Error> {
         let mut existing = identity::claim_templates(self.set).iter().filter_map(|template| {
             let name = identity::claim_name(template, pod.name());
@@ -89,7 +90,8 @@ impl Writer<'_> {
                 if let Some(claim) =
                     cache.get(self.set.namespace(), &identity::claim_name(template, pod.name()))
                 {
-                    // While a scale-down waits for unavailable pods, the surplus ones may hold the only good data.
+                    // While a scale-down waits for unavailable pods, the surplus ones may hold the only good
+                    // data.
                     let has_begun = may_scale_down || is_controlled_by(&claim, pod);
                     let scaled_down =
                         (has_begun && !self.is_in_range(pod) && !self.is_sleeping(pod)).then_some(&**pod);
@@ -146,7 +148,8 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Whether sleep removes the pod, perhaps through an owner of the set. Such a pod will need its claims again.
+    /// Whether sleep removes the pod, perhaps through an owner of the set. Such a pod will need its claims
+    /// again.
     fn is_sleeping(&self, pod: &Pod) -> bool {
         self.set
             .annotations()

@@ -1,7 +1,8 @@
 //! The claims of a StatefulSet's pods, and the owner references that carry out the retention policy.
 //!
-//! The controller never deletes a claim. Under `whenDeleted: Delete` the set owns it, and under `whenScaled: Delete` a pod that is
-//! being scaled down does, so the garbage collector deletes the claim once that owner is gone.
+//! The controller never deletes a claim. Under `whenDeleted: Delete` the set owns it, and under
+//! `whenScaled: Delete` a pod that is being scaled down does, so the garbage collector deletes the claim once
+//! that owner is gone.
 
 use k8s_openapi::{
     api::{
@@ -14,7 +15,8 @@ use k8s_openapi::{
 use super::identity;
 use crate::machinery::Object;
 
-/// The owner that the retention policy gives a claim. `scaled_down` is the claim's pod, if its ordinal is out of range.
+/// The owner that the retention policy gives a claim. `scaled_down` is the claim's pod, if its ordinal is out
+/// of range.
 pub fn owner(set: &StatefulSet, scaled_down: Option<&Pod>) -> Option<OwnerReference> {
     let policy = set.spec.persistent_volume_claim_retention_policy.as_ref()?;
     let deletes = |when: &Option<String>| when.as_deref() == Some("Delete");
@@ -58,21 +60,24 @@ fn is_retention_reference(reference: &OwnerReference, set: &StatefulSet, pod_nam
     }
 }
 
-/// Whether the claim of a missing pod is being deleted, or is about to be because an earlier pod or set of that name owns it.
+/// Whether the claim of a missing pod is being deleted, or is about to be because an earlier pod or set of
+/// that name owns it.
 pub fn is_doomed(claim: &PersistentVolumeClaim, set: &StatefulSet, pod_name: &str) -> bool {
     let mut references = claim.metadata.owner_references.iter().flatten();
     claim.is_terminating()
         || references.any(|r| is_retention_reference(r, set, pod_name) && r.uid != set.uid())
 }
 
-/// Whether something other than the set or the pod controls the claim. The retention policy does not apply to it then.
+/// Whether something other than the set or the pod controls the claim. The retention policy does not apply to
+/// it then.
 pub fn has_other_controller(claim: &PersistentVolumeClaim, set: &StatefulSet, pod_name: &str) -> bool {
     claim
         .controller()
         .is_some_and(|c| !is_retention_reference(c, set, pod_name))
 }
 
-/// Returns the claim with `owner` as its only reference to the set or the pod, or `None` if it has that already.
+/// Returns the claim with `owner` as its only reference to the set or the pod, or `None` if it has that
+/// already.
 pub fn with_owner(
     claim: &PersistentVolumeClaim,
     set: &StatefulSet,

@@ -18,7 +18,8 @@ pub fn ordinals(set: &StatefulSet) -> Range<i64> {
     start..start + i64::from(set.spec.replicas.unwrap_or(1))
 }
 
-/// Splits a pod or claim name into its prefix and ordinal. `web-01` has no ordinal: it would share one with `web-1`.
+/// Splits a pod or claim name into its prefix and ordinal. `web-01` has no ordinal: it would share one with
+/// `web-1`.
 pub fn split(name: &str) -> Option<(&str, i64)> {
     let (prefix, digits) = name.rsplit_once('-')?;
     let ordinal: i64 = digits.parse().ok()?;

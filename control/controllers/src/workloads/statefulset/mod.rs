@@ -1,7 +1,7 @@
 //! StatefulSet: one pod per ordinal, with a stable name and its own claims.
 //!
-//! A reconcile syncs the revision history, applies the retention policy to the claims, carries out one step of the [`plan`], and
-//! writes the status of the pods as they are afterwards.
+//! A reconcile syncs the revision history, applies the retention policy to the claims, carries out one step
+//! of the [`plan`], and writes the status of the pods as they are afterwards.
 
 mod act;
 mod claims;
@@ -65,7 +65,8 @@ impl Revisioned for StatefulSet {
 impl Controller {
     pub fn new(client: Client) -> Self {
         let queue = listen::revisioned::<StatefulSet>(&client.caches);
-        // A pod of another owner, such as an earlier set of the same name, may have held a name that the set needs.
+        // A pod of another owner, such as an earlier set of the same name, may have held a name that the set
+        // needs.
         listen::related::<Pod>(&client.caches, &queue, |_, old, new| {
             let (Some(pod), None) = (old, new) else {
                 return Vec::new();

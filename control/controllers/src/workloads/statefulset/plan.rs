@@ -90,7 +90,8 @@ impl Observed<'_> {
     fn first_updated(&self) -> i64 {
         let held_back = match self.rolling_update() {
             None if self.is_on_delete() => 0,
-            // Without `rollingUpdate`, Kubernetes keeps the pods that the rollout has not reached at the current revision.
+            // Without `rollingUpdate`, Kubernetes keeps the pods that the rollout has not reached at the
+            // current revision.
             None => self.count_at(self.current),
             Some(_) => self.partition(),
         };
@@ -98,8 +99,8 @@ impl Observed<'_> {
     }
 }
 
-/// Creates missing pods and deletes terminal ones, lowest ordinal first. An ordinal counts as missing only once its pod has left
-/// the API, so two pods never share an identity.
+/// Creates missing pods and deletes terminal ones, lowest ordinal first. An ordinal counts as missing only
+/// once its pod has left the API, so two pods never share an identity.
 fn scale_up(observed: &Observed<'_>, now: Timestamp, plan: &mut Plan) -> ControlFlow<()> {
     let first_updated = observed.first_updated();
     for ordinal in identity::ordinals(observed.set) {

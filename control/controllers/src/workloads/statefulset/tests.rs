@@ -15,7 +15,8 @@ use crate::{
 
 const LIMIT: Duration = Duration::from_secs(15);
 
-/// The set `db` with three replicas of the image `v1`. Its pods are bound by name, so their claims need no volumes.
+/// The set `db` with three replicas of the image `v1`. Its pods are bound by name, so their claims need no
+/// volumes.
 fn stateful_set(spec: &Value) -> Value {
     let mut set = json!({
         "metadata": {"namespace": "default", "name": "db"},

@@ -46,7 +46,8 @@ pub(super) enum Combinator {
     Not,
 }
 
-/// Checks a value. Null meets every keyword but `enum`, and a string of the wrong length is not matched against the pattern.
+/// Checks a value. Null meets every keyword but `enum`, and a string of the wrong length is not matched
+/// against the pattern.
 pub(super) fn run(checks: &[Check], errors: &mut Errors, path: &Path<'_>, value: &Value) {
     let has_wrong_length = || {
         checks.iter().any(|check| match *check {

@@ -1,4 +1,5 @@
-//! The `x-kubernetes-*` extensions that are checked apart from the OpenAPI keywords, because updates ratchet them differently.
+//! The `x-kubernetes-*` extensions that are checked apart from the OpenAPI keywords, because updates ratchet
+//! them differently.
 
 use std::collections::HashSet;
 
@@ -13,7 +14,8 @@ use crate::{
 };
 
 impl Validator {
-    /// Checks embedded resources, which are never ratcheted (a status update skips them), and list types, which are ignored if `old` violates any.
+    /// Checks embedded resources, which are never ratcheted (a status update skips them), and list types,
+    /// which are ignored if `old` violates any.
     pub(crate) fn validate_extensions(
         &self,
         errors: &mut Errors,

@@ -92,7 +92,8 @@ fn is_mac(text: &str) -> bool {
         })
 }
 
-/// Kubernetes' rule: a name of one label may have a dash only as its second character, and a top-level domain is two or more letters.
+/// Kubernetes' rule: a name of one label may have a dash only as its second character, and a top-level domain
+/// is two or more letters.
 fn is_hostname(text: &str) -> bool {
     let is_single = matching!(r"^[0-9\pL\pS]-?[0-9\pL\pS]*$");
     let is_label = matching!(r"^[0-9\pL\pS]([-0-9\pL\pS]*[0-9\pL\pS])?$");

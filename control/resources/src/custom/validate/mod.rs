@@ -1,6 +1,7 @@
 //! Validation of custom objects against their schema, with Kubernetes' messages.
 //!
-//! An update is ratcheted: a value that it leaves unchanged is not checked, so that a stricter schema does not block unrelated changes.
+//! An update is ratcheted: a value that it leaves unchanged is not checked, so that a stricter schema does
+//! not block unrelated changes.
 
 mod checks;
 mod extensions;
@@ -138,7 +139,8 @@ impl Validator {
         }
     }
 
-    /// As [`Self::validate`], for only the status of a whole object. Messages name fields relative to the status.
+    /// As [`Self::validate`], for only the status of a whole object. Messages name fields relative to the
+    /// status.
     pub(crate) fn validate_status(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
         let (Some(validator), Some(status)) = (self.properties.get("status"), object.get("status")) else {
             return;
@@ -188,8 +190,9 @@ impl Validator {
         (!fits).then_some(expected)
     }
 
-    /// Whether an update leaves a value as it was. The items of a list map may move, but each must have its old one. An object with a
-    /// member that has no schema counts as changed, and so does the root, because of its metadata.
+    /// Whether an update leaves a value as it was. The items of a list map may move, but each must have its
+    /// old one. An object with a member that has no schema counts as changed, and so does the root, because
+    /// of its metadata.
     fn is_unchanged(&self, value: &Value, old: Option<&Value>) -> bool {
         match (value, old, &self.items) {
             (Value::Object(members), Some(Value::Object(before)), _) => {
@@ -212,7 +215,8 @@ impl Validator {
         }
     }
 
-    /// For each item, the first old item with its key. Only the items of a list map have one, if all their key fields are scalars.
+    /// For each item, the first old item with its key. Only the items of a list map have one, if all their
+    /// key fields are scalars.
     fn correlate<'a>(&self, items: &[Value], old: Option<&'a Value>) -> Vec<Option<&'a Value>> {
         fn key<'v>(fields: &[String], item: &'v Value) -> Option<Vec<&'v Value>> {
             let is_scalar = |value: &&Value| value.is_string() || value.is_number() || value.is_boolean();

@@ -53,7 +53,8 @@ impl<'a> Subject<'a> {
 }
 
 impl Validator {
-    /// Evaluates the rules for an object, unless `errors` shows that it does not have the shape that they assume.
+    /// Evaluates the rules for an object, unless `errors` shows that it does not have the shape that they
+    /// assume.
     pub(crate) fn validate_rules(&self, errors: &mut Errors, object: &Value, old: Option<&Value>) {
         const BLOCKING: [&str; 5] = [
             "FieldValueNotSupported",
@@ -318,7 +319,8 @@ pub(crate) fn check(
     }
 }
 
-/// Follows a path of `.name` and `['name']` steps. Returns `None` if it is malformed or names an undeclared field.
+/// Follows a path of `.name` and `['name']` steps. Returns `None` if it is malformed or names an undeclared
+/// field.
 pub(crate) fn schema_at<'a>(mut schema: &'a Value, mut path: &str) -> Option<&'a Value> {
     while !path.is_empty() {
         let (name, rest) = first_step(path)?;

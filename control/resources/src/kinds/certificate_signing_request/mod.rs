@@ -1,4 +1,5 @@
-//! CertificateSigningRequest. Its spec never changes, `/approval` writes the conditions, and `/status` everything but the decision.
+//! CertificateSigningRequest. Its spec never changes, `/approval` writes the conditions, and `/status`
+//! everything but the decision.
 
 mod request;
 mod validate;

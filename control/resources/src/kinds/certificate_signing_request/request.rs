@@ -13,7 +13,8 @@ use x509_parser::{
 
 use crate::value::text;
 
-/// The parts of a request that go into a certificate. Other requested extensions are ignored, as in Kubernetes.
+/// The parts of a request that go into a certificate. Other requested extensions are ignored, as in
+/// Kubernetes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     /// The subject, in DER.

@@ -1,8 +1,8 @@
 //! The times at which a CronJob runs.
 //!
-//! A pattern fires at every instant whose wall-clock time matches, as in Kubernetes: a time that daylight saving skips is missed,
-//! and a time that it repeats fires twice. `croner` would move the first and drop the second, so it only searches wall-clock
-//! times, one period of constant UTC offset at a time.
+//! A pattern fires at every instant whose wall-clock time matches, as in Kubernetes: a time that daylight
+//! saving skips is missed, and a time that it repeats fires twice. `croner` would move the first and drop the
+//! second, so it only searches wall-clock times, one period of constant UTC offset at a time.
 
 use std::cmp::Ordering;
 
@@ -18,7 +18,8 @@ use super::syntax::{self, Rule, ScheduleError};
 /// The most offset changes to search across. It ends the search for a time that is skipped every year.
 const MAX_TRANSITIONS: usize = 40;
 
-/// Looks up an IANA time zone, case-sensitively: in the host's database, which gets updates, or else in the built-in copy.
+/// Looks up an IANA time zone, case-sensitively: in the host's database, which gets updates, or else in the
+/// built-in copy.
 ///
 /// # Errors
 /// [`ScheduleError::TimeZone`] if neither has it.
@@ -44,7 +45,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Parses `spec.schedule` and `spec.timeZone`, which defaults to UTC. `@every` counts its intervals from `since`.
+    /// Parses `spec.schedule` and `spec.timeZone`, which defaults to UTC. `@every` counts its intervals from
+    /// `since`.
     ///
     /// # Errors
     /// The schedule or the time zone is invalid.

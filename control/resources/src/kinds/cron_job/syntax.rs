@@ -1,7 +1,7 @@
 //! Kubernetes' schedule syntax.
 //!
-//! `croner` accepts more (`L`, `W`, `#`, 7 for Sunday, ranges that wrap) and takes `*/2` in a day field for a wildcard. So each
-//! field is checked here, and reaches `croner` as `*` or as a list of numbers.
+//! `croner` accepts more (`L`, `W`, `#`, 7 for Sunday, ranges that wrap) and takes `*/2` in a day field for a
+//! wildcard. So each field is checked here, and reaches `croner` as `*` or as a list of numbers.
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 

@@ -1,4 +1,5 @@
-//! Checks of a schema that describes a whole resource: the root, or one with `x-kubernetes-embedded-resource`.
+//! Checks of a schema that describes a whole resource: the root, or one with
+//! `x-kubernetes-embedded-resource`.
 
 use serde_json::Value;
 
@@ -79,7 +80,8 @@ pub(super) fn no_dialect(errors: &mut Errors, path: &Path<'_>, root: &Value) {
     }
 }
 
-/// Requires the root to declare every field that its alternatives constrain. Kubernetes does not check alternatives further down.
+/// Requires the root to declare every field that its alternatives constrain. Kubernetes does not check
+/// alternatives further down.
 pub(super) fn complete(errors: &mut Errors, path: &Path<'_>, root: &Value) {
     each_alternative(path, root, &mut |at, nested| {
         declares(errors, path, root, at, nested)

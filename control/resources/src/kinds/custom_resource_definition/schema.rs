@@ -1,4 +1,5 @@
-//! Checks that an `openAPIV3Schema` is structural, and that its extensions, patterns, rules and defaults are valid.
+//! Checks that an `openAPIV3Schema` is structural, and that its extensions, patterns, rules and defaults are
+//! valid.
 
 use std::collections::HashSet;
 

@@ -84,8 +84,8 @@ fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
         .enumerate()
         .filter(|(_, item)| !known.contains(item))
     {
-        // A stored schema is not checked again: the path of its errors changes when another version is added, so ratcheting would miss
-        // them.
+        // A stored schema is not checked again: the path of its errors changes when another version is added,
+        // so ratcheting would miss them.
         let is_stored = schemas.contains(&(&item["schema"], &item["subresources"]));
         version(errors, &path.index(index), item, &shared, is_stored);
     }
@@ -102,7 +102,8 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
             &new["status"]["acceptedNames"],
         );
     }
-    // Ratcheting passes the stored object as both `new` and `old` to learn its errors, which must include those of its schemas.
+    // Ratcheting passes the stored object as both `new` and `old` to learn its errors, which must include
+    // those of its schemas.
     definition(errors, new, (!std::ptr::eq(new, old)).then_some(old));
     for field in ["spec.group", "spec.names.plural"] {
         errors.immutable_field(field, new, old);
@@ -122,7 +123,8 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
     }
 }
 
-/// Whether the conversion webhook has a `caBundle` without any certificate. A definition may start with such a placeholder.
+/// Whether the conversion webhook has a `caBundle` without any certificate. A definition may start with such
+/// a placeholder.
 fn has_unusable_bundle(crd: &Value) -> bool {
     let bundle = STANDARD.decode(text(crd, CA_BUNDLE)).unwrap_or_default();
     let blocks = pem::parse_many(&bundle).unwrap_or_default();

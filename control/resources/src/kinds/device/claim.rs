@@ -162,7 +162,8 @@ fn selectors(errors: &mut Errors, path: &Path<'_>, object: &Value) {
         if source.len() > MAX_BYTES {
             return errors.too_long(&at, MAX_BYTES);
         }
-        // Only device selectors have `cel.bind` and `includes`. The compiler lacks both, so such an expression is not checked.
+        // Only device selectors have `cel.bind` and `includes`. The compiler lacks both, so such an
+        // expression is not checked.
         if source.contains("cel.bind") || source.contains(".includes") {
             return;
         }

@@ -59,7 +59,8 @@ pub(super) fn one_set(errors: &mut Errors, path: &Path<'_>, count: usize, why: &
     }
 }
 
-/// Requires a list of at most `max` items, whose names are distinct DNS labels. The items of a longer one are not checked.
+/// Requires a list of at most `max` items, whose names are distinct DNS labels. The items of a longer one are
+/// not checked.
 pub(super) fn named_items(
     errors: &mut Errors,
     path: &Path<'_>,

@@ -1,5 +1,5 @@
-//! The flow control objects of every Kubernetes cluster, which the FlowSchemas of charts refer to. Source: the mandatory and
-//! suggested configuration of kube-apiserver 1.34.
+//! The flow control objects of every Kubernetes cluster, which the FlowSchemas of charts refer to. Source:
+//! the mandatory and suggested configuration of kube-apiserver 1.34.
 
 use serde_json::{Value, json};
 

@@ -1,5 +1,5 @@
-//! Conversion between `autoscaling/v1` and `v2`. Version 1 has a field for CPU utilization only; everything else travels in
-//! annotations, in the formats of Kubernetes, so that a client of v1 loses nothing.
+//! Conversion between `autoscaling/v1` and `v2`. Version 1 has a field for CPU utilization only; everything
+//! else travels in annotations, in the formats of Kubernetes, so that a client of v1 loses nothing.
 
 use serde_json::{Value, json};
 
@@ -177,7 +177,8 @@ fn rename(object: &mut Value, from: &str, to: &str) {
     }
 }
 
-/// Changes the first letter of every key, and drops nulls. The annotation of the behavior has the field names of Go.
+/// Changes the first letter of every key, and drops nulls. The annotation of the behavior has the field names
+/// of Go.
 fn with_initials(value: Value, change: fn(&mut str)) -> Value {
     match value {
         Value::Array(items) => items

@@ -29,7 +29,8 @@ use crate::{
 /// The label that a generated selector selects.
 const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 
-/// The labels added to the template of a Job without `manualSelector`, and the field that each takes its value from.
+/// The labels added to the template of a Job without `manualSelector`, and the field that each takes its
+/// value from.
 const GENERATED_LABELS: [(&str, &str); 4] = [
     ("controller-uid", "metadata.uid"),
     ("job-name", "metadata.name"),
@@ -77,7 +78,8 @@ impl Strategy for Job {
         })
     }
 
-    /// In Kubernetes a Job without labels shares its template's map, and so gets the generated labels, until a mutation copies it.
+    /// In Kubernetes a Job without labels shares its template's map, and so gets the generated labels, until
+    /// a mutation copies it.
     fn mutating_form(&self, object: &Value) -> Option<Value> {
         self.tracked_form(object)
     }
@@ -106,7 +108,8 @@ impl Strategy for Job {
     fn prepare_update(&self, part: Part, new: &mut Value, old: &Value) {
         inherit_labels(new);
         meta::separate_status(part, new, old);
-        // A write to the status may bring no template, or one without labels, so the labels are inherited again from the stored one.
+        // A write to the status may bring no template, or one without labels, so the labels are inherited
+        // again from the stored one.
         inherit_labels(new);
         meta::count_changes(new, old, &["spec"]);
     }

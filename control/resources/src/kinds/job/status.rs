@@ -1,6 +1,7 @@
 //! Validation of a Job's status, which an external controller writes when `managedBy` names one.
 //!
-//! Most rules apply only when a field they read changes, because a change of the spec can invalidate a stored status.
+//! Most rules apply only when a field they read changes, because a change of the spec can invalidate a stored
+//! status.
 
 use std::collections::HashSet;
 

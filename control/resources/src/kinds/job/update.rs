@@ -39,7 +39,8 @@ pub(super) fn spec(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// Whether the Job is suspended and has no active pods, so that a queueing system may choose where and how large it runs.
+/// Whether the Job is suspended and has no active pods, so that a queueing system may choose where and how
+/// large it runs.
 fn is_template_mutable(job: &Value) -> bool {
     flag(job, "spec.suspend")
         && int(job, "status.active").unwrap_or_default() == 0

@@ -14,7 +14,8 @@ use crate::{
     value::{flag, get, has, int, text},
 };
 
-/// The largest `parallelism` and `maxFailedIndexes` of an Indexed Job. It keeps the index lists in the status small.
+/// The largest `parallelism` and `maxFailedIndexes` of an Indexed Job. It keeps the index lists in the status
+/// small.
 pub(super) const MANY_INDEXES: i64 = 100_000;
 /// The limit of both when `completions` is above [`MANY_INDEXES`] and indexes can fail.
 pub(super) const MAX_WITH_MANY_INDEXES: i64 = 10_000;

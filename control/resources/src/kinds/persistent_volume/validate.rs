@@ -90,7 +90,8 @@ fn changes_owner(new: &Value, old: &Value) -> bool {
     is_local(old) && after.is_string() && after != before && has(new, "spec.local") && begins_epoch(new, old)
 }
 
-/// Undoes the changes that immutable fields allow: a first secret for expansion, and the successor of a beta node label.
+/// Undoes the changes that immutable fields allow: a first secret for expansion, and the successor of a beta
+/// node label.
 fn without_permitted_changes(mut spec: Value, before: &Value) -> Value {
     const SECRET: &str = "csi.controllerExpandSecretRef";
     const TERMS: &str = "nodeAffinity.required.nodeSelectorTerms";

@@ -144,7 +144,8 @@ fn drop_foreign_source(claim: &mut Value) {
     }
 }
 
-/// Copies `dataSource` to `dataSourceRef` or the reverse. Like Kubernetes, drops a lone `dataSource` that is neither a claim nor a snapshot.
+/// Copies `dataSource` to `dataSourceRef` or the reverse. Like Kubernetes, drops a lone `dataSource` that is
+/// neither a claim nor a snapshot.
 fn mirror_data_source(claim: &mut Value) {
     match (
         get(claim, "spec.dataSource").cloned(),

@@ -133,8 +133,8 @@ pub(super) fn update(errors: &mut Errors, new: &Value, old: &Value) {
     );
 }
 
-/// Returns whether `storageClassName` may take its new value: it can be set once, and must then agree with the class annotation. Reports a
-/// change of the annotation, unless the field replaces it.
+/// Returns whether `storageClassName` may take its new value: it can be set once, and must then agree with
+/// the class annotation. Reports a change of the annotation, unless the field replaces it.
 fn class_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     let annotation = class_annotation(new);
     let before = class_annotation(old);

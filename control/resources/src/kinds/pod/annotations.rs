@@ -165,7 +165,8 @@ pub(super) fn warn(found: &mut Vec<String>, path: &Path<'_>, pod: &Value) {
     }
 }
 
-/// Warns about AppArmor annotations without an equal field. For a pod, call it before they are copied to the fields.
+/// Warns about AppArmor annotations without an equal field. For a pod, call it before they are copied to the
+/// fields.
 pub(crate) fn warn_apparmor(found: &mut Vec<String>, path: &Path<'_>, pod: &Value) {
     let Some(annotations) = get(pod, "metadata.annotations") else {
         return;
@@ -185,7 +186,8 @@ pub(crate) fn warn_apparmor(found: &mut Vec<String>, path: &Path<'_>, pod: &Valu
     });
 }
 
-/// Gives each container of a new pod the AppArmor profile of its annotation, unless it has one or inherits the same.
+/// Gives each container of a new pod the AppArmor profile of its annotation, unless it has one or inherits
+/// the same.
 pub(super) fn copy_apparmor_to_fields(pod: &mut Value) {
     let inherited = get(&pod["spec"], APPARMOR_FIELD);
     let mut profiles: HashMap<String, Value> = entries(pod, "metadata.annotations")

@@ -1,7 +1,7 @@
 //! Defaults of pods and pod templates, as the Kubernetes API reference documents them.
 //!
-//! String and plain integer fields count as unset when empty or zero, as they do in Kubernetes; fields that are
-//! pointers there count as unset when absent.
+//! String and plain integer fields count as unset when empty or zero, as they do in Kubernetes; fields that
+//! are pointers there count as unset when absent.
 
 use serde_json::{Value, json};
 

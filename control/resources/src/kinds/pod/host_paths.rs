@@ -13,8 +13,8 @@ const CNI: [&str; 4] = [
     "/var/lib/rancher/k3s/agent/etc/cni",
 ];
 
-/// The sockets, settings and image stores of container runtimes. `/var/lib/docker` and its `containers` are not listed: log collectors
-/// mount them just in case, and work without them.
+/// The sockets, settings and image stores of container runtimes. `/var/lib/docker` and its `containers` are
+/// not listed: log collectors mount them just in case, and work without them.
 const RUNTIMES: [(&str, &str); 13] = [
     ("/etc/containerd", "containerd"),
     ("/run/containerd", "containerd"),

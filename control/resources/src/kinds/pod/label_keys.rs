@@ -13,7 +13,8 @@ use crate::{
 const MATCH: &str = "matchLabelKeys";
 const MISMATCH: &str = "mismatchLabelKeys";
 const EXPRESSIONS: &str = "labelSelector.matchExpressions";
-/// Bounds the growth of a pod that has not been validated yet. With this many expressions it is too large to store.
+/// Bounds the growth of a pod that has not been validated yet. With this many expressions it is too large to
+/// store.
 const MAX_MERGED: usize = 1 << 17;
 
 /// Adds a new pod's values for the label keys of each term to that term's `labelSelector`.

@@ -9,7 +9,8 @@ use crate::value::{list, list_mut, set, text};
 
 const MAX_REPOSITORY_BYTES: usize = 255;
 
-/// Returns `Always` for a valid reference with the explicit or implied tag `latest`, and `IfNotPresent` otherwise.
+/// Returns `Always` for a valid reference with the explicit or implied tag `latest`, and `IfNotPresent`
+/// otherwise.
 pub(super) fn default_for(image: &str) -> &'static str {
     if is_latest(image) && is_valid_latest(image) {
         "Always"
@@ -18,8 +19,9 @@ pub(super) fn default_for(image: &str) -> &'static str {
     }
 }
 
-/// Keeps the `Always` that releases up to 0.2.0 gave to an invalid reference, if an update repeats the image without a policy.
-/// Otherwise an unchanged manifest would start a rollout, or be refused for a pod or Job. Takes two pod specs, before defaults.
+/// Keeps the `Always` that releases up to 0.2.0 gave to an invalid reference, if an update repeats the image
+/// without a policy. Otherwise an unchanged manifest would start a rollout, or be refused for a pod or Job.
+/// Takes two pod specs, before defaults.
 pub(crate) fn keep_stored(new: &mut Value, old: &Value) {
     let containers = CONTAINER_LISTS.map(|field| (field, "image", "imagePullPolicy"));
     for (field, image, policy) in

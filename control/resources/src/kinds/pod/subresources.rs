@@ -26,7 +26,8 @@ pub(super) fn keep_unset_status(new: &mut Value, old: &Value) {
     }
 }
 
-/// Discards the changes of `spec` that the subresource is not for. Validation refuses a resize that adds or renames containers.
+/// Discards the changes of `spec` that the subresource is not for. Validation refuses a resize that adds or
+/// renames containers.
 pub(super) fn keep_other_spec(subresource: &str, new: &mut Value, old: &Value) {
     let sent = &new["spec"];
     let mut spec = old["spec"].clone();

@@ -44,7 +44,8 @@ impl Strategy for Service {
         if part == Part::Main {
             keep_allocated(new, old);
             drop_outlived(new, old);
-            // Releases up to 0.2.0 stored an ExternalName Service with only `clusterIP`. Defaulting `clusterIPs` would make it invalid.
+            // Releases up to 0.2.0 stored an ExternalName Service with only `clusterIP`. Defaulting
+            // `clusterIPs` would make it invalid.
             if needs_cluster_ip(new) || get(new, "spec.clusterIP") != get(old, "spec.clusterIP") {
                 addresses(new);
             }
@@ -183,7 +184,8 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         {
             carry("spec.clusterIPs", old, new);
         }
-        // If a client changes only `clusterIP`, the first item of `clusterIPs` follows it, and validation reports any error.
+        // If a client changes only `clusterIP`, the first item of `clusterIPs` follows it, and validation
+        // reports any error.
         let single = text(new, "spec.clusterIP").to_owned();
         if single != text(old, "spec.clusterIP")
             && get(new, "spec.clusterIPs") == get(old, "spec.clusterIPs")
@@ -199,7 +201,8 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
     if needs_node_ports(new) && needs_node_ports(old) {
         keep_node_ports(new, old, |port| text(port, "name").to_owned());
-        // Kubernetes gives a renamed port any free node port. Keeping its former one is the least surprising choice.
+        // Kubernetes gives a renamed port any free node port. Keeping its former one is the least surprising
+        // choice.
         keep_node_ports(new, old, |port| {
             (text(port, "protocol").to_owned(), int(port, "port"))
         });
@@ -212,7 +215,8 @@ fn keep_allocated(new: &mut Value, old: &Value) {
     }
 }
 
-/// Gives each port without a node port that of the stored port with the same `key`, unless another port has taken it.
+/// Gives each port without a node port that of the stored port with the same `key`, unless another port has
+/// taken it.
 fn keep_node_ports<Key: Eq + Hash>(new: &mut Value, old: &Value, key: impl Fn(&Value) -> Key) {
     let taken = node_ports(new);
     let former: HashMap<Key, i64> = list(old, "spec.ports")

@@ -1,8 +1,10 @@
 //! Replays inputs whose answers `tests/compare/record_validation.py` has recorded from Kubernetes 1.34.
 //!
 //! The text files of this folder have these lines:
-//! - `@ POINTERS TEMPLATE`: an object with a `$` in it, after the comma-separated JSON pointers whose stored values count, or `-`.
-//! - `"field":…`: members that replace the `$` for a create. A repeated member overrides. `OLD => NEW` is an update.
+//! - `@ POINTERS TEMPLATE`: an object with a `$` in it, after the comma-separated JSON pointers whose stored
+//!   values count, or `-`.
+//! - `"field":…`: members that replace the `$` for a create. A repeated member overrides. `OLD => NEW` is an
+//!   update.
 //! - Indented, the answer: the type and path of each error, or else the warnings and the stored values.
 
 use std::{collections::BTreeSet, fs};

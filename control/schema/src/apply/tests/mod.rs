@@ -336,7 +336,8 @@ fn duplicate_keys_unknown_fields_and_managed_fields_are_refused() {
         "failed to create typed patch object (default/web; apps/v1, Kind=Deployment): \
          .spec.foo: field not declared in schema"
     );
-    // A key without `omitempty` defaults to its zero value, so validation is what refuses a container without a name.
+    // A key without `omitempty` defaults to its zero value, so validation is what refuses a container without
+    // a name.
     let unnamed = apply_as(None, &containers(json!([{"image": "i"}])), "me", "t").unwrap();
     let owned = &entry(&unnamed, "me")["fieldsV1"]["f:spec"]["f:template"]["f:spec"]["f:containers"];
     assert!(owned.get(r#"k:{"name":""}"#).is_some(), "{owned}");

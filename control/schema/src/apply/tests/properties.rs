@@ -108,7 +108,8 @@ proptest! {
             }
         }
         let created = track_as(None, object.clone(), "one", "t1");
-        // An empty list means the same as none, and is taken to be a list that was sent: everything is compared.
+        // An empty list means the same as none, and is taken to be a list that was sent: everything is
+        // compared.
         put_managed(&mut object, Some(json!([])));
         prop_assert_eq!(created, track_as(None, object, "one", "t1"));
     }

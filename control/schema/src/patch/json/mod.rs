@@ -1,6 +1,8 @@
-//! JSON patch as Kubernetes applies it. Clients depend on its departures from RFC 6902, so no conforming library will do:
+//! JSON patch as Kubernetes applies it. Clients depend on its departures from RFC 6902, so no conforming
+//! library will do:
 //!
-//! - An absent member of an existing object reads as null: `replace` sets it, and `copy` and `test` accept it.
+//! - An absent member of an existing object reads as null: `replace` sets it, and `copy` and `test` accept
+//!   it.
 //! - A negative index counts from the end, and `add` at -1 appends.
 //! - Text before a path's first slash is ignored.
 //! - Only `replace` and `test` accept the empty path.
@@ -13,7 +15,8 @@ use crate::PatchError;
 /// The most operations a JSON patch may have; Kubernetes' limit against floods of `copy`.
 const MAX_OPERATIONS: usize = 10_000;
 
-/// The most bytes that the operations `copy` of a patch may add, as in Kubernetes: each could double the object.
+/// The most bytes that the operations `copy` of a patch may add, as in Kubernetes: each could double the
+/// object.
 const MAX_COPIED: usize = 3 << 20;
 /// The maximum nesting of an object. JSON parsers stop at 128 levels, and a stored object must stay readable.
 const MAX_DEPTH: usize = 120;
@@ -21,7 +24,8 @@ const MAX_DEPTH: usize = 120;
 /// Applies `patch`, an array of operations, to a copy of `object`.
 ///
 /// # Errors
-/// `BadRequest` for a patch with wrong types; `Invalid` for one that does not apply. Kubernetes hides the reason of the latter.
+/// `BadRequest` for a patch with wrong types; `Invalid` for one that does not apply. Kubernetes hides the
+/// reason of the latter.
 pub fn json_patch(object: &Value, patch: &Value) -> Result<Value, PatchError> {
     let operations = match patch {
         Value::Array(operations) => operations.as_slice(),

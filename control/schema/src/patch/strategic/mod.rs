@@ -1,7 +1,7 @@
 //! Strategic merge patch: lists merged by key, directives, and the order of the result.
 //!
-//! Source: "Update API Objects in Place Using kubectl patch" and the design proposals "Strategic Merge Patch",
-//! "preserve order in strategic merge patch" of Kubernetes.
+//! Source: "Update API Objects in Place Using kubectl patch" and the design proposals "Strategic Merge
+//! Patch", "preserve order in strategic merge patch" of Kubernetes.
 
 use std::collections::{HashMap, HashSet};
 
@@ -18,8 +18,8 @@ const DELETE_FROM: &str = "$deleteFromPrimitiveList/";
 
 type Object = Map<String, Value>;
 
-/// Kubernetes' strategic merge patch with the published merge keys and the directives `$patch`, `$retainKeys`,
-/// `$setElementOrder/…` and `$deleteFromPrimitiveList/…`.
+/// Kubernetes' strategic merge patch with the published merge keys and the directives `$patch`,
+/// `$retainKeys`, `$setElementOrder/…` and `$deleteFromPrimitiveList/…`.
 ///
 /// # Errors
 /// `BadRequest` for a malformed patch (directives of the wrong form, list elements without their merge key),
@@ -304,8 +304,8 @@ fn merge_list(
     arrange(merged, order.unwrap_or(&additions), &old, meta.key)
 }
 
-/// Orders `merged`: items in `order` come in that order; the others keep the order of `live` and are put before
-/// the first item that follows them there. New items that `live` does not know come first.
+/// Orders `merged`: items in `order` come in that order; the others keep the order of `live` and are put
+/// before the first item that follows them there. New items that `live` does not know come first.
 fn arrange(merged: Vec<Value>, order: &[Value], live: &[Value], key: &str) -> Result<Vec<Value>, PatchError> {
     if !key.is_empty() {
         for item in merged.iter().chain(order) {

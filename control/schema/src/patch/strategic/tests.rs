@@ -81,7 +81,8 @@ fn a_map_is_replaced_or_emptied_by_directive() {
 
 #[test]
 fn retain_keys_drops_the_members_of_the_former_kind() {
-    // The patch that kubectl apply sends when a volume changes from emptyDir to configMap, and a strategy to Recreate.
+    // The patch that kubectl apply sends when a volume changes from emptyDir to configMap, and a strategy to
+    // Recreate.
     let object = json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}});
     let patch = json!({"spec": {"$setElementOrder/volumes": [{"name": "v"}],
         "volumes": [{"$retainKeys": ["configMap", "name"], "configMap": {"name": "c"}, "emptyDir": null, "name": "v"}]}});
@@ -214,7 +215,8 @@ fn directives_do_not_end_up_in_new_parts_of_the_object() {
 
 #[test]
 fn a_client_side_apply_that_changes_much_is_merged_as_kubectl_means_it() {
-    // Recorded from kubectl 1.33 apply: strategy to Recreate, container `b` gone, `c` new and first, `a` changed.
+    // Recorded from kubectl 1.33 apply: strategy to Recreate, container `b` gone, `c` new and first, `a`
+    // changed.
     let deployment = lookup("apps/v1", "Deployment").unwrap();
     let live = json!({"spec": {"replicas": 1, "selector": {"matchLabels": {"app": "web"}},
         "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%"}},

@@ -15,7 +15,8 @@ use crate::simulation::{disk::SimDisk, member::Member};
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
     Crash(u64),
-    /// A power loss during the next write, possibly on other members too. A crash at a random time seldom hits a write.
+    /// A power loss during the next write, possibly on other members too. A crash at a random time seldom
+    /// hits a write.
     Outage,
     /// Messages from the first to the second are lost.
     Cut(u64, u64),
@@ -194,8 +195,8 @@ impl World {
         }
     }
 
-    /// Returns the membership as the leader has applied it. A deposed leader that has not noticed may be stale, so the
-    /// one with the latest term counts.
+    /// Returns the membership as the leader has applied it. A deposed leader that has not noticed may be
+    /// stale, so the one with the latest term counts.
     pub(super) fn membership(&self) -> Option<&ConfState> {
         let runs = self.members.values().filter_map(|m| m.run.as_ref());
         let latest = runs.max_by_key(|run| {

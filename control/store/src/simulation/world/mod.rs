@@ -1,4 +1,5 @@
-//! The world of one seed: time, network, members, clients, faults. One thread; everything random comes from the seed.
+//! The world of one seed: time, network, members, clients, faults. One thread; everything random comes from
+//! the seed.
 
 mod faults;
 
@@ -151,8 +152,8 @@ impl World {
         world
     }
 
-    /// Runs for `seconds` simulated seconds with faults, then without, and checks that all members end up with every acknowledged
-    /// write.
+    /// Runs for `seconds` simulated seconds with faults, then without, and checks that all members end up
+    /// with every acknowledged write.
     pub fn run(mut self, seconds: u64) -> Summary {
         self.at(seconds * SECOND, Event::Settle);
         let deadline = seconds * SECOND + 60 * SECOND;
@@ -176,7 +177,8 @@ impl World {
         self.summary
     }
 
-    /// Runs without faults on disks whose writes take up to `slowness` microseconds. Returns the leader's term at each of `seconds`.
+    /// Runs without faults on disks whose writes take up to `slowness` microseconds. Returns the leader's
+    /// term at each of `seconds`.
     pub fn run_on_slow_disks(mut self, slowness: u64, seconds: &[u64]) -> Vec<Option<u64>> {
         self.profile.loss = 0;
         self.profile.repeat = 0;
@@ -192,7 +194,8 @@ impl World {
         seconds.iter().map(leads_at).collect()
     }
 
-    /// Kills the leader on a healthy network and notifies the others. Returns the microseconds until one of them leads.
+    /// Kills the leader on a healthy network and notifies the others. Returns the microseconds until one of
+    /// them leads.
     pub fn run_to_succession(mut self) -> u64 {
         self.profile.loss = 0;
         self.profile.delay = 2 * MILLISECOND;
@@ -207,8 +210,9 @@ impl World {
         self.now - begun
     }
 
-    /// Drops the leader's outgoing or incoming messages on an otherwise healthy network. Returns the microseconds until another
-    /// member leads, and the longest that a client waited for any answer or refusal, from two seconds after the partition on.
+    /// Drops the leader's outgoing or incoming messages on an otherwise healthy network. Returns the
+    /// microseconds until another member leads, and the longest that a client waited for any answer or
+    /// refusal, from two seconds after the partition on.
     pub fn run_to_one_way_cut(mut self, is_heard: bool) -> (u64, u64) {
         self.profile.loss = 0;
         self.profile.delay = 2 * MILLISECOND;

@@ -15,7 +15,8 @@ const BURST_MULTIPLIER: u32 = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::ingress) struct Access {
-    /// The guards that need no other object. They lack `basic`, and treat an authentication Service as an outside server.
+    /// The guards that need no other object. They lack `basic`, and treat an authentication Service as an
+    /// outside server.
     pub guards: Guards,
     pub basic: Option<Basic>,
 }

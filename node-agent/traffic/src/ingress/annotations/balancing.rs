@@ -66,7 +66,8 @@ fn attribute(value: &str) -> Result<&str, Invalid> {
 pub(in crate::ingress) struct Canary {
     /// The weights of the main backend and of the canary's backend.
     pub weights: [u32; 2],
-    /// The header and the expression of `canary-by-header-pattern`. It is kept compiled only while the Ingress is served.
+    /// The header and the expression of `canary-by-header-pattern`. It is kept compiled only while the
+    /// Ingress is served.
     pub pattern: Option<(Field, String)>,
     overrides: Vec<Override>,
     pub is_sticky: bool,

@@ -52,7 +52,8 @@ fn redirect(reader: &mut Reader<'_>, name: &str, default: StatusCode) -> Option<
     Some(Filter::RedirectTo(status.unwrap_or(default), url))
 }
 
-/// Reads the replacement in the backend's redirects. Under ingress-nginx, `off` and `default` replace nothing that a backend sends.
+/// Reads the replacement in the backend's redirects. Under ingress-nginx, `off` and `default` replace nothing
+/// that a backend sends.
 fn corrected_redirects(reader: &mut Reader<'_>) -> Option<Filter> {
     let mut text = |name| {
         let read = reader.get(name, |value| match value {
@@ -67,7 +68,8 @@ fn corrected_redirects(reader: &mut Reader<'_>) -> Option<Filter> {
     Some(Filter::CorrectRedirects(from?, to?))
 }
 
-/// Reads the CORS settings. The defaults are generous, so an invalid value allows nothing instead of the default.
+/// Reads the CORS settings. The defaults are generous, so an invalid value allows nothing instead of the
+/// default.
 fn cors(reader: &mut Reader<'_>) -> Cors {
     let mut names = |name, default: Option<&'static str>| match reader.has(name) {
         true => reader.get(name, |value| header_value(&value.replace(['\r', '\n'], " "))),

@@ -1,6 +1,8 @@
-//! Parses the ingress-nginx annotations of one Ingress. `translate/rule.rs` adds the parts that depend on other objects.
+//! Parses the ingress-nginx annotations of one Ingress. `translate/rule.rs` adds the parts that depend on
+//! other objects.
 //!
-//! An invalid value is ignored with an event, like a missing feature. An invalid value in an access rule closes the routes.
+//! An invalid value is ignored with an event, like a missing feature. An invalid value in an access rule
+//! closes the routes.
 
 mod access;
 mod balancing;

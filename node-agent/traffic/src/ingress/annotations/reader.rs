@@ -7,7 +7,8 @@ use ipnet::IpNet;
 use skiff_ingress::{PatternError, TemplateError};
 use skiff_protocol::ingress::nginx;
 
-/// The limit on an annotation's value, except for lists of addresses. Each route of the Ingress may hold a copy of a value.
+/// The limit on an annotation's value, except for lists of addresses. Each route of the Ingress may hold a
+/// copy of a value.
 pub(in crate::ingress) const MAX_VALUE_BYTES: usize = 4096;
 
 /// The reason why a value cannot be used.
@@ -51,7 +52,8 @@ impl<'a> Reader<'a> {
         self.raw(name).is_some()
     }
 
-    /// Parses an annotation. Returns `None` if its value is absent, empty or invalid, and records a fault for an invalid one.
+    /// Parses an annotation. Returns `None` if its value is absent, empty or invalid, and records a fault for
+    /// an invalid one.
     pub fn get<T>(&mut self, name: &str, parse: impl FnOnce(&'a str) -> Result<T, Invalid>) -> Option<T> {
         let value = self.raw(name)?;
         let parsed = if value.len() <= MAX_VALUE_BYTES {

@@ -1,8 +1,8 @@
 //! Decides where the egress policies of a namespace let the proxy connect on its behalf. No I/O.
 //!
-//! Policies select pods, and an Ingress is none. So the proxy may go only where every pod of the namespace may, whatever its labels.
-//! A rule that depends on facts which the node does not follow allows nothing: the labels of a pod, those of a namespace other than
-//! its name, and named ports.
+//! Policies select pods, and an Ingress is none. So the proxy may go only where every pod of the namespace
+//! may, whatever its labels. A rule that depends on facts which the node does not follow allows nothing: the
+//! labels of a pod, those of a namespace other than its name, and named ports.
 
 use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive, sync::Arc};
 
@@ -16,8 +16,8 @@ use skiff_pod_spec::selector::selects;
 use crate::policy::block;
 
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
-/// The limit on the policies, rules, ports and namespace terms of one namespace, which bounds the work for each address. Beyond it,
-/// the policies allow nothing.
+/// The limit on the policies, rules, ports and namespace terms of one namespace, which bounds the work for
+/// each address. Beyond it, the policies allow nothing.
 const MAX_TERMS: usize = 1024;
 
 /// The other end of a connection.
@@ -42,7 +42,8 @@ struct Rule {
     has_any_peer: bool,
     /// Ascending and disjoint.
     addresses: Vec<AddressRange>,
-    /// The selectors of the namespaces all of whose pods are peers. They use no other label than [`NAMESPACE_NAME`].
+    /// The selectors of the namespaces all of whose pods are peers. They use no other label than
+    /// [`NAMESPACE_NAME`].
     namespaces: Vec<LabelSelector>,
     ports: Vec<RangeInclusive<u16>>,
 }
@@ -164,8 +165,9 @@ impl Egress {
         self.policies.push(Arc::clone(policy));
     }
 
-    /// Whether every pod may connect to all of these TCP ports of `peer`. A pod may do what any policy that selects it allows, so one
-    /// policy for all pods is enough. Without one, a pod could be selected by any single policy.
+    /// Whether every pod may connect to all of these TCP ports of `peer`. A pod may do what any policy that
+    /// selects it allows, so one policy for all pods is enough. Without one, a pod could be selected by any
+    /// single policy.
     pub fn allows(&self, peer: Peer<'_>, ports: &RangeInclusive<u16>) -> bool {
         let allows = |policy: &Arc<Policy>| policy.rules.iter().any(|rule| rule.allows(peer, ports));
         let mut for_all = self.policies.iter().filter(|policy| policy.selects_all);

@@ -15,7 +15,8 @@ use super::{
 };
 use crate::services::subscription::{Resolved, Services};
 
-/// The limit on the groups of one namespace, each of which may make every node ask its DNS server twice a minute.
+/// The limit on the groups of one namespace, each of which may make every node ask its DNS server twice a
+/// minute.
 pub(super) const MAX_GROUPS: usize = 256;
 
 pub(super) struct ExternalGroups {

@@ -5,8 +5,9 @@
 //! any other name ───► lookup ────────┴─► verdict (nodes, cluster ranges, egress) ─► a foreign group of the proxy
 //! ```
 //!
-//! The proxy dials from the node, on behalf of a tenant who chooses the name and its DNS answers. So it never sees the name, only the
-//! addresses that have passed the verdict. The groups are foreign, so that the ingress policies of a pod apply.
+//! The proxy dials from the node, on behalf of a tenant who chooses the name and its DNS answers. So it never
+//! sees the name, only the addresses that have passed the verdict. The groups are foreign, so that the
+//! ingress policies of a pod apply.
 
 mod egress;
 mod groups;
@@ -55,8 +56,8 @@ pub(super) struct ExternalName {
     pub protocol: BackendProtocol,
 }
 
-/// Returns `namespace/name` of the Service that `host` may name, and whether it can mean nothing else: `name.namespace` could also be
-/// a public domain.
+/// Returns `namespace/name` of the Service that `host` may name, and whether it can mean nothing else:
+/// `name.namespace` could also be a public domain.
 pub(super) fn service_of(host: &str, namespace: &str, cluster_domain: &str) -> Option<(String, bool)> {
     let labels: Vec<_> = host.trim_end_matches('.').splitn(4, '.').collect();
     let (name, namespace, is_certain) = match labels[..] {
@@ -136,7 +137,8 @@ impl Externals {
         }
     }
 
-    /// Stores the ExternalName Services of `plans`, and returns the names of the groups that are no longer used.
+    /// Stores the ExternalName Services of `plans`, and returns the names of the groups that are no longer
+    /// used.
     pub fn replace<'a>(&mut self, plans: impl Iterator<Item = &'a Plan>) -> Vec<String> {
         let unused = self
             .groups

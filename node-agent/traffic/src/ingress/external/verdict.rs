@@ -84,7 +84,8 @@ impl Restrictions {
         let found = ports.iter().find(|(port, _)| port.port == i32::from(name.port));
         let (port, group) = found.ok_or(Fault::NoService)?;
         let pods = Peer::Pods(key.split('/').next().unwrap_or_default());
-        // A request wakes a sleeping Service, so the policies must also be asked about one that has no endpoints.
+        // A request wakes a sleeping Service, so the policies must also be asked about one that has no
+        // endpoints.
         if group.backends.is_empty() {
             let number = match port.target_port {
                 Some(IntOrString::Int(number)) => u16::try_from(number).ok(),

@@ -33,10 +33,12 @@ pub(super) const MAX_READS: usize = 4;
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause of a failed read before it returns to the queue.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The interval at which up to [`POLL_BATCH`] Secrets are read again if the server signals no changes, as in release 0.2.0.
+/// The interval at which up to [`POLL_BATCH`] Secrets are read again if the server signals no changes, as in
+/// release 0.2.0.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_BATCH: usize = 20;
-/// The limit on the certificates and credentials of one namespace, which every node holds. A usual chain has 2 to 6 KiB.
+/// The limit on the certificates and credentials of one namespace, which every node holds. A usual chain has
+/// 2 to 6 KiB.
 const NAMESPACE_BYTES: usize = 32 << 20;
 
 const TLS: &str = "kubernetes.io/tls";
@@ -57,7 +59,8 @@ struct Loader {
     namespace_sizes: HashMap<String, usize>,
     due: Queue,
     reads: FuturesUnordered<BoxFuture<'static, (String, ReadResult)>>,
-    /// The Secrets being read, and whether each became due again. Concurrent reads of one Secret could finish in the wrong order.
+    /// The Secrets being read, and whether each became due again. Concurrent reads of one Secret could finish
+    /// in the wrong order.
     reading: HashMap<String, bool>,
     signals: BoxStream<'static, Signal>,
     /// All wanted Secrets in polling order, or `None` while the server signals changes.

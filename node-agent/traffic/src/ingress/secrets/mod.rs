@@ -25,7 +25,8 @@ use tokio::{sync::watch, time::Instant};
 pub(super) use self::credentials::Credentials;
 use super::certificate::NamedCertificate;
 
-/// The minimum interval between notifications. Each causes a translation, so Secrets that arrive one by one are batched.
+/// The minimum interval between notifications. Each causes a translation, so Secrets that arrive one by one
+/// are batched.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The suffix of the key of a Secret that is read as [`Credentials`]. No name contains it.
@@ -85,7 +86,8 @@ impl Secrets {
             .send_if_modified(|known| std::mem::replace(known, wanted) != *known);
     }
 
-    /// Returns the Secrets by `namespace/name`. An absent one has not been read yet. The loader waits while the result is held.
+    /// Returns the Secrets by `namespace/name`. An absent one has not been read yet. The loader waits while
+    /// the result is held.
     pub fn loaded(&self) -> watch::Ref<'_, BTreeMap<String, Loaded>> {
         self.loaded.borrow()
     }

@@ -1,4 +1,5 @@
-//! The Secrets that are due to be read. Namespaces take turns, so the many names of one do not delay those of another.
+//! The Secrets that are due to be read. Namespaces take turns, so the many names of one do not delay those of
+//! another.
 
 use std::collections::HashSet;
 

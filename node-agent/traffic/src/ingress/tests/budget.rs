@@ -34,7 +34,8 @@ fn five_thousand_usual_ingresses_with_tls_and_a_rewrite_fit_one_namespace() {
     assert_eq!(served(&Vec::from_iter((0..5000).map(one))).len(), 5000);
 }
 
-/// The debugging form of a route has each text that it holds, so its length grows with whatever the translation copies.
+/// The debugging form of a route has each text that it holds, so its length grows with whatever the
+/// translation copies.
 #[test]
 fn the_cost_of_a_generated_ingress_covers_the_texts_of_its_routes() {
     const COPIED: &str = "permanent-redirect temporal-redirect app-root rewrite-target x-forwarded-prefix

@@ -23,7 +23,8 @@ pub(in crate::ingress) struct GroupSource {
     /// `namespace/name`.
     pub service: String,
     pub port: i32,
-    /// Whether an Ingress of the Service's own namespace uses the port, which opens it to the proxy under any NetworkPolicy.
+    /// Whether an Ingress of the Service's own namespace uses the port, which opens it to the proxy under any
+    /// NetworkPolicy.
     pub is_opened: bool,
 }
 
@@ -35,7 +36,8 @@ pub(super) enum Unresolved {
 }
 
 impl<'a> Translator<'a> {
-    /// Resolves the backend of a route, and returns the name of its group. `is_tls` says whether the route speaks TLS to the backend.
+    /// Resolves the backend of a route, and returns the name of its group. `is_tls` says whether the route
+    /// speaks TLS to the backend.
     pub(super) fn resolve(
         &mut self,
         ingress: &Source,
@@ -110,7 +112,8 @@ impl<'a> Translator<'a> {
         self.unavailable(ingress, "PortNotFound", message)
     }
 
-    /// Adds a group to the plan. Another namespace gets a group of its own, so that its failures eject no backend of the owner's.
+    /// Adds a group to the plan. Another namespace gets a group of its own, so that its failures eject no
+    /// backend of the owner's.
     pub(super) fn add_group(&mut self, ingress: &Source, service: String, port: &ServicePort) -> String {
         if let Some(Resolved::ExternalName(host, _)) =
             self.inputs.services.get(&service).map(|known| &**known)
@@ -134,7 +137,8 @@ impl<'a> Translator<'a> {
         name
     }
 
-    /// Adds the group of an ExternalName Service. Each namespace has its own, because its egress policies apply.
+    /// Adds the group of an ExternalName Service. Each namespace has its own, because its egress policies
+    /// apply.
     fn add_external(&mut self, ingress: &Source, service: &str, host: &str, port: &ServicePort) -> String {
         let number = match port.target_port {
             Some(IntOrString::Int(number @ 1..)) => number,

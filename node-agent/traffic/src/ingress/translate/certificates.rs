@@ -25,7 +25,8 @@ struct Offer<'a> {
     host: Host,
     /// The state of the Secret; `None` until it has been read.
     loaded: Option<&'a Loaded>,
-    /// Whether the hosts are guessed, because the `tls` entry lists none and has no certificate that would tell them.
+    /// Whether the hosts are guessed, because the `tls` entry lists none and has no certificate that would
+    /// tell them.
     is_guess: bool,
 }
 
@@ -137,7 +138,8 @@ impl<'a> Translator<'a> {
             .or(provider.map(|(other, ..)| *other))
     }
 
-    /// Keeps the wildcard or default certificate of a late claim from the hosts that other namespaces had before.
+    /// Keeps the wildcard or default certificate of a late claim from the hosts that other namespaces had
+    /// before.
     fn shield_hosts(&mut self, providers: &Providers<'a>) {
         let mut intruders = Vec::new();
         for (host, owner) in self.owners.iter() {
@@ -154,7 +156,8 @@ impl<'a> Translator<'a> {
                     Host::Any => Some(ingress.standing(Claim::DefaultCertificate)),
                     _ => self.owners.get(&broader),
                 };
-                // Sharing a host lets another namespace provide a missing certificate, but not replace the owner's default one.
+                // Sharing a host lets another namespace provide a missing certificate, but not replace the
+                // owner's default one.
                 let replaces_default = ingress.namespace != owner.ingress.namespace
                     && providers
                         .get(&Host::Any)
@@ -187,7 +190,8 @@ impl<'a> Translator<'a> {
     }
 }
 
-/// Returns the hosts of a `tls` entry that lists none: those of the rules that its certificate covers, or else all of them.
+/// Returns the hosts of a `tls` entry that lists none: those of the rules that its certificate covers, or
+/// else all of them.
 fn implied_hosts(rule_hosts: &[Host], certificate: Option<&NamedCertificate>) -> Vec<Host> {
     let is_covered = |host: &Host| {
         *host == Host::Any || certificate.is_some_and(|certificate| certificate.is_valid_for(host))

@@ -26,8 +26,8 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Closes the prefixes of protected patterns that are invalid or read literally. Their requests would otherwise reach a broader route
-    /// of the namespace.
+    /// Closes the prefixes of protected patterns that are invalid or read literally. Their requests would
+    /// otherwise reach a broader route of the namespace.
     pub(super) fn close_prefixes(
         &mut self,
         table: &mut Table<'a>,
@@ -78,14 +78,16 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Keeps the unmatched requests of an owned host from the routes of other hosts, and from those of other tenants.
+    /// Keeps the unmatched requests of an owned host from the routes of other hosts, and from those of other
+    /// tenants.
     fn close_rest(&self, table: &mut Table<'a>, ingress: &'a Source, host: Host) {
         if self.owners.is_owner(ingress, &host) && table.default_backend(ingress, &host).is_none() {
             table.push(Draft::closed(ingress, host, PathMatch::Default, 0));
         }
     }
 
-    /// Applies the rules that reach beyond the paths of their Ingress. Only a host's owner closes routes of other namespaces.
+    /// Applies the rules that reach beyond the paths of their Ingress. Only a host's owner closes routes of
+    /// other namespaces.
     pub(super) fn close_hosts(&mut self, table: &mut Table<'a>, ingresses: &[&'a Source]) {
         let mut by_host = HashMap::new();
         let mut by_service = HashMap::new();
@@ -93,7 +95,8 @@ impl<'a> Translator<'a> {
             let Some(restriction) = &ingress.restriction else {
                 continue;
             };
-            // A host without routes has no other purpose than to carry the rule for the paths that others add.
+            // A host without routes has no other purpose than to carry the rule for the paths that others
+            // add.
             let routed: HashSet<_> = ingress.routes().into_iter().map(|route| route.host).collect();
             let hosts = ingress.restricted_hosts().into_iter();
             for host in hosts.filter(|host| restriction.covers_hosts || !routed.contains(host)) {

@@ -1,4 +1,5 @@
-//! The settings that an Ingress makes for all paths of a host. ingress-nginx applies them across namespaces; skiff only within one.
+//! The settings that an Ingress makes for all paths of a host. ingress-nginx applies them across namespaces;
+//! skiff only within one.
 
 use std::{collections::HashMap, sync::Arc};
 

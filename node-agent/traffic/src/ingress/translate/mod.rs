@@ -1,13 +1,16 @@
 //! Translates Ingresses, Services and Secrets into the proxy's configuration.
 //!
 //! Terms:
-//! - A *claim* is an Ingress's use of a host, path or certificate. It is *late* if another namespace had named an overlapping host.
+//! - A *claim* is an Ingress's use of a host, path or certificate. It is *late* if another namespace had
+//!   named an overlapping host.
 //! - A *standing* is the seniority of one claim.
-//! - A *tenant* is a namespace, or several whose routes compete by their paths on one host. A *guest* does not own the host.
+//! - A *tenant* is a namespace, or several whose routes compete by their paths on one host. A *guest* does
+//!   not own the host.
 //! - A *closed* route answers 403, because an access rule cannot be honoured or would be evaded.
 //!
-//! The first namespace to claim a host owns it (`owners.rs`), and with it its routes and its certificate. A route with a broken
-//! backend stays in the table and answers 503, so that its requests never fall through to another backend.
+//! The first namespace to claim a host owns it (`owners.rs`), and with it its routes and its certificate. A
+//! route with a broken backend stays in the table and answers 503, so that its requests never fall through to
+//! another backend.
 
 mod backends;
 mod certificates;
@@ -57,7 +60,8 @@ pub(super) struct Plan {
     pub groups: BTreeMap<String, GroupSource>,
     /// The groups of ExternalName Services.
     pub externals: BTreeMap<String, ExternalName>,
-    /// The Ingresses that use each of `externals`, as the problem to complete and report while the group is unusable.
+    /// The Ingresses that use each of `externals`, as the problem to complete and report while the group is
+    /// unusable.
     pub external_users: BTreeSet<(String, Problem)>,
     pub problems: BTreeSet<Problem>,
     /// The exact host names, each with the namespace that owns it.
@@ -69,7 +73,8 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Takes over the unchanged routes of `previous`, so that the proxy keeps their index entries and TLS connections.
+    /// Takes over the unchanged routes of `previous`, so that the proxy keeps their index entries and TLS
+    /// connections.
     pub fn keep_equal_routes(&mut self, previous: &Self) {
         let mut by_owner = HashMap::<&str, Vec<_>>::new();
         for route in previous.table.routes.iter().rev() {
@@ -97,7 +102,8 @@ impl Plan {
     }
 }
 
-/// Translates Ingresses that are sorted oldest first. A Service or Secret that has not been read yet is no fault.
+/// Translates Ingresses that are sorted oldest first. A Service or Secret that has not been read yet is no
+/// fault.
 pub(super) fn translate<'a>(ingresses: &[&'a Source], inputs: Inputs<'a>) -> Plan {
     let mut translator = Translator {
         inputs,

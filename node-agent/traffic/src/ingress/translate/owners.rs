@@ -39,7 +39,8 @@ impl<'a> Owners<'a> {
             routed,
         };
         for (standing, host) in claims {
-            // A name with routes of its own would hide the routes by which the owner of its wildcard serves it.
+            // A name with routes of its own would hide the routes by which the owner of its wildcard serves
+            // it.
             let is_taken = wildcard_of(&host).is_some_and(|wildcard| {
                 owners.get(&wildcard).is_some_and(|owner| {
                     let mut serving = [wildcard, Host::Any].into_iter();
@@ -68,7 +69,8 @@ impl<'a> Owners<'a> {
         self.hosts.iter().map(|(host, standing)| (host, *standing))
     }
 
-    /// Whether the routes of a host belong to the namespace of `ingress`. Routes without a host belong to no namespace.
+    /// Whether the routes of a host belong to the namespace of `ingress`. Routes without a host belong to no
+    /// namespace.
     pub fn is_owner(&self, ingress: &Source, host: &Host) -> bool {
         *host != Host::Any
             && self
@@ -76,7 +78,8 @@ impl<'a> Owners<'a> {
                 .is_some_and(|owner| owner.ingress.namespace == ingress.namespace)
     }
 
-    /// Returns the owner that serves `host` by a wildcard or by rules without a host, which a route of `guest` would hide.
+    /// Returns the owner that serves `host` by a wildcard or by rules without a host, which a route of
+    /// `guest` would hide.
     pub fn hidden_by(&self, guest: Standing<'_>, host: &Host) -> Option<&'a Source> {
         let owner = self.get_or_wildcard(host).filter(|_| *host != Host::Any)?.ingress;
         let mut broader = wildcard_of(host).into_iter().chain([Host::Any]);

@@ -47,7 +47,8 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Redirects `/app` to `/app/` where a prefix ends in a slash, unless the namespace also names the path without it.
+    /// Redirects `/app` to `/app/` where a prefix ends in a slash, unless the namespace also names the path
+    /// without it.
     pub(super) fn add_slash_redirects(&self, table: &mut Table<'a>, ingresses: &[&'a Source]) {
         let is_directory = |route: &&mut Draft<'_>| {
             let ends_in_slash =
@@ -73,9 +74,11 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Redirects `www.HOST` to the host of a rule, or the name without `www.` to it, unless the namespace has paths for that name.
+    /// Redirects `www.HOST` to the host of a rule, or the name without `www.` to it, unless the namespace has
+    /// paths for that name.
     ///
-    /// The Ingress must name both hosts. The annotation is no claim, because the API server would not have ranked it.
+    /// The Ingress must name both hosts. The annotation is no claim, because the API server would not have
+    /// ranked it.
     pub(super) fn add_www_redirects(&mut self, table: &mut Table<'a>, ingresses: &[&'a Source]) {
         let asks = |ingress: &&&Source| ingress.settings.redirects_www && ingress.settings.canary.is_none();
         let asking: Vec<_> = ingresses.iter().filter(asks).collect();

@@ -1,7 +1,8 @@
 //! Fills the route table in the order of the claims.
 //!
-//! A late claim gets only the requests that no earlier route of another namespace matches, unless its namespace owns the host.
-//! This module reports the conflicts that it can see, and decides which namespaces are one tenant. The proxy keeps tenants apart.
+//! A late claim gets only the requests that no earlier route of another namespace matches, unless its
+//! namespace owns the host. This module reports the conflicts that it can see, and decides which namespaces
+//! are one tenant. The proxy keeps tenants apart.
 
 use std::collections::{HashMap, HashSet};
 
@@ -96,8 +97,8 @@ impl<'a> Translator<'a> {
         route.standing.is_late && !self.owners.is_owner(route.standing.ingress, &route.host)
     }
 
-    /// Returns the condition of a route, reading its path as ingress-nginx would where annotations or the class ask for that. Returns
-    /// `None` for an invalid pattern.
+    /// Returns the condition of a route, reading its path as ingress-nginx would where annotations or the
+    /// class ask for that. Returns `None` for an invalid pattern.
     fn condition(&mut self, route: &SourceRoute<'a>) -> Option<Condition> {
         let ingress = route.standing.ingress;
         let (text, prefix, syntax) = match route.text {
@@ -211,7 +212,8 @@ impl<'a> Translator<'a> {
         let main = table
             .same(ingress, &route.host, condition)
             .map(|index| &mut table.routes[index]);
-        // Sharing a host lets another namespace add paths. It never gives away the requests of an existing route.
+        // Sharing a host lets another namespace add paths. It never gives away the requests of an existing
+        // route.
         let Some(main) = main.filter(|main| main.ingress.namespace == ingress.namespace) else {
             return Some("is a canary, but no other Ingress of the namespace serves it".to_owned());
         };
@@ -241,7 +243,8 @@ impl<'a> Translator<'a> {
         None
     }
 
-    /// Gives the TLS connections of a host to the backend of its path `/`. The proxy then sees no paths or passwords.
+    /// Gives the TLS connections of a host to the backend of its path `/`. The proxy then sees no paths or
+    /// passwords.
     fn add_passthroughs(&mut self, table: &mut Table<'a>) {
         let mut asking: Vec<_> = (0..table.routes.len())
             .filter(|index| table.routes[*index].ingress.settings.is_passthrough)

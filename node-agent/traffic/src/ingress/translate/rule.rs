@@ -1,4 +1,5 @@
-//! Builds the rule of a route from the annotations of its Ingress, and from the Services and Secrets that they name.
+//! Builds the rule of a route from the annotations of its Ingress, and from the Services and Secrets that
+//! they name.
 
 use std::{sync::Arc, time::Duration};
 
@@ -80,7 +81,8 @@ impl<'a> Translator<'a> {
         }
     }
 
-    /// Resolves the backend of a route with the annotations of `main`, which a canary inherits. After a failure the backend has no group.
+    /// Resolves the backend of a route with the annotations of `main`, which a canary inherits. After a
+    /// failure the backend has no group.
     pub(super) fn backend(
         &mut self,
         route: &SourceRoute<'a>,
@@ -94,7 +96,8 @@ impl<'a> Translator<'a> {
             Some(failure) => Err(failure),
             None => self.resolve(ingress, route.backend, is_tls),
         };
-        // The backend that gets the host's TLS connections expects TLS also for the requests that came over plain HTTP.
+        // The backend that gets the host's TLS connections expects TLS also for the requests that came over
+        // plain HTTP.
         let is_passed_through = settings.is_passthrough && route.text == Some("/");
         let implied_tls = || is_passed_through.then(|| BackendTls::new(BackendTlsOptions::default()));
         let failure = group.as_ref().err().copied();

@@ -1,7 +1,7 @@
 //! The route table under construction, indexed to find conflicts.
 //!
-//! While the claims are judged, a lookup sees the routes of all namespaces. Later its [`Scope`] narrows, so that the routes which skiff
-//! derives for a namespace do not depend on a stranger's.
+//! While the claims are judged, a lookup sees the routes of all namespaces. Later its [`Scope`] narrows, so
+//! that the routes which skiff derives for a namespace do not depend on a stranger's.
 
 use std::{
     collections::HashMap,
@@ -19,9 +19,11 @@ pub(super) struct Condition {
     /// The path that the route claims. For a pattern, that is its literal prefix.
     pub path: PathMatch,
     pub pattern: Option<Pattern>,
-    /// Whether the pattern competes with other namespaces only as its prefix, because they have rights on the host.
+    /// Whether the pattern competes with other namespaces only as its prefix, because they have rights on the
+    /// host.
     pub is_confined: bool,
-    /// Whether the path is not a regular expression. A literal pattern conflicts with the prefix of the same text.
+    /// Whether the path is not a regular expression. A literal pattern conflicts with the prefix of the same
+    /// text.
     pub is_literal: bool,
 }
 
@@ -140,7 +142,8 @@ pub(super) enum Scope {
 pub(super) struct Table<'a> {
     pub routes: Vec<Draft<'a>>,
     by_condition: HashMap<Key<'a>, usize>,
-    /// Route indexes by a keyed hash of host, scope and path elements, so that one pass over a path looks up all its prefixes.
+    /// Route indexes by a keyed hash of host, scope and path elements, so that one pass over a path looks up
+    /// all its prefixes.
     by_prefix: HashMap<u64, usize>,
     keys: RandomState,
     /// The namespace whose tenant each namespace has joined, by host.
@@ -149,7 +152,8 @@ pub(super) struct Table<'a> {
 }
 
 impl<'a> Table<'a> {
-    /// Makes the namespaces of two Ingresses one tenant of a host, so that their routes compete by their paths.
+    /// Makes the namespaces of two Ingresses one tenant of a host, so that their routes compete by their
+    /// paths.
     pub fn join(&mut self, host: &Host, guest: &'a Source, senior: &'a Source) {
         let guest = self.tenant(host, guest);
         let senior = self.tenant(host, senior);
@@ -194,7 +198,8 @@ impl<'a> Table<'a> {
         self.same(asking, host, &PathMatch::Default.into())
     }
 
-    /// Returns the index of the prefix, pattern or default backend of `host` that may now get the requests for `path`.
+    /// Returns the index of the prefix, pattern or default backend of `host` that may now get the requests
+    /// for `path`.
     pub fn broader(&self, asking: &'a Source, host: &Host, path: &PathMatch) -> Option<usize> {
         let bytes = path.canonical().0;
         let hashes = self.prefix_hashes(host, self.scope(host, asking), &bytes);

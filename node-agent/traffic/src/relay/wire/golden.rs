@@ -1,4 +1,5 @@
-//! Tests that the bytes which agents of earlier releases send inside TLS are still read and written unchanged.
+//! Tests that the bytes which agents of earlier releases send inside TLS are still read and written
+//! unchanged.
 
 use tokio::io::{DuplexStream, duplex};
 
@@ -59,7 +60,8 @@ async fn frames_of_0_1_0_are_read_and_written_in_both_roles() {
     assert_eq!(sent, DIALLER);
 }
 
-/// Version 2, of release 0.2.0, adds the pre-dial. The test's pre-dial is refused with `EAGAIN`, and then accepted.
+/// Version 2, of release 0.2.0, adds the pre-dial. The test's pre-dial is refused with `EAGAIN`, and then
+/// accepted.
 #[tokio::test]
 async fn frames_of_0_2_0_are_read_and_written_in_both_roles() {
     const REQUEST: &[u8] = b"P\0\0\x1e192.0.2.7:30080 10.42.0.2:4000";

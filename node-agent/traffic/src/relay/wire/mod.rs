@@ -11,8 +11,8 @@
 //! E  ""                 end of data in this direction: a half-close                  both ways
 //! ```
 //! A peer without support for urgent bytes skips the empty frame and reads them as ordinary data.
-//! After an end in both directions, a refusal, or any answer to `P`, the connection can carry another stream. A connection that breaks before that
-//! is a reset.
+//! After an end in both directions, a refusal, or any answer to `P`, the connection can carry another stream.
+//! A connection that breaks before that is a reset.
 
 use std::{
     io::{self, IoSlice},
@@ -39,7 +39,8 @@ const END: u8 = b'E';
 const HEADER_BYTES: usize = 4;
 /// The largest payload of a frame before version 4: a multiple of the TLS record size, less the header.
 const MAX_DATA_BYTES: usize = 64 * 1024 - HEADER_BYTES;
-/// The largest payload of a frame since version 4, which is all that the header can express. No reader buffers a whole frame.
+/// The largest payload of a frame since version 4, which is all that the header can express. No reader
+/// buffers a whole frame.
 const MAX_LONG_DATA_BYTES: usize = 0xff_ffff;
 /// The largest payload of a request or a reply, which is a line of text.
 const MAX_LINE_BYTES: usize = 256;
@@ -57,8 +58,9 @@ pub(super) trait Wire: AsyncRead + AsyncWrite + Unpin {
 pub(super) enum Purpose {
     /// Open a stream to a pod.
     Stream,
-    /// Dial a backend for a connection that will arrive at a listener of the host. Refused with `ECONNREFUSED` if none accepts,
-    /// `EAGAIN` while the service is unknown, and `EADDRNOTAVAIL` if the node cannot tell.
+    /// Dial a backend for a connection that will arrive at a listener of the host. Refused with
+    /// `ECONNREFUSED` if none accepts, `EAGAIN` while the service is unknown, and `EADDRNOTAVAIL` if the node
+    /// cannot tell.
     Predial,
 }
 
@@ -153,8 +155,8 @@ pub(super) async fn answer(connection: &mut impl Wire, outcome: Result<(), &io::
     }
 }
 
-/// An accepted stream. Dropping it after both directions have ended returns the connection for reuse; otherwise the connection is
-/// closed, which the peer sees as a reset.
+/// An accepted stream. Dropping it after both directions have ended returns the connection for reuse;
+/// otherwise the connection is closed, which the peer sees as a reset.
 pub(super) struct Stream<C: Wire = Connection> {
     connection: Option<C>,
     recycle: mpsc::WeakUnboundedSender<C>,
@@ -287,7 +289,8 @@ impl<C: Wire> AsyncWrite for Stream<C> {
             if this.sent == HEADER_BYTES && this.to_write == 0 {
                 this.begin_frame(DATA, bytes.len().min(this.max_data_bytes));
             }
-            // The header of a frame in progress announced this many bytes; the caller never retries with fewer.
+            // The header of a frame in progress announced this many bytes; the caller never retries with
+            // fewer.
             let part = &bytes[..bytes.len().min(this.to_write)];
             let head = this.to_send;
             let sent = this.sent;
@@ -389,7 +392,8 @@ mod tests {
         [&header(kind, data.len()), data].concat()
     }
 
-    /// Returns a stream whose peer sends these bytes and closes, and the channel that its connection returns to.
+    /// Returns a stream whose peer sends these bytes and closes, and the channel that its connection returns
+    /// to.
     async fn fed(bytes: &[u8]) -> (Stream<DuplexStream>, Recycler) {
         let (near, mut far) = duplex(bytes.len().max(1));
         far.write_all(bytes).await.unwrap();

@@ -41,7 +41,8 @@ pub(crate) fn of_family<'s>(slices: &[&'s EndpointSlice], address: IpAddr) -> Ve
 pub(crate) enum Reach<'a> {
     /// All endpoints, preferring those hinted for this node or its zone.
     Cluster(&'a NodeLocation),
-    /// Like [`Self::Cluster`], but with all addresses of each endpoint, as in ingress-nginx. kube-proxy uses only the first.
+    /// Like [`Self::Cluster`], but with all addresses of each endpoint, as in ingress-nginx. kube-proxy uses
+    /// only the first.
     Routes(&'a NodeLocation),
     /// Those on this node: traffic policy `Local`.
     Node(&'a NodeLocation),
@@ -107,7 +108,8 @@ pub(crate) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Rea
     found.into_iter().map(|candidate| candidate.backend).collect()
 }
 
-/// Ranks the endpoints that have the same address and port. A pod that is not terminating has taken the address over from one that is.
+/// Ranks the endpoints that have the same address and port. A pod that is not terminating has taken the
+/// address over from one that is.
 fn precedence(endpoint: &Endpoint) -> (bool, bool) {
     let terminating = endpoint
         .conditions
@@ -119,8 +121,9 @@ fn precedence(endpoint: &Endpoint) -> (bool, bool) {
 /// Whether an endpoint is hinted for this node; `None` if it has no such hint.
 type Hint<'a> = &'a dyn Fn(&Endpoint) -> Option<bool>;
 
-/// Keeps only the endpoints that the EndpointSlice controller wants used from here, if every ready one has such a hint and
-/// one of them is ours; node hints go before zone hints. Source: Kubernetes, "Topology aware routing", safeguards.
+/// Keeps only the endpoints that the EndpointSlice controller wants used from here, if every ready one has
+/// such a hint and one of them is ours; node hints go before zone hints. Source: Kubernetes, "Topology aware
+/// routing", safeguards.
 fn prefer_hinted(candidates: &mut Vec<Candidate<'_>>, location: &NodeLocation) {
     fn ready<'a, 'b>(candidates: &'b [Candidate<'a>]) -> impl Iterator<Item = &'a Endpoint> + 'b {
         let ready = candidates
@@ -159,8 +162,8 @@ fn prefer_hinted(candidates: &mut Vec<Candidate<'_>>, location: &NodeLocation) {
     }
 }
 
-/// Whether an address refers to the connecting host itself. Connections to backends other than pods are made from the host, so a slice,
-/// which any user may write, must not expose its loopback to pods.
+/// Whether an address refers to the connecting host itself. Connections to backends other than pods are made
+/// from the host, so a slice, which any user may write, must not expose its loopback to pods.
 fn is_own_host(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip.is_loopback() || ip.is_unspecified()
@@ -180,8 +183,9 @@ pub(super) fn local_endpoints(slices: &[&EndpointSlice], location: &NodeLocation
     local.len()
 }
 
-/// Returns `Some(terminating)` for an endpoint that may get connections. Absent conditions mean ready and serving; an endpoint published while not
-/// ready counts as ready, whatever its other conditions. Source: Kubernetes, "EndpointSlices", conditions.
+/// Returns `Some(terminating)` for an endpoint that may get connections. Absent conditions mean ready and
+/// serving; an endpoint published while not ready counts as ready, whatever its other conditions. Source:
+/// Kubernetes, "EndpointSlices", conditions.
 pub(super) fn usable(endpoint: &Endpoint) -> Option<bool> {
     let conditions = endpoint.conditions.clone().unwrap_or_default();
     let ready = conditions.ready.unwrap_or(true);

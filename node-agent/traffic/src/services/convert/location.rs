@@ -21,7 +21,8 @@ pub(crate) struct NodeLocation {
     pub is_excluded: bool,
     /// The node's local address in each family, the primary one first.
     pub host_ips: Vec<IpAddr>,
-    /// The addresses in the Node's status. They include the one that the node publishes, which its machine need not have.
+    /// The addresses in the Node's status. They include the one that the node publishes, which its machine
+    /// need not have.
     pub listed: Vec<IpAddr>,
     /// The addresses of the node's machine.
     pub machine: Machine,
@@ -49,8 +50,8 @@ impl NodeLocation {
             .map_or_else(|| self.host_ips.clone(), |ip| vec![ip])
     }
 
-    /// Returns the machine's other addresses, at which a load balancer listens if its port is free there. They are of the families that
-    /// the node has, and never more than node ports have.
+    /// Returns the machine's other addresses, at which a load balancer listens if its port is free there.
+    /// They are of the families that the node has, and never more than node ports have.
     pub fn spare_addresses(&self) -> Vec<IpAddr> {
         let main = &self.host_ips;
         let allowed = &self.node_port_addresses;

@@ -2,8 +2,8 @@
 //!
 //! One Service becomes several proxy services if:
 //! - internal and external clients may use different endpoints (a traffic policy `Local` on one side);
-//! - it has addresses of two families, each with its own endpoints. External addresses and node ports use those of the first family,
-//!   except UDP node ports, which exist per family;
+//! - it has addresses of two families, each with its own endpoints. External addresses and node ports use
+//!   those of the first family, except UDP node ports, which exist per family;
 //! - only some clients may use its load balancer addresses;
 //! - its load balancer also listens on 127.0.0.1, which it need not get.
 
@@ -40,7 +40,8 @@ use crate::sleep;
 /// A Service in the proxy's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Proxied {
-    /// The proxy's services. Empty for headless and ExternalName Services, which exist only in DNS, and for those of another proxy.
+    /// The proxy's services. Empty for headless and ExternalName Services, which exist only in DNS, and for
+    /// those of another proxy.
     pub services: Vec<proxy::Service>,
     /// The health-check node port, and the number of local endpoints.
     pub health: Option<(u16, usize)>,
@@ -80,7 +81,8 @@ pub(super) fn names(name: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the owner in the table of ports of the proxy's service `name`. The parts of a Service have one owner.
+/// Returns the owner in the table of ports of the proxy's service `name`. The parts of a Service have one
+/// owner.
 pub fn owner_of(name: &str) -> &str {
     SUFFIXES
         .iter()
@@ -161,7 +163,8 @@ pub(crate) fn service(
         Vec::new()
     };
     external.retain(|address| !balanced.contains(address));
-    // A Service that may sleep only prefers local endpoints: its pod may wake on any node, and a held client cannot move there.
+    // A Service that may sleep only prefers local endpoints: its pod may wake on any node, and a held client
+    // cannot move there.
     let prefers_local = outside_local && sleep::settings(service).is_some();
     let outside = if prefers_local {
         Reach::NodeFirst(location)
@@ -247,8 +250,8 @@ pub(crate) fn service(
             one.external.retain(|ip| !ip.is_loopback());
         }
     }
-    // External addresses without backends are left unbound, because a host-network pod may be about to bind the same port. Such pods never
-    // sleep.
+    // External addresses without backends are left unbound, because a host-network pod may be about to bind
+    // the same port. Such pods never sleep.
     if sleep::settings(service).is_some() && !sleep::has_slept(service, slices) {
         for one in &mut services {
             if one.ports.iter().all(|port| port.backends.is_empty()) {
@@ -281,8 +284,9 @@ fn is_served_by_host(port: &Port, location: &NodeLocation) -> bool {
     port.backends.iter().any(|backend| Some(backend.address) == own)
 }
 
-/// Returns the address at which pods reach the cluster's only API server, if it runs on this machine. The server published the address that
-/// the machine had at its start, which may have changed since, or be gone without a network.
+/// Returns the address at which pods reach the cluster's only API server, if it runs on this machine. The
+/// server published the address that the machine had at its start, which may have changed since, or be gone
+/// without a network.
 fn own_server(name: &str, slices: &[&EndpointSlice], location: &NodeLocation) -> Option<SocketAddr> {
     let server = location.server.filter(|_| name == super::API_SERVICE)?;
     let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
@@ -297,12 +301,14 @@ fn own_server(name: &str, slices: &[&EndpointSlice], location: &NodeLocation) ->
     } else {
         location.address()
     };
-    // Policies match the machine by its address. A server that listens only on loopback has published a loopback address.
+    // Policies match the machine by its address. A server that listens only on loopback has published a
+    // loopback address.
     let address = address.filter(|_| !published.is_loopback());
     Some(address.map_or(server, |ip| SocketAddr::new(ip, server.port())))
 }
 
-/// Returns the Service's pool address if this node is eligible to announce it, which needs endpoints for its clients.
+/// Returns the Service's pool address if this node is eligible to announce it, which needs endpoints for its
+/// clients.
 pub(super) fn announced(
     service: &Service,
     slices: &[&EndpointSlice],

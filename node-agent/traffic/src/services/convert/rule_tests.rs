@@ -1,5 +1,6 @@
-//! The rules that kube-proxy 1.34 applies to Services and EndpointSlices, one in each row. Source: Kubernetes, `cmd/kube-proxy/app` and
-//! `pkg/proxy`. docs/internals/proxy.md lists the rules in which skiff differs.
+//! The rules that kube-proxy 1.34 applies to Services and EndpointSlices, one in each row. Source:
+//! Kubernetes, `cmd/kube-proxy/app` and `pkg/proxy`. docs/internals/proxy.md lists the rules in which skiff
+//! differs.
 
 use serde_json::{Value, from_value, json};
 use skiff_protocol::names::service::{HEADLESS, PROXY_NAME};
@@ -53,7 +54,8 @@ fn convert(changes: &Value, slices: &[Value]) -> Proxied {
     service("n/s", &web(changes), &Vec::from_iter(&slices), &here())
 }
 
-/// Lists the backends of the first port. Those of `10.1.0.N:8080` are shown as `N`, and terminating ones end in `t`.
+/// Lists the backends of the first port. Those of `10.1.0.N:8080` are shown as `N`, and terminating ones end
+/// in `t`.
 fn targets(service: &proxy::Service) -> String {
     let show = |backend: &Backend| {
         let address = backend
@@ -146,7 +148,8 @@ fn endpoints_are_selected_as_by_kube_proxy() {
     }
 }
 
-/// Lists each way into a Service with its backends, and with the first addresses of the clients that may use it.
+/// Lists each way into a Service with its backends, and with the first addresses of the clients that may use
+/// it.
 fn entrances(proxied: &Proxied) -> String {
     let mut all = Vec::new();
     for service in &proxied.services {

@@ -13,8 +13,8 @@ use skiff_protocol::names::{
 
 use super::NodeLocation;
 
-/// Returns the ranges of `loadBalancerSourceRanges`, or of its annotation if the field is empty. Source: `GetLoadBalancerSourceRanges` in
-/// k8s.io/cloud-provider.
+/// Returns the ranges of `loadBalancerSourceRanges`, or of its annotation if the field is empty. Source:
+/// `GetLoadBalancerSourceRanges` in k8s.io/cloud-provider.
 fn written_ranges(service: &Service) -> Vec<&str> {
     let field = service
         .spec
@@ -27,8 +27,8 @@ fn written_ranges(service: &Service) -> Vec<&str> {
     }
 }
 
-/// Returns the clients that may use the load balancer addresses; `None`: all. As with kube-proxy, this restricts no other address and
-/// no node port. A range that does not parse admits nobody.
+/// Returns the clients that may use the load balancer addresses; `None`: all. As with kube-proxy, this
+/// restricts no other address and no node port. A range that does not parse admits nobody.
 pub(super) fn source_ranges(
     service: &Service,
     location: &NodeLocation,
@@ -72,8 +72,8 @@ pub(crate) fn is_shown_here(service: &Service, location: &NodeLocation) -> bool 
     wants_node_addresses(service) && balancer_addresses(service).any(|ip| location.is_known_as(ip))
 }
 
-/// Returns the addresses in a load balancer's status, and the local addresses that stand for this node's among them. The table of ports
-/// decides which of them the node binds.
+/// Returns the addresses in a load balancer's status, and the local addresses that stand for this node's
+/// among them. The table of ports decides which of them the node binds.
 pub(super) fn balancer_listeners(service: &Service, location: &NodeLocation) -> Vec<IpAddr> {
     let mut addresses: Vec<_> = balancer_addresses(service).collect();
     if is_shown_here(service, location) {
@@ -89,7 +89,8 @@ pub(crate) fn without_repeats(addresses: impl IntoIterator<Item = IpAddr>) -> Ve
     addresses.into_iter().filter(|ip| seen.insert(*ip)).collect()
 }
 
-/// Returns the addresses that a controller has given to this Service in particular, from the pool or for a `loadBalancerClass`.
+/// Returns the addresses that a controller has given to this Service in particular, from the pool or for a
+/// `loadBalancerClass`.
 pub(crate) fn assigned_addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
     let has_class = service
         .spec
@@ -127,7 +128,8 @@ pub(crate) fn is_for_gateway(service: &Service) -> bool {
         .contains_key(skiff_protocol::gateway::SERVICE_ANNOTATION)
 }
 
-/// Whether a Service's address is from the cluster's pool. Only controllers write the status, so users cannot have an address announced.
+/// Whether a Service's address is from the cluster's pool. Only controllers write the status, so users cannot
+/// have an address announced.
 pub(crate) fn is_from_pool(service: &Service) -> bool {
     pool_condition(service) == Some("True")
 }
@@ -140,7 +142,8 @@ fn pool_condition(service: &Service) -> Option<&str> {
     Some(&conditions.find(|known| known.type_ == FROM_POOL)?.status)
 }
 
-/// Whether a Service's labels keep the proxy from it. DNS and routes still serve it, as CoreDNS and ingress controllers do.
+/// Whether a Service's labels keep the proxy from it. DNS and routes still serve it, as CoreDNS and ingress
+/// controllers do.
 pub(crate) fn is_for_another_proxy(service: &Service) -> bool {
     is_unproxied(service.labels())
 }

@@ -7,8 +7,8 @@ use skiff_netns_proxy::Fetch;
 use skiff_protocol::endpoints::address_key;
 use tokio::sync::Notify;
 
-/// The limit on addresses whose PTR records are followed. At the limit all headless Services are followed, so that clients cannot ask
-/// forever.
+/// The limit on addresses whose PTR records are followed. At the limit all headless Services are followed, so
+/// that clients cannot ask forever.
 pub(super) const MAX_ADDRESSES: usize = 1024;
 
 #[derive(Default)]

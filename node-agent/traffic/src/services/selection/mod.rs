@@ -1,9 +1,11 @@
-//! Decides which Services' endpoints this node follows: in a small cluster all, and in a large one those that it uses.
+//! Decides which Services' endpoints this node follows: in a small cluster all, and in a large one those that
+//! it uses.
 //!
 //! ```text
 //! deferred ─ a client asks, or a listener needs it ─► selected ─ its slices arrive ─► applied ─► clients released
 //! ```
-//! A Service stays selected until it is deleted, because the kernel's forwarding hides whether it is still used.
+//! A Service stays selected until it is deleted, because the kernel's forwarding hides whether it is still
+//! used.
 
 mod asks;
 mod saved;
@@ -85,7 +87,8 @@ impl Selection {
         None
     }
 
-    /// Updates the selection for the `dirty` Services and for clients' requests, and marks the newly selected ones as dirty.
+    /// Updates the selection for the `dirty` Services and for clients' requests, and marks the newly selected
+    /// ones as dirty.
     pub fn select(&mut self, cache: &ServiceCache, dirty: &mut BTreeSet<String>, needs_all_names: bool) {
         let Some(is_large) = self.is_large.filter(|_| cache.services_listed) else {
             return;
@@ -158,7 +161,8 @@ impl Selection {
         }
     }
 
-    /// Returns the previous agent's keys, or all Services if this node has followed all: any of them may be in use.
+    /// Returns the previous agent's keys, or all Services if this node has followed all: any of them may be
+    /// in use.
     fn initial_keys(&self, cache: &ServiceCache, is_first: bool) -> BTreeSet<String> {
         let saved = saved::load(&self.context.config.run_dir.join(saved::FILE));
         if !is_first || saved.is_none() && self.has_predecessor {
@@ -185,7 +189,8 @@ impl Selection {
         }
     }
 
-    /// Releases waiting clients. Call it once the Service proxy and DNS have the cache's state, and the subscriptions have published it.
+    /// Releases waiting clients. Call it once the Service proxy and DNS have the cache's state, and the
+    /// subscriptions have published it.
     pub fn release(&mut self, cache: &ServiceCache) {
         for (key, fetch) in &*self.asks.addresses.lock() {
             if !fetch.is_released() && cache.covers(key) {
@@ -241,7 +246,8 @@ fn is_always_needed(service: &Service) -> bool {
         || convert::has_external_addresses(service)
         // Every node must acknowledge the withdrawal of a sleeping Service's endpoints.
         || sleep::settings(service).is_some()
-        // Slices that another controller writes may lack the node names and the label by which a server finds them.
+        // Slices that another controller writes may lack the node names and the label by which a server finds
+        // them.
         || spec.selector.as_ref().is_none_or(|selector| selector.is_empty())
 }
 

@@ -10,11 +10,13 @@ use skiff_protocol::volume::Lineage;
 use super::invalid;
 
 const XATTR: &str = "SCHILY.xattr.";
-/// The namespaces of extended attributes that are read. Attributes of other systems, such as `com.apple.provenance`, are ignored.
+/// The namespaces of extended attributes that are read. Attributes of other systems, such as
+/// `com.apple.provenance`, are ignored.
 const NAMESPACES: [&[u8]; 4] = [b"user.", b"security.", b"system.", b"trusted."];
 /// The `comment` on a whiteout that was exported from a volume. GNU tar would warn about a key of our own.
 pub const WHITEOUT: &[u8] = b"skiff.dev/whiteout";
-/// Starts the `comment` on the first entry of an export. The volume's name and its lineage follow, each after a space.
+/// Starts the `comment` on the first entry of an export. The volume's name and its lineage follow, each after
+/// a space.
 pub const LINEAGE: &str = "skiff.dev/lineage";
 const NANOS: i128 = 1_000_000_000;
 

@@ -173,7 +173,8 @@ fn the_map_shows_gateways_and_the_traffic_of_routes(user: User) -> Result<()> {
     })
 }
 
-/// Checks the page of claims. No controller corrects the status of a claim without a class, so the test can write any status.
+/// Checks the page of claims. No controller corrects the status of a claim without a class, so the test can
+/// write any status.
 fn claims(dashboard: &Dashboard, browser: &Browser, namespace: &Namespace<'_>) -> Result<()> {
     let time = jiff::Timestamp::now() - jiff::SignedDuration::from_mins(72 * 60 - 30);
     let status = json!({"owner": "a",

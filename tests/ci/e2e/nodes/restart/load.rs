@@ -116,8 +116,9 @@ pub fn echo(mut stream: &TcpStream) -> Result<()> {
 pub enum Kind {
     Http,
     Udp,
-    /// UDP through the tunnel, whose agents restart this often. A new agent drops the packets of its predecessor's session until its
-    /// handshake is complete, so each restart may cost the one exchange that is under way.
+    /// UDP through the tunnel, whose agents restart this often. A new agent drops the packets of its
+    /// predecessor's session until its handshake is complete, so each restart may cost the one exchange that
+    /// is under way.
     TunnelledUdp {
         restarts: usize,
     },
@@ -192,7 +193,8 @@ struct Kept {
     udp: Option<UdpSocket>,
 }
 
-/// Runs `work` under load on all paths. Fails if any request does, or if a connection that was upgraded before breaks.
+/// Runs `work` under load on all paths. Fails if any request does, or if a connection that was upgraded
+/// before breaks.
 pub fn during(paths: &[Path<'_>], work: impl FnOnce() -> Result<()>) -> Result<()> {
     paths.iter().try_for_each(Path::wait)?;
     let upgraded = paths

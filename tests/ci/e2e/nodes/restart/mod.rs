@@ -139,7 +139,8 @@ fn datagrams_keep_their_address_across_nodes(
     let bind = |place: &Place, port| place.run(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?));
     let server = bind(&there.place, 514)?;
     server.set_read_timeout(Some(Duration::from_millis(200)))?;
-    // A flow that begins before the other node's relay has been reached keeps the node's address, so each attempt is a new flow.
+    // A flow that begins before the other node's relay has been reached keeps the node's address, so each
+    // attempt is a new flow.
     eventually("a datagram with the client's address", || {
         bind(outside, 0)?.send_to(b"?", (host.address(), 30_514))?;
         let (_, from) = server.recv_from(&mut [0; 8])?;

@@ -1,4 +1,5 @@
-//! Devices from CDI files and from plugins. The stand-in nodes have no driver, so a permitted `open` fails with ENXIO.
+//! Devices from CDI files and from plugins. The stand-in nodes have no driver, so a permitted `open` fails
+//! with ENXIO.
 
 use std::{
     fs,

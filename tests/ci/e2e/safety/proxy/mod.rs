@@ -1,4 +1,5 @@
-//! The API server's proxies reach a pod at its address, not on loopback, and no answer exhausts the server's memory.
+//! The API server's proxies reach a pod at its address, not on loopback, and no answer exhausts the server's
+//! memory.
 
 mod answers;
 
@@ -20,7 +21,8 @@ skiff_tests::cases! {
     ordinary: a_node_with_a_loopback_address_refuses_proxies_to_its_host_network, an_ipv6_service_is_dialed_at_the_pods_ipv6_address;
 }
 
-/// A pod that serves its client's address: at `address`, which may use `$POD_IPS`, on port 8080, and on loopback on port 9090.
+/// A pod that serves its client's address: at `address`, which may use `$POD_IPS`, on port 8080, and on
+/// loopback on port 9090.
 fn server(cluster: &Cluster, address: &str) -> Result<Value> {
     let script = format!(
         r#"set -e; mkdir -p /tmp/cgi-bin

@@ -14,7 +14,8 @@ use skiff_tests::{Background, Host, Lan, Namespace, Output, User, eventually, is
 
 use crate::same;
 
-/// Appends numbered rows to the file `log` of each volume, between a first and a last line that name its node.
+/// Appends numbered rows to the file `log` of each volume, between a first and a last line that name its
+/// node.
 const WRITER: &str = r#"say() { for volume in /v/*; do echo "$*" >>$volume/log; done; }
     trap 'stop=1' TERM; say start $NODE; row=0
     until [ "$stop" ]; do row=$((row + 1)); say $row; sleep 0.05; done; say stop $NODE $row"#;

@@ -21,7 +21,8 @@ fn the_lineages_and_snapshots_of_release_0_4_0_open(user: User) -> Result<()> {
     let host = lan.host(user)?;
     install(&host, "0.4.0/lineage")?;
     set_store_origin(&host.data_dir(), "store-origin.json", "/changed")?;
-    // If the export's lineage were not read, the standby copy and the backup would dispute the imported volume.
+    // If the export's lineage were not read, the standby copy and the backup would dispute the imported
+    // volume.
     let lost = recorded_status(&host, "data")?["volume"].take();
     let lost = lost.as_str().context("the volume")?;
     skiff_sys::tree::remove(host.data_dir().join("agent/volumes").join(lost))?;

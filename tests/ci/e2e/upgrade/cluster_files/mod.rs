@@ -1,4 +1,5 @@
-//! The clusters that releases 0.3.0 and 0.4.0 left on disk (`tests/golden/record-clusters` and `record-lineage`).
+//! The clusters that releases 0.3.0 and 0.4.0 left on disk (`tests/golden/record-clusters` and
+//! `record-lineage`).
 
 mod lineage;
 mod named;
@@ -76,8 +77,9 @@ fn json_files(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Writes the change time of the unpacked store into the field of a JSON file that has the recorded one. Otherwise the server
-/// takes the store for a restored copy, withdraws its moves and forgets its scheduled backups.
+/// Writes the change time of the unpacked store into the field of a JSON file that has the recorded one.
+/// Otherwise the server takes the store for a restored copy, withdraws its moves and forgets its scheduled
+/// backups.
 fn set_store_origin(data_dir: &Path, file: &str, pointer: &str) -> Result<()> {
     let store = data_dir.join("store/FORMAT").metadata()?;
     let file = data_dir.join(file);

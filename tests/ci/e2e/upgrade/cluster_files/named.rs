@@ -1,4 +1,5 @@
-//! The named cluster `shop`, with two local nodes. One test checks all its parts, because its start is most of their cost.
+//! The named cluster `shop`, with two local nodes. One test checks all its parts, because its start is most
+//! of their cost.
 
 use std::{
     fs,

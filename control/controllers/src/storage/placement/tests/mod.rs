@@ -46,7 +46,8 @@ async fn stopped() -> World {
     world
 }
 
-/// Kills the controllers after some writes for a request, and starts them again. Returns whether they had finished.
+/// Kills the controllers after some writes for a request, and starts them again. Returns whether they had
+/// finished.
 async fn ask_and_kill(world: &mut World, action: Action, writes: i64) -> bool {
     world.cluster.api.die_after(Some(writes));
     world.ask(action).await;

@@ -24,8 +24,8 @@ use crate::{
     },
 };
 
-/// The annotation in which a CSI resizer records the size of a filesystem that no node has grown yet. A new claim starts with that size, so
-/// that a node grows the filesystem.
+/// The annotation in which a CSI resizer records the size of a filesystem that no node has grown yet. A new
+/// claim starts with that size, so that a node grows the filesystem.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 /// The state that a claim's next step depends on.
@@ -149,7 +149,8 @@ fn waiting_event(pods: &[String]) -> Event {
     Event::normal("WaitForPodScheduled", message)
 }
 
-/// Gives the newest default class to a claim that was created while there was none. An empty class name opts out.
+/// Gives the newest default class to a claim that was created while there was none. An empty class name opts
+/// out.
 fn assign_default_class(claim: &PersistentVolumeClaim, classes: &[Arc<StorageClass>]) -> Plan {
     let is_unset = claim.spec.as_ref().is_none_or(|s| s.storage_class_name.is_none())
         && !claim.annotations().contains_key(CLASS_ANNOTATION);
@@ -176,7 +177,8 @@ fn assign_default_class(claim: &PersistentVolumeClaim, classes: &[Arc<StorageCla
 /// Asks a provisioner for a volume.
 fn provision(observed: &Observed<'_>, provisioner: &str) -> Plan {
     let claim = observed.claim;
-    // The prefix is reserved for in-tree plugins, of which there are none here, and for `kubernetes.io/no-provisioner`.
+    // The prefix is reserved for in-tree plugins, of which there are none here, and for
+    // `kubernetes.io/no-provisioner`.
     if provisioner.starts_with("kubernetes.io/") {
         let message = format!("no volume plugin matched name: {provisioner}");
         return Event::warning("ProvisioningFailed", message).into();

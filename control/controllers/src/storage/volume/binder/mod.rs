@@ -1,8 +1,10 @@
-//! The binder: binds claims to volumes, asks provisioners for new volumes, and releases a volume when its claim is deleted.
+//! The binder: binds claims to volumes, asks provisioners for new volumes, and releases a volume when its
+//! claim is deleted.
 //!
-//! A binding is four writes: the volume's `claimRef`, the claim's `volumeName`, and the status of each. The first reserves the volume, and
-//! its resourceVersion precondition keeps two claims from getting the same one. A reconcile makes at most one write, which queues the next
-//! reconcile, so an interrupted binding continues from any point.
+//! A binding is four writes: the volume's `claimRef`, the claim's `volumeName`, and the status of each. The
+//! first reserves the volume, and its resourceVersion precondition keeps two claims from getting the same
+//! one. A reconcile makes at most one write, which queues the next reconcile, so an interrupted binding
+//! continues from any point.
 
 mod claim;
 mod volume;

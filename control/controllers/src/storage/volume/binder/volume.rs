@@ -19,7 +19,8 @@ pub struct Plan {
     pub(super) event: Option<Event>,
 }
 
-/// Returns the UID in a volume's `claimRef`. A volume that its user reserved by name has none until it is bound.
+/// Returns the UID in a volume's `claimRef`. A volume that its user reserved by name has none until it is
+/// bound.
 pub fn claim_uid(volume: &PersistentVolume) -> Option<&str> {
     claim_ref(volume)?.uid.as_deref().filter(|uid| !uid.is_empty())
 }
@@ -84,7 +85,8 @@ fn with_phase(volume: &PersistentVolume, phase: &str, message: Option<String>) -
     new
 }
 
-/// Marks a volume as Released, which tells its provisioner to apply the reclaim policy, and then as Failed if nothing can apply it.
+/// Marks a volume as Released, which tells its provisioner to apply the reclaim policy, and then as Failed if
+/// nothing can apply it.
 fn release(volume: &PersistentVolume) -> Plan {
     if !is_released(volume) {
         return set_phase(volume, "Released");
@@ -112,7 +114,8 @@ fn release(volume: &PersistentVolume) -> Plan {
     }
 }
 
-/// Undoes a reservation for a claim that is bound elsewhere. A reservation by the volume's user stays, without the UID.
+/// Undoes a reservation for a claim that is bound elsewhere. A reservation by the volume's user stays,
+/// without the UID.
 fn unbind(volume: &PersistentVolume) -> Plan {
     let mut new = volume.clone();
     let annotations = new.metadata.annotations.as_mut();

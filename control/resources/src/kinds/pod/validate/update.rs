@@ -122,7 +122,8 @@ fn main(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// Returns the new pod with its mutable fields reset to the old values. Any remaining difference is forbidden.
+/// Returns the new pod with its mutable fields reset to the old values. Any remaining difference is
+/// forbidden.
 fn munged(new: &Value, old: &Value) -> Value {
     let mut munged = new.clone();
     for field in ["spec.containers", "spec.initContainers"] {

@@ -29,7 +29,8 @@ pub(super) fn pod(object: &Value) -> Vec<String> {
     found
 }
 
-/// Warns about an updated pod. Kubernetes has no such warnings, but a new ephemeral container may use a field that skiff lacks.
+/// Warns about an updated pod. Kubernetes has no such warnings, but a new ephemeral container may use a field
+/// that skiff lacks.
 pub(crate) fn update(pod: &Value) -> Vec<String> {
     let mut found = Vec::new();
     super::unsupported::warn(&mut found, &Path::root("spec"), &pod["spec"]);

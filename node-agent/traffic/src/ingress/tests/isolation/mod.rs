@@ -1,7 +1,8 @@
-//! The rule of `docs/reference/ingress.md`, "Hosts and namespaces": a namespace cannot change what the clients of another get.
+//! The rule of `docs/reference/ingress.md`, "Hosts and namespaces": a namespace cannot change what the
+//! clients of another get.
 //!
-//! Blue has generated objects first. Requests go through the real proxy before and after red adds its own. `SKIFF_ISOLATION_SEEDS` sets
-//! the number of seeds.
+//! Blue has generated objects first. Requests go through the real proxy before and after red adds its own.
+//! `SKIFF_ISOLATION_SEEDS` sets the number of seeds.
 
 mod node;
 mod objects;

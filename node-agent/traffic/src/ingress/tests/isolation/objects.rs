@@ -14,7 +14,8 @@ const PATHS: &str =
     "/ / /app /app/ /app/admin /admin /apple /APP /oauth2 /oauth2/auth /app%2Fadmin /app;v /a.* /app(/|$)(.*)
     /(app|x)/admin /admin/.* /x|/app /( /(.*)(.?){200}z";
 
-/// Annotations that belong together, with the values to choose from. Every request has one outcome, so no weight is a fraction.
+/// Annotations that belong together, with the values to choose from. Every request has one outcome, so no
+/// weight is a fraction.
 const ANNOTATIONS: [&str; 26] = [
     "use-regex=true",
     "use-regex=true",
@@ -76,7 +77,8 @@ fn pick<'a>(random: &mut StdRng, words: impl Iterator<Item = &'a str>) -> &'a st
 #[derive(Default)]
 pub struct Objects {
     pub ingresses: Vec<Value>,
-    /// The routes on a listener without a host name, which admits all namespaces and shares the Ingress's HTTP port.
+    /// The routes on a listener without a host name, which admits all namespaces and shares the Ingress's
+    /// HTTP port.
     pub routes: Vec<Arc<Route>>,
 }
 
@@ -173,7 +175,8 @@ impl Objects {
         hosts.any(|host| RouteRecord::overlaps(&host, name))
     }
 
-    /// Whether the Ingresses have `name` itself, or have its wildcard and routes that serve the names under it.
+    /// Whether the Ingresses have `name` itself, or have its wildcard and routes that serve the names under
+    /// it.
     pub fn owns(&self, name: &str) -> bool {
         let sources = self.sources();
         let mut routes = sources.iter().flat_map(Source::routes).map(|route| route.host);
