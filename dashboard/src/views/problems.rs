@@ -25,7 +25,7 @@ pub fn of_object(cx: &Context, report: &Report) -> Markup {
 pub fn list<'a>(cx: &Context, problems: impl Iterator<Item = &'a Problem>) -> Markup {
     html! { ul.problems { @for (index, problem) in problems.enumerate() {
         @let subject = &problem.subject;
-         let object = &problem.subject.object;
+         @let object = &problem.subject.object;
         li data-key={ (object.uid()) (problem.reason) (index) } {
             div { (badge((problem.tone, &problem.reason))) }
             div {

@@ -102,7 +102,7 @@ impl Counters {
             self.recent = Default::default();
             self.recent_errors = [0; 2];
         } else if age >= WINDOW {
-            *start = *start + WINDOW;
+            *start += WINDOW;
             self.recent = [Buckets::default(), self.recent[0]];
             self.recent_errors = [0, self.recent_errors[0]];
         }
@@ -127,7 +127,7 @@ impl Counters {
             if rank <= count {
                 return Some(low + (high - low) * rank / count);
             }
-            rank = rank - count;
+            rank -= count;
             low = high;
         }
         None

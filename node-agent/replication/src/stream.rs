@@ -146,8 +146,8 @@ mod tests {
         let mut bytes = 0;
         while bytes < 5_000_000 {
             let (granted, delay) = pacer.reserve(usize::MAX, now);
-            now = now + delay;
-            bytes = bytes + granted;
+            now += delay;
+            bytes += granted;
         }
         assert_eq!(now - start, Duration::from_secs(5) - BURST);
         assert_eq!(Pacer::new(|| None).reserve(7, now), (7, Duration::ZERO));

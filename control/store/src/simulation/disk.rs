@@ -63,9 +63,11 @@ impl SimDisk {
             term: 1,
             members: encode_members(&members),
         };
-        let mut hard = HardState::default();
-        hard.term = 1;
-        hard.commit = 1;
+        let hard = HardState {
+            term: 1,
+            commit: 1,
+            ..HardState::default()
+        };
         let disk = Self::empty(lies);
         disk.reset(&base, &hard).unwrap();
         disk

@@ -338,7 +338,7 @@ fn edges(boxes: &[(Markup, &str)], side: Side) -> Markup {
     html! { svg.edges height=(height) viewBox={ "0 0 100 " (height) } preserveAspectRatio="none" aria-hidden="true" {
         @for (index, (_, class)) in boxes.iter().enumerate() {
             @let outer = index * PITCH + PITCH / 2;
-             let middle = height / 2;
+             @let middle = height / 2;
             @let (from, to) = match side { Side::Routes => (outer, middle), Side::Nodes => (middle, outer) };
             path class=(class) d=(format!("M0 {from}C50 {from} 50 {to} 100 {to}")) {}
         }

@@ -195,7 +195,7 @@ mod tests {
                 }
                 if is_announced && random.random_bool(0.5) {
                     buffer.extend(request("hOST", "x-real-IP").bytes());
-                    waiting = waiting - 1;
+                    waiting -= 1;
                     is_announced = false;
                 }
                 if !buffer.is_empty() {

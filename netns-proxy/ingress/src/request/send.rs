@@ -131,7 +131,7 @@ async fn attempts(
         sleep(retry.backoff).await;
         call.count_retry();
         *head = copy;
-        retries = retries + 1;
+        retries += 1;
     }
 }
 

@@ -159,7 +159,7 @@ impl Engine {
                 break;
             }
             content = rest;
-            offset = offset + piece.len() as u64;
+            offset += piece.len() as u64;
             self.count_restored(&piece);
         }
         file.set_len(offset)
