@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use serde_json::{Value, json};
 use skiff_backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
-use skiff_controllers::{RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, pause_retention, withdraw_volume_orders};
-use skiff_protocol::volume::{BACKUP_KEEP, INVENTORY, INVENTORY_PENDING};
+use skiff_controllers::{
+    RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, pause_retention, record_restore, withdraw_volume_orders,
+};
+use skiff_protocol::volume::{BACKUP_KEEP, Gap, INVENTORY, INVENTORY_PENDING, RESTORES};
 use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, Txn, key};
 
 /// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and
@@ -30,6 +32,7 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
     let state = State::new(&entries);
     let repositories = key::object("", "secrets", SECRET_NAMESPACE, SECRET_PREFIX);
     let has_repository = entries.iter().any(|entry| entry.key.starts_with(&repositories));
+    record_gap(store, &entries, has_repository).await?;
     let volumes = key::prefix("", "persistentvolumes", None);
     for entry in entries.iter().filter(|entry| entry.key.starts_with(&volumes)) {
         let Some(old) = parse(entry) else { continue };
@@ -52,22 +55,36 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
             put(store, entry, "PersistentVolumeClaim", claim).await?;
         }
     }
-    // Nodes must report their copies even if there are only claims: a claim may have got its volume since the
-    // backup.
-    let is_surveying = entries
-        .iter()
-        .any(|entry| entry.key.starts_with(&volumes) || entry.key.starts_with(&claims));
+    // Nodes must report their copies even if the state has no claim, because one may have been created since
+    // the backup.
     let nodes = key::prefix("", "nodes", None);
-    for entry in entries
-        .iter()
-        .filter(|entry| is_surveying && entry.key.starts_with(&nodes))
-    {
+    for entry in entries.iter().filter(|entry| entry.key.starts_with(&nodes)) {
         if let Some(mut node) = parse(entry) {
             node["metadata"]["annotations"][INVENTORY] = INVENTORY_PENDING.into();
             put(store, entry, "Node", node).await?;
         }
     }
     Ok(())
+}
+
+/// Records the revisions that the restore has undone. This must be the first write to an object, because the
+/// latest write marks the start of the gap.
+async fn record_gap(store: &Store, entries: &[Entry], has_repository: bool) -> Result<(), Error> {
+    let key = key::object("", "namespaces", "", "kube-system");
+    // A state without that namespace has never served, so it has bound no volume.
+    let Some(entry) = entries.iter().find(|entry| entry.key == key) else {
+        return Ok(());
+    };
+    let Some(mut namespace) = parse(entry) else {
+        return Ok(());
+    };
+    let gap = Gap {
+        after: entries.iter().map(|entry| entry.mod_revision).fold(0, u64::max),
+        until: store.revision(),
+    };
+    let record = &mut namespace["metadata"]["annotations"][RESTORES];
+    *record = record_restore(record.as_str(), gap, has_repository).into();
+    put(store, entry, "Namespace", namespace).await
 }
 
 async fn put(store: &Store, entry: &Entry, kind: &str, object: Value) -> Result<(), Error> {

@@ -37,6 +37,7 @@ pub use network::loadbalancer::{Pool, PoolError};
 pub use registration::Scope;
 pub use storage::{
     localvolume::RETAINED_BY_RESTORE,
+    localvolume::record_restore,
     record::{pause_retention, withdraw_volume_orders},
     snapshot::SNAPSHOT_CONTENT,
 };

@@ -101,11 +101,7 @@ fn choose<'a>(listing: &'a Listing, id: Option<&str>, original: Option<&Claim>) 
     let status = original.map_or(&no_records, |claim| &claim.status);
     let backups = listing.held(original.map_or("", |claim| claim.text("/spec/volumeName")));
     let inventory = Inventory::of(status, Sight::Listing(&backups));
-    ensure!(
-        !status.is_disputed() || inventory.volume().is_none() || inventory.backups().count() < 2,
-        "the claim's copies are in dispute; choose one from {}, as CLAIM@ID",
-        remedy!("volume backups")
-    );
+
     let latest = inventory.latest_backup(Scope::Name, Timestamp::now())?;
     if let Some(volume) = latest.namesake().filter(|_| original.is_some()) {
         eprintln!(

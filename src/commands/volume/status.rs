@@ -11,7 +11,7 @@ use skiff_protocol::volume::{Relative, Status};
 use skiff_resources::local_volume::is_local;
 use skiff_volume_plan::{
     inventory::{Inventory, Sight, State},
-    summary::{Problem, Summary, age, describe_relative},
+    summary::{Problem, Summary, age, describe_relative, state_of},
 };
 
 use super::{
@@ -90,7 +90,8 @@ impl Described {
         let has_claim = matches!(phase, "Bound" | "Pending");
         if !has_claim {
             // The remedies are commands for a claim, so only the state is told.
-            summary.problems = Vec::from_iter(unclaimed(&inventory));
+            summary.is_advised = false;
+            summary.problems = Vec::from_iter(state_of(&inventory, &inventory.verdict()));
         }
         Some(Self {
             claim: claim.clone().filter(|_| has_claim).unwrap_or_default(),
@@ -131,12 +132,7 @@ impl Described {
 
     /// Returns a line for each copy that the volume does not use, unless a problem has named them.
     fn other_copies(&self) -> impl Iterator<Item = String> {
-        let is_named = self.summary.problems.iter().any(|problem| {
-            matches!(
-                problem.reason,
-                "VolumeDisputed" | "VolumeMissing" | "VolumeNodeDown"
-            )
-        });
+        let is_named = self.summary.is_advised;
         let copies = self.summary.other_copies.iter().filter(move |_| !is_named);
         let copies = copies.map(|copy| format!("keeps {}", copy.description));
         let earlier = self
@@ -183,23 +179,6 @@ impl Described {
         ];
         cells.map(|cell| printable(cell.as_deref().unwrap_or("-")))
     }
-}
-
-/// Returns the problem of a volume without a claim, if its data is gone or out of reach.
-fn unclaimed(inventory: &Inventory<'_>) -> Option<Problem> {
-    let owner = &inventory.status.owner;
-    let is_lost = inventory.verdict().state == State::Lost;
-    let message = match inventory.unknown_node(owner) {
-        Some(source) => format!("its data is on {owner}, which {}", source.cause),
-        None if is_lost => format!("its data is missing on {owner}"),
-        None => return None,
-    };
-    let reason = if is_lost {
-        "VolumeMissing"
-    } else {
-        "VolumeNodeDown"
-    };
-    Some(Problem { reason, message })
 }
 
 /// Prints one claim, or those of one or all namespaces.

@@ -141,7 +141,11 @@ pub const KEYS: &[(Writer, &[&str])] = &[
     (OutOfReach("ingressclasses"), &["skiff.dev/class-aliases"]),
     (
         OutOfReach("namespaces"),
-        &["skiff.dev/pod-ranges", "skiff.dev/policies-cover-dns"],
+        &[
+            "skiff.dev/pod-ranges",
+            "skiff.dev/policies-cover-dns",
+            "skiff.dev/restores",
+        ],
     ),
     (
         OutOfReach("nodes"),
@@ -176,6 +180,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/placement",
             "skiff.dev/placement-notes",
             "skiff.dev/succession",
+            "skiff.dev/gaps",
             "skiff.dev/volume-copies",
             "skiff.dev/volume-survey",
             "skiff.dev/drain",

@@ -173,9 +173,8 @@ pub fn pause_retention(claim: &mut Annotations, inherited: &Annotations) {
 pub fn stamp_succession(volume: &mut PersistentVolume, caches: &Caches) {
     let succession = || {
         let claim = matching::claim_ref(volume).filter(|claim| claim.uid.is_some())?;
-        let hash = Sha256::digest(caches.namespaces.get("", "kube-system")?.uid());
         Some(Succession {
-            cluster: Id(u64::from_be_bytes(std::array::from_fn(|index| hash[index]))),
+            cluster: Id::of_digest(Sha256::digest(caches.namespaces.get("", "kube-system")?.uid()).into()),
             revision: claim.resource_version.as_ref()?.parse().ok()?,
         })
     };

@@ -88,6 +88,22 @@ pub struct Succession {
     pub revision: u64,
 }
 
+/// The revisions that a cluster may have used between a backup and its restore. Both bounds are excluded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    /// The latest revision in the backup.
+    pub after: u64,
+    /// The revision at which the restored cluster continued.
+    pub until: u64,
+}
+
+impl Gap {
+    /// Whether the restore has undone a revision.
+    pub fn contains(self, revision: u64) -> bool {
+        self.after < revision && revision < self.until
+    }
+}
+
 /// The error for a text that is not a [`Succession`].
 #[derive(Debug, thiserror::Error)]
 #[error("the succession is invalid")]
@@ -100,10 +116,13 @@ impl Succession {
         annotations.get(SUCCESSION)?.parse().ok()
     }
 
-    /// Whether the volume with the succession `one` is known to have replaced that with `other`.
-    pub fn is_later(one: Option<Self>, other: Option<Self>) -> bool {
-        one.zip(other)
-            .is_some_and(|(one, other)| one.cluster == other.cluster && one.revision > other.revision)
+    /// Whether the volume with the succession `one` continues the history from which that with `other` stems:
+    /// it has replaced that volume, or was bound in one of that volume's `gaps`.
+    pub fn is_later(one: Option<Self>, other: Option<Self>, gaps: &[Gap]) -> bool {
+        let Some((one, other)) = one.zip(other).filter(|(one, other)| one.cluster == other.cluster) else {
+            return false;
+        };
+        one.revision > other.revision || gaps.iter().any(|gap| gap.contains(one.revision))
     }
 }
 
@@ -201,9 +220,13 @@ mod tests {
     #[test]
     fn only_volumes_of_one_cluster_have_an_order() {
         let [first, second, foreign] = ["a:5", "a:9", "b:70"].map(|text| text.parse().ok());
-        assert!(Succession::is_later(second, first));
+        assert!(Succession::is_later(second, first, &[]));
+        let gap = |after, until| [Gap { after, until }];
+        assert!(Succession::is_later(first, second, &gap(4, 6)));
+        assert!(!Succession::is_later(first, second, &gap(5, 8)));
+        assert!(!Succession::is_later(first, foreign, &gap(4, 6)));
         for (one, other) in [(first, second), (first, first), (foreign, first), (second, None)] {
-            assert!(!Succession::is_later(one, other));
+            assert!(!Succession::is_later(one, other, &[]));
         }
     }
 

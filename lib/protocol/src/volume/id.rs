@@ -10,6 +10,13 @@ use serde::{Deserialize, Serialize};
 #[serde(into = "String", try_from = "String")]
 pub struct Id(pub u64);
 
+impl Id {
+    /// Returns the ID that stands for a SHA-256 digest, which is its start.
+    pub fn of_digest(digest: [u8; 32]) -> Self {
+        Self(u64::from_be_bytes(std::array::from_fn(|index| digest[index])))
+    }
+}
+
 impl fmt::Display for Id {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{:016x}", self.0)

@@ -21,6 +21,8 @@
 //!   volume with rivals is *disputed*, and its pods wait.
 //! - A [`Namesake`] is another volume that has borne the claim's name. Its [`Succession`] tells whether it
 //!   came later.
+//! - A [`Gap`] is a stretch of the cluster's history that a restore has undone. A namesake from a gap counts
+//!   as a later one.
 //! - A *retired* copy is one that its node must dispose of. A copy that is *set aside* is renamed, and only a
 //!   user deletes it.
 //! - In a *survey*, as after a restore of the control plane, all nodes scan their disks and report their
@@ -54,6 +56,10 @@ pub const SCAN: &str = "skiff.dev/volume-scan";
 pub const RETENTION_PAUSED: &str = "skiff.dev/backup-keep-paused";
 /// Annotation of a PersistentVolume: its [`Succession`].
 pub const SUCCESSION: &str = "skiff.dev/succession";
+/// Annotation of a PersistentVolume: the [`Gap`]s in which its claim's name may have had another volume.
+pub const GAPS: &str = "skiff.dev/gaps";
+/// Annotation of the namespace `kube-system`: the [`Gap`]s that restores have left in the cluster's history.
+pub const RESTORES: &str = "skiff.dev/restores";
 /// Annotation of a new claim whose `dataSource` is a claim: with `true`, the new claim is filled at once, and
 /// is read-only.
 pub const SNAPSHOT: &str = "skiff.dev/snapshot";

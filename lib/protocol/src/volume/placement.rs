@@ -44,6 +44,9 @@ pub struct Placement {
     /// Whether the settings lack the claim's retention, because of [`crate::volume::RETENTION_PAUSED`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_retention_paused: bool,
+    /// Whether the owner is down, and no other node could take the volume.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_spare_node: bool,
     /// The ID of the latest survey. It changes when all nodes must scan their copies again, as after a
     /// restore. A report with another value is stale.
     pub survey: Option<Id>,

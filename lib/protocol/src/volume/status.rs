@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     names::local_volume::CREATED,
     volume::{
-        Backup, CopyKind, InvalidRecord, Lineage, PLACEMENT, Placement, REPORT_PREFIX, Report, SURVEY, Seal,
-        Standby, Succession, decode,
+        Backup, CopyKind, GAPS, Gap, InvalidRecord, Lineage, PLACEMENT, Placement, REPORT_PREFIX, Report,
+        SURVEY, Seal, Standby, Succession, decode,
     },
 };
 
@@ -38,6 +38,9 @@ pub struct Status {
     pub is_unused: bool,
     /// The volume's place among those that have borne its claim's name.
     pub succession: Option<Succession>,
+    /// The volume's annotation [`GAPS`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
     /// The other places that have data of the claim. The controller adds them as it does [`Self::down`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub relatives: Vec<Relative>,
@@ -77,8 +80,19 @@ impl Status {
             is_surveying: annotations.contains_key(SURVEY),
             is_unused: !annotations.contains_key(CREATED),
             succession: Succession::of_volume(annotations),
+            gaps: decode(annotations, GAPS)?.unwrap_or_default(),
             ..Self::default()
         })
+    }
+
+    /// Whether another volume of the claim's name disputes this one. See [`Succession::is_later`].
+    pub fn is_later_volume(&self, other: Option<Succession>) -> bool {
+        Succession::is_later(other, self.succession, &self.gaps)
+    }
+
+    /// Whether no node could restore a backup of the volume now.
+    pub fn is_stranded(&self) -> bool {
+        self.placement.lacks_spare_node && self.down.contains(&self.owner)
     }
 
     /// Sets [`Self::down`] and [`Self::is_owner_deleted`]. `is_ready` returns `None` for a Node that does not

@@ -52,6 +52,8 @@ pub enum Scope {
 pub enum NoLatest {
     #[error("there is no such backup; see `skiff volume backups`")]
     Empty,
+    #[error("the claim's copies are in dispute; choose one from `skiff volume backups`, as CLAIM@ID")]
+    Disputed,
     #[error("a recovery has given up all its backups; choose one from `skiff volume backups`, as CLAIM@ID")]
     AllGivenUp,
     #[error(
@@ -212,6 +214,9 @@ impl Inventory<'_> {
     /// Times decide only between backups of one volume whose lineages do not. Among several volumes, the
     /// newer may be an empty replacement.
     pub fn latest_backup(&self, scope: Scope, now: Timestamp) -> Result<&Candidate, NoLatest> {
+        if self.status.is_disputed() && self.volume().is_some() && self.backups().count() > 1 {
+            return Err(NoLatest::Disputed);
+        }
         let in_scope = self.backups().filter(|backup| {
             scope == Scope::Name || backup.namesake().is_none() || backup.is_in_basis(self.status)
         });

@@ -96,11 +96,20 @@ impl Candidate {
         Some(&self.provenance.namesake.as_ref()?.volume)
     }
 
-    /// Whether the copy belongs to a volume that has replaced the claim's present one, which a restore has
-    /// revived.
+    /// Whether the copy belongs to a volume that the claim's name had until a restore of the cluster.
     pub fn is_of_later_volume(&self, status: &Status) -> bool {
         let namesake = self.provenance.namesake.as_ref();
-        Succession::is_later(namesake.and_then(|other| other.succession), status.succession)
+        status.is_later_volume(namesake.and_then(|other| other.succession))
+    }
+
+    /// Whether the copy is of a later volume only because that was bound in one of the volume's gaps.
+    pub(crate) fn is_from_gap(&self, status: &Status) -> bool {
+        let succession = self
+            .provenance
+            .namesake
+            .as_ref()
+            .and_then(|other| other.succession);
+        self.is_of_later_volume(status) && !Succession::is_later(succession, status.succession, &[])
     }
 
     /// Whether this candidate has every write of `other`.

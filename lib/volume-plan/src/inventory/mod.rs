@@ -2,8 +2,7 @@
 //! judges it.
 //!
 //! Nodes, the controller, the commands and the dashboard all call these two functions. They differ only in
-//! their
-//! [`Sight`]: what they have looked at themselves, beyond the records that the cluster has.
+//! their [`Sight`]: what they have looked at themselves, beyond the records that the cluster has.
 
 mod backups;
 mod candidate;

@@ -44,6 +44,8 @@ pub enum Remedy<'a> {
     Choose(Vec<&'a Candidate>),
     /// No copy is within reach until one of the unknown sources is back.
     Reach,
+    /// A backup could become the volume, but no node can restore it until the owner or another one works.
+    ProvideNode,
     /// Nobody has asked the repositories, which `skiff volume status` does.
     Look,
     /// No copy can become the volume, so the claim has to be deleted and created again.
@@ -183,6 +185,7 @@ impl Inventory<'_> {
     /// Returns the remedy for a volume that cannot be used as it is.
     fn way_out(&self) -> Remedy<'_> {
         match self.newest() {
+            Some(newest) if self.awaits_node(newest) => Remedy::ProvideNode,
             Some(newest) if self.unknown_own_repository().is_none() => Remedy::Recover(newest),
             _ => self.choice(),
         }
@@ -194,7 +197,9 @@ impl Inventory<'_> {
         reachable.sort_by_key(|copy| (copy.is_unrelated, copy.is_given_up));
         let may_return = |name: &str| !(self.status.is_owner_deleted && name == self.status.owner);
         let mut unknown = self.unknown.iter();
-        if !reachable.is_empty() {
+        if reachable.iter().any(|copy| self.awaits_node(copy)) {
+            Remedy::ProvideNode
+        } else if !reachable.is_empty() {
             Remedy::Choose(reachable)
         } else if unknown.any(|source| source.kind != SourceKind::Node || may_return(&source.name)) {
             Remedy::Reach
@@ -203,6 +208,11 @@ impl Inventory<'_> {
         } else {
             Remedy::Look
         }
+    }
+
+    /// Whether a copy is a backup that no node could restore now.
+    fn awaits_node(&self, copy: &Candidate) -> bool {
+        copy.kind == CopyKind::Backup && self.status.is_stranded()
     }
 
     /// Returns the candidate that has every write of all other reachable ones, apart from those that a user

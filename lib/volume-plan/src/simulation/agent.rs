@@ -68,15 +68,15 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns the rows of the node's complete copies of this volume and all later ones.
-    pub fn rows_from(&self, volume: u64) -> Rows {
+    /// Returns the rows of the node's complete copies of the volumes that `is_wanted` selects.
+    pub fn rows_of(&self, is_wanted: impl Fn(u64) -> bool) -> Rows {
         let directories = self.disk.directories.iter();
-        let complete = directories.filter(|copy| copy.content.is_some() && copy.volume >= volume);
+        let complete = directories.filter(|copy| copy.content.is_some() && is_wanted(copy.volume));
         complete.fold(0, |rows, copy| rows | copy.rows)
     }
 
     pub fn rows(&self) -> Rows {
-        self.rows_from(0)
+        self.rows_of(|_| true)
     }
 
     pub fn is_held(&self) -> bool {

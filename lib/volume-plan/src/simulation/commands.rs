@@ -3,26 +3,30 @@
 use std::collections::BTreeSet;
 
 use rand::{RngExt as _, seq::IndexedRandom as _};
-use skiff_protocol::volume::{Action, Choice, CopyKind, Fill, Id, Origin, Status, encode};
+use skiff_protocol::volume::{Action, Choice, CopyKind, Fill, Gap, Id, Origin, Status, encode};
 
-use super::{ControlPlane, Flaw, NAMES, Pod, World, index};
+use super::{CLAIM, ControlPlane, Flaw, NAMES, Pod, World, index};
 use crate::{
-    controller::{self, Refusal},
+    controller,
+    gaps::Restores,
     inventory::{Backups, Candidate, Inventory, Remedy, Scope, Sight, State},
     recovery::{self, Plan},
 };
 
 /// Carries out a request as the controller does. `spare` is the node for a backup whose owner is down.
-fn handle(status: &mut Status, action: &Action, id: Id, spare: &str) -> Result<(), Refusal> {
+fn handle(status: &mut Status, action: &Action, id: Id, spare: Option<&str>) -> Result<(), String> {
     let to = match status.down.contains(&status.owner) {
-        true => spare.to_owned(),
-        false => status.owner.clone(),
+        true => spare.map(String::from),
+        false => Some(status.owner.clone()),
     };
     let (origin, abandons) = match action {
         Action::Choose {
             choice: Choice::Copy { node, id: copy },
             abandons,
-        } => return controller::start_takeover(status, id, (node, *copy), None, abandons),
+        } => {
+            let started = controller::start_takeover(status, id, (node, *copy), None, abandons);
+            return started.map_err(|refusal| refusal.to_string());
+        }
         Action::Choose {
             choice: Choice::Backup { id, .. },
             abandons,
@@ -30,7 +34,9 @@ fn handle(status: &mut Status, action: &Action, id: Id, spare: &str) -> Result<(
         _ => (status.placement.fill.clone().unwrap().origin, &[][..]),
     };
     let replaces = true;
-    controller::start_recovery(status, &to, Fill { id, origin, replaces }, abandons)
+    let to = to.ok_or("no other node can take the volume")?;
+    let started = controller::start_recovery(status, &to, Fill { id, origin, replaces }, abandons);
+    started.map_err(|refusal| refusal.to_string())
 }
 
 fn backup_origin(id: Id) -> Origin {
@@ -67,7 +73,7 @@ impl World {
         for name in names {
             let outcome = match recovery::plan(&inventory, name.as_deref(), None) {
                 Ok(Plan::Resume(action) | Plan::Use(_, action)) => {
-                    handle(&mut status.clone(), &action, Id(1), NAMES[0]).map_err(|error| error.to_string())
+                    handle(&mut status.clone(), &action, Id(1), self.control.spare)
                 }
                 other => Err(format!("{other:?}")),
             };
@@ -182,7 +188,7 @@ impl World {
             Err(_) => return,
         };
         let id = self.new_id();
-        let spare = NAMES[self.rng.random_range(0..3)];
+        let spare = self.control.spare;
         let was_healthy = inventory.verdict().state == State::Healthy;
         if handle(&mut self.control.status, &action, id, spare).is_err() {
             return;
@@ -242,10 +248,11 @@ impl World {
         if !status.is_unused {
             return;
         }
-        if let Some(action) = recovery::unprompted(&Inventory::of(status, Sight::Records)) {
+        let are_all_ready = || self.nodes.iter().all(|node| !node.is_cut_off);
+        if let Some(action) = recovery::unprompted(&Inventory::of(status, Sight::Records), are_all_ready) {
             let id = self.new_id();
             let status = &mut self.control.status;
-            status.is_unused = handle(status, &action, id, NAMES[0]).is_err();
+            status.is_unused = handle(status, &action, id, None).is_err();
             self.count("unprompted");
         }
     }
@@ -292,9 +299,11 @@ impl World {
                 self.discarded |= deleted.rows;
             }
         }
-        self.last_volume += 1;
-        let owner = NAMES[self.rng.random_range(0..3)];
-        let mut control = ControlPlane::new(self.last_volume, owner);
+        let mut control = self.provision(self.control.restores.clone());
+        // A user who names a backup has chosen the claim's data.
+        if backup.is_some() {
+            control.status.gaps.clear();
+        }
         control.status.placement.fill = backup.map(|backup| Fill {
             id: self.new_id(),
             origin: backup_origin(backup),
@@ -303,6 +312,39 @@ impl World {
         self.is_retention_wanted = control.has_retention;
         self.replace_control_plane(control);
         self.count("new claim");
+    }
+
+    /// Returns the state with a new volume for the claim.
+    fn provision(&mut self, restores: Restores) -> ControlPlane {
+        self.last_volume += 1;
+        let owner = NAMES[self.rng.random_range(0..3)];
+        let mut control = ControlPlane::new(self.last_volume, owner);
+        if self.flaw != Some(Flaw::ForgetsGaps) {
+            control.status.gaps = restores.gaps_of(CLAIM);
+        }
+        control.restores = restores;
+        control
+    }
+
+    /// Restores a state from just after the deletion of the claim in `earlier`, and applies the claim again.
+    pub fn restore_without_claim(&mut self, earlier: &ControlPlane) {
+        let mut restores = earlier.restores.clone();
+        restores.add(self.gap_since(earlier));
+        let mut control = self.provision(restores);
+        control.forgotten = earlier.volume + 1..control.volume;
+        control.status.is_surveying = true;
+        control.inventories = [None; 3];
+        self.is_retention_wanted = control.has_retention;
+        self.replace_control_plane(control);
+        self.count("claim applied again");
+    }
+
+    /// Returns the revisions that a restore of `earlier` undoes. A volume's number is its revision.
+    pub fn gap_since(&self, earlier: &ControlPlane) -> Gap {
+        Gap {
+            after: earlier.volume,
+            until: self.last_volume + 1,
+        }
     }
 
     /// Puts another state in the place of the control plane's. The pods and workers of another volume end.
@@ -349,6 +391,10 @@ impl World {
             // The repositories are back, and the operator does not wait for the next inspection.
             Remedy::Reach => {
                 self.ask_owner();
+            }
+            Remedy::ProvideNode => {
+                self.is_cordoned = false;
+                self.count("node provided");
             }
             Remedy::None | Remedy::Wait | Remedy::Look => {}
         }

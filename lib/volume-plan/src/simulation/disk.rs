@@ -95,9 +95,9 @@ impl World {
     pub fn visible(&self, at: usize) -> impl Iterator<Item = &Directory> {
         let own = self.control.volume;
         let sees_later = self.flaw != Some(Flaw::IgnoresOtherVolumes);
+        let is_later = move |volume| sees_later && self.control.status.is_later_volume(succession(volume));
         let directories = self.nodes[at].disk.directories.iter();
-        directories
-            .filter(move |copy| !copy.is_hidden && (copy.volume == own || (copy.volume > own && sees_later)))
+        directories.filter(move |copy| !copy.is_hidden && (copy.volume == own || is_later(copy.volume)))
     }
 
     pub fn directory(&self, at: usize, id: Id) -> Option<&Directory> {

@@ -9,7 +9,10 @@ mod commands;
 mod disk;
 mod operator;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use jiff::Timestamp;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -21,8 +24,11 @@ use self::{
 };
 use crate::{
     controller::{self, Step},
-    inventory::Sight,
+    gaps::Restores,
+    inventory::{Inventory, Sight},
 };
+
+const CLAIM: &str = "default/data";
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -48,6 +54,10 @@ enum Flaw {
     TrustsStaleReport,
     /// A rollback sets the volume aside before it has built the new one.
     SetsAsideFirst,
+    /// A claim that is created again after a restore of the control plane knows nothing of that restore.
+    ForgetsGaps,
+    /// The verdict counts on another node to restore a backup.
+    AssumesSpareNode,
 }
 
 /// The state that a backup of the control plane has.
@@ -61,6 +71,11 @@ struct ControlPlane {
     is_retention_paused: bool,
     /// Whether each node's inventory names the volume; `None` while it is pending.
     inventories: [Option<bool>; 3],
+    restores: Restores,
+    /// The node that would restore a backup if the owner is down.
+    spare: Option<&'static str>,
+    /// The earlier volumes whose data the operator expects in the claim, because only a restore removed them.
+    forgotten: Range<u64>,
 }
 
 impl ControlPlane {
@@ -78,6 +93,9 @@ impl ControlPlane {
             has_retention: volume.is_multiple_of(2),
             is_retention_paused: false,
             inventories: [Some(false); 3],
+            restores: Restores::default(),
+            spare: None,
+            forgotten: 0..0,
         }
     }
 }
@@ -91,6 +109,8 @@ struct World {
     offers: Vec<Offer>,
     backups: Vec<Backup>,
     is_repository_down: [bool; 2],
+    /// Whether no node may get a volume that it does not have, as in a cluster of one node.
+    is_cordoned: bool,
     /// The number of the latest PersistentVolume, which no restore takes back.
     last_volume: u64,
     flaw: Option<Flaw>,
@@ -135,6 +155,7 @@ impl World {
             offers: Vec::new(),
             backups: Vec::new(),
             is_repository_down: [false; 2],
+            is_cordoned: false,
             last_volume: 1,
             flaw: None,
             written: Vec::new(),
@@ -186,12 +207,15 @@ impl World {
         let is_readable = |repository: usize| {
             !self.is_repository_down[repository] && !self.nodes[at].agent.has_missed[repository]
         };
+        let is_expected = |volume: u64| volume >= own || self.control.forgotten.contains(&volume);
         let backups = self.backups.iter();
-        let backups = backups.filter(|backup| backup.volume >= own && is_readable(backup.repository));
+        let backups = backups.filter(|backup| is_expected(backup.volume) && is_readable(backup.repository));
         let backed_up = backups.fold(0, |rows, backup| rows | backup.rows);
         let known = (0..3)
             .filter(|other| *other == at || (self.nodes[*other].is_known && !self.nodes[*other].is_cut_off));
-        let reachable = known.fold(backed_up, |rows, other| rows | self.nodes[other].rows_from(own));
+        let reachable = known.fold(backed_up, |rows, other| {
+            rows | self.nodes[other].rows_of(is_expected)
+        });
         let waived = self.waived.0.iter().filter_map(|tenure| self.tenures.get(tenure));
         let waived = waived.fold(self.waived.1 | self.discarded, |rows, more| rows | more);
         let missing = reachable & !waived & !self.volume(at).unwrap().rows;
@@ -301,6 +325,9 @@ impl World {
             .and_then(|answer| answer.data_time);
         let has_switched = epoch != status.placement.epoch;
         status.is_unused &= !has_switched && had_fill == status.placement.fill.is_some();
+        self.note_spare_node();
+        let ControlPlane { status, restores, .. } = &mut self.control;
+        restores.settle(CLAIM, &Inventory::of(status, Sight::Records));
         self.note_outcome();
         self.recover_unprompted();
         if has_switched {
@@ -324,6 +351,15 @@ impl World {
         }
         assert_eq!(rows, expected, "seed {}: the owner lacks rows", self.seed);
         self.expected = Some(expected);
+    }
+
+    fn note_spare_node(&mut self) {
+        let status = &mut self.control.status;
+        let is_spare = |name: &&str| *name != status.owner && !self.nodes[index(name)].is_cut_off;
+        let spare = NAMES.into_iter().find(is_spare).filter(|_| !self.is_cordoned);
+        let has_spare = || spare.is_some() || self.flaw == Some(Flaw::AssumesSpareNode);
+        status.placement.lacks_spare_node = controller::lacks_spare_node(status, has_spare);
+        self.control.spare = spare;
     }
 
     /// Notes the end of the recovery that the operator has ordered.

@@ -42,7 +42,7 @@ impl Operator {
             true => world.owner(),
             false => world.rng.random_range(0..3),
         };
-        match world.rng.random_range(0..46) {
+        match world.rng.random_range(0..49) {
             0..4 => self.control_plane_backups.push(world.control.clone()),
             4..6 => self.restore(world, true),
             6 => self.restore(world, false),
@@ -93,6 +93,11 @@ impl Operator {
             }
             37..41 => world.recover(false),
             41..43 => self.revert_machine(world),
+            43 => {
+                let earlier = self.control_plane_backups.choose(&mut world.rng).unwrap();
+                world.restore_without_claim(earlier);
+            }
+            44..46 => world.is_cordoned = world.rng.random_bool(0.6),
             _ => world.follow_advice(),
         }
     }
@@ -121,6 +126,8 @@ impl Operator {
         world.count("restore");
         if is_noticed {
             let id = world.new_id();
+            let gap = world.gap_since(earlier);
+            world.control.restores.add(gap);
             controller::restore(&mut world.control.status, id);
             world.control.status.is_surveying = true;
             world.control.inventories = [None; 3];
@@ -293,8 +300,8 @@ fn no_row_is_destroyed_and_no_pod_starts_on_older_data_unless_the_operator_chose
         }
     }
     println!("{counts:?}");
-    let events = "backup,cancel,choice,dispute,expiry,failover,fill,mount,move,new claim,other volume,recovery,\
-                  rejection,restore,twin,undone rollback";
+    let events = "backup,cancel,choice,claim applied again,dispute,expiry,failover,fill,mount,move,new claim,\
+                  node provided,other volume,recovery,rejection,restore,twin,undone rollback";
     // One seed, which repeats a failure, need not have every event.
     for event in events.split(',').filter(|_| seeds.end - seeds.start > 1) {
         assert!(counts.contains_key(event), "no {event}: {counts:?}");
@@ -313,6 +320,8 @@ fn each_flaw_breaks_the_rule_that_is_there_to_catch_it() {
         (Flaw::StartsBeforeInspection, "a pod runs on older data"),
         (Flaw::TrustsStaleReport, "missing data is reported as there"),
         (Flaw::SetsAsideFirst, "a rollback has ended without the volume"),
+        (Flaw::ForgetsGaps, "a pod runs on older data"),
+        (Flaw::AssumesSpareNode, "advice is refused"),
     ] {
         let is_caught = |seed: &u64| {
             let failure = panic::catch_unwind(|| bad_day(*seed, Some(flaw))).err();

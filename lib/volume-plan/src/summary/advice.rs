@@ -16,32 +16,11 @@ const MAX_NAMED: usize = 6;
 /// to wait.
 pub fn advise(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Option<Problem> {
     let verdict = inventory.verdict();
-    let owner = &inventory.status.owner;
-    let silence = inventory.unknown_node(owner).map(|source| &source.cause);
-    let (reason, mut message) = match (verdict.state, silence) {
-        (State::Healthy, _) => return None,
-        (State::Unknown, _) if verdict.remedy == Remedy::Wait => return None,
-        (State::Lost, Some(silence)) => (
-            "VolumeMissing",
-            format!("its data is on {owner}, which {silence}."),
-        ),
-        (State::Unknown, Some(silence)) => (
-            "VolumeNodeDown",
-            format!("its data is on {owner}, which {silence}."),
-        ),
-        (State::Unknown, None) => (
-            "VolumeNodeDown",
-            format!("its data may be on a disk that {owner} has not mounted."),
-        ),
-        (State::Lost, None) => (
-            "VolumeMissing",
-            format!("pods and backups wait, because its data is missing on {owner}."),
-        ),
-        (State::Behind | State::Disputed, _) => (
-            "VolumeDisputed",
-            format!("pods and backups wait, because another copy has writes that the one on {owner} lacks."),
-        ),
-    };
+    let Problem { reason, mut message } = state_of(inventory, &verdict)?;
+    if inventory.unknown_node(&inventory.status.owner).is_none() && verdict.state != State::Unknown {
+        message.insert_str(0, "pods and backups wait, because ");
+    }
+    message += ".";
     if let Some(cause) = disk_error(inventory) {
         message += &format!(" The node says: {cause}.");
     }
@@ -61,6 +40,42 @@ pub fn advise(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Option<
     }
     message += " ";
     message += &way_out(inventory, &verdict, claim);
+    if verdict.remedy != Remedy::Wait && is_created_again(inventory, &verdict) {
+        message += ". To start empty instead, delete the claim and create it again";
+    }
+    Some(Problem { reason, message })
+}
+
+/// Whether a claim that no pod has used takes the place of one that a restore of the cluster has removed.
+fn is_created_again(inventory: &Inventory<'_>, verdict: &Verdict<'_>) -> bool {
+    let status = inventory.status;
+    status.is_unused && verdict.rivals.iter().any(|copy| copy.is_from_gap(status))
+}
+
+/// Returns the problem that a verdict means, without the copies and the way out.
+pub fn state_of(inventory: &Inventory<'_>, verdict: &Verdict<'_>) -> Option<Problem> {
+    let status = inventory.status;
+    let owner = &status.owner;
+    let message = match (verdict.state, inventory.unknown_node(owner)) {
+        (State::Healthy, _) => return None,
+        (State::Unknown, _) if verdict.remedy == Remedy::Wait => return None,
+        (State::Lost | State::Unknown, Some(source)) => {
+            format!("its data is on {owner}, which {}", source.cause)
+        }
+        (State::Unknown, None) => format!("its data may be on a disk that {owner} has not mounted"),
+        (State::Lost, None) if is_created_again(inventory, verdict) => {
+            "it is new and empty, and its name had data until the cluster was restored".into()
+        }
+        (State::Lost, None) => format!("its data is missing on {owner}"),
+        (State::Behind | State::Disputed, _) => {
+            format!("another copy has writes that the one on {owner} lacks")
+        }
+    };
+    let reason = match verdict.state {
+        State::Lost => "VolumeMissing",
+        State::Behind | State::Disputed => "VolumeDisputed",
+        State::Healthy | State::Unknown => "VolumeNodeDown",
+    };
     Some(Problem { reason, message })
 }
 
@@ -85,9 +100,7 @@ fn way_out(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> Str
     });
     let absent = Vec::from_iter(absent.map(bring_back)).join(", ");
     let first = match absent.is_empty() {
-        _ if disk_error(inventory).is_some() => {
-            "Repair that first if you can; until then, a recovery needs another node that is ready. ".into()
-        }
+        _ if disk_error(inventory).is_some() => "Repair that first if you can. ".into(),
         true => String::new(),
         false => format!("If you can, first {absent}. "),
     };
@@ -99,6 +112,17 @@ fn way_out(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> Str
         ),
         Remedy::Choose(_) => format!("{first}Choose one, and the others are kept, with {choose}"),
         Remedy::Reach => format!("No other copy can take its place, so {absent}"),
+        Remedy::ProvideNode => {
+            let repair = match absent.is_empty() {
+                _ if disk_error(inventory).is_some() => "repair that, or ".into(),
+                true => String::new(),
+                false => format!("{absent}, or "),
+            };
+            format!(
+                "No node can restore a backup now, so {repair}provide a node that is ready and schedulable. Then \
+                 run {recover}"
+            )
+        }
         Remedy::Look => format!("{} looks for its backups", remedy!("volume status {claim}")),
         Remedy::Recreate if status.placement.is_snapshot => {
             "It has no other copy, so delete its claim".into()

@@ -88,11 +88,14 @@ pub fn describe(
         CopyKind::Backup => "a backup",
     });
     if let Some(volume) = candidate.namesake() {
-        let order = match candidate.is_of_later_volume(status) {
-            true => "a later",
-            false => "another",
+        let relation = match candidate.is_of_later_volume(status) {
+            _ if candidate.is_from_gap(status) => {
+                "which had this claim's name until the cluster was restored"
+            }
+            true => "a later volume of this claim's name",
+            false => "another volume of this claim's name",
         };
-        kind += &format!(" of {volume}, {order} volume of this claim's name");
+        kind += &format!(" of {volume}, {relation}");
     }
     let repository = inventory.repository_of(candidate);
     if candidate.kind == CopyKind::Backup
@@ -110,17 +113,17 @@ pub fn describe(
     if candidate.is_given_up {
         text += ", given up";
     }
+    let is_live_volume = |copy| inventory.is_volume(copy) && !inventory.verdict().stops_pods();
     if let Some(source) = inventory.unknown_node(&candidate.node) {
         text += &format!(", on a node that {}", source.cause);
-    } else if inventory.is_volume(candidate) && !inventory.verdict().stops_pods() {
+    } else if is_live_volume(candidate) {
         // The reported lineage of a volume in use can lag behind that of its latest copy, so a comparison
         // would call the volume earlier.
         text += ", with the latest writes of its pods";
     } else if let Some(other) = other.filter(|other| *other != candidate) {
-        let is_lagging = inventory.is_volume(other)
-            && !inventory.verdict().stops_pods()
-            && candidate.lineage.tenure == other.lineage.tenure
-            && candidate.continues(other);
+        let is_lagging = candidate.lineage.tenure == other.lineage.tenure
+            && candidate.continues(other)
+            && is_live_volume(other);
         text += &match is_lagging {
             true => format!(", taken from {}, which may have later writes", other.name()),
             false => format!(", {} {}", Relation::of(candidate, other).words(), other.name()),

@@ -16,7 +16,7 @@ mod copies;
 mod tests;
 
 pub use self::{
-    advice::{advise, describe_relative, describe_unknown},
+    advice::{advise, describe_relative, describe_unknown, state_of},
     copies::{OtherCopy, Relation, describe, left_out},
 };
 use crate::inventory::{Inventory, State};
@@ -92,6 +92,9 @@ pub struct Summary {
     pub last_outcome: Option<String>,
     /// Failed and overdue work.
     pub problems: Vec<Problem>,
+    /// Whether the first problem is the verdict's advice, which names the other copies.
+    #[serde(skip)]
+    pub is_advised: bool,
 }
 
 /// A move, failover or fill in progress.
@@ -159,6 +162,7 @@ impl Summary {
             node: standby.node.clone(),
             time: status.seal(standby).map(|seal| seal.time),
         });
+        let advice = advise(inventory, claim, now);
         Self {
             node: Some(status.owner.clone()).filter(|owner| !owner.is_empty()),
             verdict: (!status.owner.is_empty()).then(|| inventory.verdict().state),
@@ -180,7 +184,8 @@ impl Summary {
             relatives: status.relatives.clone(),
             pause_millis: status.owner_report().and_then(|report| report.pause_millis),
             last_outcome: placement.answer.as_ref().map(|answer| answer.message.clone()),
-            problems: advise(inventory, claim, now)
+            is_advised: advice.is_some(),
+            problems: advice
                 .into_iter()
                 .chain(unknown_sources(inventory))
                 .chain(paused_retention(status, claim))

@@ -151,10 +151,7 @@ impl Store {
         if dir == self.default_dir()? || read::<Marker>(&dir.join(MARKER))?.is_some() {
             return Ok(());
         }
-        Err(StoreError::Unavailable {
-            dir: dir.to_owned(),
-            record: self.data_dir.join(RECORD),
-        })
+        Err(StoreError::Unavailable(dir.to_owned()))
     }
 
     /// Returns one error for each directory whose volumes cannot be seen.

@@ -41,14 +41,10 @@ pub enum StoreError {
     Format(FormatError),
     /// A volume directory lacks its marker file.
     #[error(
-        "the volume directory {dir:?} is not available; mount its disk, or remove it from {record:?} if it is gone for good"
+        "the volume directory {0:?} is not available; mount its disk. If that is gone for good, create the directory \
+         and run {adopt} on this node", adopt = remedy!("volume adopt {}", .0.display())
     )]
-    Unavailable {
-        /// The directory.
-        dir: PathBuf,
-        /// The file that lists it.
-        record: PathBuf,
-    },
+    Unavailable(PathBuf),
     /// `--volume-dir` is inside one of the agent's directories.
     #[error("the volume directory {dir:?} must not be inside {parent:?}, where skiff deletes files")]
     Nested {

@@ -7,7 +7,9 @@ use std::{
 };
 
 use sha2::{Digest as _, Sha256};
-use skiff_protocol::volume::{self as protocol, Id, Namesake, SourceKind, Stray, Succession, UnknownSource};
+use skiff_protocol::volume::{
+    self as protocol, Gap, Id, Namesake, SourceKind, Stray, Succession, UnknownSource,
+};
 use skiff_volume_plan::node::Disk;
 
 use super::{CopyKind, Info, Owner, Role, Store, StoreError, Volume};
@@ -19,6 +21,8 @@ pub struct Subject {
     pub name: String,
     /// The description that the PersistentVolume implies.
     pub info: Info,
+    /// See [`protocol::Status::gaps`].
+    pub gaps: Vec<Gap>,
     /// Whether the claim is gone. The volume then has no part in the later volumes of the claim's name.
     pub is_released: bool,
     /// See [`Volume::held`].
@@ -121,7 +125,7 @@ impl Store {
         }
         let stray = stray_of(found)?;
         let is_later = stray.claim == subject.info.claim
-            && Succession::is_later(stray.namesake.succession, subject.info.succession);
+            && Succession::is_later(stray.namesake.succession, subject.info.succession, &subject.gaps);
         (is_later && self.check_own(found).is_ok()).then_some(stray.namesake)
     }
 
@@ -240,8 +244,7 @@ fn is_of_other_namespace(copy: &Volume, claim: &str) -> Result<bool, StoreError>
 
 /// Returns the ID by which a report names a directory of another volume.
 fn id_of(found: &Volume) -> Id {
-    let hash = Sha256::digest(&found.name);
-    Id(u64::from_be_bytes(std::array::from_fn(|index| hash[index])))
+    Id::of_digest(Sha256::digest(&found.name).into())
 }
 
 #[cfg(test)]
@@ -262,6 +265,7 @@ mod tests {
                 }),
                 ..Info::default()
             },
+            gaps: Vec::new(),
             is_released: false,
             role: Role::Owner,
             epoch: 0,
@@ -310,6 +314,8 @@ mod tests {
             Vec::from_iter(found.values().map(|found| &found.name)),
             ["pvc-later"]
         );
+        own.gaps.push(Gap { after: 0, until: 2 });
+        assert_eq!(store.scan(&own).unwrap().others.len(), 2);
         own.is_released = true;
         assert!(store.scan(&own).unwrap().others.is_empty());
     }

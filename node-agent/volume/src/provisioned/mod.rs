@@ -77,6 +77,7 @@ pub fn subject(volume: &PersistentVolume, status: &Status, node: &str) -> Subjec
     Subject {
         name: volume.name_any(),
         info: info(volume),
+        gaps: status.gaps.clone(),
         is_released: phase == Some("Released"),
         role: if status.owner == node {
             Role::Owner

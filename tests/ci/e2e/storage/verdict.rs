@@ -12,33 +12,48 @@ use crate::{has, same};
 
 skiff_tests::cases! {
     ordinary: a_rollback_is_remembered_and_lost_files_are_reported,
-        a_restored_cluster_finds_the_later_claim_and_pauses_the_retention;
+        a_restored_cluster_finds_the_later_claim_and_pauses_the_retention,
+        a_claim_from_after_the_cluster_backup_waits_when_it_is_applied_again,
+        the_advice_for_a_replaced_disk_works_on_a_single_node;
 }
 
 /// Starts a cluster with the repository `nas`, and the claim `db` that is backed up to it.
 fn start(user: User, keep: &str) -> Result<Cluster> {
     let cluster = Cluster::new(user)?;
+    up_with_repository(&cluster, user, "")?;
+    create_claim(&cluster, "db", backed_up(keep))?;
+    Ok(cluster)
+}
+
+fn backed_up(keep: &str) -> Value {
+    json!({"skiff.dev/backup-repository": "nas", "skiff.dev/backup-keep": keep})
+}
+
+fn up_with_repository(cluster: &Cluster, user: User, flags: &str) -> Result<()> {
     let base = cluster.home().join("nas");
     let password = cluster.home().join("password");
     fs::create_dir(&base)?;
     fs::write(&password, "correct horse")?;
     user.own(&base)?;
     user.own(&password)?;
-    cluster.up("--node-name box").ok()?;
+    cluster.up(format!("--node-name box {flags}")).ok()?;
     let add = format!(
         "volume repository add nas {} --password-file {}",
         base.display(),
         password.display()
     );
     cluster.skiff(add).ok()?;
-    let annotations = json!({"skiff.dev/backup-repository": "nas", "skiff.dev/backup-keep": keep});
+    Ok(())
+}
+
+fn create_claim(cluster: &Cluster, name: &str, annotations: Value) -> Result<()> {
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
-        "metadata": {"name": "db", "annotations": annotations},
+        "metadata": {"name": name, "annotations": annotations},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
     cluster
         .kubectl_with_input("create -f -", claim.to_string())
         .ok()?;
-    Ok(cluster)
+    Ok(())
 }
 
 /// Writes a text to the claim, and returns the name of a backup of it, such as `@1f0c9a7e`.
@@ -57,11 +72,27 @@ fn files(cluster: &Cluster) -> Result<PathBuf> {
 }
 
 fn wait_verdict(cluster: &Cluster, verdict: &str) -> Result<String> {
+    wait_problems(cluster, "db", verdict, &[])
+}
+
+/// Waits until a claim has a verdict, and problems with these words. Returns the problems.
+fn wait_problems(cluster: &Cluster, claim: &str, verdict: &str, words: &[&str]) -> Result<String> {
     eventually(verdict, || {
-        let status: Value = serde_json::from_str(&cluster.skiff("volume status db -o json").ok()?)?;
+        let status = cluster.skiff(format!("volume status {claim} -o json")).ok()?;
+        let status: Value = serde_json::from_str(&status)?;
         same(&status["verdict"], &json!(verdict))?;
-        Ok(status["problems"].to_string())
+        let problems = status["problems"].to_string();
+        has(&problems, words)?;
+        Ok(problems)
     })
+}
+
+fn restore_cluster(cluster: &Cluster, backup: &str) -> Result<()> {
+    cluster.skiff("down").ok()?;
+    cluster.skiff("server reset --yes").ok()?;
+    cluster.skiff(["restore", backup]).ok()?;
+    cluster.up("--node-name box").ok()?;
+    Ok(())
 }
 
 fn a_rollback_is_remembered_and_lost_files_are_reported(user: User) -> Result<()> {
@@ -107,10 +138,7 @@ fn a_restored_cluster_finds_the_later_claim_and_pauses_the_retention(user: User)
         same(cluster.kubectl("get pv -o name").ok()?.lines().count(), 1)
     })?;
 
-    cluster.skiff("down").ok()?;
-    cluster.skiff("server reset --yes").ok()?;
-    cluster.skiff(["restore", &state]).ok()?;
-    cluster.up("--node-name box").ok()?;
+    restore_cluster(&cluster, &state)?;
     wait_verdict(&cluster, "lost")?;
     has(
         &cluster.skiff("volume recover --all --yes").ok()?,
@@ -138,4 +166,59 @@ fn a_restored_cluster_finds_the_later_claim_and_pauses_the_retention(user: User)
     })?;
     save(&cluster, "august")?;
     same(count()?, 1)
+}
+
+fn a_claim_from_after_the_cluster_backup_waits_when_it_is_applied_again(user: User) -> Result<()> {
+    let cluster = Cluster::new(user)?;
+    up_with_repository(&cluster, user, "")?;
+    let state = cluster.home().join("state").display().to_string();
+    cluster.skiff(["backup", &state]).ok()?;
+    // Only a backup is left of `db`, and the other two have only their directories.
+    create_claim(&cluster, "db", backed_up("off"))?;
+    save(&cluster, "saved")?;
+    let db_files = files(&cluster)?;
+    for claim in ["kept", "dropped"] {
+        create_claim(&cluster, claim, json!({}))?;
+        in_volume(&cluster, claim, "echo written >file")?;
+    }
+    restore_cluster(&cluster, &state)?;
+    skiff_sys::tree::remove(db_files.parent().context("no parent")?)?;
+
+    for claim in ["db", "kept", "dropped"] {
+        create_claim(
+            &cluster,
+            claim,
+            json!({"volume.kubernetes.io/selected-node": "box"}),
+        )?;
+        wait_problems(&cluster, claim, "lost", &["takes the newest", "To start empty"])?;
+    }
+    cluster.kubectl("delete pvc dropped").ok()?;
+    create_claim(&cluster, "dropped", json!({}))?;
+    same(in_volume(&cluster, "dropped", "ls")?.as_str(), "")?;
+
+    cluster.skiff("volume recover --all --yes").ok()?;
+    same(in_volume(&cluster, "db", "cat file")?.as_str(), "saved\n")?;
+    same(in_volume(&cluster, "kept", "cat file")?.as_str(), "written\n")?;
+    has(
+        &cluster.skiff("volume status dropped").ok()?,
+        &["an earlier volume"],
+    )
+}
+
+fn the_advice_for_a_replaced_disk_works_on_a_single_node(user: User) -> Result<()> {
+    let cluster = Cluster::new(user)?;
+    let disk = cluster.home().join("disk");
+    up_with_repository(&cluster, user, &format!("--volume-dir {}", disk.display()))?;
+    create_claim(&cluster, "db", backed_up("off"))?;
+    save(&cluster, "saved")?;
+    fs::rename(&disk, disk.with_extension("broken"))?;
+    fs::create_dir(&disk)?;
+    user.own(&disk)?;
+
+    let adopt = format!("volume adopt {}", disk.display());
+    wait_problems(&cluster, "db", "unknown", &[&adopt, "No node can restore"])?;
+    has(&cluster.skiff("volume recover db --yes").fails(1)?, &[&adopt])?;
+    cluster.skiff(format!("{adopt} --yes")).ok()?;
+    cluster.skiff("volume recover db --yes").ok()?;
+    same(in_volume(&cluster, "db", "cat file")?.as_str(), "saved\n")
 }

@@ -7,6 +7,7 @@
 //! ```
 
 mod plan;
+mod restores;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,10 @@ use skiff_protocol::volume::NODE_VERSION;
 use skiff_support::chain;
 
 use self::plan::{Reclaim, Refusal};
-pub use self::plan::{has_local_source, source_volume, volume_name};
+pub use self::{
+    plan::{has_local_source, source_volume, volume_name},
+    restores::record_restore,
+};
 use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen},
@@ -116,6 +120,9 @@ impl Controller {
                 self.client.patch(&*volume, &repaired, "").await?;
                 return Ok(None);
             }
+            if let Some((old, new)) = restores::settled(&volume, caches) {
+                self.client.patch(&*old, &new, "").await?;
+            }
             return self.reclaim(&volume).await;
         }
         match caches.claims.get_key(&key) {
@@ -141,10 +148,11 @@ impl Controller {
         }
         let volume = plan::source(claim, caches).and_then(|source| {
             let node = plan::node_name(claim, source.as_deref()).and_then(|name| caches.nodes.get("", name));
-            plan::volume(claim, &class, source.as_deref(), node.as_deref()).map(|mut volume| {
-                record::stamp_succession(&mut volume, caches);
-                plan::surveyed(volume, caches)
-            })
+            let mut volume = plan::volume(claim, &class, source.as_deref(), node.as_deref())?;
+            record::stamp_succession(&mut volume, caches);
+            restores::guard(&mut volume, claim, caches)
+                .map_err(|error| Refusal::Record(error.to_string()))?;
+            Ok(volume)
         });
         let failed = |why: String| {
             let message = format!(
@@ -173,7 +181,7 @@ impl Controller {
                 }
             },
             Err(Refusal::NoNodeYet) => return Ok(plan::data_source(claim).map(|_| BUSY_SOURCE_RETRY)),
-            Err(refusal @ Refusal::Source(..)) => {
+            Err(refusal @ (Refusal::Source(..) | Refusal::Record(_))) => {
                 failed(refusal.to_string());
                 return Ok(Some(SOURCE_RETRY));
             }

@@ -7,8 +7,8 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use skiff_protocol::volume::{
-    BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, INVENTORY_PENDING, InvalidSetting, NODE_LINEAGE, NODE_VERSION,
-    Origin, RESTORE_FROM, SETTING_KEYS, STANDBY, STANDBY_NODE, SURVEY, Status, VERIFY_SCHEDULE,
+    BACKUP_REPOSITORY, BACKUP_SCHEDULE, Fill, InvalidSetting, NODE_VERSION, Origin, RESTORE_FROM,
+    SETTING_KEYS, STANDBY, STANDBY_NODE, Status, VERIFY_SCHEDULE,
 };
 use skiff_resources::local_volume::{FINALIZER, PROVISIONER, VOLUME_DIR, backup_origin};
 
@@ -43,6 +43,8 @@ pub enum Refusal {
     Parameter(String),
     #[error(transparent)]
     Setting(#[from] InvalidSetting),
+    #[error("{0}, so it is unknown whether the claim's name had data before a restore; correct or remove it")]
+    Record(String),
 }
 
 /// The next step for a provisioned volume.
@@ -204,19 +206,6 @@ pub fn volume(
     volume.metadata.finalizers = Some(vec![FINALIZER.into()]);
     place(&mut volume, claim, source, node)?;
     Ok(volume)
-}
-
-/// Starts a survey if a node may have the volume already, so that pods wait for the nodes' reports. That
-/// happens when a restore takes a claim back to before its volume was provisioned.
-pub fn surveyed(mut volume: PersistentVolume, caches: &Caches) -> PersistentVolume {
-    let may_have_copy = |node: &Arc<Node>| {
-        node.annotations().contains_key(NODE_LINEAGE)
-            && record::inventory(node).any(|name| [volume.name(), INVENTORY_PENDING].contains(&name))
-    };
-    if caches.nodes.all().iter().any(may_have_copy) {
-        volume.annotations_mut().insert(SURVEY.into(), String::new());
-    }
-    volume
 }
 
 /// Returns the node on which a claim's volume is created.

@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Namesake, Placement, Stray, Succession};
+use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Namesake, Placement, Stray};
 use skiff_volume_plan::{
     controller,
     inventory::{Inventory, Remedy, Sight, State},
@@ -101,8 +101,7 @@ impl Pass<'_> {
             .into_iter()
             .flatten();
         let later = self.inventories.strays(volume.claim_name()).iter();
-        let later =
-            later.filter(|(_, stray)| Succession::is_later(stray.succession, volume.status.succession));
+        let later = later.filter(|(_, stray)| volume.status.is_later_volume(stray.succession));
         for node in Vec::from_iter(holders.chain(later.map(|(node, _)| node))) {
             controller::add_holder(&mut volume.status, node, new_id());
         }

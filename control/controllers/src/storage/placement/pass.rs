@@ -101,6 +101,7 @@ impl<'a> Pass<'a> {
             Self::order_backup,
             Self::order_verification,
             Self::clean_up,
+            Self::note_spare_node,
             Self::find_relatives,
             Self::warn_of_copies,
         ];

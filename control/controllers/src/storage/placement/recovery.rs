@@ -100,20 +100,28 @@ impl Pass<'_> {
         if !volume.status.is_unused || !volume.is_claimed() {
             return;
         }
-        // The records do not say which node had the volume. One that is away may have later writes than the
-        // backup.
-        let mut nodes = self.caches.nodes.all().into_iter();
-        if !nodes.all(|node| self.is_ready(node.name())) {
-            return;
-        }
+        let are_all_ready = || {
+            self.caches
+                .nodes
+                .all()
+                .iter()
+                .all(|node| self.is_ready(node.name()))
+        };
         if let Some(Action::Choose {
             choice: Choice::Backup { id, repository, .. },
             abandons,
-        }) = recovery::unprompted(&Inventory::of(&volume.status, Sight::Records))
+        }) = recovery::unprompted(&Inventory::of(&volume.status, Sight::Records), are_all_ready)
             && let Err(obstacle) = self.recover_from(index, (id, repository.as_ref()), None, &abandons)
         {
             tracing::debug!(%obstacle, "an unused volume cannot be filled from its backup yet");
         }
+    }
+
+    /// Tells the verdict whether [`Self::recovery_node`] would find a node.
+    pub fn note_spare_node(&mut self, index: usize) {
+        let has_spare = || !self.candidates(&self.with_peers(index)).is_empty();
+        let lacks_spare_node = controller::lacks_spare_node(&self.volumes[index].status, has_spare);
+        self.volumes[index].status.placement.lacks_spare_node = lacks_spare_node;
     }
 
     fn refill(

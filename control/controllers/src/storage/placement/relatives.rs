@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use skiff_protocol::volume::{RESTORE_FROM, Relative, Succession};
+use skiff_protocol::volume::{RESTORE_FROM, Relative};
 use skiff_volume_plan::inventory::{Inventory, Sight, State};
 
 use super::{pass::Pass, volume::Volume};
@@ -82,7 +82,7 @@ impl Pass<'_> {
         // The directories of a later volume are copies in the nodes' reports.
         let strays = self.inventories.strays(claim.name()).iter();
         let strays = strays
-            .filter(|(_, stray)| !Succession::is_later(stray.succession, volume.status.succession))
+            .filter(|(_, stray)| !volume.status.is_later_volume(stray.succession))
             .map(|(node, stray)| (stray.volume.as_str(), node.as_str()));
         let earlier = retained.chain(strays).map(|(name, node)| Relative::Volume {
             name: name.into(),

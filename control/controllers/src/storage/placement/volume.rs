@@ -98,12 +98,9 @@ impl Volume {
         self.claim.as_ref().is_some_and(|claim| !claim.is_terminating())
     }
 
-    /// Whether the claim is deleted with its pod, as that of a generic ephemeral volume is.
+    /// See [`matching::is_ephemeral`].
     pub fn is_ephemeral(&self) -> bool {
-        self.claim
-            .as_ref()
-            .and_then(|claim| claim.controller())
-            .is_some_and(|owner| owner.kind == "Pod")
+        self.claim.as_deref().is_some_and(matching::is_ephemeral)
     }
 
     pub fn handover(&self) -> Option<&Handover> {

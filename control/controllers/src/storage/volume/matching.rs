@@ -322,3 +322,8 @@ pub fn asks_for_snapshot(claim: &PersistentVolumeClaim) -> bool {
     let value = claim.annotations().get(skiff_protocol::volume::SNAPSHOT);
     value.is_some_and(|value| value == "true")
 }
+
+/// Whether a claim is deleted with its pod, as that of a generic ephemeral volume is.
+pub fn is_ephemeral(claim: &PersistentVolumeClaim) -> bool {
+    claim.controller().is_some_and(|owner| owner.kind == "Pod")
+}

@@ -197,6 +197,34 @@ async fn a_node_with_a_later_volume_of_the_claim_becomes_a_member_and_an_earlier
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_claim_waits_for_the_node_that_has_its_name_from_a_gap() {
+    let world = with_lineage(json!({})).await;
+    let api = &world.cluster.api;
+    api.put::<Namespace>(json!({"metadata": {"name": "kube-system"}}));
+    world.run(1).await;
+    world.annotate_volume("a", SUCCESSION, "invalid");
+    world.run(1).await;
+    let own = world.status("a").succession.unwrap();
+    let gap = Gap { after: 1, until: 3 };
+    let restores = crate::record_restore(None, gap, false);
+    api.change::<Namespace>("", "kube-system", |namespace| {
+        namespace["metadata"]["annotations"] = json!({RESTORES: restores});
+    });
+    let stray = |claim, revision| format!("pvc-{claim}/default/{claim}/{}", Succession { revision, ..own });
+    let strays = [stray("forgotten", 2), stray("deleted", 1), stray("snapshot", 2)];
+    world.annotate::<Node>("n2", INVENTORY, &strays.join(" "));
+    world.run(1).await;
+    for claim in ["forgotten", "deleted"] {
+        world.add_claim(claim, json!({SELECTED_NODE: "n1"}), None);
+    }
+    world.add_claim("snapshot", json!({SNAPSHOT: "true"}), Some("a"));
+    world.run(1).await;
+    assert_eq!(world.status("forgotten").placement.holders, ["n2"]);
+    assert!(!record::is_placed(&world.volume("deleted").unwrap()));
+    assert!(world.status("snapshot").gaps.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restored_retention_is_paused_until_a_user_confirms_or_changes_it() {
     let world = with_lineage(json!({BACKUP_REPOSITORY: "r", BACKUP_KEEP: "last=1"})).await;
     for claim in ["a", "b"] {

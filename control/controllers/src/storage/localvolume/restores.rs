@@ -1,0 +1,103 @@
+//! Keeps a new volume from starting empty if a restore of the cluster has made it forget the claim's data.
+//! [`skiff_volume_plan::gaps`] has the rules.
+
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
+use skiff_protocol::volume::{
+    GAPS, Gap, INVENTORY_PENDING, InvalidRecord, NODE_LINEAGE, Origin, RESTORES, SURVEY, Status, Stray,
+    decode, encode,
+};
+use skiff_volume_plan::{
+    gaps::Restores,
+    inventory::{Inventory, Sight},
+};
+
+use crate::{
+    machinery::{Caches, Object},
+    storage::{record, volume::matching},
+};
+
+/// Returns the value of the annotation [`RESTORES`] after a restore. `earlier` is its restored value.
+pub fn record_restore(earlier: Option<&str>, mut gap: Gap, has_repository: bool) -> String {
+    let mut restores = match earlier.map(serde_json::from_str) {
+        Some(Ok(restores)) => restores,
+        None => Restores::default(),
+        // The earlier gaps are unknown, so the new one covers them all.
+        Some(Err(_)) => {
+            gap.after = 0;
+            Restores::default()
+        }
+    };
+    restores.add(gap);
+    restores.has_repository = has_repository;
+    encode(&restores)
+}
+
+/// Returns the cluster's record of its restores, with the namespace that has it.
+fn read(caches: &Caches) -> Result<Option<(Arc<Namespace>, Restores)>, InvalidRecord> {
+    let Some(namespace) = caches.namespaces.get("", "kube-system") else {
+        return Ok(None);
+    };
+    let restores = decode(namespace.annotations(), RESTORES)?;
+    Ok(restores.map(|restores| (namespace, restores)))
+}
+
+/// Gives a new volume its gaps, and makes its pods wait for the places that may have data of its claim's name.
+/// A node may even have the volume itself, if a restore has taken the claim back to before it was provisioned.
+pub fn guard(
+    volume: &mut PersistentVolume,
+    claim: &PersistentVolumeClaim,
+    caches: &Caches,
+) -> Result<(), InvalidRecord> {
+    let name = format!("{}/{}", claim.namespace(), claim.name());
+    let mut status = Status::of_volume(record::owner(volume), volume.annotations())?;
+    if let Some((_, restores)) = read(caches)?.filter(|_| expects_earlier_data(claim, &status)) {
+        status.gaps = restores.gaps_of(&name);
+        if !status.gaps.is_empty() {
+            volume.annotations_mut().insert(GAPS.into(), encode(&status.gaps));
+            status.placement.survey = restores.has_repository.then(record::new_id);
+            let notes = record::notes(volume.annotations());
+            record::store(volume, &status, &notes);
+        }
+    }
+    let is_relevant = |word: &str| match Stray::parse(word) {
+        Some(stray) => stray.claim == name && status.is_later_volume(stray.namesake.succession),
+        None => word == volume.name() || word == INVENTORY_PENDING,
+    };
+    let may_have_copy = |node: &Arc<Node>| {
+        node.annotations().contains_key(NODE_LINEAGE) && record::inventory(node).any(is_relevant)
+    };
+    if caches.nodes.all().iter().any(may_have_copy) {
+        volume.annotations_mut().insert(SURVEY.into(), String::new());
+    }
+    Ok(())
+}
+
+/// Whether the user of a new claim may count on the data that its name had. That is not so for a snapshot or a
+/// pod's ephemeral claim, nor if the user has chosen one of that name's backups.
+fn expects_earlier_data(claim: &PersistentVolumeClaim, status: &Status) -> bool {
+    let origin = status.placement.fill.as_ref().map(|fill| &fill.origin);
+    let is_chosen = matches!(origin, Some(Origin::Backup { claim: source, .. }) if source == claim.name());
+    !is_chosen && !status.placement.is_snapshot && !matching::is_ephemeral(claim)
+}
+
+/// Returns the namespace with the cluster's record, and its next state, if a volume settles a gap.
+pub fn settled(volume: &PersistentVolume, caches: &Caches) -> Option<(Arc<Namespace>, Namespace)> {
+    if !record::is_placed(volume) {
+        return None;
+    }
+    // An invalid record settles nothing. The provisioner and the placement controller report it.
+    let (old, before) = read(caches).ok()??;
+    let status = Status::of_volume(record::owner(volume), volume.annotations()).ok()?;
+    let claim = matching::claim_ref(volume)?;
+    let name = format!("{}/{}", claim.namespace.as_ref()?, claim.name.as_ref()?);
+    let mut restores = before.clone();
+    restores.settle(&name, &Inventory::of(&status, Sight::Records));
+    if restores == before {
+        return None;
+    }
+    let mut new = (*old).clone();
+    new.annotations_mut().insert(RESTORES.into(), encode(&restores));
+    Some((old, new))
+}
