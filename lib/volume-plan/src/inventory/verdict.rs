@@ -10,7 +10,7 @@
 //! | another repository | go on after one attempt to read it | leaves its backups out |
 
 use serde::Serialize;
-use skiff_protocol::volume::{CopyKind, SourceKind};
+use skiff_protocol::volume::{CopyKind, Origin, SourceKind};
 
 use super::{Candidate, Inventory, Sight};
 use crate::controller::{Step, reachable_step};
@@ -44,6 +44,8 @@ pub enum Remedy<'a> {
     Choose(Vec<&'a Candidate>),
     /// No copy is within reach until one of the unknown sources is back.
     Reach,
+    /// `skiff volume recover` starts the unfinished restore of a backup again, on another node.
+    Resume,
     /// A backup could become the volume, but no node can restore it until the owner or another one works.
     ProvideNode,
     /// Nobody has asked the repositories, which `skiff volume status` does.
@@ -184,7 +186,11 @@ impl Inventory<'_> {
 
     /// Returns the remedy for a volume that cannot be used as it is.
     fn way_out(&self) -> Remedy<'_> {
+        let origin = self.status.placement.fill.as_ref().map(|fill| &fill.origin);
+        let is_restoring = matches!(origin, Some(Origin::Backup { .. }));
         match self.newest() {
+            _ if is_restoring && self.status.is_stranded() => Remedy::ProvideNode,
+            _ if is_restoring => Remedy::Resume,
             Some(newest) if self.awaits_node(newest) => Remedy::ProvideNode,
             Some(newest) if self.unknown_own_repository().is_none() => Remedy::Recover(newest),
             _ => self.choice(),

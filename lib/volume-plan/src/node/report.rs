@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use skiff_protocol::volume::{CopyKind, Report, Retired, SourceKind, Status, UnknownSource, VOLUME_ID};
+use skiff_protocol::volume::{CopyKind, Id, Report, Retired, SourceKind, Status, UnknownSource, VOLUME_ID};
 
 use super::View;
 use crate::inventory::Candidate;
@@ -39,6 +39,8 @@ impl View<'_> {
             sealed: self.disk.sealed.clone(),
             copies: Some(self.disk.copies.clone()),
             survey: placement.survey,
+            // Without this, a node that has just become the owner would pass for one that cannot answer scans.
+            scan: Some(Id::default()),
             unknown: self.disk.unknown.clone(),
             installed: self.disk.installed,
             cleared: self

@@ -53,7 +53,7 @@ impl World {
         let status = &self.control.status;
         let inventory = Inventory::of(status, sight);
         let names = match inventory.verdict().remedy {
-            Remedy::Recover(_) => vec![None],
+            Remedy::Recover(_) | Remedy::Resume => vec![None],
             Remedy::Choose(copies) => copies.iter().map(|copy| Some(copy.name())).collect(),
             Remedy::Recreate => {
                 let is_listed = !matches!(sight, Sight::Records);
@@ -177,8 +177,9 @@ impl World {
                 let has_data = self.volume(self.owner()).is_some() && !self.nodes[self.owner()].is_unmounted;
                 assert!(
                     has_data || status.is_unused,
-                    "seed {}: missing data is reported as there",
-                    self.seed
+                    "seed {}: missing data is reported as there: {sight:?} {}",
+                    self.seed,
+                    encode(&status)
                 );
                 return;
             }
@@ -331,7 +332,7 @@ impl World {
         let mut restores = earlier.restores.clone();
         restores.add(self.gap_since(earlier));
         let mut control = self.provision(restores);
-        control.forgotten = earlier.volume + 1..control.volume;
+        control.forgotten = earlier.revision + 1..control.volume;
         control.status.is_surveying = true;
         control.inventories = [None; 3];
         self.is_retention_wanted = control.has_retention;
@@ -342,7 +343,7 @@ impl World {
     /// Returns the revisions that a restore of `earlier` undoes. A volume's number is its revision.
     pub fn gap_since(&self, earlier: &ControlPlane) -> Gap {
         Gap {
-            after: earlier.volume,
+            after: earlier.revision,
             until: self.last_volume + 1,
         }
     }
@@ -358,6 +359,7 @@ impl World {
             }
         }
         self.control = control;
+        self.control.revision = self.last_volume;
         self.rollback = None;
         self.choice = None;
         // Only the repositories still know the operator's choices.
@@ -374,7 +376,7 @@ impl World {
         let listing = self.listing();
         let status = self.records();
         match Inventory::of(&status, Sight::Listing(&listing)).verdict().remedy {
-            Remedy::Recover(_) => self.recover(false),
+            Remedy::Recover(_) | Remedy::Resume => self.recover(false),
             Remedy::Choose(_) => self.recover(true),
             Remedy::Recreate => self.recreate_claim(true, false),
             // A restore whose backup has expired never ends by itself.

@@ -71,6 +71,8 @@ struct ControlPlane {
     is_retention_paused: bool,
     /// Whether each node's inventory names the volume; `None` while it is pending.
     inventories: [Option<bool>; 3],
+    /// The number of the latest volume that had been provisioned when this state came about.
+    revision: u64,
     restores: Restores,
     /// The node that would restore a backup if the owner is down.
     spare: Option<&'static str>,
@@ -93,6 +95,7 @@ impl ControlPlane {
             has_retention: volume.is_multiple_of(2),
             is_retention_paused: false,
             inventories: [Some(false); 3],
+            revision: volume,
             restores: Restores::default(),
             spare: None,
             forgotten: 0..0,
@@ -373,10 +376,15 @@ impl World {
             .and_then(|report| Some(report.installed?.id));
         // A node that was cut off may have installed a choice that was cancelled.
         let tenure = |lineage: &Lineage| lineage.tenure;
-        if let Some((id, rejected)) = self.choice.take()
+        if let Some((id, mut rejected)) = self.choice.take()
             && installed == Some(id)
             && status.placement.basis.as_ref().map(tenure) == status.lineage().as_ref().map(tenure)
         {
+            // A chosen standby copy may have got a further update before it became the volume.
+            let rows = self.volume(self.owner()).map_or(0, |volume| volume.rows);
+            for backup in self.backups.iter().filter(|backup| backup.rows & !rows == 0) {
+                rejected.remove(&backup.id);
+            }
             if !rejected.is_empty() {
                 self.count("rejection");
             }

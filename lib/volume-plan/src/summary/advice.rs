@@ -112,6 +112,7 @@ fn way_out(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> Str
         ),
         Remedy::Choose(_) => format!("{first}Choose one, and the others are kept, with {choose}"),
         Remedy::Reach => format!("No other copy can take its place, so {absent}"),
+        Remedy::Resume => format!("{first}{recover} starts its unfinished restore again on another node"),
         Remedy::ProvideNode => {
             let repair = match absent.is_empty() {
                 _ if disk_error(inventory).is_some() => "repair that, or ".into(),

@@ -146,14 +146,20 @@ fn the_advice_for_an_unreadable_disk_has_its_cause_and_promises_no_lossless_back
         &earlier,
         "mount /disk".into()
     ));
-    let text = advice(status);
+    let text = advice(status.clone());
     for part in [
         "says: mount /disk.",
-        "needs another node",
+        "takes the newest",
         "taken from a, which may have later writes",
     ] {
         assert!(text.contains(part), "{text}");
     }
+    status["placement"]["lacksSpareNode"] = json!(true);
+    let text = advice(status);
+    assert!(
+        text.contains("No node can restore") && !text.contains("takes the newest"),
+        "{text}"
+    );
 }
 
 #[test]
