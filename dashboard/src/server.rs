@@ -125,15 +125,15 @@ async fn dispatch(app: Arc<App>, peer: SocketAddr, request: Request) -> Result<R
             .ok_or_else(|| Refusal(StatusCode::BAD_REQUEST, "expected a WebSocket".into()))?,
         (&Method::POST, "/api/secret") => whole(TEXT, secret(api, read_json(body).await?).await?),
         (&Method::POST, "/api/action") => {
-            let (target, uid, action) = read_about::<Action>(body).await?;
+            let (target, uid, action) = read_targeted_request::<Action>(body).await?;
             whole(TEXT, action.apply(api, &target, &uid).await?)
         }
         (&Method::POST, "/api/open") => {
-            let (target, uid, ()) = read_about(body).await?;
+            let (target, uid, ()) = read_targeted_request(body).await?;
             whole(TEXT, update::open(api, &target.api_path(), &uid).await?)
         }
         (&Method::POST, "/api/edit") => {
-            let (target, uid, edit) = read_about::<Edit>(body).await?;
+            let (target, uid, edit) = read_targeted_request::<Edit>(body).await?;
             let change = edit.apply(api, &target.api_path(), &uid).await?;
             whole(JSON, dialogs::review(&[change]).to_string())
         }
@@ -308,15 +308,15 @@ async fn secret(api: &Api, request: SecretRequest) -> Result<String, Failure> {
 
 /// Reads a request about the object on a page. Returns the object, the uid that the user saw, and the other
 /// fields.
-async fn read_about<T: DeserializeOwned>(body: Incoming) -> Result<(Target, String, T), Refusal> {
+async fn read_targeted_request<T: DeserializeOwned>(body: Incoming) -> Result<(Target, String, T), Refusal> {
     #[derive(Deserialize)]
-    struct About<T> {
+    struct TargetedRequest<T> {
         url: String,
         uid: String,
         #[serde(flatten)]
         rest: T,
     }
-    let About { url, uid, rest } = read_json(body).await?;
+    let TargetedRequest { url, uid, rest } = read_json(body).await?;
     Ok((target(&Route::parse(&url))?.clone(), uid, rest))
 }
 
@@ -329,7 +329,7 @@ struct DrainRequest {
 /// per line.
 async fn drain(api: &Api, body: Incoming) -> Result<Response, Refusal> {
     let line = |html: maud::Markup| Bytes::from(format!("{}\n", serde_json::json!(html.0)));
-    let (node, uid, DrainRequest { consents }) = read_about(body).await?;
+    let (node, uid, DrainRequest { consents }) = read_targeted_request(body).await?;
     let mut drain = Drain::plan(api.clone(), node, uid).await?;
     let Some(consents) = consents else {
         return Ok(whole(TEXT, line(dialogs::drain_plan(&drain))));

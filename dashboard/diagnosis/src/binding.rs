@@ -10,7 +10,7 @@ const VOLUME: (&str, &str) = ("", "PersistentVolume");
 const MAX_NAMED: usize = 3;
 
 /// Returns a sentence for each of the first unbound volumes that a claim names, or that have its class.
-pub fn misfits(case: &Case, claim: &Value) -> Vec<String> {
+pub fn volume_mismatches(case: &Case, claim: &Value) -> Vec<String> {
     let is_candidate = |volume: &Value| match claim.text("spec.volumeName") {
         "" => {
             volume.text("spec.storageClassName") == claim.text("spec.storageClassName")

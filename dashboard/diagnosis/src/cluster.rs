@@ -72,7 +72,7 @@ pub fn claims(case: &Case, report: &mut Report) {
             && let Some(event) = case.evidence.warning(&claim.object)
         {
             let problem = report.add(claim, Tone::Warn, phase, event.text("message"));
-            problem.related = binding::misfits(case, &claim.object);
+            problem.related = binding::volume_mismatches(case, &claim.object);
             problem.remedy = match problem.related.is_empty() {
                 true => remedy(event.text("reason")),
                 false => remedy("FailedBinding"),

@@ -150,7 +150,7 @@ impl Case<'_> {
     }
 
     /// Whether a pod is too new to count as a problem. No pod is excused when the user asks about one object.
-    fn excuses(&self, pod: &Value) -> bool {
+    fn is_too_new(&self, pod: &Value) -> bool {
         self.root.is_none() && is_starting(pod, pod.time("metadata.creationTimestamp"))
     }
 

@@ -38,7 +38,7 @@ pub fn check(case: &Case, report: &mut Report) {
             (_, Some(fault)) => (Tone::Bad, fault.reason),
             ((Tone::Good | Tone::Warn, _), _) if crash.is_some() => (Tone::Warn, "Restarting"),
             ((Tone::Good, _), _) => continue,
-            ((_, "Pending" | "NotReady"), _) if case.excuses(pod) => {
+            ((_, "Pending" | "NotReady"), _) if case.is_too_new(pod) => {
                 starting += 1;
                 continue;
             }

@@ -146,7 +146,7 @@ fn explain(case: &Case, service: &Value) -> Option<String> {
         }
         Some(workload) => format!("{} {} is scaled to 0.", workload.kind, workload.object.name()),
         None if pods.is_empty() => format!("No pod matches its selector {terms}."),
-        None if pods.iter().all(|pod| case.excuses(pod)) => return None,
+        None if pods.iter().all(|pod| case.is_too_new(pod)) => return None,
         None => format!(
             "Its selector {terms} matches {}, but none is ready.",
             format::count(pods.len(), "pod")

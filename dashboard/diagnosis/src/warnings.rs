@@ -27,7 +27,7 @@ const MAX_NOTES: usize = 20;
 
 /// The form in which a warning is shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Showing {
+enum Presentation {
     Problem(Tone),
     /// The warning is listed with the problem that its object has already.
     Related,
@@ -55,23 +55,23 @@ pub fn check(case: &Case, report: &mut Report) {
             let first = first_problems.get(object.uid()).copied();
             let key = (group.to_owned(), reason.to_owned());
             match (showing(subject, &event, first.is_some()), first) {
-                (Some(Showing::Problem(_)), _) if groups.contains_key(&key) => {
+                (Some(Presentation::Problem(_)), _) if groups.contains_key(&key) => {
                     report.problems[groups[&key]].others += 1
                 }
-                (Some(Showing::Problem(tone)), _) => {
+                (Some(Presentation::Problem(tone)), _) => {
                     groups.insert(key, report.problems.len());
                     first_problems
                         .entry(object.uid().into())
                         .or_insert(report.problems.len());
                     report.add(subject, tone, reason, message);
                 }
-                (Some(Showing::Related), Some(first)) => {
+                (Some(Presentation::Related), Some(first)) => {
                     let problem = &mut report.problems[first];
                     if problem.related.len() < MAX_RELATED && !problem.why.contains(message.trim()) {
                         problem.related.push(describe(&event));
                     }
                 }
-                (Some(Showing::Note), _) => {
+                (Some(Presentation::Note), _) => {
                     // A limit of the node is the same for all its pods.
                     let key = if reason == "LimitsNotEnforced" {
                         (String::new(), key.1)
@@ -130,21 +130,25 @@ fn is_within(event: &Value, window: SignedDuration) -> bool {
     event_time(event).is_some_and(|time| Timestamp::now().duration_since(time) < window)
 }
 
-fn showing(subject: &Subject, event: &Value, has_problem: bool) -> Option<Showing> {
+fn showing(subject: &Subject, event: &Value, has_problem: bool) -> Option<Presentation> {
     let is_unchanged =
         event.at("involvedObject.resourceVersion") == subject.object.at("metadata.resourceVersion");
-    let problem = Showing::Problem(Tone::Warn);
+    let problem = Presentation::Problem(Tone::Warn);
     match look_up(event.text("reason")).0 {
-        Lasts::Followed(tone) if is_open(event) == Some(true) => Some(Showing::Problem(tone)),
+        Lasts::Followed(tone) if is_open(event) == Some(true) => Some(Presentation::Problem(tone)),
         Lasts::Restated => (!has_problem && is_unhealthy(subject, event)).then_some(problem),
-        Lasts::Unhealthy if has_problem => Some(Showing::Related),
+        Lasts::Unhealthy if has_problem => Some(Presentation::Related),
         Lasts::Unhealthy => is_unhealthy(subject, event).then_some(problem),
         Lasts::Retried if !is_within(event, RETRY_WINDOW) => None,
-        Lasts::Retried => Some(if has_problem { Showing::Related } else { problem }),
+        Lasts::Retried => Some(if has_problem {
+            Presentation::Related
+        } else {
+            problem
+        }),
         Lasts::Unchanged if is_unchanged => Some(problem),
         // After a change the fault may be gone, and an older agent does not follow its faults.
-        Lasts::Unchanged | Lasts::Followed(_) | Lasts::Limit => Some(Showing::Note),
-        Lasts::Once => is_within(event, NEWS_WINDOW).then_some(Showing::Note),
+        Lasts::Unchanged | Lasts::Followed(_) | Lasts::Limit => Some(Presentation::Note),
+        Lasts::Once => is_within(event, NEWS_WINDOW).then_some(Presentation::Note),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
 pub fn check(case: &Case, report: &mut Report) {
     for subject in &case.subjects {
         let object = &*subject.object;
-        report.notes.extend(standstill(case, subject));
+        report.notes.extend(hold_back_note(case, subject));
         let (tone, conditions): (_, &[_]) = match (&*subject.resource.group, &*subject.kind) {
             _ if is_asleep(object) => {
                 if case.root.is_some_and(|root| root.object.uid() == object.uid()) {
@@ -65,7 +65,7 @@ pub fn check(case: &Case, report: &mut Report) {
 }
 
 /// Returns a note if a workload's own settings hold it back. They may be meant.
-fn standstill(case: &Case, subject: &Subject) -> Option<String> {
+fn hold_back_note(case: &Case, subject: &Subject) -> Option<String> {
     let object = &*subject.object;
     let title = subject.title(0);
     match (&*subject.resource.group, &*subject.kind) {

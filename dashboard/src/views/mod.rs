@@ -42,13 +42,13 @@ use crate::{
 const SLOW_POLL: Duration = Duration::from_secs(30);
 const FAST_POLL: Duration = Duration::from_secs(3);
 
-pub struct Rendered {
+pub struct RenderedPage {
     pub html: String,
     /// Whether some of the page's data has not arrived yet.
     pub is_loading: bool,
 }
 
-pub fn render(cache: &Cache, cluster: &str, route: &Route) -> Rendered {
+pub fn render(cache: &Cache, cluster: &str, route: &Route) -> RenderedPage {
     let mut cx = Context::new(cache, route);
     let probe = cx.document(&format!("{}?limit=1", PODS.collection("")), SLOW_POLL);
     cx.is_confined = probe.is_forbidden();
@@ -76,7 +76,7 @@ pub fn render(cache: &Cache, cluster: &str, route: &Route) -> Rendered {
         Page::Object(target) => detail::page(&cx, target),
         Page::Unknown => widgets::empty("No such page", "Choose a page from the menu."),
     };
-    Rendered {
+    RenderedPage {
         html: frame::frame(&cx, cluster, content).into_string(),
         is_loading: cx.is_loading.get(),
     }

@@ -91,7 +91,7 @@ pub struct Correlator {
     /// The series of each object, type and reason.
     series: Cache<u64, Series>,
     /// The Event objects, keyed by series and, unless they are combined, by field path and message.
-    events: Cache<u64, Counted>,
+    events: Cache<u64, EventCount>,
     last_id: u64,
 }
 
@@ -103,7 +103,7 @@ struct Series {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Counted {
+struct EventCount {
     id: u64,
     first: Timestamp,
     count: i32,
@@ -147,7 +147,7 @@ impl Correlator {
         let counted = self.events.get_or_insert_with(event.namespace, key, || {
             let nanoseconds = u64::try_from(event.at.as_nanosecond()).unwrap_or_default();
             self.last_id = nanoseconds.max(self.last_id + 1);
-            Counted {
+            EventCount {
                 id: self.last_id,
                 first: event.at,
                 count: 0,

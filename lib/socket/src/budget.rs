@@ -156,10 +156,11 @@ impl From<OverBudget> for io::Error {
 
 /// Counts descriptors by pool and holder.
 #[derive(Debug)]
-pub struct Budget(Mutex<Ledger>);
+pub struct Budget(Mutex<DescriptorCounts>);
 
+/// The size of a [`Budget`], and the descriptors that it has granted and refused.
 #[derive(Debug, Default)]
-struct Ledger {
+struct DescriptorCounts {
     size: usize,
     /// The number of requests since the limit was read; `None` for a fixed size.
     age: Option<u32>,
@@ -171,7 +172,7 @@ struct Ledger {
     namespaces: HashMap<(Pool, Holder), usize>,
 }
 
-impl Ledger {
+impl DescriptorCounts {
     fn refresh(&mut self) {
         if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
             self.size = size_within(usize::try_from(limit).unwrap_or(usize::MAX));
@@ -247,9 +248,9 @@ fn size_within(limit: usize) -> usize {
 impl Budget {
     /// Creates a budget of `size` descriptors.
     pub fn new(size: usize) -> Self {
-        Self(Mutex::new(Ledger {
+        Self(Mutex::new(DescriptorCounts {
             size,
-            ..Ledger::default()
+            ..DescriptorCounts::default()
         }))
     }
 
@@ -264,17 +265,17 @@ impl Budget {
     /// The pool or the holder has used up its share. The refusal is counted.
     pub fn take(&'static self, pool: Pool, holder: Holder, count: usize) -> Result<Permit, OverBudget> {
         let namespace = holder.pod_namespace();
-        let mut ledger = self.0.lock();
-        match &mut ledger.age {
-            Some(REFRESH_INTERVAL..) => ledger.refresh(),
+        let mut counts = self.0.lock();
+        match &mut counts.age {
+            Some(REFRESH_INTERVAL..) => counts.refresh(),
             Some(age) => *age += 1,
             None => {}
         }
-        if !ledger.allows(pool, holder, namespace, count) {
-            ledger.refused[pool as usize] += 1;
+        if !counts.allows(pool, holder, namespace, count) {
+            counts.refused[pool as usize] += 1;
             return Err(OverBudget);
         }
-        ledger.add(pool, holder, namespace, count);
+        counts.add(pool, holder, namespace, count);
         Ok(Permit {
             budget: self,
             pool,
@@ -297,14 +298,14 @@ impl Budget {
 
     /// Returns the size of the budget, and the use and refusals of each pool.
     pub fn usage(&self) -> Usage {
-        let mut ledger = self.0.lock();
-        if ledger.age.is_some() {
-            ledger.refresh();
+        let mut counts = self.0.lock();
+        if counts.age.is_some() {
+            counts.refresh();
         }
         Usage {
-            size: ledger.size,
-            held: ledger.held,
-            refused: ledger.refused,
+            size: counts.size,
+            held: counts.held,
+            refused: counts.refused,
         }
     }
 }
@@ -337,10 +338,10 @@ impl Permit {
     /// Moves the descriptors to another holder, even if that exceeds the holder's share.
     pub fn transfer(mut self, to: Holder) -> Self {
         let namespace = to.pod_namespace();
-        let mut ledger = self.budget.0.lock();
-        ledger.remove(self.pool, self.holder, self.namespace, self.count);
-        ledger.add(self.pool, to, namespace, self.count);
-        drop(ledger);
+        let mut counts = self.budget.0.lock();
+        counts.remove(self.pool, self.holder, self.namespace, self.count);
+        counts.add(self.pool, to, namespace, self.count);
+        drop(counts);
         self.holder = to;
         self.namespace = namespace;
         self
@@ -382,8 +383,8 @@ mod tests {
         assert!(floods[1].len() > 100);
         assert!(floods.iter().all(|permits| permits.len() >= MIN_SHARE));
         drop(floods);
-        let ledger = budget.0.lock();
-        assert!(ledger.holders.is_empty() && ledger.held.iter().all(|held| *held == 0));
+        let counts = budget.0.lock();
+        assert!(counts.holders.is_empty() && counts.held.iter().all(|held| *held == 0));
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub enum FormatError {
     Unsupported {
         /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u32,
         /// The newest version that this release reads.
         supported: u32,
@@ -57,7 +57,7 @@ pub enum FormatError {
 }
 
 #[derive(Serialize)]
-struct Tagged<'a, T> {
+struct VersionedContent<'a, T> {
     version: u32,
     #[serde(flatten)]
     content: &'a T,
@@ -114,7 +114,7 @@ impl Format {
     /// # Panics
     /// If `content` does not serialize to a JSON object.
     pub fn encode(self, content: &impl Serialize) -> String {
-        let tagged = Tagged {
+        let tagged = VersionedContent {
             version: self.version,
             content,
         };

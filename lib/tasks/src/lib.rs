@@ -100,7 +100,10 @@ impl Tasks {
             let _alive = alive;
             work();
         })?;
-        self.spawn_essential_until_stop(name, async { drop(ended.await) });
+        self.spawn_essential_until_stop(name, async {
+            // The thread has ended, whether it returned or panicked.
+            let _ = ended.await;
+        });
         Ok(())
     }
 

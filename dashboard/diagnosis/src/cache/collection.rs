@@ -157,7 +157,9 @@ impl Source {
                 object.text("metadata.resourceVersion").clone_into(version);
                 match event.text("type") {
                     "ADDED" | "MODIFIED" => feed.update(|data| data.insert(object)),
-                    "DELETED" => feed.update(|data| _ = data.objects.remove(&key(&object))),
+                    "DELETED" => feed.update(|data| {
+                        data.objects.remove(&key(&object));
+                    }),
                     "BOOKMARK" => {}
                     _ => return None,
                 }

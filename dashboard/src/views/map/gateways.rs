@@ -189,11 +189,12 @@ fn fault(status: &Value) -> Option<&str> {
 
 /// Returns the first rule that leads to a Service.
 fn rule_to<'a>(route: &'a Value, service: &str) -> Option<&'a Value> {
-    let is_it = |to: &Value| service.split_once('/') == Some((namespace_of(route, to), to.text("name")));
+    let is_the_service =
+        |to: &Value| service.split_once('/') == Some((namespace_of(route, to), to.text("name")));
     route
         .items("spec.rules")
         .iter()
-        .find(|rule| rule.items("backendRefs").iter().any(is_it))
+        .find(|rule| rule.items("backendRefs").iter().any(is_the_service))
 }
 
 #[cfg(test)]

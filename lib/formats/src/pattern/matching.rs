@@ -64,7 +64,7 @@ impl Pattern {
     pub fn matches(&self, value: &[u8], steps: &Steps) -> bool {
         match &self.0.nfa {
             Some(nfa) => {
-                SCRATCH.with_borrow_mut(|scratch| scratch.search(nfa, value, steps, Until::FirstMatch))
+                SCRATCH.with_borrow_mut(|scratch| scratch.search(nfa, value, steps, SearchEnd::FirstMatch))
             }
             None => steps.spend(1) && value.starts_with(self.as_str().as_bytes()),
         }
@@ -86,7 +86,7 @@ impl Pattern {
         let fits = if worst < steps.0.get() {
             steps.spend(worst)
         } else {
-            SCRATCH.with_borrow_mut(|scratch| scratch.search(nfa, value, steps, Until::End))
+            SCRATCH.with_borrow_mut(|scratch| scratch.search(nfa, value, steps, SearchEnd::End))
         };
         if !fits {
             return None;
@@ -107,7 +107,7 @@ thread_local! {
 
 /// The point at which a search stops.
 #[derive(Clone, Copy, PartialEq)]
-enum Until {
+enum SearchEnd {
     FirstMatch,
     End,
 }
@@ -126,7 +126,7 @@ struct Scratch {
 
 impl Scratch {
     /// Returns whether `value` matches and the steps have sufficed.
-    fn search(&mut self, nfa: &NFA, value: &[u8], steps: &Steps, until: Until) -> bool {
+    fn search(&mut self, nfa: &NFA, value: &[u8], steps: &Steps, until: SearchEnd) -> bool {
         self.visited.resize(self.visited.len().max(nfa.states().len()), 0);
         self.now.clear();
         self.next.clear();
@@ -138,7 +138,7 @@ impl Scratch {
             if !steps.spend(visits) {
                 return false;
             }
-            if self.now.is_empty() || has_match && until == Until::FirstMatch {
+            if self.now.is_empty() || has_match && until == SearchEnd::FirstMatch {
                 break;
             }
         }

@@ -34,10 +34,10 @@ const MAX_GROUP: u32 = 9;
 
 /// A compiled expression over bytes. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Pattern(Arc<Compiled>);
+pub struct Pattern(Arc<CompiledPattern>);
 
 #[derive(Debug)]
-struct Compiled {
+struct CompiledPattern {
     text: String,
     extent: Extent,
     /// The automaton. `None` for [`Extent::Literal`].
@@ -112,7 +112,7 @@ impl Pattern {
             Extent::Literal => None,
             _ => Some(compile(text, extent)?),
         };
-        Ok(Self(Arc::new(Compiled {
+        Ok(Self(Arc::new(CompiledPattern {
             text: text.to_owned(),
             extent,
             nfa,

@@ -35,7 +35,7 @@ fn text(random: &mut StdRng, length: usize) -> Vec<u8> {
 }
 
 fn memory(pattern: &Pattern) -> usize {
-    size_of::<Compiled>() + pattern.as_str().len() + pattern.0.nfa.as_ref().unwrap().memory_usage()
+    size_of::<CompiledPattern>() + pattern.as_str().len() + pattern.0.nfa.as_ref().unwrap().memory_usage()
 }
 
 #[test]
