@@ -73,6 +73,7 @@ impl Guard {
         if !is_same_secret(ticket, &self.ticket) {
             return None;
         }
+        // If the peer's owner cannot be read, the ticket is refused.
         let sockets = std::fs::read_to_string("/proc/net/tcp").ok()?;
         let is_ours = socket_owner(&sockets, peer, self.address)? == rustix::process::geteuid().as_raw();
         if !is_ours {

@@ -102,6 +102,7 @@ impl Release {
     /// Returns references to the first [`MAX_OBJECTS`] objects of the manifest.
     pub fn objects(self) -> Value {
         let documents = self.manifest.split("\n---").take(MAX_OBJECTS);
+        // The list is only shown, so a document that does not parse is left out.
         let objects =
             documents.filter_map(|text| Some(skiff_formats::yaml::parse::<Value>(text.as_bytes()).ok()?.0));
         // A template may write a name such as `2024` without quotes.

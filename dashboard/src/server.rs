@@ -70,10 +70,12 @@ impl From<Failure> for Refusal {
 
 pub async fn serve(listener: TcpListener, app: Arc<App>) -> Infallible {
     loop {
+        // A failed accept, as for lack of descriptors, is retried after a pause.
         let Ok((socket, peer)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_BACKOFF).await;
             continue;
         };
+        // Without this option, small responses are only later.
         let _ = socket.set_nodelay(true);
         let app = app.clone();
         let service = service_fn(move |request| respond(app.clone(), peer, request));

@@ -249,6 +249,7 @@ impl Api {
             Ok(Reply {
                 status: head.status,
                 warnings: warnings.collect(),
+                // A proxy's error page is not JSON. The status then says what happened.
                 body: serde_json::from_slice(&body.collect_bytes().await?).unwrap_or_default(),
             })
         })

@@ -61,6 +61,8 @@ impl<'a> Evidence<'a> {
         self.unchecked.borrow_mut().insert(format!("{what} ({cause})"));
     }
 
+    /// Returns the data of a snapshot, if it is loaded. A failure is recorded for the diagnosis to report, so
+    /// a caller may go on as if there were no objects.
     pub fn read<T>(&self, what: &str, snapshot: Snapshot<T>) -> Option<Arc<T>> {
         match snapshot.failure {
             Some(Failure::Forbidden(_)) => self.skip(what, "forbidden"),

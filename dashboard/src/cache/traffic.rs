@@ -134,6 +134,7 @@ fn counters(services: &Value, ingress: &Value) -> Flows {
         let service = || port.text("service").to_owned();
         add(Flow::Service(service()), port, of_proxy);
         for backend in port.items("backends") {
+            // Only a backend with an IP address can be matched with a pod.
             if let Ok(address) = backend.text("address").parse::<std::net::SocketAddr>() {
                 let service = service();
                 let ip = address.ip().to_string();

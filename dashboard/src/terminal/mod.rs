@@ -86,6 +86,7 @@ enum SessionError {
 
 /// Serves one session. The node hangs up the shell when the session ends.
 pub async fn serve(api: Api, upgrade: OnUpgrade) {
+    // The upgrade fails if the browser has left, and then nobody can be told.
     let Ok(upgraded) = upgrade.await else { return };
     let limit = Some(MAX_MESSAGE_BYTES);
     let config = WebSocketConfig::default()
@@ -96,6 +97,7 @@ pub async fn serve(api: Api, upgrade: OnUpgrade) {
         Ok(code) => json!({"end": format!("The shell exited with code {code}")}),
         Err(error) => json!({"end": error.to_string(), "failed": true}),
     };
+    // These writes fail if the browser has left, which ends the session too.
     let _ = send(&mut browser, end).await;
     let _ = browser.close(None).await;
     // Closing with unread input would reset the connection, and could discard the last message.
@@ -199,6 +201,7 @@ async fn relay(browser: &mut Socket, exec: Socket, size: Size) -> Result<String,
                         for message in messages.into_iter().flatten().flatten().filter(Message::is_binary) {
                             match &*message.into_data() {
                                 [] | [_] => {}
+                                // The session ends also if its status is not JSON.
                                 [STATUS, status @ ..] => end = Some(exit_code(&serde_json::from_slice(status).unwrap_or_default())),
                                 [_, data @ ..] => output.push(data),
                             }

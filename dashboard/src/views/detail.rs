@@ -263,6 +263,7 @@ pub fn chosen_logs(cache: &Cache, route: &Route) -> Vec<(Source, Run)> {
     };
     let pods =
         read(cx, target).and_then(|object| containers::pods(cx, &object, Workload::of(resource, &object)));
+    // If the pods cannot be read, there is no log to follow.
     containers::chosen_logs(cx, &pods.unwrap_or_default()).0
 }
 

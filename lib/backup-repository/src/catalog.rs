@@ -258,6 +258,8 @@ pub fn backups(
     let mut backups = Vec::new();
     let dir = format!("{claim_dir}/snapshots");
     let corrupt = read_records(store, &dir, key, |id, snapshot: Snapshot| {
+        // A snapshot that restic itself made may have free text as its description. Like a backup of release
+        // 0.3.0, it then gets a lineage from its time.
         let description = snapshot
             .description
             .and_then(|text| serde_json::from_str::<Description>(&text).ok());
@@ -283,6 +285,7 @@ pub fn backups(
             time: snapshot.time,
             volume: tag(VOLUME_TAG).into(),
             capacity: tag(CAPACITY_TAG).into(),
+            // A backup without a valid tag has an unknown size, which is 0.
             bytes: tag(BYTES_TAG).parse().unwrap_or(0),
             shape,
             lineage,

@@ -40,6 +40,7 @@ fn resolve_with_home(
     let literal = base.join(path);
     let mut components = path.iter();
     let first = components.next().unwrap_or_default().to_string_lossy();
+    // If `base` cannot be searched, no earlier release has used a folder in it either.
     if !(first == "~" || is_variable(&first)) || literal.exists() {
         return Ok(literal);
     }

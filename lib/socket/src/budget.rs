@@ -174,6 +174,7 @@ struct DescriptorCounts {
 
 impl DescriptorCounts {
     fn refresh(&mut self) {
+        // If the limit cannot be read, the previous size stays.
         if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
             self.size = size_within(usize::try_from(limit).unwrap_or(usize::MAX));
         }

@@ -165,6 +165,8 @@ struct Attach {
 /// # Errors
 /// `EPERM` when a parent forbids it.
 pub fn replace_device_filter(cgroup: BorrowedFd<'_>, program: BorrowedFd<'_>) -> io::Result<()> {
+    // A filter that cannot be listed or opened stays attached. A device must pass all filters, so that allows
+    // no further access.
     let old = attached(cgroup).unwrap_or_default();
     let mut attributes = Attach {
         target: cgroup.as_raw_fd() as u32,

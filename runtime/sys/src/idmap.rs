@@ -19,7 +19,7 @@ pub struct IdRange {
 const INITIAL_NAMESPACE_INODE: u64 = 0xEFFF_FFFD;
 
 /// Whether this process is in the initial user namespace. (The id map cannot show that: other namespaces may
-/// map all ids too.)
+/// map all ids too.) False if `/proc` cannot be read, so the caller assumes the lesser privileges.
 pub fn in_first_namespace() -> bool {
     rustix::fs::stat("/proc/self/ns/user").is_ok_and(|found| found.st_ino == INITIAL_NAMESPACE_INODE)
 }

@@ -20,9 +20,9 @@ const LISTEN_FDS_START: RawFd = 3;
 /// A process made by [`clone3`] or [`fork`].
 #[derive(Debug)]
 pub struct Child {
-    /// Its process id in the caller's PID namespace.
+    /// The child's process id in the caller's PID namespace.
     pub pid: u32,
-    /// Its pidfd, close-on-exec.
+    /// The child's pidfd, close-on-exec.
     pub pidfd: OwnedFd,
 }
 
@@ -51,7 +51,7 @@ pub fn thread_count() -> io::Result<usize> {
 pub struct Life {
     /// Start time in clock ticks since boot. With the PID, it identifies the process uniquely.
     pub started: u64,
-    /// It has ended and waits to be reaped (a zombie).
+    /// Whether the process has ended and waits to be reaped (a zombie).
     pub ended: bool,
 }
 
@@ -71,7 +71,8 @@ pub fn life(pid: u32) -> io::Result<Life> {
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, path))
 }
 
-/// Start time of process `pid`; `None` when there is none or it has ended.
+/// Start time of process `pid`; `None` when there is none or it has ended. The result is also `None` if
+/// `/proc` cannot be read, so use [`life`] before removing what a process may still use.
 pub fn alive_since(pid: u32) -> Option<u64> {
     life(pid).ok().filter(|life| !life.ended).map(|life| life.started)
 }

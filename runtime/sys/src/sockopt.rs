@@ -50,6 +50,7 @@ pub(crate) fn get<const N: usize>(
 pub fn copy(from: BorrowedFd<'_>, to: BorrowedFd<'_>) {
     for (level, names) in COPIED {
         for &name in names {
+            // An option that this kind of socket or this kernel lacks has no value to copy.
             let Ok((mut value, length)) = get::<16>(from, level, name) else {
                 continue;
             };
@@ -82,12 +83,13 @@ pub fn has_received(socket: BorrowedFd<'_>) -> bool {
     unsafe { ioctl(socket.as_raw_fd(), SIOCGSTAMP_OLD, time.as_mut_ptr()) == 0 }
 }
 
-/// Whether a socket is bound to an interface.
+/// Whether a socket is bound to an interface. False if the kernel does not tell.
 pub fn has_device(socket: BorrowedFd<'_>) -> bool {
     get(socket, SOL_SOCKET, SO_BINDTOIFINDEX).is_ok_and(|(index, _)| index != [0; 4])
 }
 
-/// Whether this is a TCP socket that is not listening, connecting or connected.
+/// Whether this is a TCP socket that is not listening, connecting or connected. False if the kernel does not
+/// tell.
 pub fn is_unused_tcp(socket: BorrowedFd<'_>) -> bool {
     const TCP_CLOSE: u8 = 7;
     get(socket, IPPROTO_TCP, TCP_INFO).is_ok_and(|(state, _)| state == [TCP_CLOSE])

@@ -144,6 +144,7 @@ impl Source {
             ("timeoutSeconds", &WATCH_SECONDS.to_string()),
         ];
         let path = url(&self.path, query);
+        // Any failure ends the watch. The caller then lists again, and reports it if that fails too.
         let mut lines = self.api.stream(&path, self.accept).await.ok()?.lines();
         while let Some(line) = lines.next().await {
             let mut event: Value = serde_json::from_str(&line.ok()?).ok()?;

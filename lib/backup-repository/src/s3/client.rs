@@ -94,6 +94,7 @@ impl Client {
     pub fn open(url: &str, ca: Option<&str>) -> Result<Self, Error> {
         let authorities = match ca {
             Some(pem) => {
+                // An invalid certificate is left out, so it is not trusted.
                 Authorities::only(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect())
             }
             None => Authorities::host(),

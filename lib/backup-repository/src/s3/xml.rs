@@ -40,6 +40,7 @@ pub fn parse_page(xml: &[u8], found: &mut Vec<(String, u64)>) -> Option<Option<S
 /// Returns the code of an error, and the region that it names. The rest may quote the request, and so its
 /// signature.
 pub fn parse_error(xml: &[u8]) -> (String, Option<String>) {
+    // A proxy may answer with HTML. The caller then has only the HTTP status to report.
     let document = str::from_utf8(xml)
         .ok()
         .and_then(|text| Document::parse(text).ok());
