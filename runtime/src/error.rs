@@ -36,11 +36,50 @@ impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
     }
 }
 
+/// A step of a container's start whose failure the command line words as runc does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) enum Stage {
+    /// An entry of `mounts` could not be mounted.
+    Mount,
+    /// The program was found, but could not be executed.
+    Exec,
+}
+
+/// An error that is marked with its [`Stage`]. The mark adds no text.
+#[derive(Debug)]
+struct StageError {
+    stage: Stage,
+    source: io::Error,
+}
+
+impl fmt::Display for StageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.source, f)
+    }
+}
+
+impl std::error::Error for StageError {}
+
+impl Stage {
+    /// Marks an error with this stage, and keeps its kind and its text.
+    pub(crate) fn mark(self, source: io::Error) -> io::Error {
+        io::Error::new(source.kind(), StageError { stage: self, source })
+    }
+
+    /// Returns the stage of a marked error, unless context has been added to it since.
+    pub(crate) fn of(error: &io::Error) -> Option<Self> {
+        Some(error.get_ref()?.downcast_ref::<StageError>()?.stage)
+    }
+}
+
 /// The error number at the bottom of `error`, if the kernel gave one.
 pub(crate) fn errno(error: &io::Error) -> Option<i32> {
     error.raw_os_error().or_else(|| {
-        let step = error.get_ref()?.downcast_ref::<Step>()?;
-        errno(&step.source)
+        let inner = error.get_ref()?;
+        match inner.downcast_ref::<Step>() {
+            Some(step) => errno(&step.source),
+            None => errno(&inner.downcast_ref::<StageError>()?.source),
+        }
     })
 }
 
@@ -54,6 +93,9 @@ pub(crate) fn invalid(text: impl Into<String>) -> io::Error {
 pub(crate) struct Failure {
     text: String,
     errno: Option<i32>,
+    /// Releases up to 0.4.0 neither send nor read the stage.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stage: Option<Stage>,
 }
 
 impl From<io::Error> for Failure {
@@ -71,6 +113,7 @@ impl From<io::Error> for Failure {
         Failure {
             text: e.to_string(),
             errno,
+            stage: Stage::of(&e),
         }
     }
 }
@@ -80,7 +123,11 @@ impl From<Failure> for io::Error {
         let kind = f
             .errno
             .map_or(io::ErrorKind::Other, |n| io::Error::from_raw_os_error(n).kind());
-        io::Error::new(kind, f.text)
+        let error = io::Error::new(kind, f.text);
+        match f.stage {
+            Some(stage) => stage.mark(error),
+            None => error,
+        }
     }
 }
 
@@ -114,5 +161,17 @@ mod tests {
             let back = io::Error::from(Failure::from(io::Error::new(kind, "why")));
             assert_eq!((back.kind(), back.to_string().as_str()), (kind, "why"));
         }
+    }
+
+    #[test]
+    fn the_stage_of_an_error_crosses_processes_and_is_not_guessed_from_its_text() {
+        let marked = Stage::Mount.mark(io::Error::from_raw_os_error(libc::EACCES));
+        assert_eq!(errno(&marked), Some(libc::EACCES));
+        let json = serde_json::to_string(&Failure::from(marked)).unwrap();
+        let back: io::Error = serde_json::from_str::<Failure>(&json).unwrap().into();
+        assert_eq!(Stage::of(&back), Some(Stage::Mount));
+        assert_eq!(back.kind(), io::ErrorKind::PermissionDenied);
+        assert_eq!(back.to_string(), "Permission denied (os error 13)");
+        assert_eq!(Stage::of(&io::Error::other("error mounting")), None);
     }
 }

@@ -21,9 +21,8 @@ use super::{
 };
 use crate::{
     cgroup::Cgroup,
-    container::{EXEC_ERROR_PREFIX, Join, Plan, Stdio, create as creation, exec, keyring},
-    error::{Context, invalid},
-    rootfs::mounts,
+    container::{Join, Plan, Stdio, create as creation, exec, keyring},
+    error::{Context, Stage, invalid},
     state::Draft,
     supervisor::RootFs,
 };
@@ -75,7 +74,7 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
         Err(e) => {
             creation::kill_and_reap(&made.child);
             let _ = lifecycle::clear(&made.entry, &made.saved, Some(&made.spec));
-            if e.to_string().starts_with(EXEC_ERROR_PREFIX) {
+            if Stage::of(&e) == Some(Stage::Exec) {
                 return Err(e);
             }
             return Err(e).context(|| "unable to start container process".into());
@@ -206,7 +205,7 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
 
 /// Attributes a mount error to the container's init, as runc does.
 fn attribute_to_init(error: io::Error) -> io::Error {
-    if error.to_string().starts_with(mounts::MOUNT_ERROR_PREFIX) {
+    if Stage::of(&error) == Some(Stage::Mount) {
         Err::<(), _>(error)
             .context(|| "error during container init".into())
             .unwrap_err()

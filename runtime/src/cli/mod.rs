@@ -34,7 +34,7 @@ use self::{
     args::{Args, Command},
     options::EarlyExit,
 };
-use crate::container::exec::not_running;
+use crate::{container::exec::not_running, error::Stage};
 
 /// Runs `skiff oci ARGS` (`args` excludes the program and `oci`) and returns the exit code. Call it before
 /// starting any thread. It may re-execute the program, which must reach this call again given the same
@@ -145,7 +145,7 @@ fn report(args: &Args, error: &io::Error) {
     let text = match args.command {
         Command::Create(_) => format!("{} create failed: {text}", name()),
         // The program was found but cannot be executed; runc prints this without a prefix.
-        Command::Run(_) if text.starts_with(crate::container::EXEC_ERROR_PREFIX) => text,
+        Command::Run(_) if Stage::of(error) == Some(Stage::Exec) => text,
         Command::Run(_) => format!("{} run failed: {text}", name()),
         Command::Exec(_) => format!("exec failed: {text}"),
         _ => text,

@@ -375,6 +375,8 @@ fn read_field<'de, A: MapAccess<'de>>(
 pub(super) fn typed<T: for<'de> Deserialize<'de>>(value: Value, text: &[u8]) -> io::Result<T> {
     serde_json::from_value(value).map_err(|error| {
         let located = serde_json::from_slice::<T>(text).err();
+        // serde_json's errors have only their text to show that they are the same. The comparison decides
+        // only whether the message gets a position.
         let located = located.filter(|located| located.to_string().starts_with(&error.to_string()));
         invalid(plain_words(&located.unwrap_or(error)))
     })

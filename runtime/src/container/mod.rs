@@ -36,7 +36,7 @@ pub(crate) use self::{
     init::{become_root, set_sysctl},
     notify::{Agent, send_descriptor},
     privileges::{AMBIENT_NOTE_PREFIX, drop_all_privileges},
-    process::{EXEC_ERROR_PREFIX, passwd},
+    process::passwd,
 };
 
 use std::{

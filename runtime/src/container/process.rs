@@ -18,7 +18,7 @@ use rustix::{
 
 use super::{FromChild, Groups, Stdio, fork::hide, lookup, privileges, schedule};
 use crate::{
-    error::{Context, invalid},
+    error::{Context, Stage, invalid},
     lsm, rootfs,
     seccomp::Filter,
     wire,
@@ -146,9 +146,6 @@ fn null() -> io::Result<OwnedFd> {
     rootfs::check_null(&null)?;
     Ok(null)
 }
-
-/// Prefix of the error for a program that was found but cannot be executed.
-pub(crate) const EXEC_ERROR_PREFIX: &str = "exec /";
 
 /// A process that only has to be executed.
 #[derive(Debug)]
@@ -318,14 +315,12 @@ impl Program {
         skiff_sys::process::reset_signals();
         let Err(errno) = nix::unistd::execve(&self.path, &self.args, &self.env);
         let e = io::Error::from(errno);
-        io::Error::new(
-            e.kind(),
-            format!(
-                "exec {}: {}",
-                self.path.to_string_lossy(),
-                errno.desc().to_lowercase()
-            ),
-        )
+        let text = format!(
+            "exec {}: {}",
+            self.path.to_string_lossy(),
+            errno.desc().to_lowercase()
+        );
+        Stage::Exec.mark(io::Error::new(e.kind(), text))
     }
 }
 

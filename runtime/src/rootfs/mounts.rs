@@ -26,7 +26,7 @@ use super::{
     set_read_only, set_tree_propagation,
 };
 use crate::{
-    error::{Context, invalid},
+    error::{Context, Stage, invalid},
     lsm,
 };
 
@@ -66,9 +66,6 @@ fn is_dev(mount: &Mount) -> bool {
     destination.eq(Path::new("/dev").components())
 }
 
-/// Prefix of mount errors, as in runc.
-pub(crate) const MOUNT_ERROR_PREFIX: &str = "error mounting";
-
 impl Root<'_> {
     /// Performs a range of the mount list. Relative bind sources start at `bundle`. `prepared` returns, by
     /// index, mounts that only need to be attached. New file systems get the SELinux `label`.
@@ -95,11 +92,9 @@ impl Root<'_> {
             });
             done.context(|| {
                 let source = mount.source().as_deref().unwrap_or(Path::new(""));
-                format!(
-                    "{MOUNT_ERROR_PREFIX} {source:?} to rootfs at {:?}",
-                    mount.destination()
-                )
-            })?;
+                format!("error mounting {source:?} to rootfs at {:?}", mount.destination())
+            })
+            .map_err(|error| Stage::Mount.mark(error))?;
         }
         Ok(())
     }
