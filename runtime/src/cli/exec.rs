@@ -70,7 +70,7 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
         cgroup = Some(whole.below(path)?);
     }
     let keyring = saved.keyring.clone();
-    let keyring = keyring.unwrap_or_else(|| container::keyring::legacy_name(&saved.id));
+    let keyring = keyring.unwrap_or_else(|| crate::earlier_releases::keyring_name(&saved.id));
     let watch = if args.detach { None } else { Some(Watch::new()?) };
     super::step(all, || {
         format!("joining the container of init process {}", saved.pid)

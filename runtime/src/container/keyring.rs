@@ -15,13 +15,8 @@ use crate::{
 /// first.
 pub(crate) fn unique_name(id: &str) -> io::Result<String> {
     let suffix = skiff_sys::random::number().context(|| "name the session keyring".into())?;
-    // Ids have no colon, so this differs from every legacy name.
+    // Ids have no colon, so this differs from every name of release 0.1.0.
     Ok(format!("_ses.{id}:{suffix:016x}"))
-}
-
-/// The keyring name of a container created by 0.1.0.
-pub(crate) fn legacy_name(id: &str) -> String {
-    format!("_ses.{id}")
 }
 
 /// Joins the keyring `name`, creating it if needed. Call it before dropping capabilities.

@@ -32,11 +32,6 @@ pub(super) fn use_newer() -> String {
     format!("run the newer skiff that started this pod, or stop the pods with its {down} first")
 }
 
-/// The version of a supervisor that announces none.
-pub(crate) fn unversioned() -> u32 {
-    1
-}
-
 /// Refuses a supervisor that is newer than this binary. `source` is the socket or file that gave its version.
 pub(super) fn accept(version: u32, source: &Path) -> io::Result<()> {
     if version <= VERSION {
@@ -152,7 +147,7 @@ impl Request {
 pub(crate) struct Hello {
     pub pid: u32,
     pub start_time: u64,
-    #[serde(default = "unversioned")]
+    #[serde(default = "crate::earlier_releases::protocol_version")]
     pub protocol: u32,
 }
 

@@ -24,7 +24,7 @@ pub(super) enum StateFile {
 #[derive(Deserialize)]
 struct Header {
     version: u32,
-    #[serde(default = "protocol::unversioned")]
+    #[serde(default = "crate::earlier_releases::protocol_version")]
     protocol: u32,
 }
 
