@@ -83,6 +83,12 @@ pub(crate) fn errno(error: &io::Error) -> Option<i32> {
     })
 }
 
+/// Whether the kernel failed to read a file that may be there and intact. False if the file is missing or
+/// corrupt.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    errno(error).is_some_and(|errno| !matches!(errno, libc::ENOENT | libc::ENOTDIR | libc::EISDIR))
+}
+
 /// Builds the error for an invalid request or configuration.
 pub(crate) fn invalid(text: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, text.into())

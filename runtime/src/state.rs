@@ -41,6 +41,11 @@ fn write_with(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
         .and_then(|mut file| file.write_all(content))
 }
 
+/// Removes the file of a draft that has failed. The caller reports that failure, and not a second one here.
+fn discard(draft: &Path) {
+    let _ = fs::remove_file(draft);
+}
+
 /// Suffix of a draft's file name.
 const UNPUBLISHED: &str = ".new";
 
@@ -61,7 +66,7 @@ impl Draft {
         name.push(format!(".{}{UNPUBLISHED}", std::process::id()));
         let new = path.with_file_name(name);
         if let Err(e) = write_with(&new, content, mode) {
-            let _ = fs::remove_file(&new);
+            discard(&new);
             return Err(e).context(|| format!("write {path:?}"));
         }
         Ok(Draft {
@@ -71,28 +76,29 @@ impl Draft {
     }
 
     /// Lists the drafts for `path` whose writers exited before publishing them.
-    pub fn left_for(path: &Path) -> Vec<PathBuf> {
+    pub fn left_for(path: &Path) -> io::Result<Vec<PathBuf>> {
         let begin = path.file_name().unwrap_or_default().as_encoded_bytes();
-        let found = path.parent().map(fs::read_dir);
-        let names = found
-            .into_iter()
-            .flatten()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
-        names
-            .filter(|path| {
-                let name = path.file_name().unwrap_or_default().as_encoded_bytes();
-                name.starts_with(begin) && name.ends_with(UNPUBLISHED.as_bytes())
-            })
-            .collect()
+        let Some(dir) = path.parent() else {
+            return Ok(Vec::new());
+        };
+        let mut names = match skiff_sys::file::names(dir) {
+            Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                Vec::new()
+            }
+            listed => listed.context(|| format!("list {dir:?}"))?,
+        };
+        names.retain(|name| {
+            let name = name.as_encoded_bytes();
+            name.starts_with(begin) && name.ends_with(UNPUBLISHED.as_bytes())
+        });
+        Ok(names.iter().map(|name| dir.join(name)).collect())
     }
 
     /// Renames the draft into place, which makes it visible to readers.
     pub fn publish(self) -> io::Result<()> {
         let renamed = fs::rename(&self.new, &self.path);
         if renamed.is_err() {
-            let _ = fs::remove_file(&self.new);
+            discard(&self.new);
         }
         renamed.context(|| format!("write {:?}", self.path))
     }
@@ -149,6 +155,6 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
         let draft = Draft::write(&path, b"newer").unwrap();
-        assert_eq!(Draft::left_for(&path), [draft.new]);
+        assert_eq!(Draft::left_for(&path).unwrap(), [draft.new]);
     }
 }

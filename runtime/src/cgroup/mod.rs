@@ -707,8 +707,13 @@ fn make_below(dir: &Path, relative: &Path, controller: &str) -> io::Result<()> {
 /// Copies the parent's CPUs and memory nodes: a new v1 cpuset is empty and accepts no process without them.
 fn inherit_cpuset(dir: &Path, is_new: bool) -> io::Result<()> {
     for file in ["cpuset.cpus", "cpuset.mems"] {
-        let own = || files::read(&dir.join(file)).unwrap_or_default();
-        if (is_new || own().trim().is_empty())
+        let is_empty = || match files::read(&dir.join(file)) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(true),
+            own => own
+                .map(|own| own.trim().is_empty())
+                .context(|| format!("read {file} of {dir:?}")),
+        };
+        if (is_new || is_empty()?)
             && let Some(parent) = dir.parent()
         {
             let value = files::read(&parent.join(file)).context(|| format!("read {file} of {parent:?}"))?;

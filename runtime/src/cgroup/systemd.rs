@@ -260,7 +260,8 @@ impl Unit {
             return Ok(());
         }
         let group = dir.join("memory.oom.group");
-        let kills_all = read(&group).unwrap_or_default();
+        // The file is missing without the memory controller, and there is then no value to restore.
+        let kills_all = read(&group).ok();
         // A systemd that does not know idle groups (before 252) refuses this, and leaves them alone.
         let (idle, changed): (Properties<'_>, _) = changed.into_iter().partition(|limit| *limit == IDLE);
         let told = self.manager().and_then(|mut manager| {
@@ -274,7 +275,9 @@ impl Unit {
         told.context(|| format!("set the limits of systemd unit {}", self.name))?;
         // systemd overwrites `memory.oom.group` with the other files, and accepts no property for it at this
         // point.
-        if read(&group).is_ok_and(|now| now != kills_all) {
+        if let Some(kills_all) = kills_all
+            && read(&group).is_ok_and(|now| now != kills_all)
+        {
             std::fs::write(&group, &kills_all).context(|| format!("write {kills_all:?} to {group:?}"))?;
         }
         Ok(())

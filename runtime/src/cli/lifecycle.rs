@@ -21,7 +21,7 @@ use super::{
 use crate::{
     cgroup::Cgroup,
     container::{self, Agent, exec, hooks},
-    error::{Context, invalid},
+    error::{Context, invalid, is_unreadable},
 };
 
 /// Typical upper bound for a killed process to exit.
@@ -94,7 +94,8 @@ pub(super) fn begin(entry: &Entry, saved: &SavedState, spec: &Spec, gate: Gate) 
     if let Some(all) = spec.hooks()
         && let Err(e) = hooks::run("poststart", all.poststart(), &state("running"))
     {
-        // As in runc, the container must not keep running after a failed hook.
+        // As in runc, the container must not keep running after a failed hook. The signal fails if the
+        // process has exited already.
         let _ = send(saved, libc::SIGKILL);
         return Err(e);
     }
@@ -134,6 +135,7 @@ pub(super) fn has_own_pid_namespace(spec: &Spec) -> bool {
 /// Thaws the cgroup if necessary: on v1, a frozen process exits only once it is thawed.
 fn wake(cgroup: &Cgroup, signal: i32) {
     if signal == libc::SIGKILL && cgroup.frozen() {
+        // If the cgroup stays frozen, the signal stays pending, and `delete` reports the process.
         let _ = cgroup.thaw();
     }
 }
@@ -179,7 +181,7 @@ pub(super) fn delete(store: &Store, args: &Delete, by_systemd: bool) -> io::Resu
     if !args.regex {
         match store.get(&args.id) {
             // The container was never created, or its state is lost: remove the leftovers.
-            Err(e) if args.force && e.kind() != io::ErrorKind::Unsupported => {
+            Err(e) if args.force && e.kind() != io::ErrorKind::Unsupported && !is_unreadable(&e) => {
                 recover(store, args, by_systemd)?
             }
             found => {
@@ -207,6 +209,8 @@ fn id_pattern(text: &str) -> io::Result<Regex> {
 
 fn delete_one(entry: &Entry, saved: &SavedState, args: &Delete) -> io::Result<()> {
     let force = args.force;
+    // The status of a process that cannot be inspected is `stopped`, which must not permit its removal.
+    exec::check_alive(saved.pid, saved.start_time)?;
     let mut status = entry.status(saved);
     // A process that was killed or has finished may still be exiting.
     if status == "running"
@@ -232,7 +236,7 @@ fn delete_one(entry: &Entry, saved: &SavedState, args: &Delete) -> io::Result<()
     match entry.spec() {
         Ok(spec) => clear(entry, saved, Some(&spec)),
         // The configuration is torn, so the hooks are unknown.
-        Err(_) if force => clear(entry, saved, None),
+        Err(e) if force && !is_unreadable(&e) => clear(entry, saved, None),
         Err(e) => Err(e),
     }
 }
@@ -271,10 +275,15 @@ fn recover(store: &Store, args: &Delete, by_systemd: bool) -> io::Result<()> {
     if let Some(saved) = entry.unpublished()? {
         return delete_one(&entry, &saved, args);
     }
-    if let Some(shared) = entry.shared() {
+    if let Some(shared) = entry.shared()? {
         shared.undo()?;
     }
-    if let Ok(spec) = entry.spec() {
+    let spec = match entry.spec() {
+        Err(e) if is_unreadable(&e) => return Err(e),
+        // If the configuration is missing or torn, no cgroup has been created.
+        read => read.ok(),
+    };
+    if let Some(spec) = spec {
         match Cgroup::of(id, &spec, &store.cgroup_name(id), by_systemd) {
             Ok(cgroup) => cgroup.remove(|| ())?,
             Err(e) if e.kind() == io::ErrorKind::Unsupported => (),

@@ -75,7 +75,12 @@ fn is_protected() -> io::Result<bool> {
 /// Whether our containers have write permission: rootless ones can write what their user can, and root's can
 /// write anything.
 fn is_writable() -> io::Result<bool> {
-    let may_write = || rustix::fs::accessat(CWD, OWN_BINARY, Access::WRITE_OK, AtFlags::EACCESS).is_ok();
+    // Only a refusal shows that the binary is safe. After any other error it is protected as a writable one.
+    let may_write = || {
+        use rustix::io::Errno;
+        let access = rustix::fs::accessat(CWD, OWN_BINARY, Access::WRITE_OK, AtFlags::EACCESS);
+        !matches!(access, Err(Errno::ACCESS | Errno::PERM | Errno::ROFS))
+    };
     let is_owner = rustix::fs::stat(OWN_BINARY)?.st_uid == rustix::process::geteuid().as_raw();
     Ok(is_owner || may_write())
 }

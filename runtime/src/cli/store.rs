@@ -18,7 +18,7 @@ use super::shared_mounts::SharedMounts;
 use crate::{
     cgroup::Cgroup,
     container::exec::alive,
-    error::{Context, invalid},
+    error::{Context, invalid, is_unreadable},
     seccomp::Filter,
     state::Draft,
     wire,
@@ -201,19 +201,23 @@ impl Store {
         Ok((entry, SavedState::parse(&text, &path)?))
     }
 
-    /// Lists all containers by id. The default root need not exist yet. A corrupt or newer state file is
-    /// reported on stderr, as in runc.
+    /// Lists all containers by id. The default root need not exist yet. A state file that is unreadable,
+    /// corrupt or newer is reported on stderr, as in runc.
     pub fn all(&self) -> io::Result<Vec<(Entry, SavedState)>> {
         let entries = match fs::read_dir(&self.root) {
             Err(e) if e.kind() == io::ErrorKind::NotFound && !self.is_custom_root => return Ok(Vec::new()),
             done => done.context(|| format!("read {:?}", self.root))?,
         };
         let mut all = Vec::new();
-        for name in entries.flatten().map(|entry| entry.file_name()) {
+        for entry in entries {
+            let name = entry.context(|| format!("read {:?}", self.root))?.file_name();
             let id = name.to_string_lossy();
             match self.get(&id) {
                 Ok(found) => all.push(found),
-                Err(e) if matches!(e.kind(), io::ErrorKind::Unsupported | io::ErrorKind::InvalidData) => {
+                Err(e)
+                    if is_unreadable(&e)
+                        || matches!(e.kind(), io::ErrorKind::Unsupported | io::ErrorKind::InvalidData) =>
+                {
                     eprintln!("load container {id}: {e}");
                 }
                 // Not a container, or one that is being created or deleted.
@@ -249,16 +253,23 @@ impl Entry {
     }
 
     /// Reads the record of [`Entry::save_shared`].
-    pub fn shared(&self) -> Option<SharedMounts> {
-        serde_json::from_slice(&fs::read(self.shared_path()).ok()?).ok()
+    pub fn shared(&self) -> io::Result<Option<SharedMounts>> {
+        let path = self.shared_path();
+        match fs::read(&path) {
+            // Only a power loss tears the file, and that has ended the mounts too.
+            Ok(text) => Ok(serde_json::from_slice(&text).ok()),
+            Err(e) if is_unreadable(&e) => Err(e).context(|| format!("read {path:?}")),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Returns a state whose writer was killed before publishing it.
     pub fn unpublished(&self) -> io::Result<Option<SavedState>> {
-        for path in Draft::left_for(&self.dir.join("state.json")) {
+        for path in Draft::left_for(&self.dir.join("state.json"))? {
             match fs::read(&path).and_then(|text| SavedState::parse(&text, &path)) {
                 Ok(saved) => return Ok(Some(saved)),
                 Err(e) if e.kind() == io::ErrorKind::Unsupported => return Err(e),
+                Err(e) if is_unreadable(&e) => return Err(e).context(|| format!("read {path:?}")),
                 // Torn: its process has not been started.
                 Err(_) => (),
             }
@@ -277,10 +288,23 @@ impl Entry {
         rustix::io::retry_on_intr(|| rustix::fs::flock(&dir, FlockOperation::LockExclusive))
             .context(|| format!("lock {:?}", self.dir))?;
         // Read from the locked directory, which may no longer be the one at that path.
-        let text = skiff_sys::file::read_at(&dir, "state.json").unwrap_or_default();
-        let found = serde_json::from_str::<SavedState>(&text)
-            .ok()
-            .or_else(|| self.unpublished().ok()?);
+        let published = match skiff_sys::file::read_at(&dir, "state.json") {
+            Err(e) if is_unreadable(&e) => {
+                return Err(e).context(|| format!("read the state in {:?}", self.dir));
+            }
+            // A state that is missing or torn leaves only a draft to go by.
+            read => read
+                .ok()
+                .and_then(|text| serde_json::from_str::<SavedState>(&text).ok()),
+        };
+        let found = match published {
+            Some(found) => Some(found),
+            None => match self.unpublished() {
+                // The draft of a newer release is that of another container.
+                Err(e) if e.kind() == io::ErrorKind::Unsupported => None,
+                draft => draft?,
+            },
+        };
         let is_it = found.is_some_and(|found| (found.pid, found.start_time) == (saved.pid, saved.start_time));
         Ok(is_it.then_some(dir))
     }
@@ -294,7 +318,8 @@ impl Entry {
 
     /// Removes the container's state directory.
     pub fn remove(&self) -> io::Result<()> {
-        // First, so that the container no longer exists even if the rest cannot be removed.
+        // First, so that the container no longer exists even if the rest cannot be removed. If this fails,
+        // the removal of the directory reports why.
         let _ = fs::remove_file(self.dir.join("state.json"));
         skiff_sys::tree::remove(&self.dir)
     }
@@ -402,7 +427,7 @@ mod tests {
             }
             assert_eq!(written[0], written[1]);
             let shared = has_host_mounts.then(|| json(&entry.shared_path()));
-            assert_eq!(json!(entry.shared()), json!(shared));
+            assert_eq!(json!(entry.shared().unwrap()), json!(shared));
         }
     }
 
@@ -433,5 +458,30 @@ mod tests {
             "container does not exist"
         );
         assert!(store.all().unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_record_that_cannot_be_read_is_not_taken_for_a_missing_or_torn_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::new(Some(&dir.path().join("root"))).unwrap();
+        let entry = store.make("a").unwrap();
+        let state = entry.dir.join("state.json");
+        let files = [
+            state.clone(),
+            state.with_added_extension("1.new"),
+            entry.shared_path(),
+        ];
+        for file in &files {
+            fs::write(file, "").unwrap();
+        }
+        assert!(!is_unreadable(&store.get("a").unwrap_err()));
+        assert!(entry.unpublished().unwrap().is_none() && entry.shared().unwrap().is_none());
+        // Not even root can read a link to itself.
+        for file in &files {
+            fs::remove_file(file).unwrap();
+            std::os::unix::fs::symlink(file, file).unwrap();
+        }
+        assert!(is_unreadable(&store.get("a").unwrap_err()));
+        assert!(entry.unpublished().is_err() && entry.shared().is_err());
     }
 }

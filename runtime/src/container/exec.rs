@@ -377,6 +377,23 @@ pub(crate) fn alive(pid: u32, started: u64) -> bool {
     skiff_sys::process::alive_since(pid) == Some(started)
 }
 
+/// Like [`alive`], but fails if `/proc` cannot be read. Use this before removing what the process uses.
+pub(crate) fn check_alive(pid: u32, started: u64) -> io::Result<bool> {
+    match skiff_sys::process::life(pid) {
+        Ok(life) => Ok(!life.ended && life.started == started),
+        // With `hidepid`, access is denied to another user's process that has the PID by now.
+        Err(e)
+            if matches!(
+                e.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied
+            ) =>
+        {
+            Ok(false)
+        }
+        Err(e) => Err(e).context(|| format!("inspect process {pid}")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -378,7 +378,7 @@ pub fn clean(dir: &Path) -> io::Result<()> {
             return Ok(());
         }
     };
-    if exec::alive(state.pid, state.start_time) {
+    if exec::check_alive(state.pid, state.start_time)? {
         return Err(io::Error::new(
             io::ErrorKind::AddrInUse,
             format!("the supervisor in {dir:?} is running"),
