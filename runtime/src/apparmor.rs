@@ -74,6 +74,7 @@ pub fn load_default() -> io::Result<()> {
     let (text, mut writer) = io::pipe()?;
     writer.write_all(DEFAULT_TEXT.as_bytes())?;
     drop(writer);
+    // A file that cannot be inspected could not be loaded either, so the built-in profile confines instead.
     let output = Command::new(&parser)
         .args(["--replace", "--skip-cache"])
         .args(Path::new(DEFAULT_FILE).exists().then_some(DEFAULT_FILE))

@@ -4,7 +4,8 @@ use std::{fs, path::Path};
 
 /// Whether the module (`apparmor`, `selinux`) is present and active.
 pub(crate) fn active(module: &str) -> bool {
-    // securityfs is not mounted everywhere; SELinux and AppArmor have paths of their own.
+    // securityfs is not mounted everywhere; SELinux and AppArmor have paths of their own. A module that none
+    // of these files shows cannot be used from here.
     let is_there = match fs::read_to_string("/sys/kernel/security/lsm") {
         Ok(enabled) => enabled.split(',').any(|m| m.trim() == module),
         Err(_) => match module {

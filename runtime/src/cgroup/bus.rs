@@ -214,6 +214,7 @@ impl Manager {
             match answer.kind {
                 RETURN if answer.answers == self.serial => return Ok(answer.body),
                 ERROR if answer.answers == self.serial => {
+                    // An error reply need not have a text.
                     let why = Reader::new(&answer.body).text().unwrap_or_default();
                     return Err(io::Error::other(format!("{method}: {why}")));
                 }

@@ -16,6 +16,7 @@ impl Cgroup {
         let (Version::V2, Some((_, dir))) = (self.version, self.directories.first()) else {
             return Ok(());
         };
+        // Without the kernel's list, only the files that every kernel delegates are handed over.
         let files = read("/sys/kernel/cgroup/delegate").unwrap_or_else(|_| FILES.to_owned());
         for path in files.lines().map(|name| dir.join(name)).chain([dir.clone()]) {
             match std::os::unix::fs::chown(&path, Some(uid), None) {

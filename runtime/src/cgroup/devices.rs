@@ -132,6 +132,7 @@ fn shared(program: &[Instruction], file: &Path) -> io::Result<OwnedFd> {
         return Ok(loaded);
     }
     let loaded = load_device_filter(program)?;
+    // If the ID is not cached, the next container loads its own filter.
     if let Ok(number) = device_filter_id(loaded.as_fd()) {
         let _ = rustix::io::pwrite(&file, &number.to_ne_bytes(), at);
     }

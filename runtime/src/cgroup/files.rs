@@ -37,6 +37,7 @@ fn begin(path: &Path) -> (BorrowedFd<'static>, &Path) {
         _ => return (CWD, path),
     };
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    // The open directory only saves time. Without it, the call on the full path reports the error.
     match OPEN.get_or_init(|| rustix::fs::open(TOP, flags, Mode::empty()).ok()) {
         None => (CWD, path),
         Some(top) => (top.as_fd(), below),

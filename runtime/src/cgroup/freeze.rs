@@ -22,6 +22,7 @@ impl Cgroup {
     pub fn freeze(&self) -> io::Result<()> {
         let done = self.set_frozen(true, FREEZE_TIMEOUT);
         if done.is_err() {
+            // The failure to freeze is the error to report.
             let _ = self.thaw();
         }
         done
@@ -52,6 +53,7 @@ impl Cgroup {
         } else {
             "freezer.state"
         };
+        // A cgroup that is gone, or whose kernel lacks the freezer, is not frozen.
         let state = files::read(&dir.join(file)).unwrap_or_default();
         matches!(state.trim(), "1" | "FROZEN" | "FREEZING")
     }
@@ -83,7 +85,8 @@ impl Cgroup {
             if left.is_zero() {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            // The kernel signals a change of this file with POLLPRI.
+            // The kernel signals a change of this file with POLLPRI. After an interrupted wait, the loop
+            // reads the state again.
             let _ = poll(&mut [PollFd::new(&events, PollFlags::PRI)], Some(&timespec(left)));
         }
     }
@@ -102,7 +105,7 @@ impl Cgroup {
             if Instant::now() > deadline {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            // v1 has no notification for the end of freezing.
+            // v1 has no notification for the end of freezing. An interrupted sleep only shortens the pause.
             let _ = poll(&mut [], Some(&timespec(Duration::from_millis(1))));
         }
     }

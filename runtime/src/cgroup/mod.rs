@@ -237,6 +237,8 @@ fn find_v2(v2: &Hierarchy) -> io::Result<Base> {
     }
     // An inner cgroup with processes cannot enable controllers, and we must not move foreign processes.
     let own = std::process::id().to_string();
+    // If the list cannot be read, only this process moves, and the kernel refuses the controllers while
+    // others remain.
     let members = read(group.join("cgroup.procs")).unwrap_or_default();
     let others: Vec<_> = members.split_whitespace().filter(|pid| *pid != own).collect();
     if !others.is_empty() {
@@ -290,6 +292,7 @@ fn enable(group: &Path) -> io::Result<String> {
     let file = group.join("cgroup.subtree_control");
     let enabled = || files::read(&file).context(|| format!("read {file:?}"));
     let before = enabled()?;
+    // A controller that cannot be listed or enabled is absent from the result, which shows what is in force.
     let controllers = files::read(&group.join("cgroup.controllers")).unwrap_or_default();
     let mut missing = controllers
         .split_whitespace()
@@ -647,6 +650,7 @@ impl Cgroup {
         let Some(dir) = self.directory("memory") else {
             return 0;
         };
+        // The count only names the reason of an exit. A cgroup that is gone has none.
         let text = read(dir.join(file)).unwrap_or_default();
         text.lines()
             .find_map(|l| l.strip_prefix("oom_kill ")?.trim().parse().ok())
@@ -675,6 +679,8 @@ pub(crate) fn enter(tasks_files: &[OwnedFd]) -> io::Result<()> {
 }
 
 fn collect_pids(dir: &Path, pids: &mut Vec<u32>) {
+    // A threaded cgroup cannot list its processes, and any cgroup may vanish during the walk. A process that
+    // is missed here is safe, because the kernel refuses to remove a cgroup that has one.
     let procs = match files::read(&dir.join("cgroup.procs")) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return,
         procs => procs.unwrap_or_default(),
@@ -693,6 +699,7 @@ fn make_below(dir: &Path, relative: &Path, controller: &str) -> io::Result<()> {
     let mut at = dir.to_owned();
     for part in relative {
         if controller.is_empty() && at != dir {
+            // A limit whose controller is missing is reported when it is set.
             let _ = enable(&at);
         }
         at.push(part);

@@ -66,6 +66,7 @@ impl OomWatch<'_> {
     pub fn happened(&mut self) -> bool {
         // Reading clears the readiness.
         let mut buffer = [0; 4096];
+        // A failed read means that no event is pending, or that the cgroup is gone. The counter decides.
         let told = rustix::io::read(&self.fd, &mut buffer).unwrap_or(0);
         if self.cgroup.version == Version::V2 {
             let _ = rustix::fs::seek(&self.fd, rustix::fs::SeekFrom::Start(0));

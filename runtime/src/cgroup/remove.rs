@@ -42,7 +42,8 @@ impl Cgroup {
             return count;
         }
         // A frozen process cannot fork during the scan. Neither can one that fails to freeze, because it is
-        // waiting for a disk.
+        // waiting for a disk. The kill goes ahead in any case, and a removal reports the processes that
+        // remain.
         let _ = self.set_frozen(true, SETTLE_TIMEOUT);
         let count = self.signal_each(libc::SIGKILL);
         let _ = self.set_frozen(false, SETTLE_TIMEOUT);
@@ -142,6 +143,7 @@ impl Cgroup {
                 .saturating_duration_since(Instant::now())
                 .min(Duration::from_millis(100))
         };
+        // After an interrupted wait, the caller tries the removal again.
         let _ = poll(&mut polled, Some(&timespec(left)));
     }
 
@@ -149,6 +151,7 @@ impl Cgroup {
         let removable = self.path.components().count().saturating_sub(self.keep + 1);
         for (_, dir) in &self.directories {
             for parent in dir.ancestors().skip(1).take(removable) {
+                // A parent that another container uses stays, and so do those above it.
                 if fs::remove_dir(parent).is_err() {
                     break;
                 }

@@ -1,4 +1,7 @@
 //! Cgroup statistics in runc's format.
+//!
+//! Which files exist depends on the kernel and on the enabled controllers, and a cgroup may vanish at any
+//! time. A figure that cannot be read is therefore zero or left out.
 
 use std::{collections::BTreeMap, fs, path::Path};
 

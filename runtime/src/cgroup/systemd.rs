@@ -285,6 +285,7 @@ impl Unit {
 
     /// Stops the scope, unless systemd has already dropped it.
     pub fn stop(&self) {
+        // Failures are ignored, because systemd collects an empty scope by itself.
         if let Ok(mut manager) = self.manager() {
             let _ = manager.stop(&self.name);
         }
@@ -296,6 +297,7 @@ const IDLE: (&str, Value) = ("CPUWeight", Value::Number(0));
 /// Reads the limits of a cgroup that have systemd properties. Source: systemd.resource-control(5),
 /// org.freedesktop.systemd1(5).
 pub(super) fn limits(dir: &Path) -> Properties<'static> {
+    // The files of a controller that is not enabled are missing, and give no property.
     let text = |file: &str| Some(read(dir.join(file)).ok()?.trim().to_owned());
     let number = |text: &str| match text {
         "max" => Some(u64::MAX),

@@ -53,6 +53,7 @@ impl RawModeGuard {
         raw.make_raw();
         // The container's terminal leaves newline translation to ours.
         raw.output_modes = before.output_modes;
+        // If the terminal stays as it is, input still arrives, line by line.
         let _ = termios::tcsetattr(&stdin, OptionalActions::Flush, &raw);
         RawModeGuard { before: Some(before) }
     }
@@ -61,6 +62,7 @@ impl RawModeGuard {
 impl Drop for RawModeGuard {
     fn drop(&mut self) {
         if let Some(before) = &self.before {
+            // A terminal that has hung up needs no restoring.
             let _ = termios::tcsetattr(io::stdin(), OptionalActions::Flush, before);
         }
     }
@@ -68,6 +70,7 @@ impl Drop for RawModeGuard {
 
 /// Copies our terminal's size to `console`.
 pub(super) fn copy_size(console: &OwnedFd) {
+    // If either side is no terminal any more, the size stays.
     if let Ok(size) = termios::tcgetwinsize(io::stdin()) {
         let _ = termios::tcsetwinsize(console, size);
     }

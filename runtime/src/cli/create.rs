@@ -73,6 +73,7 @@ pub(super) fn run(store: &Store, args: &Run, all: &Args) -> io::Result<i32> {
         Ok(relay) => relay,
         Err(e) => {
             creation::kill_and_reap(&made.child);
+            // The failure to start is the error to report, and `delete` removes what is left.
             let _ = lifecycle::clear(&made.entry, &made.saved, Some(&made.spec));
             if Stage::of(&e) == Some(Stage::Exec) {
                 return Err(e);
@@ -193,6 +194,7 @@ fn make(store: &Store, args: &Create, all: &Args, start_mode: StartMode) -> io::
             console: created.console,
         }),
         Err(e) => {
+            // The failure to create is the error to report, so those of the clean-up are ignored.
             if let Some(cgroup) = &request.cgroup {
                 let _ = cgroup.remove(|| ());
             }
@@ -359,6 +361,7 @@ impl CreateRequest<'_> {
         if created.is_err()
             && let Some(shared) = &shared
         {
+            // The failure to create is the error to report.
             let _ = shared.undo();
         }
         let mut created = created?;
@@ -381,6 +384,7 @@ impl CreateRequest<'_> {
             Err(e) => {
                 creation::kill_and_reap(&created.child);
                 if let Some(shared) = &shared {
+                    // The failure to create is the error to report.
                     let _ = shared.undo();
                 }
                 Err(e)
@@ -569,6 +573,7 @@ fn open_namespace(kind: LinuxNamespaceType, path: &Path) -> io::Result<OwnedFd> 
         std::os::fd::AsRawFd::as_raw_fd(&fd.as_fd())
     ));
     let magic = rustix::fs::fstatfs(&fd)?.f_type;
+    // If the name cannot be read, only the file system shows whether this is a namespace.
     let name = name.unwrap_or_default();
     let name = name.to_string_lossy();
     // A bind-mounted namespace shows its own path instead of a name like `net:[…]`.

@@ -40,6 +40,7 @@ pub(super) fn events(store: &Store, args: &args::Events) -> io::Result<i32> {
     if entry.status(&saved) == "stopped" {
         return Err(not_running());
     }
+    // A cgroup without the memory controller has no OOM events, but still has statistics.
     let mut oom = cgroup.watch_oom().ok();
     let mut next = Instant::now() + interval;
     loop {

@@ -193,6 +193,7 @@ fn process(args: &args::Exec, own: Option<&Process>, warnings: &mut Vec<String>)
             sets.push("ambient");
         }
         for set in sets {
+            // A set that the process lacks is null.
             let mut names: Vec<String> =
                 serde_json::from_value(capabilities[set].clone()).unwrap_or_default();
             names.extend(args.cap.iter().cloned());

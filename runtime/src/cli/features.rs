@@ -20,6 +20,7 @@ pub(super) fn version(name: &str) -> io::Result<i32> {
 }
 
 fn libseccomp() -> Option<String> {
+    // A version that is unknown is left out of the output.
     let version = libseccomp::ScmpVersion::current().ok()?;
     Some(format!("{}.{}.{}", version.major, version.minor, version.micro))
 }

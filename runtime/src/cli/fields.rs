@@ -259,6 +259,8 @@ fn case_insensitive_matching_knows_every_field_and_map() {
     assert_eq!(folded.len(), FIELDS.len());
 }
 
+/// This test searches the source text, because the names are in Markdown and most belong to another test
+/// binary. No lint or type reaches across either.
 #[test]
 fn every_row_names_tests_that_exist() {
     let runtime = Path::new(env!("CARGO_MANIFEST_DIR"));

@@ -64,6 +64,7 @@ impl Watch {
             relay.pass_on_rest()?;
         }
         if let Some(screen) = screen {
+            // A panic of the thread has been printed, and must not hide the exit code.
             let _ = screen.join();
         }
         drop(raw);
@@ -119,6 +120,7 @@ impl Watch {
                 // The kernel sends these signals for our own terminal, so they are not forwarded.
                 libc::SIGTTIN | libc::SIGTTOU | libc::SIGTSTP | libc::SIGURG => (),
                 signal => {
+                    // The signal fails if the process has exited, which SIGCHLD reports.
                     let _ = pidfd_signal(child.pidfd.as_fd(), signal);
                 }
             }
@@ -129,6 +131,7 @@ impl Watch {
 
 /// Reaps exited children up to `child`, and returns its status. No other child is waited for after that.
 fn reap(child: &Child) -> Option<WaitStatus> {
+    // The wait fails if no child is left.
     while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
         if pid.as_raw_nonzero().get() as u32 == child.pid {
             return Some(status);
@@ -166,6 +169,7 @@ fn copy(from: impl AsFd, to: impl AsFd) -> bool {
             Err(rustix::io::Errno::INTR) => (),
             // Another process may have made the descriptor non-blocking.
             Err(rustix::io::Errno::AGAIN) => {
+                // After a failed wait, the next attempt shows whether the descriptor still works.
                 let _ = wait(from.as_fd(), PollFlags::IN);
             }
             // An error means a terminal whose other end is closed.
@@ -179,6 +183,7 @@ fn copy(from: impl AsFd, to: impl AsFd) -> bool {
             Ok(n) => left = &left[n..],
             Err(rustix::io::Errno::INTR) => (),
             Err(rustix::io::Errno::AGAIN) => {
+                // After a failed wait, the next attempt shows whether the descriptor still works.
                 let _ = wait(to.as_fd(), PollFlags::OUT);
             }
             Err(_) => return false,

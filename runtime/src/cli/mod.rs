@@ -219,6 +219,7 @@ fn log_message(args: &Args, level: &str, text: &str) {
 
 fn message(log: Option<&Path>, format: &str, level: &str, text: &str) {
     let Some(path) = log else { return };
+    // A log that cannot be written must not fail the operation. Errors go to standard error as well.
     let Ok(mut file) = std::fs::OpenOptions::new().append(true).create(true).open(path) else {
         return;
     };

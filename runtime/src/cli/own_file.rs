@@ -49,7 +49,8 @@ pub(super) fn reexec_read_only() -> io::Result<()> {
 /// Whether one of our containers could write the binary.
 fn is_exposed() -> io::Result<bool> {
     if is_protected()? {
-        // The kernel has named this process after a file descriptor number.
+        // The kernel has named this process after a file descriptor number. The name is only for process
+        // lists.
         let _ = rustix::thread::set_name(c"skiff-oci");
         return Ok(false);
     }

@@ -102,6 +102,7 @@ pub(super) fn ps(store: &Store, id: &str, format: &str, rest: &[String]) -> io::
     } else if entry.status(&saved) != "stopped" {
         // The process is non-dumpable until it starts, so this may fail.
         let namespace = fs::read_link(format!("/proc/{}/ns/pid", saved.pid)).ok();
+        // A process that exits or may not be inspected is left out of the list.
         for process in fs::read_dir("/proc")?.flatten() {
             if let Ok(pid) = process.file_name().to_string_lossy().parse::<u32>()
                 && (pid == saved.pid
@@ -144,6 +145,7 @@ pub(super) fn ps(store: &Store, id: &str, format: &str, rest: &[String]) -> io::
 fn without_ps(pids: &[u32]) -> io::Result<i32> {
     let mut shown = format!("{:>7} CMD", "PID");
     for pid in pids {
+        // A process that has just exited has no command line.
         let command = fs::read_to_string(format!("/proc/{pid}/cmdline"))
             .unwrap_or_default()
             .replace('\0', " ");

@@ -53,6 +53,7 @@ impl SharedMounts {
 /// Unmounts `mount` recursively, if it is still the topmost mount at `rootfs`.
 pub(super) fn unmount(rootfs: &Path, mount: Option<u64>) -> io::Result<()> {
     match mount {
+        // A mount that cannot be identified may be somebody else's, so it stays.
         Some(mount) if mount_at(rootfs).is_ok_and(|now| now == mount) => {
             rustix::mount::unmount(rootfs, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
                 .context(|| format!("unmount {rootfs:?}"))

@@ -114,7 +114,8 @@ pub(crate) fn keep(created: &Created) -> io::Result<()> {
 
 /// Kills and reaps a child that is not wanted any more.
 pub(crate) fn kill_and_reap(child: &Child) {
-    let _ = skiff_sys::process::pidfd_signal(child.pidfd.as_fd(), libc::SIGKILL);
+    super::kill_if_running(&child.pidfd);
+    // The wait fails if the child has been reaped already.
     let _ = rustix::process::waitid(
         rustix::process::WaitId::PidFd(child.pidfd.as_fd()),
         rustix::process::WaitIdOptions::EXITED,

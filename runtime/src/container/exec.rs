@@ -250,6 +250,7 @@ fn run(request: &Request, target: &OwnedFd, foreign: &[(&'static str, Ns)], sock
         Ok(Ok(never)) => match never {},
         Err(_) => io::Error::other("the exec process panicked during setup"),
     };
+    // If the parent is gone, nobody is left to tell.
     let _ = wire::send(socket, &FromChild::Failed(Failure::from(error)), &[]);
     skiff_sys::process::exit(1)
 }
@@ -276,6 +277,7 @@ fn become_process(
     )?;
     let mut notes = Vec::new();
     process::early(&request.process, &mut notes)?;
+    // If the link cannot be read, the container's user namespace counts as another one, and is joined.
     let own_user = fs::read_link("/proc/self/ns/user").ok();
     let their_user = request.namespace("user").ok();
     let mut flags = Ns::empty();
@@ -312,6 +314,7 @@ fn become_process(
             .and_then(|()| rustix::process::chroot("."))
             .context(|| "enter the root file system".into())?;
     }
+    // The call fails only in a group leader, which a new child is not.
     let _ = rustix::process::setsid();
     if let Some(name) = &request.keyring {
         keyring::join(name, &mut notes)?;

@@ -62,6 +62,7 @@ pub(crate) fn user_namespace<T>(
     let Forked::Parent(child) = make_child(libc::CLONE_NEWUSER as u64 | others, None)? else {
         drop(ours);
         let done = wire::receive::<()>(&theirs).and_then(|_| work());
+        // If the creator is gone, nobody is left to tell.
         let _ = wire::send(&theirs, &done.map_err(Failure::from), &[]);
         // Until the creator closes its end, or has ended.
         let _ = rustix::io::read(&theirs, &mut [0_u8; 1]);
@@ -110,6 +111,7 @@ pub(crate) fn fork_after(
                 exit(i32::from(sent.is_err()))
             }
             Err(e) => {
+                // If the creator is gone, nobody is left to tell.
                 let _ = wire::send(&theirs, &Err::<u32, _>(Failure::from(e)), &[]);
                 exit(1)
             }
@@ -117,6 +119,7 @@ pub(crate) fn fork_after(
     };
     drop(theirs);
     let answer = wire::receive::<Result<u32, Failure>>(&ours);
+    // The wait only reaps the helper, whose answer has the result.
     let _ = rustix::process::waitid(
         rustix::process::WaitId::PidFd(helper.pidfd.as_fd()),
         rustix::process::WaitIdOptions::EXITED,

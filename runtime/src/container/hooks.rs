@@ -129,6 +129,7 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
     if status.success() {
         return Ok(());
     }
+    // The hook's failure is reported also if its output cannot be read.
     let output_tail = said.and_then(|said| output_tail(said).ok()).unwrap_or_default();
     Err(io::Error::other(describe_exit(status) + &output_tail))
 }

@@ -56,10 +56,12 @@ pub(super) fn run(plan: &Plan, clone_info: CloneInfo, socket: OwnedFd) -> ! {
                 }
             };
             let error = begin(plan, program, &starter);
+            // If the starter is gone, the exit code is all that can be reported.
             let _ = wire::send(&starter, &FromChild::Failed(Failure::from(error)), &[]);
             skiff_sys::process::exit(1)
         }
     };
+    // If the creator is gone, the exit code is all that can be reported.
     let _ = wire::send(&socket, &FromChild::Failed(Failure::from(error)), &[]);
     skiff_sys::process::exit(1)
 }
@@ -74,6 +76,7 @@ fn accept(gate: &OwnedFd) -> io::Result<OwnedFd> {
         match wire::receive::<ToChild>(&starter) {
             Ok((ToChild::Start, _)) => return Ok(starter),
             Ok((ToChild::Show, _)) => {
+                // A failure concerns only the command that has asked, which sees the socket close.
                 let _ = show_namespaces(&starter);
             }
             _ => (),
@@ -152,6 +155,7 @@ fn set_up(plan: &Plan, clone_info: CloneInfo, socket: &OwnedFd) -> io::Result<pr
         early_root = setup.mount_root_early()?;
         become_root(Some(process.user()), setup.groups)?;
     }
+    // The call fails only in a group leader, which a new child is not.
     let _ = rustix::process::setsid();
     if let Some(name) = &plan.keyring {
         keyring::join(name, &mut notes)?;

@@ -75,6 +75,7 @@ fn check(path: &Path) -> io::Result<()> {
 
 /// Whether executing `path` would run our own binary, directly or as a script's interpreter.
 fn leads_to_ourselves(path: &Path) -> bool {
+    // Without /proc, no link leads to our binary either.
     let Ok(own) = rustix::fs::stat(OWN_BINARY) else {
         return false;
     };
@@ -101,6 +102,7 @@ fn is_same(one: &Stat, other: &Stat) -> bool {
 /// Returns the interpreter in a script's shebang line. Source: Linux, fs/binfmt_script.c.
 fn interpreter(script: &Path) -> Option<PathBuf> {
     let mut start = [0; 256];
+    // A program may be executable without being readable, and must still start.
     let length = std::fs::File::open(script).ok()?.read(&mut start).ok()?;
     let line = start[..length].strip_prefix(b"#!")?;
     let line = line.split(|b| *b == b'\n').next()?;

@@ -148,6 +148,12 @@ pub(crate) fn linux(spec: &Spec) -> Cow<'_, Linux> {
         .map_or_else(|| Cow::Owned(nothing()), Cow::Borrowed)
 }
 
+/// Sends SIGKILL to a process of ours. The result is ignored, because the call fails only if the process has
+/// exited already.
+pub(crate) fn kill_if_running(pidfd: impl std::os::fd::AsFd) {
+    let _ = skiff_sys::process::pidfd_signal(pidfd.as_fd(), libc::SIGKILL);
+}
+
 /// Whether a configuration asks for a new namespace of this kind, not for one to join.
 pub(crate) fn has_new_namespace(linux: &Linux, kind: LinuxNamespaceType) -> bool {
     let mut namespaces = linux.namespaces().iter().flatten();

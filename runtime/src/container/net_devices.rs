@@ -81,6 +81,7 @@ impl MovedDevices {
     /// Moves the devices back under their old names, best effort, after a failed creation.
     pub fn take_back(&mut self) {
         for (outside, inside) in self.names.drain(..) {
+            // The kernel returns a physical device by itself when the namespace ends.
             let _ = self.inside.hand_over(&inside, &self.outside, &outside);
         }
     }
@@ -145,6 +146,7 @@ impl NetlinkNamespace {
             })
             .ok_or_else(|| io::Error::other("the device disappeared during the move"))?;
         if let Err(e) = to.settle(index, addresses) {
+            // The failure to set the device up is the error to report.
             let _ = to.move_link(index, self, name);
             return Err(e);
         }

@@ -38,6 +38,7 @@ impl OriginalNetns {
         if plan.new & NEW != libc::CLONE_NEWNET as u64 || joins_user || takes_devices {
             return None;
         }
+        // A process that could not return to its namespace leaves the new one for the clone to create.
         let home = OriginalNetns(current().ok()?);
         enter(&home.0).ok()?;
         Some(home)

@@ -190,7 +190,8 @@ pub(crate) fn drop_all_privileges(root: &Path) -> io::Result<()> {
 fn set(capabilities: Option<&Capabilities>) -> CapabilitySet {
     let mut bits = 0;
     for capability in capabilities.into_iter().flatten() {
-        // Both crates use the kernel's names, one without the CAP_ prefix.
+        // Both crates use the kernel's names, one without the CAP_ prefix. A capability that is unknown is
+        // not granted.
         if let Ok(c) = format!("CAP_{capability}").parse::<caps::Capability>() {
             bits |= c.bitmask();
         }

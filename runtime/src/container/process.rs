@@ -279,6 +279,7 @@ fn home(uid: u32) -> String {
 /// Returns a field of a user's line in /etc/passwd: 0 is the name, 5 the home directory. (The C library would
 /// load the host's NSS modules, which a static binary cannot do.)
 pub(crate) fn passwd(uid: u32, field: usize) -> Option<String> {
+    // An image need not have this file, and the callers then use a default.
     let passwd = fs::read("/etc/passwd").ok()?;
     String::from_utf8_lossy(&passwd).lines().find_map(|line| {
         let fields: Vec<_> = line.split(':').collect();
@@ -373,7 +374,8 @@ pub(super) fn terminal(
         modes.output_modes.remove(OutputModes::ONLCR);
         termios::tcsetattr(&theirs, OptionalActions::Now, &modes)?;
     }
-    // A process of another user opens it again by name (/dev/stdout and so on).
+    // A process of another user opens it again by name (/dev/stdout and so on). If the chown fails, the open
+    // terminal is still usable.
     let _ = rustix::fs::fchown(&theirs, Some(Uid::from_raw(uid)), None);
     Ok((ours, theirs))
 }

@@ -72,6 +72,7 @@ impl Redirector {
         let (ours, theirs) = wire::pair()?;
         let supervisor = std::process::id().cast_signed();
         if let Forked::Child = process::clone3_sibling(0, None).context(|| "clone3".into())? {
+            // The supervisor learns of any failure from the socket.
             let _ = std::panic::catch_unwind(|| run(settings, &theirs, supervisor, ours.as_raw_fd()));
             process::exit(0)
         }
@@ -89,6 +90,7 @@ impl Redirector {
     /// Fails if the redirector has exited.
     pub fn answer(&self) -> io::Result<()> {
         let (kind, reply) = wire::receive::<Kind>(&self.0)?;
+        // After a failure `reply` is closed, and the redirector fails the call that it handles.
         if let (Ok(socket), [reply]) = (kind.create(), &reply[..]) {
             let _ = wire::send(reply, &(), &[socket.as_fd()]);
         }

@@ -57,6 +57,7 @@ pub(super) fn serve(
         host,
         replaced: BTreeSet::new(),
     };
+    // These calls only save time and memory, and older kernels lack the first.
     let _ = notify::wake_synchronously(listener.as_fd());
     let _ = process::forget_unused_pages();
     process::trim_heap();
@@ -70,6 +71,7 @@ pub(super) fn serve(
         let Ok(call) = Call::receive(listener.as_fd()) else {
             continue;
         };
+        // If the routes cannot be read, the previous ones stay, and the next call tries again.
         let _ = server.routes.refresh(settings);
         let error = calls::destination(&call).and_then(|to| server.place(&call, to).err());
         let _ = call.answer(error.map(|error| match error.raw_os_error() {
@@ -99,6 +101,7 @@ impl Server<'_> {
             false if needs_host && self.replaced.contains(&fd) => self.routes.namespace,
             false => return Ok(()),
         };
+        // A socket that cannot be inspected stays in its namespace.
         let found = Caller::open(call.thread).ok().and_then(|caller| {
             let socket = Socket::movable(caller.file(fd).ok()?, wrong_namespace)?;
             Some((caller, socket))

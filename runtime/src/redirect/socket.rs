@@ -94,6 +94,7 @@ impl Socket {
             port if self.kind.is_v6 => (Ipv6Addr::UNSPECIFIED, port).into(),
             port => (Ipv4Addr::UNSPECIFIED, port).into(),
         };
+        // If the port is taken, the socket gets an automatic one.
         let _ = net::bind(new, &any);
     }
 }

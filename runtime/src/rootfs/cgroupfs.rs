@@ -78,6 +78,7 @@ impl Root<'_> {
         for h in own.into_iter().filter(|h| !h.is_v2()) {
             let Some(name) = h.mount.file_name() else { continue };
             if let Err(e) = show(&h, &tree, name) {
+                // An empty directory that stays does no harm.
                 let _ = rustix::fs::unlinkat(&tree, name, AtFlags::REMOVEDIR);
                 // The hierarchy is mounted, but hidden by another mount.
                 if e.kind() == io::ErrorKind::NotFound {
@@ -95,6 +96,7 @@ impl Root<'_> {
                 .iter()
                 .filter(|c| h.controllers.len() > 1 && name != c.as_str());
             for controller in others {
+                // The link is only a second name for the hierarchy.
                 let _ = rustix::fs::symlinkat(name, &tree, controller.as_str());
             }
         }

@@ -95,7 +95,8 @@ impl Root<'_> {
         for (name, target) in LINKS {
             let mut done = rustix::fs::symlinkat(*target, &dev, *name);
             if *name == "ptmx" && done == Err(rustix::io::Errno::EXIST) {
-                // An image's own ptmx would be that of the host's devpts.
+                // An image's own ptmx would be that of the host's devpts. If it cannot be removed, the second
+                // attempt fails like the first.
                 let _ = rustix::fs::unlinkat(&dev, *name, rustix::fs::AtFlags::empty());
                 done = rustix::fs::symlinkat(*target, &dev, *name);
             }
@@ -157,7 +158,8 @@ impl Root<'_> {
                     }
                     return Ok(());
                 }
-                // A user namespace may make some nodes (0:0) and open none of them.
+                // A user namespace may make some nodes (0:0) and open none of them. If the node stays, the
+                // bind mount covers it.
                 let _ = rustix::fs::unlinkat(parent, name, rustix::fs::AtFlags::empty());
             }
             // The kernel also returns these errors if the node already exists.

@@ -230,6 +230,7 @@ impl<'a> Root<'a> {
     pub fn console(&mut self, source: &Path) -> io::Result<()> {
         let destination = Path::new("/dev/console");
         let flags = OFlags::PATH | OFlags::NOFOLLOW;
+        // The file is usually missing. Any other error recurs when the mount point is opened.
         if let Ok(found) = skiff_sys::path::open_in_root(self.fd.as_fd(), destination, flags, Mode::empty())
             && FileType::from_raw_mode(rustix::fs::fstat(&found)?.st_mode).is_symlink()
         {

@@ -62,6 +62,7 @@ impl Root<'_> {
 
     /// Opens a mount point, creating it if it is missing.
     pub(super) fn target(&self, destination: &Path, kind: Kind) -> io::Result<Target> {
+        // If the quick way fails, the general one reports the error.
         if let Ok(Some(found)) = self.straight(destination, kind) {
             return Ok(found);
         }

@@ -68,6 +68,7 @@ pub(crate) fn propagating_sources(
         if !options.bind || options.remount || !propagates {
             return None;
         }
+        // A source that cannot be opened now is opened again at its turn, which reports the error.
         Some((at, bind_source(source, &options).ok()?))
     };
     mounts.iter().enumerate().filter_map(open).collect()

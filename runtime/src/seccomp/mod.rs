@@ -119,6 +119,7 @@ fn name(text: &[u8]) -> String {
 
 /// Reads the filter from a cache file, if the file starts with this key.
 fn kept(path: &Path, text: &[u8]) -> Option<Vec<u8>> {
+    // Without a readable cache, the filter is compiled.
     let mut found = fs::read(path).ok()?;
     let length = found.strip_prefix(text)?.len();
     let is_whole = length > 0 && length.is_multiple_of(size_of::<libc::sock_filter>());
@@ -208,7 +209,8 @@ fn whole(profile: &LinuxSeccomp) -> io::Result<Vec<Instruction>> {
     let default = action(profile.default_action(), profile.default_errno_ret())?;
     let mut filter = ScmpFilterContext::new(default).map_err(failed)?;
     filter.set_ctl_nnp(false).map_err(failed)?;
-    // A binary tree instead of a list: some 10 comparisons instead of some 300 per system call.
+    // A binary tree instead of a list: some 10 comparisons instead of some 300 per system call. An older
+    // libseccomp refuses this, and builds an equivalent list.
     let _ = filter.set_ctl_optimize(2);
     for arch in profile.architectures().iter().flatten() {
         filter.add_arch(architecture(*arch)?).map_err(failed)?;

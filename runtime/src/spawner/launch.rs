@@ -99,6 +99,7 @@ impl Spawner {
                 "main must call spawner::serve_if_launched before Spawner::launch",
             ));
         }
+        // The result is not needed here: the first call looks the cgroups up for all later ones.
         let _ = crate::cgroups_available();
         let (socket, theirs) = wire::pair()?;
         // Mounting takes root, and only root's containers can follow /proc/PID/exe of a non-dumpable process.

@@ -58,6 +58,7 @@ impl Spawner {
     /// # Errors
     /// As [`Spawner::start`].
     pub fn start_without(others: &[BorrowedFd<'_>]) -> io::Result<Self> {
+        // The result is not needed here: the first call looks the cgroups up, and the child inherits that.
         let _ = crate::cgroups_available();
         let (ours, theirs) = wire::pair()?;
         match fork().context(|| "fork the spawner".into())? {
@@ -67,6 +68,8 @@ impl Spawner {
             }),
             Forked::Child => {
                 drop(ours);
+                // A descriptor that stays open here is closed by each supervisor, before any container
+                // starts.
                 let _ = skiff_sys::process::close_some(others);
                 let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| serve(&theirs)));
                 skiff_sys::process::exit(if matches!(done, Ok(Ok(()))) { 0 } else { 1 })
@@ -114,11 +117,12 @@ pub type PodDir = PathBuf;
 fn serve(socket: &OwnedFd) -> io::Result<()> {
     skiff_sys::title::set(TITLE)?;
     // Ctrl-C at the agent's terminal is for the agent, and a session of our own keeps it away from the pods.
+    // The call fails only in a group leader, which a new child is not.
     let _ = rustix::process::setsid();
     // Supervisors that end are reaped by the kernel.
     skiff_sys::process::ignore_signal(libc::SIGCHLD);
     // Compile the default profile once, while the agent is still starting. Nearly every container uses it,
-    // and supervisors inherit the result.
+    // and supervisors inherit the result. A failure recurs for the first container, and is reported then.
     let _ = Filter::compile(&crate::default_seccomp(), None);
     let mut spare = None;
     let mut last = None;
@@ -128,6 +132,7 @@ fn serve(socket: &OwnedFd) -> io::Result<()> {
             .is_some_and(|spare: &Supervisor| is_alive(&spare.child))
         {
             if is_idle(socket, last.take())? {
+                // Without a spare, the next pod makes its own supervisor, and gets the error.
                 spare = Supervisor::make(DEFAULT_NAMESPACES).ok();
             }
             skiff_sys::process::trim_heap();
@@ -234,7 +239,7 @@ fn spawn(
             Ok((hello, fds, chosen.socket))
         }
         Err(e) => {
-            let _ = skiff_sys::process::pidfd_signal(chosen.child.pidfd.as_fd(), libc::SIGKILL);
+            crate::container::kill_if_running(&chosen.child.pidfd);
             Err(e).context(|| "start the pod's supervisor".into())
         }
     }

@@ -64,6 +64,7 @@ impl Log {
         };
         let old = self.files.max(2) - 1;
         for n in (1..old).rev() {
+            // A young log has fewer old files.
             let _ = fs::rename(name(n), name(n + 1));
         }
         if fs::rename(&self.path, name(1)).is_ok()

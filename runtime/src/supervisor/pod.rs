@@ -370,6 +370,7 @@ pub fn clean(dir: &Path) -> io::Result<()> {
     let state = match saved::read(dir)? {
         StateFile::State(state) => state,
         StateFile::Absent => {
+            // The directory stays if it has files of the agent.
             let _ = fs::remove_dir(dir);
             return Ok(());
         }
@@ -390,8 +391,9 @@ pub fn clean(dir: &Path) -> io::Result<()> {
         .map(|c| (c.state.pid, c.start_time))
         .chain(state.pause);
     for (pid, start_time) in processes {
+        // Most of these processes are gone. The removal of its cgroup kills any that cannot be opened.
         if let Ok(fd) = exec::open(pid, start_time) {
-            let _ = skiff_sys::process::pidfd_signal(fd.as_fd(), libc::SIGKILL);
+            crate::container::kill_if_running(&fd);
         }
     }
     for cgroup in state
@@ -408,6 +410,7 @@ pub fn clean(dir: &Path) -> io::Result<()> {
 
 /// Removes the supervisor's own files, and the directory if it is then empty.
 pub(super) fn remove_files(dir: &Path) {
+    // Any of these may be missing. What cannot be removed only names processes that have ended.
     let _ = fs::remove_file(dir.join(SOCKET));
     let _ = fs::remove_dir(dir.join(super::tasks::MOUNTPOINT));
     let _ = fs::remove_file(dir.join(STATE));

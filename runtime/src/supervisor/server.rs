@@ -36,6 +36,7 @@ pub(crate) fn run(spawner: OwnedFd, net: bool) -> ! {
     let code = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| serve(&spawner, net))) {
         Ok(Ok(())) => 0,
         Ok(Err(e)) => {
+            // If the spawner is gone, nobody is left to tell.
             let _ = wire::send(&spawner, &Err::<Hello, _>(Failure::from(e)), &[]);
             1
         }
@@ -103,6 +104,7 @@ fn detach(ready: &OwnedFd) -> io::Result<()> {
     skiff_sys::process::reset_signals();
     // A client that has disconnected must fail the write, not kill us.
     skiff_sys::process::ignore_signal(libc::SIGPIPE);
+    // The call fails only in a group leader, which a new child is not.
     let _ = rustix::process::setsid();
     rustix::process::chdir("/")?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
@@ -221,6 +223,7 @@ impl Poll {
     /// Stops watching. Needed before the descriptor is closed: a copy of it elsewhere would keep it in the
     /// set.
     pub fn remove(&mut self, fd: BorrowedFd<'_>, token: u64) {
+        // The call fails only if the descriptor is not in the set.
         let _ = epoll::delete(&self.epoll, fd);
         self.sources.remove(&token);
     }
@@ -339,6 +342,7 @@ impl<'a> Server<'a> {
                 self.release_spawner();
                 self.worked = false;
                 self.tasks.shrink();
+                // A failure only costs memory.
                 let _ = skiff_sys::process::forget_unused_pages();
                 skiff_sys::process::trim_heap();
                 continue;
@@ -374,6 +378,7 @@ impl<'a> Server<'a> {
 
     fn accept(&mut self) {
         let flags = rustix::net::SocketFlags::CLOEXEC;
+        // The loop ends when no client waits. A client that cannot be added sees its connection close.
         while let Ok(socket) = rustix::net::accept_with(&self.listener, flags) {
             let _ = self.add_client(socket, Role::Requester);
         }
@@ -467,6 +472,7 @@ impl<'a> Server<'a> {
 
     fn release_spawner(&mut self) {
         if let Some(spawner) = self.spawner.take() {
+            // The call fails only if the spawner has closed its end already.
             let _ = rustix::net::shutdown(spawner, rustix::net::Shutdown::Both);
         }
     }
@@ -541,6 +547,7 @@ impl<'a> Server<'a> {
     }
 
     fn send_event(&mut self, event: &Event) {
+        // An event that cannot be encoded cannot be sent. A client can still ask for the container's state.
         let Ok(bytes) = wire::encode(event) else { return };
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
         let behind: Vec<u64> = self

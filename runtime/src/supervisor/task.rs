@@ -81,6 +81,7 @@ impl Task {
             });
         }
         for sink in self.sinks.iter().filter(|s| s.is_behind()) {
+            // A change fails only for a descriptor that is no longer watched.
             let _ = poll.change(&sink.fd, sink.token, EventFlags::OUT);
         }
         for token in known {
@@ -112,6 +113,7 @@ impl Task {
         } else {
             EventFlags::IN
         };
+        // A change fails only for a descriptor that is no longer watched.
         let _ = poll.change(&stream.fd, *token, flags);
         let flags = if full {
             EventFlags::empty()
@@ -192,6 +194,7 @@ impl Task {
             } else {
                 EventFlags::empty()
             };
+            // A change fails only for a descriptor that is no longer watched.
             let _ = poll.change(&sink.fd, token, flags);
         }
     }

@@ -93,6 +93,7 @@ impl Cgroup {
     /// Enables the controllers of a v2 cgroup (a pod's) for its children, best effort.
     pub fn enable_for_children(&self) {
         if self.version == Version::V2 {
+            // A limit whose controller is missing is reported when a child sets it.
             let _ = enable(&self.directories[0].1);
         }
     }

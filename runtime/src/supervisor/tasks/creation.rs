@@ -114,6 +114,8 @@ impl Tasks<'_> {
             Ok(created) => created,
             Err(e) => {
                 if let Some(cgroup) = &cgroup {
+                    // The failure to create is the error to report. The cgroup goes with the pod's at the
+                    // latest.
                     let _ = cgroup.remove(|| ());
                 }
                 return Err(e);
@@ -146,6 +148,7 @@ impl Tasks<'_> {
             spec_hooks,
             annotations,
             terminal,
+            // The container runs also if the supervisor cannot hold the terminal's other end.
             console: created
                 .console
                 .as_ref()
@@ -175,6 +178,7 @@ impl Tasks<'_> {
         self.tasks.insert(id, task);
         self.unsaved = true;
         if !is_found && let Err(e) = self.save() {
+            // The first failure is the error to report. What is left goes with the pod.
             let _ = self.remove(poll, &state.id);
             return Err(e);
         }
@@ -244,6 +248,7 @@ impl Tasks<'_> {
         self.make(poll, container, start)?;
         let started = self.start(poll, &id);
         if started.is_err() {
+            // The first failure is the error to report. What is left goes with the pod.
             let _ = self.remove(poll, &id);
         }
         started

@@ -9,6 +9,7 @@ use crate::supervisor::{Event, Exit, server::Poll};
 
 impl Tasks<'_> {
     pub fn reap(&mut self, poll: &mut Poll) {
+        // The wait fails if no child is left.
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             self.ended(poll, pid.as_raw_nonzero().get() as u32, status);
         }
@@ -78,6 +79,7 @@ impl Tasks<'_> {
             leftovers::kill_in(&namespace);
         }
         self.events.push(Event::Exited(task.state.clone()));
+        // Clients have the exit from the event. If the save fails, the next change saves the state.
         let _ = self.save();
     }
 }

@@ -10,7 +10,6 @@ use std::{
 };
 
 use rustix::fs::{Stat, fstat, stat};
-use skiff_sys::process::pidfd_signal;
 
 use crate::container::exec;
 
@@ -49,7 +48,7 @@ fn kill(is_wanted: impl Fn(u32) -> bool) {
         }
         for process in found {
             if let Ok(pidfd) = exec::open(process.pid, process.start_time) {
-                let _ = pidfd_signal(pidfd.as_fd(), libc::SIGKILL);
+                crate::container::kill_if_running(&pidfd);
             }
         }
     }
@@ -88,6 +87,7 @@ fn children_by_parent() -> BTreeMap<u32, Vec<Process>> {
         Some((parent, Process { pid, start_time }))
     };
     let mut children: BTreeMap<u32, Vec<Process>> = BTreeMap::new();
+    // A process that cannot be read is not killed, because it may not be the pod's.
     for name in skiff_sys::file::names("/proc").unwrap_or_default() {
         if let Some((parent, process)) = name.to_str().and_then(|name| read(name.parse().ok()?)) {
             children.entry(parent).or_default().push(process);

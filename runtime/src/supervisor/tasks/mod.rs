@@ -102,6 +102,7 @@ impl<'a> Tasks<'a> {
         };
         if let Err(e) = tasks.prepare() {
             if let Some(cgroup) = &tasks.cgroup {
+                // The failure to prepare the pod is the error to report.
                 let _ = cgroup.remove(|| ());
             }
             return Err(e);
@@ -221,7 +222,7 @@ impl<'a> Tasks<'a> {
             // Source: runtime-spec, "poststart": the container is killed when one fails.
             if let Err(e) = hooks::run("poststart", all.poststart(), &state) {
                 if let Some(child) = &task.child {
-                    let _ = pidfd_signal(child.pidfd.as_fd(), libc::SIGKILL);
+                    crate::container::kill_if_running(&child.pidfd);
                 }
                 return Err(e);
             }
@@ -265,6 +266,7 @@ impl<'a> Tasks<'a> {
         task.close(poll);
         if let Some(all) = &task.spec_hooks {
             let state = hooks::state(id, "stopped", None, &self.sandbox.dir, &task.annotations);
+            // Source: runtime-spec, "poststop": the lifecycle continues if a hook fails.
             let _ = hooks::run("poststop", all.poststop(), &state);
         }
         // The save can wait, because a stale entry only names a process and a cgroup that are gone.
@@ -277,7 +279,7 @@ impl<'a> Tasks<'a> {
         self.signal_execs(id, libc::SIGKILL);
         let Some(task) = self.tasks.get(id) else { return };
         let Some(child) = &task.child else { return };
-        let _ = pidfd_signal(child.pidfd.as_fd(), libc::SIGKILL);
+        crate::container::kill_if_running(&child.pidfd);
         self.wait_until(poll, |tasks| {
             tasks.tasks.get(id).is_none_or(|t| t.child.is_none())
         });
@@ -305,7 +307,7 @@ impl<'a> Tasks<'a> {
             leftovers::kill_all();
         }
         if let Some(pause) = &self.pause {
-            let _ = pidfd_signal(pause.child.pidfd.as_fd(), libc::SIGKILL);
+            crate::container::kill_if_running(&pause.child.pidfd);
             self.wait_until(poll, |tasks| tasks.pause.is_none());
         }
         if let Some(cgroup) = self.cgroup.clone() {

@@ -40,6 +40,7 @@ pub(super) fn start(empty: &Path, users: Option<&OwnedFd>) -> io::Result<Pause> 
             skiff_sys::process::close_from(0, &[theirs.as_fd()])?;
             container::drop_all_privileges(empty)
         });
+        // The call fails only for an invalid signal.
         let _ = rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
         // Process 1 of a namespace cannot see its parent. Only the socket shows that the parent has already
         // died.

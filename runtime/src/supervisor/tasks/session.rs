@@ -7,7 +7,6 @@ use nix::{
     unistd::{Pid, getsid},
 };
 use rustix::process::{PidfdFlags, pidfd_open};
-use skiff_sys::process::pidfd_signal;
 
 /// The most scans of `/proc` for one session, so that processes which fork without end cannot occupy the
 /// supervisor.
@@ -17,12 +16,14 @@ const MAX_SCANS: usize = 8;
 /// keeps its number from being reused. A daemon that has started a session of its own survives.
 pub(super) fn kill(leader: u32) {
     let session = Pid::from_raw(leader.cast_signed());
+    // The call fails if the group has no process left.
     let _ = killpg(session, Signal::SIGKILL);
     // Programs such as `timeout` start other process groups, and the kernel has no call that signals a
     // session.
     let is_member = |pid: i32| getsid(Some(Pid::from_raw(pid))) == Ok(session);
     let mut seen = BTreeSet::from([session.as_raw()]);
     for _ in 0..MAX_SCANS {
+        // Without the list, the other groups end with their container.
         let names = skiff_sys::file::names("/proc").unwrap_or_default();
         let pids = names.iter().filter_map(|name| name.to_str()?.parse().ok());
         let found: Vec<i32> = pids
@@ -37,7 +38,7 @@ pub(super) fn kill(leader: u32) {
                 && let Ok(process) = pidfd_open(id, PidfdFlags::empty())
                 && is_member(pid)
             {
-                let _ = pidfd_signal(process.as_fd(), libc::SIGKILL);
+                crate::container::kill_if_running(&process);
             }
         }
         seen.extend(found);
