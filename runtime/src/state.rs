@@ -114,7 +114,7 @@ pub(crate) struct PodState {
     pub protocol: u32,
     /// Supervisor's process id.
     pub pid: u32,
-    /// Its start time in clock ticks since boot.
+    /// The supervisor's start time in clock ticks since boot.
     pub start_time: u64,
     pub sandbox: Sandbox,
     #[serde(default, skip_serializing_if = "Option::is_none")]

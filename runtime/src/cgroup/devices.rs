@@ -141,7 +141,7 @@ fn shared(program: &[Instruction], file: &Path) -> io::Result<OwnedFd> {
 
 /// Formats a rule for the v1 files; `None` if it covers no device or no access.
 fn v1_rule(rule: &LinuxDeviceCgroup) -> Option<String> {
-    let number = |n| specific(n).map_or_else(|| "*".to_owned(), |n| n.to_string());
+    let number = |n| exact_number(n).map_or_else(|| "*".to_owned(), |n| n.to_string());
     let kind = match rule.typ().unwrap_or(LinuxDeviceType::A) {
         LinuxDeviceType::U => LinuxDeviceType::C,
         // FIFOs are not devices.
@@ -157,8 +157,8 @@ fn v1_rule(rule: &LinuxDeviceCgroup) -> Option<String> {
 /// Returns the valid letters of a rule's access, or all of them if it is unset. Other letters are ignored, as
 /// in runc.
 fn access(rule: &LinuxDeviceCgroup) -> String {
-    let said = rule.access().as_deref().filter(|access| !access.is_empty());
-    let mut letters = said.unwrap_or("rwm").to_owned();
+    let letters = rule.access().as_deref().filter(|access| !access.is_empty());
+    let mut letters = letters.unwrap_or("rwm").to_owned();
     letters.retain(|letter| "rwm".contains(letter));
     letters
 }
@@ -208,8 +208,8 @@ fn program(rules: &[LinuxDeviceCgroup]) -> Vec<Instruction> {
     ];
     let default_rules: Vec<_> = default_rules().collect();
     let all: Vec<_> = rules.iter().chain(&default_rules).rev().collect();
-    for alike in all.chunk_by(|a, b| alike(a, b)) {
-        let block = block(alike);
+    for can_share_block in all.chunk_by(|a, b| can_share_block(a, b)) {
+        let block = block(can_share_block);
         let unconditional = block.len() == 2;
         program.extend(block);
         if unconditional {
@@ -230,18 +230,18 @@ fn decide(allow: bool) -> [Instruction; 2] {
 
 /// Whether adjacent rules differ only in their minor numbers. Such rules share one test, which the kernel
 /// verifies in half the time.
-fn alike(one: &LinuxDeviceCgroup, other: &LinuxDeviceCgroup) -> bool {
-    let rest = |rule: &LinuxDeviceCgroup| (rule.allow(), rule.typ(), specific(rule.major()));
-    let have_minors = specific(one.minor()).is_some() && specific(other.minor()).is_some();
+fn can_share_block(one: &LinuxDeviceCgroup, other: &LinuxDeviceCgroup) -> bool {
+    let rest = |rule: &LinuxDeviceCgroup| (rule.allow(), rule.typ(), exact_number(rule.major()));
+    let have_minors = exact_number(one.minor()).is_some() && exact_number(other.minor()).is_some();
     have_minors && rest(one) == rest(other) && one.access() == other.access()
 }
 
 /// Returns a rule's major or minor number, unless it is a wildcard (missing or negative).
-fn specific(number: Option<i64>) -> Option<i64> {
+fn exact_number(number: Option<i64>) -> Option<i64> {
     number.filter(|number| *number >= 0)
 }
 
-/// Compiles rules that are [`alike`] into a block that returns a verdict or jumps past its own end.
+/// Compiles rules that are [`can_share_block`] into a block that returns a verdict or jumps past its own end.
 fn block(rules: &[&LinuxDeviceCgroup]) -> Vec<Instruction> {
     let mut block = Vec::new();
     let rule = rules[0];
@@ -275,7 +275,7 @@ fn block(rules: &[&LinuxDeviceCgroup]) -> Vec<Instruction> {
             instruction(JUMP_EQUAL, SCRATCH, 0, 0)
         });
     }
-    let number = |n| specific(n).map(|n| n as i32);
+    let number = |n| exact_number(n).map(|n| n as i32);
     if let Some(major) = number(rule.major()) {
         block.push(instruction(JUMP_NOT_EQUAL, MAJOR, 0, major));
     }

@@ -11,7 +11,7 @@ use skiff_sys::mount_table::{self, Mount};
 use super::files;
 use crate::error::Context;
 
-/// Where hierarchies are mounted: v2 itself, or the directories of v1.
+/// The mount point of the hierarchies: v2 itself, or the directories of v1.
 pub(crate) const TOP: &str = "/sys/fs/cgroup";
 
 /// One mounted hierarchy and the cgroup of this process in it.

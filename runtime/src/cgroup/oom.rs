@@ -63,22 +63,22 @@ impl OomWatch<'_> {
     }
 
     /// Returns whether there were OOM kills since the last call. Call it when the file descriptor is ready.
-    pub fn happened(&mut self) -> bool {
+    pub fn has_new_kills(&mut self) -> bool {
         // Reading clears the readiness.
         let mut buffer = [0; 4096];
         // A failed read means that no event is pending, or that the cgroup is gone. The counter decides.
-        let told = rustix::io::read(&self.fd, &mut buffer).unwrap_or(0);
+        let event_bytes = rustix::io::read(&self.fd, &mut buffer).unwrap_or(0);
         if self.cgroup.version == Version::V2 {
             let _ = rustix::fs::seek(&self.fd, rustix::fs::SeekFrom::Start(0));
         }
         let now = self.cgroup.oom_kills();
         // On v1 the event also fires when nothing is killed (the OOM killer is disabled), and when the cgroup
         // is removed, which leaves nothing to read.
-        let happened = now > self.seen
+        let has_new_kills = now > self.seen
             || (self.cgroup.version != Version::V2
-                && told > 0
+                && event_bytes > 0
                 && self.cgroup.directory("memory").is_some_and(|dir| dir.exists()));
         self.seen = now;
-        happened
+        has_new_kills
     }
 }

@@ -22,7 +22,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The treatment of processes that are still in a cgroup at its removal.
 #[derive(Clone, Copy, PartialEq)]
-enum Remaining {
+enum LeftoverPolicy {
     Kill,
     Leave,
 }
@@ -79,19 +79,19 @@ impl Cgroup {
     /// Processes whose parent is the caller must be reaped by it for the cgroup to become empty; `reap` is
     /// called for that while waiting.
     pub fn remove(&self, reap: impl FnMut()) -> io::Result<()> {
-        self.remove_with(Remaining::Kill, reap)
+        self.remove_with(LeftoverPolicy::Kill, reap)
     }
 
-    /// Like [`Cgroup::remove`], for a container whose own processes have all exited. Remaining processes
+    /// Like [`Cgroup::remove`], for a container whose own processes have all exited. LeftoverPolicy processes
     /// belong to another container in a nested cgroup, and are left alone.
     ///
     /// # Errors
     /// `ResourceBusy` if such processes exist.
     pub fn remove_ended(&self) -> io::Result<()> {
-        self.remove_with(Remaining::Leave, || ())
+        self.remove_with(LeftoverPolicy::Leave, || ())
     }
 
-    fn remove_with(&self, remaining: Remaining, mut reap: impl FnMut()) -> io::Result<()> {
+    fn remove_with(&self, remaining: LeftoverPolicy, mut reap: impl FnMut()) -> io::Result<()> {
         let begin = Instant::now();
         loop {
             let mut busy = None;
@@ -104,7 +104,7 @@ impl Cgroup {
                 }
             }
             let Some((dir, error)) = busy else { break };
-            let timeout = if remaining == Remaining::Kill || self.pids().is_empty() {
+            let timeout = if remaining == LeftoverPolicy::Kill || self.pids().is_empty() {
                 KILL_TIMEOUT
             } else {
                 SETTLE_TIMEOUT
@@ -117,7 +117,7 @@ impl Cgroup {
                     )
                 });
             }
-            if remaining == Remaining::Kill {
+            if remaining == LeftoverPolicy::Kill {
                 self.kill();
             }
             self.wait_for_one(begin + timeout);

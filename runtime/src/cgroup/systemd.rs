@@ -89,7 +89,7 @@ impl Cgroup {
             slice: slice.to_owned(),
             name,
             system,
-            asked: asked(annotations)?,
+            asked: annotated_properties(annotations)?,
         };
         let keep = relative.components().count().saturating_sub(1);
         if is_v2 {
@@ -134,7 +134,7 @@ pub(super) fn runs() -> bool {
 }
 
 /// Extracts unit properties from the annotations, as runc does.
-fn asked(annotations: Option<&HashMap<String, String>>) -> io::Result<Vec<(String, Value)>> {
+fn annotated_properties(annotations: Option<&HashMap<String, String>>) -> io::Result<Vec<(String, Value)>> {
     let all = annotations.into_iter().flatten();
     all.filter_map(|(key, text)| Some((key.strip_prefix("org.systemd.property.")?, text)))
         .map(|(name, text)| {
@@ -264,7 +264,7 @@ impl Unit {
         let kills_all = read(&group).ok();
         // A systemd that does not know idle groups (before 252) refuses this, and leaves them alone.
         let (idle, changed): (Properties<'_>, _) = changed.into_iter().partition(|limit| *limit == IDLE);
-        let told = self.manager().and_then(|mut manager| {
+        let applied = self.manager().and_then(|mut manager| {
             if !idle.is_empty() {
                 let _ = manager.change(&self.name, &idle);
             }
@@ -272,7 +272,7 @@ impl Unit {
             // systemd writes the files after it replies, but before it handles the next call.
             manager.control_group()
         });
-        told.context(|| format!("set the limits of systemd unit {}", self.name))?;
+        applied.context(|| format!("set the limits of systemd unit {}", self.name))?;
         // systemd overwrites `memory.oom.group` with the other files, and accepts no property for it at this
         // point.
         if let Some(kills_all) = kills_all
@@ -379,7 +379,7 @@ mod tests {
     fn annotations_are_properties_of_the_scope() {
         let read = |name: &str, text: &str| {
             let key = format!("org.systemd.property.{name}");
-            asked(Some(&HashMap::from([(key, text.to_owned())])))
+            annotated_properties(Some(&HashMap::from([(key, text.to_owned())])))
         };
         let texts = |texts: &[&str]| Value::Texts(texts.iter().map(|text| (*text).to_owned()).collect());
         for (name, text, becomes, value) in [
@@ -426,7 +426,7 @@ mod tests {
             assert!(read(name, text).is_err(), "{name}={text}");
         }
         assert_eq!(
-            asked(Some(&HashMap::from([("other".into(), "x".into())]))).unwrap(),
+            annotated_properties(Some(&HashMap::from([("other".into(), "x".into())]))).unwrap(),
             []
         );
     }

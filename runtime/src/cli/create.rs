@@ -301,7 +301,7 @@ impl CreateRequest<'_> {
         spec: &Arc<Spec>,
         notes: &mut Vec<String>,
         watch: &mut Option<foreground::Watch>,
-    ) -> io::Result<(SavedState, creation::Created)> {
+    ) -> io::Result<(SavedState, creation::WaitingProcess)> {
         let linux = crate::container::linux(spec);
         let rootfs = self.rootfs(spec)?;
         let (new, join) = namespaces(&linux)?;
@@ -433,7 +433,7 @@ impl CreateRequest<'_> {
     }
 
     /// Announces the new container wherever the caller requested.
-    fn finish(&self, created: &creation::Created) -> io::Result<()> {
+    fn finish(&self, created: &creation::WaitingProcess) -> io::Result<()> {
         if self.started_later {
             creation::keep(created)?;
         }

@@ -55,10 +55,10 @@ pub(super) fn events(store: &Store, args: &args::Events) -> io::Result<i32> {
             Err(rustix::io::Errno::INTR) => continue,
             done => done?,
         };
-        let told = |at: usize| polled.get(at).is_some_and(|p| !p.revents().is_empty());
-        let ended = told(0);
-        let killed = told(1);
-        if killed && oom.as_mut().is_some_and(|oom| oom.happened()) {
+        let is_ready = |at: usize| polled.get(at).is_some_and(|p| !p.revents().is_empty());
+        let ended = is_ready(0);
+        let killed = is_ready(1);
+        if killed && oom.as_mut().is_some_and(|oom| oom.has_new_kills()) {
             print("oom", &args.id, None)?;
         }
         if ended {

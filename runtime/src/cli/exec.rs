@@ -109,7 +109,7 @@ pub(super) fn exec(store: &Store, args: &args::Exec, all: &Args) -> io::Result<i
 }
 
 /// Announces the new process wherever the caller requested.
-fn announce(args: &args::Exec, running: &exec::Running) -> io::Result<()> {
+fn announce(args: &args::Exec, running: &exec::ExecutedProcess) -> io::Result<()> {
     if let Some(path) = &args.pid_file {
         crate::state::write_pid_file(path, running.child.pid)?;
     }

@@ -63,8 +63,8 @@ pub(super) fn list(store: &Store, args: &List) -> io::Result<i32> {
     }
     // A container that cannot be described may be in the middle of its deletion.
     let describe = |(entry, saved): &(Entry, SavedState)| {
-        let told = |e: &io::Error| eprintln!("load container {}: {e}", entry.id);
-        describe(entry, saved).inspect_err(told).ok()
+        let report = |e: &io::Error| eprintln!("load container {}: {e}", entry.id);
+        describe(entry, saved).inspect_err(report).ok()
     };
     let all: Vec<_> = all.iter().filter_map(describe).collect();
     if args.format == "json" {

@@ -34,7 +34,7 @@ pub(super) struct Readiness {
     dir: PathBuf,
 }
 
-/// Our socket, from the start of the container until it is ready.
+/// The relay's socket, from the start of the container until it is ready.
 #[derive(Debug)]
 pub(super) struct Relay {
     socket: OwnedFd,
@@ -158,8 +158,8 @@ impl Relay {
                 Err(rustix::io::Errno::INTR) => continue,
                 done => done.context(|| "wait for readiness".into())?,
             };
-            let said = !polled[0].revents().is_empty();
-            if (said && self.pass_on()?) || (!said && !polled[1].revents().is_empty()) {
+            let has_message = !polled[0].revents().is_empty();
+            if (has_message && self.pass_on()?) || (!has_message && !polled[1].revents().is_empty()) {
                 return Ok(());
             }
         }

@@ -305,8 +305,9 @@ impl Entry {
                 draft => draft?,
             },
         };
-        let is_it = found.is_some_and(|found| (found.pid, found.start_time) == (saved.pid, saved.start_time));
-        Ok(is_it.then_some(dir))
+        let is_same_container =
+            found.is_some_and(|found| (found.pid, found.start_time) == (saved.pid, saved.start_time));
+        Ok(is_same_container.then_some(dir))
     }
 
     /// The configuration at the time of creation.

@@ -26,13 +26,13 @@ const READY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A process that waits for its start.
 #[derive(Debug)]
-pub(crate) struct Created {
+pub(crate) struct WaitingProcess {
     pub child: Child,
-    /// Its gate, for [`super::start`]; of no use when the plan had a gate of its own.
+    /// The process's gate, for [`super::start`]; of no use when the plan had a gate of its own.
     pub gate: OwnedFd,
     /// The master of its terminal.
     pub console: Option<OwnedFd>,
-    /// Its mount namespace, if that is the only way to find the container's other processes.
+    /// The process's mount namespace, if that is the only way to find the container's other processes.
     pub mount_namespace: Option<OwnedFd>,
     /// Notes on deviations from the configuration.
     pub notes: Vec<String>,
@@ -45,7 +45,7 @@ pub(crate) struct Created {
 ///
 /// # Errors
 /// Any failure in the creator or the new process. Only the cgroup is left behind.
-pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> io::Result<Created> {
+pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> io::Result<WaitingProcess> {
     plan.prepared_mounts = rootfs::prepared::mounts(&plan.spec, &plan.bundle, &plan.rootfs)?;
     // The many directories of v1 are created while the child sets up its mounts.
     let clone_target = match &plan.cgroup {
@@ -60,17 +60,17 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
     if home.is_some() {
         plan.new &= !(libc::CLONE_NEWNET as u64);
     }
-    let mut born = clone_target.is_some();
+    let mut is_cloned_into_cgroup = clone_target.is_some();
     let mut forked = make(&plan, clone_target.as_ref().map(AsFd::as_fd));
-    if forked.is_err() && born {
+    if forked.is_err() && is_cloned_into_cgroup {
         // Not every kernel or cgroup supports CLONE_INTO_CGROUP.
-        born = false;
+        is_cloned_into_cgroup = false;
         forked = make(&plan, None);
     }
     if let Ok(Forked::Child) = forked {
         drop(ours);
         let clone_info = init::CloneInfo {
-            in_cgroup: born,
+            in_cgroup: is_cloned_into_cgroup,
             awaits_network: home.is_some(),
         };
         init::run(&plan, clone_info, theirs);
@@ -80,15 +80,16 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
     };
     drop(theirs);
     let mut given = None;
-    let prepared = prepare(&plan, &child, &ours, born, home, &mut given).and_then(|deviations| {
-        let started = meanwhile(&child);
-        if started {
-            send_to_child(&ours, &ToChild::Start, &[])?;
-        }
-        Ok((ready(&plan, &child, &ours, deviations)?, started))
-    });
+    let prepared =
+        prepare(&plan, &child, &ours, is_cloned_into_cgroup, home, &mut given).and_then(|deviations| {
+            let started = meanwhile(&child);
+            if started {
+                send_to_child(&ours, &ToChild::Start, &[])?;
+            }
+            Ok((ready(&plan, &child, &ours, deviations)?, started))
+        });
     match prepared {
-        Ok((report, started)) => Ok(Created {
+        Ok((report, started)) => Ok(WaitingProcess {
             started,
             child,
             gate: ours,
@@ -108,7 +109,7 @@ pub(crate) fn create(mut plan: Plan, meanwhile: impl FnOnce(&Child) -> bool) -> 
 }
 
 /// Tells a process with its own gate that it may outlive its creator, because other commands can find it.
-pub(crate) fn keep(created: &Created) -> io::Result<()> {
+pub(crate) fn keep(created: &WaitingProcess) -> io::Result<()> {
     wire::send(&created.gate, &ToChild::Kept, &[])
 }
 
@@ -237,7 +238,7 @@ fn cgroup_owner(plan: &Plan, child: &Child) -> io::Result<Option<u32>> {
     Ok(owner)
 }
 
-/// The parts of [`Created`] that the child sends during its setup.
+/// The parts of [`WaitingProcess`] that the child sends during its setup.
 #[derive(Default)]
 struct Report {
     console: Option<OwnedFd>,
@@ -303,7 +304,7 @@ fn place_in_cgroup(
     plan: &Plan,
     child: &Child,
     socket: &OwnedFd,
-    born: bool,
+    is_cloned_into_cgroup: bool,
 ) -> io::Result<(Vec<OwnedFd>, Vec<String>)> {
     if !cgroup.is_clone_target() {
         cgroup.make()?;
@@ -314,7 +315,7 @@ fn place_in_cgroup(
     }
     let tasks_files = cgroup.tasks_files()?;
     if tasks_files.is_empty()
-        && !born
+        && !is_cloned_into_cgroup
         && let Err(e) = cgroup.attach(child.pid)
     {
         return Err(reason(socket).unwrap_or(e));

@@ -31,7 +31,7 @@ use crate::{
 pub(crate) struct Request {
     /// Process id of the container's first process.
     pub target: u32,
-    /// Its start time in clock ticks since boot.
+    /// The target's start time in clock ticks since boot.
     pub target_started: u64,
     /// The target's namespaces, if it has sent them because it is non-dumpable.
     pub namespaces: Vec<OwnedFd>,
@@ -57,7 +57,7 @@ pub(crate) struct Request {
 
 /// A process that has been executed in the container.
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct ExecutedProcess {
     /// The process, a child of the caller.
     pub child: Child,
     /// The master of its terminal.
@@ -80,16 +80,16 @@ pub(super) const NAMESPACES: [(&str, Ns); 8] = [
 
 impl Request {
     /// Returns the namespace of this kind that the target has sent, and its name.
-    fn shown(&self, kind: &str) -> Option<(&OwnedFd, PathBuf)> {
+    fn sent_namespace(&self, kind: &str) -> Option<(&OwnedFd, PathBuf)> {
         self.namespaces.iter().find_map(|fd| {
             let name = fs::read_link(format!("/proc/self/fd/{}", fd.as_raw_fd())).ok()?;
-            let is_it = name.to_str()?.split_once(':')?.0 == kind;
-            is_it.then_some((fd, name))
+            let is_of_kind = name.to_str()?.split_once(':')?.0 == kind;
+            is_of_kind.then_some((fd, name))
         })
     }
 
     fn namespace(&self, kind: &str) -> io::Result<PathBuf> {
-        match self.shown(kind) {
+        match self.sent_namespace(kind) {
             Some((_, name)) => Ok(name),
             None => fs::read_link(format!("/proc/{}/ns/{kind}", self.target)),
         }
@@ -102,7 +102,7 @@ impl Request {
         }
         let wanted = NAMESPACES.iter().filter(|(_, flag)| flags.contains(*flag));
         // Look the namespaces up before joining any, because `/proc` then changes.
-        let wanted: Vec<_> = wanted.filter_map(|(kind, _)| self.shown(kind)).collect();
+        let wanted: Vec<_> = wanted.filter_map(|(kind, _)| self.sent_namespace(kind)).collect();
         wanted
             .iter()
             .try_for_each(|(fd, _)| rustix::thread::move_into_link_name_space(fd.as_fd(), None))
@@ -132,7 +132,7 @@ fn foreign(request: &Request) -> io::Result<Vec<(&'static str, Ns)>> {
 /// # Errors
 /// Any failure, after which the process is gone. `NotFound` for a program that does not exist, with runc's
 /// text.
-pub(crate) fn exec(request: Request) -> io::Result<Running> {
+pub(crate) fn exec(request: Request) -> io::Result<ExecutedProcess> {
     let foreign = foreign(&request)?;
     // The order matters: opening the pidfd after reading the namespaces proves that they belong to the
     // target, and joining by pidfd cannot reach another process.
@@ -143,7 +143,7 @@ pub(crate) fn exec(request: Request) -> io::Result<Running> {
         .cgroup
         .as_ref()
         .and_then(|cgroup| cgroup.clone_target().ok().flatten());
-    let mut born = clone_target.is_some();
+    let mut is_cloned_into_cgroup = clone_target.is_some();
 
     let mut forked = fork(
         &request,
@@ -151,8 +151,8 @@ pub(crate) fn exec(request: Request) -> io::Result<Running> {
         clone_target.as_ref().map(AsFd::as_fd),
         &foreign,
     );
-    if forked.is_err() && born {
-        born = false;
+    if forked.is_err() && is_cloned_into_cgroup {
+        is_cloned_into_cgroup = false;
         forked = fork(&request, &target, None, &foreign);
     }
     if let Ok(Forked::Child) = forked {
@@ -163,8 +163,8 @@ pub(crate) fn exec(request: Request) -> io::Result<Running> {
     let Forked::Parent(child) = forked? else {
         unreachable!("the child does not return")
     };
-    match prepare(&request, &child, &ours, born) {
-        Ok((console, notes)) => Ok(Running {
+    match prepare(&request, &child, &ours, is_cloned_into_cgroup) {
+        Ok((console, notes)) => Ok(ExecutedProcess {
             child,
             console,
             notes,

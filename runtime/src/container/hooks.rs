@@ -95,11 +95,11 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
     }
     // The output goes to a file rather than a pipe, which a process that the hook leaves running may hold
     // open. A seccomp filter may forbid creating the file.
-    let said = rustix::fs::memfd_create("hook", rustix::fs::MemfdFlags::CLOEXEC)
+    let output_file = rustix::fs::memfd_create("hook", rustix::fs::MemfdFlags::CLOEXEC)
         .ok()
         .map(File::from);
-    let output = |other: Stdio| match &said {
-        Some(said) => said.try_clone().map(Stdio::from),
+    let output = |other: Stdio| match &output_file {
+        Some(output_file) => output_file.try_clone().map(Stdio::from),
         None => Ok(other),
     };
     let mut child = command
@@ -113,7 +113,7 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
     let end = limit.map(|limit| Instant::now() + limit);
     if let Some(stdin) = child.stdin.take() {
         // A hook need not read it.
-        let _ = give(stdin, state.to_string().as_bytes(), end);
+        let _ = write_with_deadline(stdin, state.to_string().as_bytes(), end);
     }
     if let (Some(seconds), Some(end)) = (hook.timeout(), end)
         && !ended_by(&child, end)?
@@ -130,17 +130,19 @@ fn one(hook: &Hook, dir: Option<&Path>, state: &Value) -> io::Result<()> {
         return Ok(());
     }
     // The hook's failure is reported also if its output cannot be read.
-    let output_tail = said.and_then(|said| output_tail(said).ok()).unwrap_or_default();
+    let output_tail = output_file
+        .and_then(|output_file| output_tail(output_file).ok())
+        .unwrap_or_default();
     Err(io::Error::other(describe_exit(status) + &output_tail))
 }
 
 /// Returns the tail of a hook's stdout and stderr.
-fn output_tail(mut said: File) -> io::Result<String> {
+fn output_tail(mut output_file: File) -> io::Result<String> {
     const MAX_TAIL_BYTES: u64 = 2000;
-    let length = said.metadata()?.len();
-    said.seek(SeekFrom::Start(length.saturating_sub(MAX_TAIL_BYTES)))?;
+    let length = output_file.metadata()?.len();
+    output_file.seek(SeekFrom::Start(length.saturating_sub(MAX_TAIL_BYTES)))?;
     let mut text = Vec::new();
-    said.take(MAX_TAIL_BYTES).read_to_end(&mut text)?;
+    output_file.take(MAX_TAIL_BYTES).read_to_end(&mut text)?;
     let text = String::from_utf8_lossy(&text);
     Ok(match text.trim() {
         "" => String::new(),
@@ -159,7 +161,7 @@ fn describe_exit(status: ExitStatus) -> String {
 }
 
 /// Writes to a hook that may never read, giving up at `end`.
-fn give(mut to: ChildStdin, mut text: &[u8], end: Option<Instant>) -> io::Result<()> {
+fn write_with_deadline(mut to: ChildStdin, mut text: &[u8], end: Option<Instant>) -> io::Result<()> {
     rustix::io::ioctl_fionbio(&to, true)?;
     while !text.is_empty() {
         match to.write(text) {

@@ -76,7 +76,7 @@ pub(crate) struct Plan {
     /// Namespaces to create (`CLONE_NEW*`).
     pub new: u64,
     pub join: Vec<Join>,
-    /// Its cgroup, which need not exist.
+    /// The container's cgroup, which need not exist.
     pub cgroup: Option<Cgroup>,
     pub resources: Option<LinuxResources>,
     pub device_filters: Option<PathBuf>,
@@ -93,7 +93,7 @@ pub(crate) struct Plan {
     /// Mounts that may need the creator's privileges, by index in the mount list; `None`: the creator makes
     /// it on demand.
     pub prepared_mounts: HashMap<usize, Option<OwnedFd>>,
-    /// Where the process waits for its start; `None`: on the creator's socket.
+    /// The socket on which the process waits for its start; `None` for the creator's socket.
     pub gate: Option<OwnedFd>,
 }
 
@@ -175,7 +175,7 @@ enum FromChild {
     NeedHooks,
     /// The master of the terminal is attached.
     Console,
-    /// Its mount namespace is attached, which the creator cannot open because the process is non-dumpable.
+    /// Carries the child's mount namespace, which the creator cannot open because the child is non-dumpable.
     MountNamespace,
     /// The listener of the system call filter is attached.
     Listener,
@@ -190,7 +190,7 @@ enum FromChild {
 enum ToChild {
     /// The id maps of its user namespace are written.
     Mapped,
-    /// Its network namespace is attached.
+    /// Carries the child's network namespace.
     Network,
     /// The cgroup is ready. The process is either in it or moves itself in through the attached files.
     Go,

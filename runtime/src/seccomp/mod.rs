@@ -49,7 +49,7 @@ impl Filter {
             return Ok(filter.clone());
         }
         let path = cache.map(|dir| dir.join(name(&text)));
-        let bpf = match path.as_ref().and_then(|path| kept(path, &text)) {
+        let bpf = match path.as_ref().and_then(|path| read_cached(path, &text)) {
             Some(bpf) => bpf,
             None => {
                 let bpf = bpf(profile)?;
@@ -118,7 +118,7 @@ fn name(text: &[u8]) -> String {
 }
 
 /// Reads the filter from a cache file, if the file starts with this key.
-fn kept(path: &Path, text: &[u8]) -> Option<Vec<u8>> {
+fn read_cached(path: &Path, text: &[u8]) -> Option<Vec<u8>> {
     // Without a readable cache, the filter is compiled.
     let mut found = fs::read(path).ok()?;
     let length = found.strip_prefix(text)?.len();
@@ -332,10 +332,10 @@ mod tests {
         assert!(first.bpf.len() > 1000);
         let kept = fs::read_dir(cache.path()).unwrap().next().unwrap().unwrap();
         let text = text(&default_seccomp()).unwrap();
-        assert_eq!(super::kept(&kept.path(), &text).unwrap(), *first.bpf);
+        assert_eq!(super::read_cached(&kept.path(), &text).unwrap(), *first.bpf);
         let mut other = text.clone();
         *other.last_mut().unwrap() ^= 1;
-        assert_eq!(super::kept(&kept.path(), &other), None);
+        assert_eq!(super::read_cached(&kept.path(), &other), None);
         let second = Filter::compile(&default_seccomp(), None).unwrap();
         assert!(Arc::ptr_eq(&first.bpf, &second.bpf));
     }
@@ -351,13 +351,13 @@ mod tests {
         let path = cache.path().join(name(&text));
         fs::write(&path, golden).unwrap();
         let instructions = &golden[golden.len() - 10 * size_of::<libc::sock_filter>()..];
-        assert_eq!(kept(&path, &text).unwrap(), instructions);
+        assert_eq!(read_cached(&path, &text).unwrap(), instructions);
         fs::write(&path, &golden[..golden.len() - 1]).unwrap();
-        assert_eq!(kept(&path, &text), None);
+        assert_eq!(read_cached(&path, &text), None);
         fs::write(&path, [b"5", &golden[1..]].concat()).unwrap();
-        assert_eq!(kept(&path, &text), None);
+        assert_eq!(read_cached(&path, &text), None);
         let filter = Filter::compile(&asked, Some(cache.path())).unwrap();
-        assert_eq!(kept(&path, &text).unwrap(), *filter.bpf);
+        assert_eq!(read_cached(&path, &text).unwrap(), *filter.bpf);
     }
 
     pub fn profile(text: &str) -> LinuxSeccomp {

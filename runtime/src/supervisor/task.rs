@@ -228,7 +228,7 @@ impl Task {
     }
 }
 
-/// Our ends of a process's streams.
+/// The supervisor's ends of a process's streams.
 #[derive(Default)]
 pub(super) struct SupervisorEnds {
     pub stdin: Option<OwnedFd>,

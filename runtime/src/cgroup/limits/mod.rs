@@ -60,11 +60,11 @@ fn memory_files(memory: &LinuxMemory) -> io::Result<Vec<(&'static str, i64)>> {
         }
         (limit, both) => Some(both - limit),
     };
-    let said = |value: i64| (value != 0).then_some(value);
+    let nonzero = |value: i64| (value != 0).then_some(value);
     let files = [
         ("memory.swap.max", swap),
-        ("memory.max", said(limit)),
-        ("memory.low", said(reservation)),
+        ("memory.max", nonzero(limit)),
+        ("memory.low", nonzero(reservation)),
     ];
     Ok(files
         .into_iter()

@@ -82,14 +82,14 @@ impl Settings {
 
     fn cpu(&mut self, cpu: &LinuxCpu) {
         // As in runc, 0 means unset.
-        let said = |number: Option<u64>| number.filter(|number| *number != 0);
+        let nonzero = |number: Option<u64>| number.filter(|number| *number != 0);
         let signed = |number: Option<i64>| number.filter(|number| *number != 0);
         self.add("cpu.idle", cpu.idle());
-        self.add("cpu.shares", said(cpu.shares()));
-        self.add("cpu.cfs_period_us", said(cpu.period()));
+        self.add("cpu.shares", nonzero(cpu.shares()));
+        self.add("cpu.cfs_period_us", nonzero(cpu.period()));
         self.add("cpu.cfs_quota_us", signed(cpu.quota()));
         self.add("cpu.cfs_burst_us", cpu.burst());
-        self.add("cpu.rt_period_us", said(cpu.realtime_period()));
+        self.add("cpu.rt_period_us", nonzero(cpu.realtime_period()));
         self.add("cpu.rt_runtime_us", signed(cpu.realtime_runtime()));
         let list = |list: &Option<String>| list.clone().filter(|list| !list.is_empty());
         self.add("cpuset.cpus", list(cpu.cpus()));
