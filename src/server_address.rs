@@ -57,7 +57,7 @@ pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewA
     })
 }
 
-/// What a server remembers between two checks of its address.
+/// The addresses that a server remembers between two checks of its address.
 struct History {
     former: VecDeque<IpAddr>,
     /// The address that was chosen for lack of a default route. It may be that of a container engine's

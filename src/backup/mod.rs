@@ -6,7 +6,7 @@
 
 mod destination;
 pub mod encryption;
-mod ledger;
+mod history;
 pub mod rotation;
 mod s3;
 mod schedule;
@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use skiff_control::pki::{Keys, Pki};
 use skiff_support::versioned::Format;
 
-pub use self::{ledger::BackupStatus, s3::read_credentials as read_s3_credentials, schedule::Schedule};
+pub use self::{history::BackupStatus, s3::read_credentials as read_s3_credentials, schedule::Schedule};
 use crate::{
     paths::Paths,
     settings::{FixedSettings, Layer, Record},

@@ -15,7 +15,8 @@ use rustix::fs::Access;
 use skiff_control::{Store, member::Member, pki::Pki};
 
 use super::{
-    Manifest, block_on, destination::Destination, encryption, ledger::Ledger, s3::Remote, write_archive,
+    Manifest, block_on, destination::Destination, encryption, history::BackupHistory, s3::Remote,
+    write_archive,
 };
 use crate::{
     output::error_chain,
@@ -135,45 +136,45 @@ impl Schedule {
         if let Err(error) = self.check() {
             tracing::warn!(error = error_chain(&error), "scheduled backups will fail");
         }
-        let mut ledger = Ledger::open(&self.paths, self.destination.name());
+        let mut history = BackupHistory::open(&self.paths, self.destination.name());
         let created = store_origin::created(&self.paths).unwrap_or(Timestamp::UNIX_EPOCH);
-        let publish = |ledger: &Ledger| {
-            let last = ledger.status.last_success;
+        let publish = |history: &BackupHistory| {
+            let last = history.status.last_success;
             let since = last.unwrap_or(created);
             let delay = time_until_due(self.interval, created, last, since);
             gauges.last_success.set(last.map_or(0, Timestamp::as_second));
             gauges
                 .due
                 .set(since.as_second().saturating_add_unsigned(delay.as_secs()));
-            gauges.failed.set(ledger.status.error.is_some().into());
+            gauges.failed.set(history.status.error.is_some().into());
         };
-        publish(&ledger);
+        publish(&history);
         loop {
             let mut pause = time_until_due(
                 self.interval,
                 created,
-                ledger.status.last_success,
+                history.status.last_success,
                 Timestamp::now(),
             );
-            let mut has_changed = ledger.refresh_origin(&self.paths);
+            let mut has_changed = history.refresh_origin(&self.paths);
             if pause.is_zero() {
                 has_changed = true;
-                if let Err(error) = self.take(store, pki, &mut ledger) {
+                if let Err(error) = self.take(store, pki, &mut history) {
                     let error = error_chain(&error);
                     tracing::warn!(%error, "scheduled backup failed");
-                    ledger.status.error = Some(error);
+                    history.status.error = Some(error);
                 }
                 pause = self.interval;
             }
-            if has_changed && let Err(error) = ledger.save(&self.paths) {
+            if has_changed && let Err(error) = history.save(&self.paths) {
                 tracing::warn!(%error, "failed to record the outcome of a backup");
             }
-            publish(&ledger);
+            publish(&history);
             std::thread::sleep(pause.min(CHECK_INTERVAL));
         }
     }
 
-    fn take(&self, store: &Store, pki: &Pki, ledger: &mut Ledger) -> Result<()> {
+    fn take(&self, store: &Store, pki: &Pki, history: &mut BackupHistory) -> Result<()> {
         // A member that is cut off would report stale state as a new backup.
         let barrier = block_on(async { tokio::time::timeout(QUORUM_TIMEOUT, store.read_barrier()).await })?;
         barrier.context("wait for a quorum")??;
@@ -185,7 +186,7 @@ impl Schedule {
         let mut counter = ByteCounter(0);
         snapshot.write(&mut counter)?;
         let bytes = counter.0;
-        self.rotate(ledger, Timestamp::now(), bytes, move |file| {
+        self.rotate(history, Timestamp::now(), bytes, move |file| {
             write_archive(file, encryptor, &manifest, bytes, |out| snapshot.write(out))
         })
     }
@@ -193,29 +194,29 @@ impl Schedule {
     /// Adds a backup, and then deletes the expired ones.
     fn rotate(
         &self,
-        ledger: &mut Ledger,
+        history: &mut BackupHistory,
         now: Timestamp,
         bytes: u64,
         fill: impl FnOnce(&mut File) -> io::Result<()>,
     ) -> Result<()> {
-        for name in &ledger.obsolete {
+        for name in &history.obsolete {
             self.destination.discard_unfinished(name);
         }
-        let name = ledger.begin(now);
-        ledger
+        let name = history.begin(now);
+        history
             .save(&self.paths)
             .context("record the attempt in the data directory")?;
         self.destination.put(&name, bytes, fill)?;
-        ledger.finish(now, self.keep);
-        ledger
+        history.finish(now, self.keep);
+        history
             .save(&self.paths)
             .context("record the backup in the data directory")?;
         tracing::info!(file = %name, "saved a backup");
-        ledger.obsolete.retain(|file| {
+        history.obsolete.retain(|file| {
             let deleted = self.destination.delete(file);
             if let Err(error) = &deleted {
                 tracing::warn!(%file, error = error_chain(error), "failed to delete an old backup");
-                ledger.status.error = Some(format!("delete the old backup {file}: {}", error_chain(error)));
+                history.status.error = Some(format!("delete the old backup {file}: {}", error_chain(error)));
             }
             deleted.is_err()
         });
@@ -268,12 +269,12 @@ mod tests {
 
     /// Takes a backup as a freshly started server would.
     fn take(schedule: &Schedule, at: i64, bytes: u64) -> Result<PathBuf> {
-        let mut ledger = Ledger::open(&schedule.paths, schedule.destination.name());
-        schedule.rotate(&mut ledger, hour(at), bytes, |file| file.write_all(b"backup"))?;
+        let mut history = BackupHistory::open(&schedule.paths, schedule.destination.name());
+        schedule.rotate(&mut history, hour(at), bytes, |file| file.write_all(b"backup"))?;
         Ok(schedule
             .paths
             .scheduled_backups()
-            .join(ledger.kept.last().unwrap()))
+            .join(history.kept.last().unwrap()))
     }
 
     #[test]
@@ -295,7 +296,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let schedule = parse(&dir, "--backup-keep=2").unwrap();
         let [first, second] = [9, 8].map(|at| take(&schedule, at, 6).unwrap());
-        let foreign = first.with_file_name(Ledger::default().begin(hour(1)));
+        let foreign = first.with_file_name(BackupHistory::default().begin(hour(1)));
         fs::write(&foreign, "").unwrap();
         let full = take(&schedule, 7, 1 << 60).unwrap_err();
         assert!(error_chain(&full).contains("are free") && first.exists());
@@ -318,10 +319,10 @@ mod tests {
     fn the_files_of_a_killed_attempt_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let schedule = parse(&dir, "--backup-keep=2").unwrap();
-        let mut ledger = Ledger::open(&schedule.paths, schedule.destination.name());
-        let complete = schedule.paths.scheduled_backups().join(ledger.begin(hour(1)));
+        let mut history = BackupHistory::open(&schedule.paths, schedule.destination.name());
+        let complete = schedule.paths.scheduled_backups().join(history.begin(hour(1)));
         let partial = complete.with_added_extension("tmp");
-        ledger.save(&schedule.paths).unwrap();
+        history.save(&schedule.paths).unwrap();
         fs::write(&complete, "").unwrap();
         fs::write(&partial, "").unwrap();
         take(&schedule, 2, 1 << 60).unwrap_err();

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use kube::{Config, config::Kubeconfig};
 use tokio::time::timeout;
 
-use super::{Choice, Ground};
+use super::{Choice, KubeconfigUse};
 use crate::kubeconfig;
 
 /// The probe's timeout is short, because the user's current context may be any cluster, even one on a machine
@@ -30,14 +30,14 @@ impl Choice {
     /// uses that one instead.
     pub async fn kubeconfig(&self, client: Client, context: Option<&str>) -> Result<Kubeconfig> {
         let paths = &self.paths;
-        let prefers_ambient = match (&self.ground, client) {
-            (Ground::Flag(file), _) => {
+        let prefers_ambient = match (&self.kubeconfig_use, client) {
+            (KubeconfigUse::Flag(file), _) => {
                 return Kubeconfig::read_from(file).with_context(|| format!("read {file:?}"));
             }
             _ if context.is_some() || self.remote.is_some() => true,
             (_, Client::Images) => false,
-            (Ground::Followed, _) => true,
-            (Ground::Overruled, Client::Diagnosis) => !paths.is_server() && paths.name().is_none(),
+            (KubeconfigUse::Followed, _) => true,
+            (KubeconfigUse::Overruled, Client::Diagnosis) => !paths.is_server() && paths.name().is_none(),
             (_, Client::Diagnosis) => paths.name().is_none(),
             (_, Client::Volumes) => !self.has_selector,
         };
@@ -69,10 +69,12 @@ impl Choice {
     /// with its contexts, user and namespace.
     pub fn kubectl(&self, find_program: impl FnOnce() -> Result<PathBuf>) -> Result<Command> {
         // A cluster that does not exist is reported before kubectl is downloaded.
-        let (flag, variable) = match &self.ground {
-            Ground::Flag(file) => (Some(file), None),
-            Ground::Followed => (None, None),
-            Ground::Overruled | Ground::Selected => (None, Some(kubeconfig::current_path(&self.paths)?)),
+        let (flag, variable) = match &self.kubeconfig_use {
+            KubeconfigUse::Flag(file) => (Some(file), None),
+            KubeconfigUse::Followed => (None, None),
+            KubeconfigUse::Overruled | KubeconfigUse::Selected => {
+                (None, Some(kubeconfig::current_path(&self.paths)?))
+            }
         };
         let mut kubectl = Command::new(find_program()?);
         if let Some(file) = flag {

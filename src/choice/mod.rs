@@ -73,7 +73,7 @@ pub enum Effect {
 
 /// The reason why the command talks to its cluster, as far as kubeconfigs have a part in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Ground {
+enum KubeconfigUse {
     /// `--kubeconfig` names this file, for a command that needs only the API.
     Flag(PathBuf),
     /// The command follows `$KUBECONFIG`.
@@ -92,7 +92,7 @@ pub struct Choice {
     pub paths: Paths,
     /// The address of a cluster on another machine.
     remote: Option<String>,
-    ground: Ground,
+    kubeconfig_use: KubeconfigUse,
     /// Whether the user has given a name or a data directory in any way.
     has_selector: bool,
     /// Whether a command without flags has the same base directory, and no kubeconfig or variable leads it
@@ -149,14 +149,14 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
             None => false,
         },
     };
-    let ground = match (&selectors.kubeconfig, &elsewhere) {
+    let kubeconfig_use = match (&selectors.kubeconfig, &elsewhere) {
         // The flag has only selected the directories, and the next command may find another context in that
         // file.
-        (Some(_), _) if reach != Reach::Api => Ground::Overruled,
-        (Some(file), _) => Ground::Flag(file.clone()),
-        (None, Some(_)) if follows => Ground::Followed,
-        (None, Some(_)) => Ground::Overruled,
-        (None, None) => Ground::Selected,
+        (Some(_), _) if reach != Reach::Api => KubeconfigUse::Overruled,
+        (Some(file), _) => KubeconfigUse::Flag(file.clone()),
+        (None, Some(_)) if follows => KubeconfigUse::Followed,
+        (None, Some(_)) => KubeconfigUse::Overruled,
+        (None, None) => KubeconfigUse::Selected,
     };
     let (paths, remote) = match elsewhere.filter(|_| follows) {
         Some(Lead::Local(found)) => (found, None),
@@ -165,16 +165,17 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     };
 
     let is_base_implied = !selectors.has_own_base() && paths::is_same(paths.base(), &base.data);
-    let is_led_away = selectors.name.is_some() || ground != Ground::Selected;
+    let is_led_away = selectors.name.is_some() || kubeconfig_use != KubeconfigUse::Selected;
     let has_several = || {
         usize::from(is_marked(&base.data)) + named::names(&base.data).len()
             > usize::from(is_marked(&paths.data))
     };
-    let is_ambient = ground == Ground::Followed || name.is_some_and(|name| name.source != Source::Flag);
+    let is_ambient =
+        kubeconfig_use == KubeconfigUse::Followed || name.is_some_and(|name| name.source != Source::Flag);
     let is_notable = reach != Reach::Machine
         && match effect {
-            Effect::Reads => ground == Ground::Followed && exists,
-            Effect::Changes => ground == Ground::Followed || has_several(),
+            Effect::Reads => kubeconfig_use == KubeconfigUse::Followed && exists,
+            Effect::Changes => kubeconfig_use == KubeconfigUse::Followed || has_several(),
             // A kubeconfig that does not agree may be that of a cluster which has just been purged.
             Effect::Destroys => {
                 is_ambient || has_several() || (!files.is_empty() && !agrees && !selectors.is_typed())
@@ -185,7 +186,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         has_selector: selectors.data_dir.is_some() || name.is_some(),
         paths,
         remote,
-        ground,
+        kubeconfig_use,
         is_notable,
     })
 }
@@ -293,8 +294,8 @@ fn flags(paths: &Paths, base: &Paths) -> String {
 impl Choice {
     /// Returns the start of a command that acts on the same cluster, in the same environment.
     pub fn program(&self) -> String {
-        match &self.ground {
-            Ground::Flag(file) => format!("skiff --kubeconfig {}", quoted(file)),
+        match &self.kubeconfig_use {
+            KubeconfigUse::Flag(file) => format!("skiff --kubeconfig {}", quoted(file)),
             _ if self.remote.is_some() => "skiff".into(),
             _ => format!("skiff{}", self.paths.flags(self.is_implied)),
         }
@@ -302,12 +303,12 @@ impl Choice {
 
     /// Returns the line that names the cluster, if the user could have meant another one.
     pub fn notice(&self) -> Option<String> {
-        let cluster = match (&self.remote, &self.ground) {
+        let cluster = match (&self.remote, &self.kubeconfig_use) {
             (Some(url), _) => Lead::Remote(url.clone()).describe(),
-            (None, Ground::Flag(file)) => format!("the cluster of {}", file.display()),
+            (None, KubeconfigUse::Flag(file)) => format!("the cluster of {}", file.display()),
             (None, _) => describe(&self.paths),
         };
-        let reason = if self.ground == Ground::Followed {
+        let reason = if self.kubeconfig_use == KubeconfigUse::Followed {
             ", to which KUBECONFIG leads"
         } else {
             ""
@@ -317,17 +318,17 @@ impl Choice {
 
     /// Whether the user has named the cluster, by its name or by a kubeconfig on the command line.
     pub fn is_named_by_user(&self) -> bool {
-        match self.ground {
-            Ground::Flag(_) => true,
-            Ground::Followed => false,
-            Ground::Overruled | Ground::Selected => self.paths.name().is_some(),
+        match self.kubeconfig_use {
+            KubeconfigUse::Flag(_) => true,
+            KubeconfigUse::Followed => false,
+            KubeconfigUse::Overruled | KubeconfigUse::Selected => self.paths.name().is_some(),
         }
     }
 
     /// Whether the command must leave this machine's directories alone, and talk only to the API of a
     /// kubeconfig.
     pub fn is_api_only(&self) -> bool {
-        self.remote.is_some() || matches!(self.ground, Ground::Flag(_))
+        self.remote.is_some() || matches!(self.kubeconfig_use, KubeconfigUse::Flag(_))
     }
 }
 

@@ -30,7 +30,7 @@ use crate::{
 pub(super) struct ProcessStatus {
     role: &'static str,
     pid: i32,
-    /// Its proportional set size.
+    /// The process's proportional set size.
     memory_bytes: Option<u64>,
 }
 

@@ -321,7 +321,7 @@ fn ports_are_free(settings: &Settings) -> Result<()> {
 
 /// Replaces a running earlier version with this program, keeping its settings.
 fn replace(paths: &Paths, monitor: Process, settings: &Settings) -> Result<()> {
-    monitor::make_way(&paths.run, monitor, "server");
+    monitor::end_outdated(&paths.run, monitor, "server");
     start_monitor(paths, settings).with_context(|| {
         format!(
             "the previous server has stopped and this version failed to start; the previous command was {}",

@@ -49,7 +49,7 @@ enum Coverage {
     Unknown,
 }
 
-/// What is known about this machine and its server.
+/// The known facts about this machine and its server.
 struct Facts {
     /// `None` if the server has not recorded it.
     listening: Option<SocketAddr>,

@@ -204,7 +204,9 @@ impl Starter<'_> {
     /// Starts the node's monitor, unless one of this version runs.
     fn launch(&self, node: &Node) -> Result<Option<Launch>> {
         match process::surviving(&node.paths.run, "monitor") {
-            Some(monitor) if monitor.is_outdated() => monitor::make_way(&node.paths.run, monitor, "server"),
+            Some(monitor) if monitor.is_outdated() => {
+                monitor::end_outdated(&node.paths.run, monitor, "server")
+            }
             Some(_) => return Ok(None),
             None => {}
         }

@@ -29,7 +29,7 @@ pub fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
         {
             return Ok(());
         }
-        monitor::make_way(&cluster.run, supervisor, SWITCH);
+        monitor::end_outdated(&cluster.run, supervisor, SWITCH);
     }
     Launch::switch(cluster)?.recorded()?.wait(Some(timeout))
 }

@@ -99,7 +99,7 @@ pub fn run_for_switch(paths: &Paths) -> Result<()> {
 }
 
 /// Ends a monitor of an earlier version, and makes its child with this role give way to that of the next one.
-pub fn make_way(run: &Path, monitor: Process, role: &str) {
+pub fn end_outdated(run: &Path, monitor: Process, role: &str) {
     // The monitor is killed, because on SIGTERM it would end its children with their connections.
     monitor.signal(Signal::SIGKILL);
     monitor.wait(STOP_TIMEOUT);

@@ -20,12 +20,12 @@ pub fn node_is_ready(node: &Node, since: Option<SystemTime>) -> bool {
         .and_then(|s| s.conditions.as_deref())
         .unwrap_or_default();
     // API timestamps have whole seconds.
-    let is_new = |said: SystemTime| since.is_none_or(|since| said + Duration::from_secs(1) > since);
+    let is_new = |heartbeat: SystemTime| since.is_none_or(|since| heartbeat + Duration::from_secs(1) > since);
     conditions.iter().any(|condition| {
-        let said = condition.last_heartbeat_time.as_ref();
+        let heartbeat = condition.last_heartbeat_time.as_ref();
         condition.type_ == "Ready"
             && condition.status == "True"
-            && said.map_or(since.is_none(), |said| is_new(said.0.into()))
+            && heartbeat.map_or(since.is_none(), |heartbeat| is_new(heartbeat.0.into()))
     })
 }
 

@@ -46,7 +46,7 @@ pub const IN_RUN: &[&str] = &[
     "monitor.json",
     "notify.sock",
     run_dir::OWNER,
-    names::BACKUP_LEDGER,
+    names::BACKUP_HISTORY,
     skiff_manifests::REPORT_FILE,
     names::SERVER_ADDRESS,
     "server.foreground.json",

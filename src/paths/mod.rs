@@ -221,7 +221,7 @@ impl Paths {
         self.data.join("pki")
     }
 
-    /// The directory for the ledger of scheduled backups, and by default for the backups. Unlike snapshots,
+    /// The directory for the history of scheduled backups, and by default for the backups. Unlike snapshots,
     /// backups contain keys.
     pub fn scheduled_backups(&self) -> PathBuf {
         self.data.join("scheduled-backups")

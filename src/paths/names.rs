@@ -20,8 +20,8 @@ pub const SWITCH_NOTIFY_SOCKET: &str = "switch-notify.sock";
 pub const SERVER_ADDRESS: &str = "server.address.json";
 /// The record that tells the store from its copies.
 pub const STORE_ORIGIN: &str = "store-origin.json";
-/// The ledger of scheduled backups.
-pub const BACKUP_LEDGER: &str = "scheduled-backups.json";
+/// The history of scheduled backups.
+pub const BACKUP_HISTORY: &str = "scheduled-backups.json";
 /// The state that `skiff server reset` is setting aside.
 pub const RESETTING: &str = "server.resetting";
 /// The states that `skiff server reset` has set aside.
@@ -36,8 +36,8 @@ pub fn is_scheduled_backup(name: &str) -> bool {
     middle.is_some_and(|middle| shape(middle) == "00000000T000000Z-00000000")
 }
 
-/// Whether this is the name of a scheduled backup, of the ledger, or of the temporary file of either.
+/// Whether this is the name of a scheduled backup, of the history, or of the temporary file of either.
 pub fn is_scheduled_file(name: &str) -> bool {
     let name = name.strip_suffix(".tmp").unwrap_or(name);
-    name == BACKUP_LEDGER || is_scheduled_backup(name)
+    name == BACKUP_HISTORY || is_scheduled_backup(name)
 }

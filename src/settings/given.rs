@@ -291,7 +291,7 @@ impl Given {
 
     /// Merges these settings without a record, for a command that does not start the cluster, or starts a new
     /// one.
-    pub fn alone(&self) -> Result<super::Merged> {
+    pub fn alone(&self) -> Result<super::MergedSettings> {
         super::merge(self, &Layer::new(), super::Recall::Nothing, &Layer::new())
     }
 

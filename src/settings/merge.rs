@@ -38,7 +38,7 @@ impl Recall {
 }
 
 /// The result of a merge.
-pub struct Merged {
+pub struct MergedSettings {
     pub settings: Settings,
     /// The settings that any layer gave, in their canonical spelling and with their sources.
     pub chosen: Layer,
@@ -49,7 +49,7 @@ pub struct Merged {
 /// # Errors
 /// A [`clap::Error`] if the command line is at fault. Any other error names the line of the file, or the
 /// remedy for the record.
-pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) -> Result<Merged> {
+pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) -> Result<MergedSettings> {
     let mut chosen = Layer::new();
     for key in &given.scope {
         let default = defaults.get(&key.name);
@@ -90,7 +90,7 @@ pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) ->
             entry.line = None;
         }
     }
-    Ok(Merged { settings, chosen })
+    Ok(MergedSettings { settings, chosen })
 }
 
 /// Chooses between the flag, the file and the record for one setting.

@@ -43,7 +43,7 @@ pub use self::{
     given::{CONFIG_VARIABLE, ConfigFile, Flags, Given, config_dir},
     key::{Key, Lifetime, Part},
     layer::{Entry, Layer, Source, arguments},
-    merge::Merged,
+    merge::MergedSettings,
     record::Record,
     start::{Start, Starter},
 };

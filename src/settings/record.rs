@@ -21,7 +21,7 @@ const FORMAT: Format = Format {
 };
 
 #[derive(Default, Serialize, Deserialize)]
-struct Stored {
+struct RecordFile {
     #[serde(flatten)]
     slots: Slots,
     /// The settings as flags. Releases 0.3.0 and 0.4.0 read and write only these, so a rollback keeps the
@@ -32,7 +32,7 @@ struct Stored {
     settings: Option<Layer>,
 }
 
-impl Stored {
+impl RecordFile {
     fn read(data: &Path) -> Result<Self> {
         Ok(FORMAT.read(&data.join(names::RECORD))?.unwrap_or_default())
     }
@@ -40,7 +40,7 @@ impl Stored {
 
 /// Returns the slots that the cluster in a data directory holds.
 pub fn slots(data: &Path) -> Result<Slots> {
-    Ok(Stored::read(data)?.slots)
+    Ok(RecordFile::read(data)?.slots)
 }
 
 /// The settings of the last start of this machine's server and of its node.
@@ -54,16 +54,16 @@ impl Record {
     /// Reads the record. If an earlier release made the last start, recovers its settings from what that
     /// release left.
     pub fn load(paths: &Paths) -> Result<Self> {
-        Self::from_stored(paths, Stored::read(&paths.data)?)
+        Self::from_stored(paths, RecordFile::read(&paths.data)?)
     }
 
     fn from_stored(
         paths: &Paths,
-        Stored {
+        RecordFile {
             slots,
             options,
             settings,
-        }: Stored,
+        }: RecordFile,
     ) -> Result<Self> {
         let settings = match settings {
             Some(settings) => settings,
@@ -79,7 +79,7 @@ impl Record {
         // The lock is on a directory, because the file is replaced, and a full disk has no room for another.
         let lock = File::open(paths.logs()).and_then(|dir| dir.lock().map(|()| dir));
         let _lock = lock.with_context(|| format!("lock {:?}", paths.logs()))?;
-        let stored = Stored::read(&paths.data)?;
+        let stored = RecordFile::read(&paths.data)?;
         let is_current = stored.settings.is_some();
         let before = Self::from_stored(paths, stored)?;
         let mut record = before.clone();
@@ -92,7 +92,7 @@ impl Record {
         }
         let mut chosen = record.settings.clone();
         chosen.retain(|name, entry| Key::named(name).is_some_and(|key| key.is_chosen(entry)));
-        let stored = Stored {
+        let stored = RecordFile {
             slots: record.slots,
             options: arguments(&chosen, |_| true),
             settings: Some(record.settings),
@@ -176,7 +176,7 @@ impl Record {
         given: &Given,
         is_running: bool,
         mut stored: Layer,
-    ) -> Result<super::Merged> {
+    ) -> Result<super::MergedSettings> {
         let record = Self::survey(paths)?;
         record.check_known()?;
         if !is_running {

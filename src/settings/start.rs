@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use clap::error::ErrorKind as UsageKind;
 
 use super::{
-    Entry, Given, Key, Layer, Merged, Part, Recall, Record, Settings, Source, arguments,
+    Entry, Given, Key, Layer, MergedSettings, Part, Recall, Record, Settings, Source, arguments,
     key::{LOCAL_ONLY, Protects},
     layer::entries,
     merge,
@@ -88,7 +88,8 @@ impl Start {
         if recall != Recall::Nothing {
             record.check_known()?;
         }
-        let Merged { settings, chosen } = merge(given, &record.settings, recall, &assignment.defaults)?;
+        let MergedSettings { settings, chosen } =
+            merge(given, &record.settings, recall, &assignment.defaults)?;
         Ok(Self {
             settings,
             chosen,

@@ -67,7 +67,7 @@ fn flags_win_and_the_file_fills_the_rest() {
     machine.configure(
         "port: 7443\ntls-min-version: 1.2\ntls-san: [a, b]\nnode-label: {zone: '1', x: no}\nmax-pods: 5\nvolume-dir: disk\njoin:\n",
     );
-    let Merged { settings, chosen } = machine
+    let MergedSettings { settings, chosen } = machine
         .given("--max-pods 9 --tls-san c")
         .unwrap()
         .alone()
@@ -117,7 +117,7 @@ fn the_file_is_read_as_people_type_it() {
     machine.configure(
         "tls-san: a.test, b.test\nlocal-only: True\nseccomp-default: no\nkubelet-port: off\nvolume-dir: $HOME/v\ncdi-dir: ~/c\n",
     );
-    let Merged { settings, chosen } = machine.given("--manifests=~/m").unwrap().alone().unwrap();
+    let MergedSettings { settings, chosen } = machine.given("--manifests=~/m").unwrap().alone().unwrap();
     let home = std::env::home_dir().unwrap();
     assert_eq!(settings.server.tls_san, ["a.test", "b.test"]);
     assert_eq!(

@@ -53,7 +53,9 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
             for upload in archive.uploads()? {
                 match send(target, remote, &upload).await {
                     Ok(()) => pushed.push(upload),
-                    Err(error) if may_stay(target, remote, &upload, &error).await => stays(&error),
+                    Err(error) if may_stay_local(target, remote, &upload, &error).await => {
+                        warn_of_local_image(&error)
+                    }
                     Err(error) => {
                         return Err(error)
                             .context("push the image to the cluster (--local keeps it on this machine)");
@@ -61,7 +63,7 @@ pub async fn run(target: &Target, source: Source, name: Option<&str>) -> Result<
                 }
             }
         }
-        Err(reason) => stays(reason),
+        Err(reason) => warn_of_local_image(reason),
     }
     let names: Vec<String> = match import {
         Some(import) => {
@@ -134,7 +136,7 @@ async fn send(target: &Target, remote: &Remote, upload: &Upload) -> Result<()> {
 
 /// Whether the import may stay on this machine alone after a failed push. It may not if the user is allowed
 /// to push and other nodes would go on running the tag's old image.
-async fn may_stay(target: &Target, remote: &Remote, upload: &Upload, error: &anyhow::Error) -> bool {
+async fn may_stay_local(target: &Target, remote: &Remote, upload: &Upload, error: &anyhow::Error) -> bool {
     let is_shared =
         |image: &Listed| image.nodes.len() > 1 && image.names.iter().any(|name| upload.names.contains(name));
     match remote::status(error) {
@@ -153,7 +155,7 @@ async fn may_stay(target: &Target, remote: &Remote, upload: &Upload, error: &any
     }
 }
 
-fn stays(reason: &anyhow::Error) {
+fn warn_of_local_image(reason: &anyhow::Error) {
     eprintln!(
         "skiff: the image stays on this machine only: {}",
         error_chain(reason)

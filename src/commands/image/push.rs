@@ -16,7 +16,7 @@ const CHUNK_BYTES: u64 = 4 << 20;
 const PARALLEL_BLOBS: usize = 4;
 
 #[derive(Default)]
-pub struct Pushed {
+pub struct PushOutcome {
     /// The bytes of the blobs that the cluster lacked.
     pub sent: u64,
     /// The nodes that hold the image.
@@ -33,7 +33,7 @@ fn number(response: &Response<Body>, header: &str) -> Option<u64> {
 }
 
 /// Sends the missing blobs, then the manifests, and the names last.
-pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Result<Pushed> {
+pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Result<PushOutcome> {
     let first = upload.names.first().context("the image has no name")?;
     let blobs = format!("{REGISTRY}/{}/blobs", repository(first));
     let mut missing = Vec::new();
@@ -51,9 +51,9 @@ pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Resu
             _ => {}
         }
     }
-    let mut pushed = Pushed {
+    let mut pushed = PushOutcome {
         sent: missing.iter().map(|(_, file)| file.length()).sum(),
-        ..Pushed::default()
+        ..PushOutcome::default()
     };
     progress.start(pushed.sent);
     let sends = stream::iter(missing).map(|(digest, file)| send_blob(remote, &blobs, digest, file, progress));

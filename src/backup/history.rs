@@ -1,4 +1,4 @@
-//! The ledger: the record of the scheduled backups that this server wrote. Only backups that it names are
+//! The history of the scheduled backups that this server wrote. Only backups that it names are
 //! pruned, in its order and not by the clock.
 
 use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path};
@@ -18,11 +18,11 @@ const FORMAT: Format = Format {
     version: 1,
     remedy: "delete it",
 };
-/// Bounds the ledger while writes or deletions keep failing.
+/// Bounds the history while writes or deletions keep failing.
 const MAX_OBSOLETE: usize = 64;
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Ledger {
+pub(super) struct BackupHistory {
     /// The store that the backups are of. A restored or copied store has another origin, so it inherits no
     /// backups to prune.
     origin: Option<Origin>,
@@ -45,36 +45,36 @@ pub struct BackupStatus {
 
 impl BackupStatus {
     pub fn load(paths: &Paths) -> Self {
-        Ledger::load(paths).status
+        BackupHistory::load(paths).status
     }
 }
 
-impl Ledger {
-    /// Reads the ledger. Returns an empty one if the file is unreadable or belongs to another store.
+impl BackupHistory {
+    /// Reads the history. Returns an empty one if the file is unreadable or belongs to another store.
     fn load(paths: &Paths) -> Self {
         let found = [&paths.run, &paths.scheduled_backups()].map(|dir| {
             FORMAT
-                .read::<Self>(&dir.join(names::BACKUP_LEDGER))
+                .read::<Self>(&dir.join(names::BACKUP_HISTORY))
                 .ok()
                 .flatten()
         });
-        let is_valid = |ledger: &Self| {
-            ledger.origin == store_origin::current(paths)
-                && ledger
+        let is_valid = |history: &Self| {
+            history.origin == store_origin::current(paths)
+                && history
                     .kept
                     .iter()
-                    .chain(&ledger.obsolete)
+                    .chain(&history.obsolete)
                     .all(|name| names::is_scheduled_backup(name))
         };
         found.into_iter().flatten().find(is_valid).unwrap_or_default()
     }
 
-    /// Returns the ledger of this destination. Backups in an earlier destination are forgotten, and so are
+    /// Returns the history of this destination. Backups in an earlier destination are forgotten, and so are
     /// never pruned.
     pub fn open(paths: &Paths, destination: String) -> Self {
-        let ledger = Self::load(paths);
-        if ledger.status.destination == destination {
-            return ledger;
+        let history = Self::load(paths);
+        if history.status.destination == destination {
+            return history;
         }
         Self {
             origin: store_origin::current(paths),
@@ -86,18 +86,18 @@ impl Ledger {
         }
     }
 
-    /// Saves the ledger in the data directory, or else in the run directory: a full disk must not stop
+    /// Saves the history in the data directory, or else in the run directory: a full disk must not stop
     /// backups to another disk.
     pub fn save(&self, paths: &Paths) -> io::Result<()> {
         let write = |dir: &Path| {
-            AtomicFile::new(&dir.join(names::BACKUP_LEDGER))
+            AtomicFile::new(&dir.join(names::BACKUP_HISTORY))
                 .private()
                 .write(FORMAT.encode(self))
         };
         let dir = paths.scheduled_backups();
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         match made.and_then(|()| write(&dir)) {
-            Ok(()) => skiff_sys::tree::remove(paths.run.join(names::BACKUP_LEDGER)),
+            Ok(()) => skiff_sys::tree::remove(paths.run.join(names::BACKUP_HISTORY)),
             Err(error) if skiff_support::error_chain::is_disk_full(&error) => write(&paths.run),
             Err(error) => Err(error),
         }
