@@ -8,6 +8,7 @@ mod backup;
 mod choice;
 mod cli;
 mod commands;
+mod earlier_releases;
 mod envtest;
 mod executor;
 mod host;

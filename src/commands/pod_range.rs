@@ -22,9 +22,6 @@ use crate::{
     settings::FixedSettings,
 };
 
-/// The container runtime version of the agents of 0.1.0, the only release that cannot route added ranges.
-const OLD_AGENT: &str = "skiff://0.1.0";
-
 pub fn run(paths: &Paths, action: &PodRangeAction) -> Result<()> {
     let fixed = FixedSettings::read(&paths.data)?.filter(|_| paths.ca_key().exists());
     let fixed = fixed.context("no server has been started here; run this command on a server")?;
@@ -92,12 +89,7 @@ fn check_surroundings(range: &PodRange, fixed: &FixedSettings, nodes: &[Node]) -
     let host = HostRoutes::read().context("read this host's routes")?;
     range.check_apart("host network", host.networks.iter().map(|network| network.range))?;
     let old: Vec<String> = statuses()
-        .filter(|(_, status)| {
-            status
-                .node_info
-                .as_ref()
-                .is_some_and(|info| info.container_runtime_version == OLD_AGENT)
-        })
+        .filter(|(_, status)| crate::earlier_releases::cannot_route_added_ranges(status))
         .map(|(name, _)| name)
         .collect();
     ensure!(

@@ -19,7 +19,10 @@ use skiff_support::remedy;
 use skiff_support::versioned::Format;
 
 use super::{MAX_RUN_DIR_BYTES, Paths, entries, is_same, real};
-use crate::process::{self, Process};
+use crate::{
+    earlier_releases,
+    process::{self, Process},
+};
 
 pub(super) const RECORD: &str = "run-dir.json";
 pub(super) const OWNER: &str = "owner.json";
@@ -79,8 +82,9 @@ impl RunDirLocator {
         // An earlier release used a default for any data directory, and the host's network may still be set
         // up from there.
         let inherited = || {
-            let is_earlier = recorded(data).is_none() && data.join("agent").exists();
-            let is_left = |run: &&PathBuf| owner(run).is_none() && run.join("agent/network").exists();
+            let is_earlier = recorded(data).is_none();
+            let is_left =
+                |run: &&PathBuf| owner(run).is_none() && earlier_releases::may_have_left_network(data, run);
             let mut free = known
                 .iter()
                 .filter(|(_, usage)| is_earlier && *usage == Usage::Free);

@@ -8,7 +8,7 @@
 //! The rule: a *protective* setting stays in force until the user gives it another value, or passes
 //! `--forget-flags`.
 
-mod earlier;
+mod earlier_releases;
 mod file;
 mod fixed;
 mod flags;

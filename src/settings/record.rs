@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
 use super::{
-    Entry, Given, Key, Layer, Lifetime, Recall, Source, arguments, earlier, layer::entries, merge,
+    Entry, Given, Key, Layer, Lifetime, Recall, Source, arguments, earlier_releases, layer::entries, merge,
     slot::Slots,
 };
 use crate::{
@@ -67,7 +67,7 @@ impl Record {
     ) -> Result<Self> {
         let settings = match settings {
             Some(settings) => settings,
-            None => earlier::recover(paths, &options, slots.slot)
+            None => earlier_releases::recover(paths, &options, slots.slot)
                 .context("recover the settings of the previous start")?,
         };
         Ok(Self { slots, settings })
@@ -108,7 +108,8 @@ impl Record {
     /// user has just dropped.
     pub(super) fn survey(paths: &Paths) -> Result<Self> {
         let mut record = Self::load(paths)?;
-        earlier::add_missing(paths, &mut record.settings).context("read the settings that are in force")?;
+        earlier_releases::add_missing(paths, &mut record.settings)
+            .context("read the settings that are in force")?;
         Ok(record)
     }
 
@@ -119,7 +120,9 @@ impl Record {
             if !paths.logs().exists() || Self::survey(paths)?.settings.is_empty() {
                 return Ok(());
             }
-            Self::update(paths, |record| earlier::add_missing(paths, &mut record.settings))
+            Self::update(paths, |record| {
+                earlier_releases::add_missing(paths, &mut record.settings)
+            })
         };
         if let Err(error) = preserve() {
             warn_of_failure(&error);

@@ -379,7 +379,7 @@ fn the_flags_that_release_0_4_0_wrote_down_are_kept() {
 fn the_flags_in_the_units_of_release_0_4_0_are_recovered() {
     let of = |role: &str| {
         let unit = std::fs::read_to_string(format!("{GOLDEN}/skiff-{role}.service")).unwrap();
-        flags(&earlier::of_unit(&unit, role).unwrap())
+        flags(&earlier_releases::of_unit(&unit, role).unwrap())
     };
     assert_eq!(of("server"), GOLDEN_PROTECTIONS);
     assert_eq!(of("agent"), "--local-only --max-pods=37");
