@@ -55,7 +55,7 @@ impl NodeCredentials {
         const NO_USER: &str = "the node's kubeconfig has no valid user";
         const NO_KEY: &str = "the node's kubeconfig has no valid client key";
         let path = paths.node_kubeconfig();
-        if !path.exists() {
+        if !crate::paths::exists(&path)? {
             return Ok(None);
         }
         let kubeconfig = Kubeconfig::read_from(&path).with_context(|| format!("read {path:?}"))?;
@@ -68,6 +68,8 @@ impl NodeCredentials {
             .next()
             .and_then(|named| named.cluster)
             .unwrap_or_default();
+        // A certificate that does not decode is empty. It is then valid for no token, and the node joins
+        // again.
         let decode = |data: Option<String>| String::from_utf8(BASE64_STANDARD.decode(data?).ok()?).ok();
         let data = keys.client_key_data.context(NO_KEY)?;
         let pem = BASE64_STANDARD.decode(data.expose_secret()).context(NO_KEY)?;
@@ -81,6 +83,14 @@ impl NodeCredentials {
             ca_pem: decode(cluster.certificate_authority_data).unwrap_or_default(),
             server: cluster.server.unwrap_or_default(),
         }))
+    }
+
+    /// Like [`Self::load`], but takes a corrupt file for none, so that joining again replaces it. Fails if the
+    /// file cannot be read, because it may hold the only key of the node.
+    pub fn load_unless_corrupt(paths: &Paths) -> Result<Option<Self>> {
+        let path = paths.node_kubeconfig();
+        crate::paths::if_present(std::fs::read(&path)).with_context(|| format!("read {path:?}"))?;
+        Ok(Self::load(paths).ok().flatten())
     }
 
     /// Returns whether `url` is the server that the node joined.
@@ -174,7 +184,7 @@ pub fn set_server(paths: &Paths, url: &str) -> Result<()> {
 
 /// Returns the record that this machine's key has lost its node name, if it has.
 pub fn displacement(paths: &Paths) -> Result<Option<Displaced>> {
-    match NodeCredentials::load(paths).ok().flatten() {
+    match NodeCredentials::load_unless_corrupt(paths)? {
         Some(joined) => Ok(Displaced::read(&paths.data.join("agent"), &joined.key)?),
         None => Ok(None),
     }
@@ -200,11 +210,7 @@ pub fn without_token(paths: &Paths, url: &str) -> Result<()> {
 /// is kept, unless it was displaced and the name is new.
 fn request(paths: &Paths, node: &str) -> Result<(rcgen::KeyPair, String)> {
     let starts_over = displacement(paths)?.is_some_and(|displaced| displaced.node != node);
-    let key = match NodeCredentials::load(paths)
-        .ok()
-        .flatten()
-        .filter(|_| !starts_over)
-    {
+    let key = match NodeCredentials::load_unless_corrupt(paths)?.filter(|_| !starts_over) {
         Some(known) => rcgen::KeyPair::from_pem(&known.key_pem)?,
         None => rcgen::KeyPair::generate()?,
     };
@@ -320,6 +326,7 @@ async fn ask(
     let status = response.status();
     let bytes = skiff_http::read_body(response.into_body(), MAX_RESPONSE_BYTES).await?;
     if !status.is_success() {
+        // If the body is no Status, the HTTP status is the reason.
         let reason = serde_json::from_slice::<Value>(&bytes).ok();
         let reason = reason.and_then(|v| v["message"].as_str().map(str::to_owned));
         bail!(
@@ -405,5 +412,17 @@ mod tests {
         let address = silent.local_addr().unwrap().to_string();
         let error = post(&address, "", "/", |_| Value::Null).await.unwrap_err();
         assert!(error.to_string().contains("did not respond"), "{error:#}");
+    }
+
+    #[test]
+    fn a_new_key_replaces_a_corrupt_kubeconfig_but_not_an_unreadable_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().into(), dir.path().join("run"));
+        let file = paths.node_kubeconfig();
+        std::fs::write(&file, "corrupt").unwrap();
+        assert!(request(&paths, "first").is_ok());
+        std::fs::remove_file(&file).unwrap();
+        std::os::unix::fs::symlink(&file, &file).unwrap();
+        assert!(request(&paths, "first").is_err());
     }
 }

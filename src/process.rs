@@ -53,6 +53,7 @@ impl Process {
 
     /// Whether `socket` is the process's `NOTIFY_SOCKET`.
     pub fn notifies(self, socket: &Path) -> bool {
+        // A process that has exited, or that belongs to another user, is not our child.
         let environment = std::fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
         let wanted = [b"NOTIFY_SOCKET=", socket.as_os_str().as_encoded_bytes()].concat();
         environment
@@ -101,6 +102,7 @@ impl Process {
 
     /// Whether the process has been killed but has not exited yet, which takes a while on a busy machine.
     pub fn is_dying(self) -> bool {
+        // A process whose files cannot be read counts as running, so it is not replaced.
         let read =
             |what: &str| std::fs::read_to_string(format!("/proc/{}/{what}", self.pid)).unwrap_or_default();
         self.is_alive() && (has_pending_kill(&read("status")) || is_exiting(&read("stat")))
@@ -119,13 +121,17 @@ impl Process {
         if let Some(fd) = self.pidfd()
             && let Some(signal) = rustix::process::Signal::from_named_raw(signal as i32)
         {
+            // Callers that depend on the signal wait for the exit, or take the process's lock.
             let _ = rustix::process::pidfd_send_signal(fd, signal);
         }
     }
 
     /// Waits for the process to exit; returns false on timeout.
     pub fn wait(self, timeout: Duration) -> bool {
-        let Some(fd) = self.pidfd() else { return true };
+        // The pidfd may also be missing for lack of descriptors.
+        let Some(fd) = self.pidfd() else {
+            return !self.is_alive();
+        };
         wait_readable(&fd, timeout)
     }
 
@@ -164,7 +170,7 @@ impl Process {
     /// Loads the recorded process, if it is still alive.
     pub fn load(path: &Path) -> Option<Self> {
         // Records are not fsynced, so a power loss can tear one; its process is then gone. See also
-        // `check_records`.
+        // `check_records` and `check_readable`.
         FORMAT.read::<Self>(path).ok()?.filter(|p| p.is_alive())
     }
 }
@@ -338,6 +344,19 @@ pub fn check_records(run: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Fails if a record cannot be read, because its process would look stopped.
+pub fn check_readable(run: &Path) -> Result<()> {
+    for path in ALL_ROLES
+        .iter()
+        .flat_map(|role| [file(run, role), foreground_file(run, role)])
+    {
+        if let Err(error @ FormatError::Read { .. }) = FORMAT.read::<Process>(&path) {
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
 /// Whether a file is the record of a process, running or not.
 pub fn is_record(path: &Path) -> bool {
     matches!(FORMAT.read::<Process>(path), Ok(Some(_)))
@@ -421,5 +440,15 @@ mod tests {
         child.wait().unwrap();
         assert!(!process.is_alive());
         assert!(process.wait(Duration::ZERO));
+    }
+
+    #[test]
+    fn an_unreadable_record_is_told_from_a_torn_one() {
+        let run = tempfile::tempdir().unwrap();
+        std::fs::write(file(run.path(), "agent"), "").unwrap();
+        check_readable(run.path()).unwrap();
+        let record = file(run.path(), "monitor");
+        std::os::unix::fs::symlink(&record, &record).unwrap();
+        assert!(check_readable(run.path()).is_err());
     }
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use skiff_support::versioned::Format;
+use skiff_support::versioned::{Format, FormatError};
 
 use crate::paths::Paths;
 use crate::paths::names;
@@ -24,6 +24,8 @@ pub struct Origin {
     changed: (i64, i64),
 }
 
+/// Returns the origin of the store; `None` if there is none yet, or if it cannot be inspected and so cannot
+/// be opened either.
 pub fn current(paths: &Paths) -> Option<Origin> {
     let found = paths.data.join("store/FORMAT").metadata().ok()?;
     let changed = (found.ctime(), found.ctime_nsec());
@@ -42,6 +44,9 @@ pub fn has_changed(paths: &Paths) -> bool {
         current(paths),
     ) {
         (Ok(Some(recorded)), Some(current)) => recorded != current,
+        // A record that cannot be read may name another store, and a false alarm only retains volumes.
+        (Err(FormatError::Read { .. }), Some(_)) => true,
+        // The record is a hint, so one that is corrupt or newer is ignored like a missing one.
         _ => false,
     }
 }
@@ -52,4 +57,21 @@ pub fn record(paths: &Paths) -> Result<()> {
         skiff_control::pki::write_private(&paths.data.join(names::STORE_ORIGIN), &FORMAT.encode(&origin))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_whose_record_cannot_be_read_may_be_a_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().into(), dir.path().join("run"));
+        std::fs::create_dir(paths.data.join("store")).unwrap();
+        std::fs::write(paths.data.join("store/FORMAT"), "").unwrap();
+        assert!(!has_changed(&paths));
+        let record = paths.data.join(names::STORE_ORIGIN);
+        std::os::unix::fs::symlink(&record, &record).unwrap();
+        assert!(has_changed(&paths));
+    }
 }

@@ -52,12 +52,6 @@ impl BackupStatus {
 impl BackupHistory {
     /// Reads the history. Returns an empty one if the file is unreadable or belongs to another store.
     fn load(paths: &Paths) -> Self {
-        let found = [&paths.run, &paths.scheduled_backups()].map(|dir| {
-            FORMAT
-                .read::<Self>(&dir.join(names::BACKUP_HISTORY))
-                .ok()
-                .flatten()
-        });
         let is_valid = |history: &Self| {
             history.origin == store_origin::current(paths)
                 && history
@@ -66,7 +60,22 @@ impl BackupHistory {
                     .chain(&history.obsolete)
                     .all(|name| names::is_scheduled_backup(name))
         };
-        found.into_iter().flatten().find(is_valid).unwrap_or_default()
+        for dir in [&paths.run, &paths.scheduled_backups()] {
+            match FORMAT.read::<Self>(&dir.join(names::BACKUP_HISTORY)) {
+                Ok(Some(history)) if is_valid(&history) => return history,
+                Ok(_) => {}
+                // The older file in the data directory must not stand in: it may list a kept backup as obsolete.
+                Err(error) => {
+                    let error = skiff_support::chain(&error);
+                    tracing::warn!(
+                        error,
+                        "cannot read the history of backups; earlier ones will not be pruned"
+                    );
+                    break;
+                }
+            }
+        }
+        Self::default()
     }
 
     /// Returns the history of this destination. Backups in an earlier destination are forgotten, and so are

@@ -176,6 +176,7 @@ impl Backup<'_> {
         let dir = state.snapshots();
         let files = list(&dir).with_context(|| format!("read {dir:?}"))?;
         for file in files.into_iter().rev().filter(|file| file.is_file()) {
+            // Users put other files here too, so one that is no readable snapshot is skipped.
             if snapshot::values(&file, DATA_KEYS_PREFIX).is_ok_and(|found| is_later(&found)) {
                 findings.new_data_key = Some(file);
                 return Ok(());
@@ -244,10 +245,11 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
         let entry = entry?;
         let source = entry.path();
         let target = to.join(entry.file_name());
-        if source.is_dir() {
+        let found = source.metadata()?;
+        if found.is_dir() {
             fs::create_dir(&target)?;
             copy_tree(&source, &target)?;
-        } else if source.is_file() {
+        } else if found.is_file() {
             fs::copy(&source, &target)?;
         }
     }

@@ -316,6 +316,16 @@ mod tests {
     }
 
     #[test]
+    fn nothing_is_pruned_by_an_older_history_if_the_newer_cannot_be_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let schedule = parse(&dir, "--backup-keep=1").unwrap();
+        let earlier = take(&schedule, 1, 6).unwrap();
+        fs::write(schedule.paths.run.join(crate::paths::names::BACKUP_HISTORY), "").unwrap();
+        take(&schedule, 2, 6).unwrap();
+        assert!(earlier.exists());
+    }
+
+    #[test]
     fn the_files_of_a_killed_attempt_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let schedule = parse(&dir, "--backup-keep=2").unwrap();

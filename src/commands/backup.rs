@@ -15,7 +15,7 @@ use crate::{
     args::{BackupArgs, RestoreArgs},
     backup::{Manifest, SNAPSHOT, encryption, rotation, unpack, write_archive},
     output::{self, say},
-    paths::Paths,
+    paths::{Paths, exists, list},
     settings::{self, FixedSettings, Layer, Record},
     topology,
 };
@@ -69,9 +69,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     let _lock = server::lock(paths)?;
     reset::check_finished(paths)?;
     ensure!(
-        store
-            .read_dir()
-            .map_or(true, |mut entries| entries.next().is_none()),
+        list(&store)?.is_empty(),
         "{store:?} holds a cluster: run {}, or give another --data-dir",
         remedy!("server reset")
     );
@@ -86,11 +84,12 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     });
     let (manifest, pins) =
         verified.with_context(|| format!("{:?} is corrupt, or is not a backup", args.file))?;
-    let has_keys = paths.ca_key().exists();
+    let has_keys = exists(&paths.ca_key())?;
     // This file remains after a reset or an interrupted restore.
-    let was_server = paths.data.join("member.json").exists();
+    let was_server = exists(&paths.data.join("member.json"))?;
+    let is_node_only = exists(&paths.node_kubeconfig())? && paths.is_node_only();
     ensure!(
-        (!paths.is_node_only() || was_server) && (!has_keys || Pki::open(&paths.pki())?.pins() == pins),
+        (!is_node_only || was_server) && (!has_keys || Pki::open(&paths.pki())?.pins() == pins),
         "{:?} holds keys that are not the backup's: run {} if it is a server, or give another --data-dir",
         paths.data,
         remedy!("server reset")
@@ -98,11 +97,10 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     rotation::warn(paths, &keys, &snapshot, scratch.path());
     // The settings are recorded before the keys and the store, so that no start finds those without their
     // protection.
-    let restored = manifest
-        .settings
-        .as_ref()
-        .map(|settings| Record::restore(paths, settings));
-    let restored = restored.transpose().context("record the backup's settings")?;
+    let restored = match &manifest.settings {
+        Some(settings) => Some(Record::restore(paths, settings).context("record the backup's settings")?),
+        None => None,
+    };
     // The identity is next: if we are killed, no server starts an empty cluster here, and the restore can be
     // repeated.
     let identity = Identity {

@@ -6,10 +6,10 @@ use skiff_support::remedy;
 
 use crate::{
     local_nodes, monitor, node,
-    paths::{IN_DATA, IN_RUN, Paths, check_own, remove},
+    paths::{IN_DATA, IN_RUN, Paths, check_own, exists, remove},
     process,
     settings::{FixedSettings, Record},
-    systemd::services,
+    systemd::{self, services},
     teardown::{Consent, Policies, PurgeArgs, lock_stopped, purge, record_policies},
     topology,
 };
@@ -36,7 +36,7 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     check_own(&paths.data, IN_DATA)?;
     let volumes = paths.data.join("agent/volumes");
     ensure!(
-        !paths.is_data_in_run_dir() || !volumes.exists(),
+        !paths.is_data_in_run_dir() || !exists(&volumes)?,
         "{volumes:?} would be deleted with the run directory: move it away, and back after `down`. Then use a separate --run-dir"
     );
     let nodes_lock = match topology::Layout::exists(&paths.data) {
@@ -47,6 +47,14 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     let consent = Consent::obtain(paths, args, &policies)?;
     let other_nodes = local_nodes::remove::Purge::prepare(paths, args, &policies)?;
     paths.secure_run_dir()?;
+    // A service, a process or a node that is overlooked would run on without its data.
+    if args.purge {
+        systemd::check_readable()?;
+        process::check_readable(&paths.run)?;
+        if nodes_lock.is_some() {
+            topology::Node::check_readable(paths)?;
+        }
+    }
     Record::preserve(paths);
     if nodes_lock.is_some() {
         local_nodes::stop::down(paths)?;

@@ -152,6 +152,7 @@ pub fn install(
 /// Stops the services and the pods, and removes the units. Lingering stays, because other services of the
 /// user may rely on it.
 pub fn uninstall(paths: &Paths, args: &UninstallArgs) -> Result<()> {
+    systemd::check_readable()?;
     let units = systemd::installed(paths);
     if units.is_empty() {
         say!("no services are installed for {}", paths.data.display());
@@ -228,7 +229,9 @@ fn unit_files(
 /// Refuses to replace or to compete with anything else.
 fn check_conflicts(paths: &Paths, plan: &Plan<'_>, units: &[(&str, String)]) -> Result<()> {
     for unit in units::ALL {
-        let Some(text) = systemd::read(unit) else { continue };
+        let Some(text) = systemd::read(unit)? else {
+            continue;
+        };
         ensure!(
             systemd::is_ours(&text, paths),
             "{:?} is hand-written, or belongs to another --data-dir: remove it or uninstall that first",
@@ -273,7 +276,7 @@ fn describe(plan: &Plan<'_>, units: &[(&str, String)]) -> Result<()> {
     }
     for (unit, text) in units {
         let path = systemd::unit_dir()?.join(unit);
-        match systemd::read(unit).as_ref() == Some(text) {
+        match systemd::read(unit)?.as_ref() == Some(text) {
             true => say!("{} is up to date", path.display()),
             false => say!("would write and start {}:\n{text}", path.display()),
         }
@@ -288,7 +291,7 @@ fn prepare_server(paths: &Paths, server: &ServerArgs, joining: &JoinArgs) -> Res
         host::require_free_port(server.listen, server.port, "--port")?;
     }
     match &joining.join {
-        Some(url) if !paths.ca_key().exists() => {
+        Some(url) if !crate::paths::exists(&paths.ca_key())? => {
             let address = SocketAddr::new(server::advertised(server, Some(url), None)?, server.port);
             members::join(
                 paths,
@@ -339,7 +342,7 @@ fn apply(paths: &Paths, units: &[(&'static str, String)], has_joined: bool) -> R
     let mut daemons = Vec::new();
     let mut restarted = Vec::new();
     for (unit, text) in units {
-        let is_changed = systemd::read(unit).as_ref() != Some(text);
+        let is_changed = systemd::read(unit)?.as_ref() != Some(text);
         if is_changed {
             output::save(&dir.join(unit), |file| {
                 file.as_file()

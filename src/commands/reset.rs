@@ -21,7 +21,7 @@ use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     output::{self, say},
-    paths::{Paths, names},
+    paths::{Paths, exists, if_present, names},
     process,
     systemd::{self, units},
 };
@@ -76,7 +76,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         let from = data.join(name);
         let to = unfinished.join(name);
         // If both exist, this is the `member.json` of an interrupted reset.
-        if from.symlink_metadata().is_ok() && to.symlink_metadata().is_err() {
+        if has_entry(&from)? && !has_entry(&to)? {
             rename_synced(&from, &to).with_context(|| format!("move {from:?} to {to:?}"))?;
         }
     }
@@ -107,7 +107,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
 /// Fails while a reset is interrupted.
 pub fn check_finished(paths: &Paths) -> Result<()> {
     ensure!(
-        !paths.data.join(names::RESETTING).exists(),
+        !exists(&paths.data.join(names::RESETTING))?,
         "the reset of this server was interrupted: run {} again",
         remedy!("server reset")
     );
@@ -122,6 +122,13 @@ pub fn is_waiting(paths: &Paths) -> bool {
     !has_state && matches!(Identity::load(&paths.data), Ok(Some(known)) if known.joined)
 }
 
+/// Whether a path exists, also as a dangling link.
+fn has_entry(path: &Path) -> Result<bool> {
+    let found = if_present(path.symlink_metadata()).with_context(|| format!("inspect {path:?}"))?;
+    Ok(found.is_some())
+}
+
+/// Whether the server knows another member. False if that cannot be read, so the user is asked.
 fn has_other_members(paths: &Paths) -> bool {
     matches!(Identity::load(&paths.data), Ok(Some(known)) if known.members.iter().any(|member| member.id != known.id))
 }

@@ -61,7 +61,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> 
     FixedSettings::read(&paths.data)?;
     let advertise = advertised(args, joining.join.as_deref(), known.as_ref())?;
     let advertise = SocketAddr::new(advertise, address.port());
-    let has_keys = paths.ca_key().exists();
+    let has_keys = crate::paths::exists(&paths.ca_key())?;
     let mut identity = match (known, &joining.join) {
         (Some(known), ..) if has_keys => known,
         (None, Some(url)) if has_keys => bail!(
@@ -84,7 +84,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> 
             )
         }
         // A restored snapshot lists the members of its source cluster, not of this one.
-        _ if paths.data.join("store").exists() => Identity::first().alone(),
+        _ if crate::paths::exists(&paths.data.join("store"))? => Identity::first().alone(),
         _ => Identity::first(),
     };
     // Only a sole member counts as restored. A member of a larger cluster catches up with the others instead.
@@ -107,6 +107,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> 
     server_address::record(paths, args, address, advertise.ip());
     let own = paths.clone();
     let local_node = move || {
+        // While the credentials cannot be read, no node is trusted as the local one.
         let NodeCredentials { node, key, .. } = NodeCredentials::load(&own).ok()??;
         Some(skiff_control::LocalNode { name: node, key })
     };

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 use super::{
@@ -45,10 +45,12 @@ pub fn without(stored: String) -> Result<String> {
     render(&own)
 }
 
-/// Returns a new kubeconfig with the additions of the file that it replaces. An unreadable file has none.
+/// Returns a new kubeconfig with the additions of the file that it replaces. Fails if that file cannot be
+/// read, so that its additions are not overwritten.
 pub fn with(new: &str, file: &Path) -> Result<String> {
-    let stored = std::fs::read_to_string(file).unwrap_or_default();
-    let stored = parse(&stored).unwrap_or_default();
+    let stored = crate::paths::if_present(std::fs::read(file)).with_context(|| format!("read {file:?}"))?;
+    // A file that is no kubeconfig is replaced, because the cluster's commands need one that works.
+    let stored = parse(&String::from_utf8_lossy(&stored.unwrap_or_default())).unwrap_or_default();
     let generated = parse(new)?;
     let mut merged = generated.clone();
     for list in LISTS {
@@ -122,5 +124,15 @@ mod tests {
         std::fs::write(&file, edited.to_string()).unwrap();
         assert_eq!(rewrite(generated("skiff")), edited);
         assert_eq!(parse(&without(edited.to_string()).unwrap()).unwrap(), own);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_read_is_not_rewritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("kubeconfig");
+        let new = generated("skiff").to_string();
+        assert_eq!(with(&new, &file).unwrap(), new);
+        std::os::unix::fs::symlink(&file, &file).unwrap();
+        assert!(with(&new, &file).is_err());
     }
 }

@@ -43,7 +43,7 @@ pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()>
     let dir = target.parent().unwrap_or(Path::new("."));
     std::fs::create_dir_all(dir).with_context(|| format!("create {dir:?}"))?;
     let _lock = Lock::take(&target)?;
-    let old = match target.exists() {
+    let old = match crate::paths::exists(&target)? {
         true => {
             skiff_formats::text_file::read(&target, MAX_BYTES).with_context(|| format!("read {target:?}"))?
         }

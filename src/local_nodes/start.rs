@@ -197,6 +197,7 @@ impl Starter<'_> {
     fn has_joined(&self, node: &Node) -> bool {
         match self.is_server(node.id) {
             true => is_member(node),
+            // Joining fails if the file cannot be read, so it is never replaced by mistake.
             false => node.paths.node_kubeconfig().exists(),
         }
     }

@@ -124,7 +124,7 @@ fn supervise(
     let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGCHLD]);
     signals.thread_block()?;
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-    let _ = std::fs::remove_file(&notify_path);
+    crate::paths::remove_stale(&notify_path);
     let notify = UnixDatagram::bind(&notify_path).with_context(|| format!("listen on {notify_path:?}"))?;
     notify.set_nonblocking(true)?;
 
@@ -187,10 +187,10 @@ fn supervise(
             process.end(CHILD_STOP_TIMEOUT);
         }
         retired::end_all(&paths.run, child.role);
-        let _ = std::fs::remove_file(process::file(&paths.run, child.role));
+        crate::paths::remove_stale(&process::file(&paths.run, child.role));
     }
-    let _ = std::fs::remove_file(&notify_path);
-    let _ = std::fs::remove_file(process::file(&paths.run, role));
+    crate::paths::remove_stale(&notify_path);
+    crate::paths::remove_stale(&process::file(&paths.run, role));
     Ok(())
 }
 

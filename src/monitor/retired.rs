@@ -68,7 +68,7 @@ pub fn record_current(run: &Path, role: &str) -> Result<()> {
         oldest.signal(Signal::SIGKILL);
     }
     for stale in records(run, role).filter(|record| Process::load(record).is_none()) {
-        let _ = fs::remove_file(stale);
+        crate::paths::remove_stale(&stale);
     }
     let current = Process::current().context("inspect this process")?;
     current.save(&dir(run, role).join(format!("{PREFIX}{}.json", current.pid())))?;

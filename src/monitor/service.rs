@@ -56,7 +56,7 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
     for orphan in process::running(run, ROLE).filter(|agent| agent.notifies(&socket_path)) {
         retired::retire(run, ROLE, orphan);
     }
-    let _ = std::fs::remove_file(&socket_path);
+    crate::paths::remove_stale(&socket_path);
     let socket = UnixDatagram::bind(&socket_path).with_context(|| format!("listen on {socket_path:?}"))?;
     socket.set_nonblocking(true)?;
     let signals = SigSet::from_iter([Signal::SIGTERM, Signal::SIGINT, Signal::SIGPWR, Signal::SIGCHLD]);

@@ -41,13 +41,11 @@ fn dns_address(service_cidr: Ipv4Net) -> Ipv4Addr {
 
 /// Returns the node name: the given one, else the one it joined with, else the host name as a DNS name.
 pub fn name(given: Option<&str>, paths: &Paths) -> Result<String> {
-    let known = || {
-        NodeCredentials::load(paths)
-            .ok()
-            .flatten()
-            .map(|joined| joined.node)
+    let known = match given {
+        Some(name) => Some(name.to_owned()),
+        None => NodeCredentials::load_unless_corrupt(paths)?.map(|joined| joined.node),
     };
-    let name = match given.map(str::to_owned).or_else(known) {
+    let name = match known {
         Some(name) => name,
         None => host_name()?.to_lowercase().replace('_', "-"),
     };

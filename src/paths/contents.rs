@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use skiff_control::members::identity::Identity;
 use skiff_sys::mount_point::is_mount_point;
 
-use super::{entries, names, run_dir};
+use super::{if_present, list, names, run_dir};
 use crate::process;
 
 /// The entries that skiff makes in the data directory. Only the volume store removes `agent`.
@@ -59,7 +59,8 @@ pub const IN_RUN: &[&str] = &[
     names::SWITCH_SOCKET,
 ];
 
-/// Whether a directory has a file that only skiff makes. A common name counts only with skiff's content.
+/// Whether a directory has a file that only skiff makes. A common name counts only with skiff's content. A
+/// file that cannot be read is no mark, so the directory is left alone.
 pub fn is_marked(dir: &Path) -> bool {
     const UNIQUE: [&str; 6] = [
         "agent/images/layers",
@@ -113,10 +114,12 @@ pub fn check_own(dir: &Path, names: &[&str]) -> Result<()> {
 
 /// Whether a path is a file or directory that is not empty. A new filesystem counts as empty.
 fn has_content(path: &Path) -> bool {
-    match path.metadata() {
-        Ok(found) if found.is_dir() => has_entry(path, |entry| !entry.ends_with("lost+found")),
-        Ok(found) => found.len() > 0,
-        Err(_) => false,
+    match if_present(path.metadata()) {
+        Ok(Some(found)) if found.is_dir() => has_entry(path, |entry| !entry.ends_with("lost+found")),
+        Ok(Some(found)) => found.len() > 0,
+        Ok(None) => false,
+        // A link can be removed although its target cannot be inspected. Any other such entry cannot.
+        Err(_) => path.is_symlink(),
     }
 }
 
@@ -173,7 +176,8 @@ fn markers(name: &str) -> &'static [&'static str] {
     }
 }
 
-/// Whether skiff made everything in the directory at `path`, whose name is `name`.
+/// Whether skiff made everything in the directory at `path`, whose name is `name`. A marker that cannot be
+/// inspected does not count, so the directory is kept.
 fn is_made(name: &str, path: &Path) -> bool {
     ["agent", process::SWITCH_DIR].contains(&name)
         || markers(name).iter().any(|marker| path.join(marker).exists())
@@ -197,7 +201,7 @@ fn is_made_in(parent: &str, name: &str) -> bool {
 
 /// Removes skiff's files from a directory, and the directory itself if it is then empty.
 pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
-    let mut found: Vec<_> = entries(dir).map(|entry| entry.path()).collect();
+    let mut found: Vec<_> = list(dir)?.iter().map(fs::DirEntry::path).collect();
     // Files are removed last, because they identify the directory as skiff's if another removal fails.
     found.sort_by_key(|path| !path.is_dir());
     for path in &found {
@@ -214,7 +218,8 @@ pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
         if is_made(&name, path) {
             // The markers go last, so that a retry still recognizes the directory.
             let is_mounted = is_mount_point(path).with_context(|| format!("inspect {path:?}"))?;
-            for entry in entries(path).filter(|_| !is_mounted) {
+            let entries = if is_mounted { Vec::new() } else { list(path)? };
+            for entry in entries {
                 if !markers(&name).iter().any(|marker| entry.file_name() == *marker) {
                     skiff_sys::tree::remove(entry.path())?;
                 }
@@ -222,7 +227,7 @@ pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
             skiff_sys::tree::remove(path)?;
             continue;
         }
-        for entry in entries(path) {
+        for entry in list(path)? {
             if name == names::RESET && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 remove(&entry.path(), names)?;
             } else if is_made_in(&name, &entry.file_name().to_string_lossy()) {
@@ -360,5 +365,15 @@ mod tests {
         remove(&link, IN_DATA).unwrap();
         assert!(!target.exists() && !link.is_symlink());
         remove(&link, IN_DATA).unwrap();
+    }
+
+    #[test]
+    fn what_cannot_be_inspected_is_neither_empty_nor_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = dir.path().join("store");
+        std::os::unix::fs::symlink(&store, &store).unwrap();
+        assert!(check_own(dir.path(), IN_DATA).is_err());
+        let error = remove(&store, IN_DATA).unwrap_err().to_string();
+        assert!(error.starts_with("list "), "{error}");
     }
 }

@@ -7,6 +7,7 @@ mod run_dir;
 
 use std::{
     fs::File,
+    io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
 };
@@ -95,6 +96,7 @@ impl Paths {
     /// records and links that commands would act on.
     fn check_run_dir_owner(&self) -> Result<()> {
         let uid = nix::unistd::getuid().as_raw();
+        // A directory that cannot be inspected does not exist yet, or cannot be used by this user at all.
         let trusted = [0, uid, self.data.metadata().map_or(uid, |found| found.uid())];
         for found in [self.run.symlink_metadata(), self.run.metadata()]
             .into_iter()
@@ -177,6 +179,7 @@ impl Paths {
             flags.push_str(&format!(" --name {}", shell_word(name)));
         }
         let run = std::env::var_os("SKIFF_RUN_DIR").filter(|_| self.name.is_none());
+        // If the default cannot be resolved, the flag is spelled out.
         let paired = Self::resolve(Some(self.data.clone()), run.map(PathBuf::from)).ok();
         if paired.is_none_or(|paired| paired.run != self.run) {
             flags.push_str(&flag("run-dir", &self.run));
@@ -253,7 +256,38 @@ impl Paths {
     }
 }
 
-/// Returns the readable entries of a directory; none if the directory cannot be read.
+/// Turns the error for a path that does not exist into `None`, and keeps every other error.
+pub fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether a path exists. Unlike [`Path::exists`], this fails if it cannot tell, so use it wherever absence
+/// permits a deletion or an overwrite. The other suits a message, or a step that would meet the same error.
+pub fn exists(path: &Path) -> Result<bool> {
+    let found = if_present(path.metadata()).with_context(|| format!("inspect {path:?}"))?;
+    Ok(found.is_some())
+}
+
+/// Returns the entries of a directory; none if it does not exist.
+pub fn list(dir: &Path) -> Result<Vec<std::fs::DirEntry>> {
+    let listed = if_present(std::fs::read_dir(dir).and_then(Iterator::collect));
+    Ok(listed
+        .with_context(|| format!("list {dir:?}"))?
+        .unwrap_or_default())
+}
+
+/// Removes a socket or a record that is no longer in use. A failure is ignored: the file is usually missing,
+/// a stale record names no running process, and a socket that stays fails the next bind.
+pub fn remove_stale(path: &Path) {
+    let _ = std::fs::remove_file(path);
+}
+
+/// Returns the readable entries of a directory; none if the directory cannot be read. Use [`list`] where a
+/// missed entry could lead to a deletion.
 pub fn entries(dir: &Path) -> impl Iterator<Item = std::fs::DirEntry> + use<> {
     std::fs::read_dir(dir).into_iter().flatten().flatten()
 }
@@ -371,5 +405,15 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(error.contains("at most"), "{error}");
+    }
+
+    #[test]
+    fn a_path_that_cannot_be_inspected_is_not_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("entry");
+        assert!(!exists(&path).unwrap() && list(&path).unwrap().is_empty());
+        // Not even root can follow a link to itself.
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        assert!(exists(&path).is_err() && list(&path).is_err());
     }
 }

@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 use skiff_support::remedy;
 use skiff_support::versioned::Format;
 
-use super::{MAX_RUN_DIR_BYTES, Paths, entries, is_same, real};
+use super::{MAX_RUN_DIR_BYTES, Paths, entries, if_present, is_same, list, real};
 use crate::{
     earlier_releases,
     process::{self, Process},
@@ -179,7 +179,9 @@ impl RunDirLocator {
             Ok(mut pods) => pods.next().is_some(),
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
-        let has_agent = File::open(paths.forwarder()).is_ok_and(|file| file.try_lock_shared().is_err());
+        let forwarder = paths.forwarder();
+        let opened = if_present(File::open(&forwarder)).with_context(|| format!("open {forwarder:?}"))?;
+        let has_agent = opened.is_some_and(|file| file.try_lock_shared().is_err());
         let is_known = match usage(run, data) {
             _ if has_agent => process::is_running(run, "agent"),
             Usage::Active | Usage::Idle => !has_pods || run.join("agent/lock").exists(),
@@ -215,10 +217,12 @@ fn save(path: &Path, record: &impl Serialize) -> Result<()> {
     }
 }
 
+/// Returns the recorded run directory. The record is a hint, so one that cannot be read is ignored.
 pub(super) fn recorded(data: &Path) -> Option<PathBuf> {
     Some(FORMAT.read::<Record>(&data.join(RECORD)).ok()??.run_dir)
 }
 
+/// Returns the recorded owner. The record is a hint: without it, processes and pods identify the owner.
 fn owner(run: &Path) -> Option<Owner> {
     FORMAT.read(&run.join(OWNER)).ok()?
 }
@@ -237,7 +241,11 @@ fn usage(run: &Path, data: &Path) -> Usage {
         Some(found) => return Usage::Taken(Some(found)),
         None => {}
     }
-    let pods: Vec<_> = entries(&run.join("agent/pods")).collect();
+    let dir = run.join("agent/pods");
+    let pods = list(&dir);
+    // Pods that cannot be listed may be running. A run directory that cannot even be searched is refused later.
+    let may_hide_pods = pods.is_err() && dir.is_dir();
+    let pods = pods.unwrap_or_default();
     let has_pods = |data: &Path| {
         pods.iter()
             .any(|pod| data.join("agent/pods").join(pod.file_name()).exists())
@@ -248,7 +256,8 @@ fn usage(run: &Path, data: &Path) -> Usage {
         Some(Owner { data_dir, .. }) => is_same(data_dir, data) || (has_pods(data) && !has_pods(data_dir)),
         None => has_pods(data),
     };
-    let is_busy = !running.is_empty()
+    let is_busy = may_hide_pods
+        || !running.is_empty()
         || owner
             .as_ref()
             .is_some_and(|owner| owner.claimant.is_some_and(Process::is_alive))

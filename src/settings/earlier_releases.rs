@@ -106,7 +106,7 @@ fn of_role(paths: &Paths, role: &str, unit: &str, may_ask_monitor: bool) -> Resu
             settings
         }));
     }
-    let Some(text) = systemd::read(unit).filter(|text| systemd::is_ours(text, paths)) else {
+    let Some(text) = systemd::read(unit)?.filter(|text| systemd::is_ours(text, paths)) else {
         return Ok(None);
     };
     of_unit(&text, role).map(Some).with_context(|| unit.to_owned())

@@ -4,6 +4,7 @@ pub mod services;
 pub mod units;
 
 use std::{
+    io::ErrorKind,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::{Duration, Instant},
@@ -38,9 +39,35 @@ pub fn unit_dir() -> Result<PathBuf> {
 }
 
 /// Returns the text of a unit file, if there is one.
-pub fn read(unit: &str) -> Option<String> {
-    let bytes = std::fs::read(unit_dir().ok()?.join(unit)).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
+pub fn read(unit: &str) -> Result<Option<String>> {
+    match unit_dir() {
+        Ok(dir) => read_file(&dir.join(unit)),
+        // A user without a home directory has no units.
+        Err(_) => Ok(None),
+    }
+}
+
+fn read_file(path: &Path) -> Result<Option<String>> {
+    match paths::if_present(std::fs::read(path)) {
+        Ok(bytes) => Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())),
+        // After `su`, `HOME` may be another user's. No unit can be installed in a folder that is not searchable.
+        Err(_)
+            if path
+                .symlink_metadata()
+                .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) =>
+        {
+            Ok(None)
+        }
+        Err(error) => Err(error).with_context(|| format!("read {path:?}")),
+    }
+}
+
+/// Fails if a unit cannot be read, because [`installed`] would leave it out.
+pub fn check_readable() -> Result<()> {
+    for unit in units::ALL {
+        read(unit)?;
+    }
+    Ok(())
 }
 
 /// Returns whether `skiff install` wrote this unit for this data directory.
@@ -49,9 +76,10 @@ pub fn is_ours(text: &str, paths: &Paths) -> bool {
     text.starts_with(units::HEADER) && text.split_whitespace().any(|word| word == flag)
 }
 
-/// Returns the units that are installed for this data directory, in the order in which they start.
+/// Returns the units that are installed for this data directory, in the order in which they start. A unit
+/// that cannot be read is left out, so call [`check_readable`] before removing anything.
 pub fn installed(paths: &Paths) -> Vec<&'static str> {
-    let is_installed = |unit: &&str| read(unit).is_some_and(|text| is_ours(&text, paths));
+    let is_installed = |unit: &&str| matches!(read(unit), Ok(Some(text)) if is_ours(&text, paths));
     units::ALL.into_iter().filter(is_installed).collect()
 }
 
@@ -147,6 +175,7 @@ pub fn wait_until_active(unit: &str, deadline: Instant) -> Result<()> {
     };
     // By identifier: a rootless agent moves from its unit into a scope.
     let name = unit.trim_end_matches(".service");
+    // The failure of the unit is reported also if the journal cannot be read.
     let log = output(
         "journalctl",
         &[
@@ -162,4 +191,18 @@ pub fn wait_until_active(unit: &str, deadline: Instant) -> Result<()> {
         "{unit} {problem}. The end of `journalctl -t {name}`:\n{}",
         log.unwrap_or_default()
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_that_cannot_be_read_is_not_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        let unit = dir.path().join(units::SERVER);
+        assert_eq!(read_file(&unit).unwrap(), None);
+        std::os::unix::fs::symlink(&unit, &unit).unwrap();
+        assert!(read_file(&unit).is_err());
+    }
 }

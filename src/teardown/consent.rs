@@ -13,7 +13,7 @@ use anyhow::Result;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::{Api, api::ListParams};
 use skiff_control::members::identity::Identity;
-use skiff_node_agent::volumes::{Owner, Store, Volume};
+use skiff_node_agent::volumes::{Info, Owner, Store, StoreError, Volume};
 use skiff_support::remedy;
 
 use crate::{
@@ -66,6 +66,7 @@ impl Policies {
             };
         }
         let is_alone = |own: Identity| own.members.iter().all(|member| member.id == own.id);
+        // If the key or the members cannot be read, the cluster may live on, and the volumes are kept.
         if !paths.ca_key().exists() || !Identity::load(&paths.data).ok().flatten().is_some_and(is_alone) {
             return Self::Elsewhere;
         }
@@ -110,6 +111,7 @@ impl Consent {
         }
         let store = volumes::store(paths);
         let mut volumes = volumes::visible(&store)?;
+        // A volume whose owner cannot be read is not offered, and the purge keeps it.
         volumes.retain(|volume| matches!(store.owner(volume), Ok(Owner::ThisNode)));
         if args.yes {
             return Ok(Some(Self::All));
@@ -144,7 +146,12 @@ impl Consent {
             Self::ByPolicy(Policies::Recorded) => None,
             Self::ByPolicy(Policies::Live(live)) => Some(live.get(&volume.name).map(String::as_str)),
         };
-        let info = volume.info().unwrap_or_default();
+        let info = match volume.info() {
+            Ok(info) => info,
+            Err(StoreError::Missing(_)) => Info::default(),
+            // The description may say that the policy is Retain, or that an earlier purge kept the volume.
+            Err(_) => return Some("its description cannot be read"),
+        };
         match (live, info.policy()) {
             _ if volume.copy_of().is_some() => Some("it may be the only copy of its data"),
             _ if info.is_left_over => Some("an earlier purge kept it"),
@@ -207,6 +214,8 @@ impl Consent {
     }
 }
 
+/// Asks the server for the reclaim policies. Any failure gives `None`, and the purge then keeps the volumes
+/// and says that the server did not tell.
 fn list(paths: &Paths) -> Option<BTreeMap<String, String>> {
     let list = async {
         let api: Api<PersistentVolume> = Api::all(kubeconfig::client(paths).await.ok()?);

@@ -2,11 +2,7 @@
 
 mod consent;
 
-use std::{
-    fs::{self, File},
-    io::{self, ErrorKind},
-    time::Duration,
-};
+use std::{fs::File, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use skiff_sys::mount_table;
@@ -14,7 +10,7 @@ use skiff_sys::mount_table;
 pub use self::consent::{Consent, Policies, PurgeArgs};
 use crate::{
     node::volumes,
-    paths::{IN_DATA, Paths, named, remove},
+    paths::{IN_DATA, Paths, if_present, list, named, remove},
     process,
 };
 
@@ -47,16 +43,11 @@ pub fn purge(paths: &Paths, consent: &Consent, skiff: &str) -> Result<bool> {
 /// Fails if no agent has used the run directory, and yet a process has the files of one of the node's pods
 /// mounted.
 fn check_no_stray_pod(paths: &Paths) -> Result<()> {
+    // If the lock file cannot be inspected, the search for processes decides.
     if paths.run.join("agent/lock").exists() {
         return Ok(());
     }
-    let dir = paths.data.join("agent/pods");
-    let pods: Vec<_> = match fs::read_dir(&dir) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(()),
-        listed => listed
-            .and_then(Iterator::collect::<io::Result<_>>)
-            .with_context(|| format!("list {dir:?}"))?,
-    };
+    let pods = list(&paths.data.join("agent/pods"))?;
     if pods.is_empty() {
         return Ok(());
     }
@@ -81,7 +72,9 @@ fn check_no_stray_pod(paths: &Paths) -> Result<()> {
 fn lock_data_dir(paths: &Paths, timeout: Duration) -> Result<Vec<File>> {
     let mut held = Vec::new();
     for path in [paths.server_lock(), paths.forwarder()] {
-        let Ok(file) = File::open(&path) else { continue };
+        let Some(file) = if_present(File::open(&path)).with_context(|| format!("open {path:?}"))? else {
+            continue;
+        };
         let lock = process::lock(file, timeout).with_context(|| format!("lock {path:?}"))?;
         ensure!(
             lock.is_some(),
@@ -110,5 +103,13 @@ mod tests {
             assert!(error.contains("--run-dir"), "{error}");
         }
         assert_eq!(lock_data_dir(&paths, Duration::ZERO).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_lock_that_cannot_be_opened_may_be_held() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().into(), dir.path().join("run"));
+        std::os::unix::fs::symlink(paths.server_lock(), paths.server_lock()).unwrap();
+        assert!(lock_data_dir(&paths, Duration::ZERO).is_err());
     }
 }

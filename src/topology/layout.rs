@@ -83,7 +83,8 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Whether the cluster in this data directory has several nodes on this machine.
+    /// Whether the cluster in this data directory has several nodes on this machine. False if the directory
+    /// cannot be searched, in which case no command can lock or change it either.
     pub fn exists(data: &Path) -> bool {
         data.join(names::LAYOUT).exists()
     }
@@ -157,6 +158,7 @@ impl Layout {
         let name_servers = [ResolvConf::Host.name_servers(), resolv_conf.name_servers()].concat();
         let mut taken: Vec<IpNet> = vec![fixed.cluster_cidr.v4.into(), fixed.service_cidr.v4.into()];
         taken.extend(name_servers.iter().map(|server| IpNet::from(server.ip())));
+        // If the routes cannot be read, the range avoids only what else is known.
         self.range = ranges::choose(RANGES, &HostRoutes::read().unwrap_or_default(), &taken);
     }
 

@@ -7,7 +7,7 @@ use skiff_node_agent::lan::Attachment;
 
 use super::Layout;
 use crate::{
-    paths::{Paths, entries, is_marked, names},
+    paths::{Paths, entries, exists, is_marked, list, names},
     process::{self, Process},
 };
 
@@ -77,6 +77,18 @@ impl Node {
         ids.into_iter().map(|id| Self::new(cluster, id)).collect()
     }
 
+    /// Fails if [`Self::others`] would miss a node, or one of its processes, because a file cannot be read.
+    pub fn check_readable(cluster: &Paths) -> anyhow::Result<()> {
+        for entry in list(&cluster.data.join(DIR))? {
+            if let Some(id) = NodeId::of_dir(&entry.path()) {
+                let node = Self::new(cluster, id);
+                list(&node.paths.data)?;
+                process::check_readable(&node.paths.run)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the first node and [`Self::others`].
     pub fn all(cluster: &Paths) -> Vec<Self> {
         [Self::new(cluster, NodeId::FIRST)]
@@ -89,9 +101,11 @@ impl Node {
         Process::load(&process::file(&self.paths.run, role))
     }
 
-    /// Whether nothing but volumes is left of the node.
+    /// Whether nothing but volumes is left of the node. False if that cannot be told.
     pub fn is_purged(&self) -> bool {
-        !self.paths.node_kubeconfig().exists() && !self.paths.ca_key().exists()
+        [self.paths.node_kubeconfig(), self.paths.ca_key()]
+            .iter()
+            .all(|path| matches!(exists(path), Ok(false)))
     }
 
     pub fn is_running(&self) -> bool {

@@ -106,6 +106,8 @@ pub fn machine_port(node: &Paths) -> Option<u16> {
 /// Returns the address at which the switch serves the API on the machine, if these are the directories of one
 /// of several nodes.
 pub fn machine_address(node: &Paths) -> Option<SocketAddr> {
+    // Without a readable state, callers use the server's own address. Commands that change nodes report the
+    // error.
     let state = State::read(super::attachment(node)?.socket.parent()?).ok()??;
     let server = state.settings().ok()?.server;
     Some(SocketAddr::new(server.listen, server.port))
@@ -114,6 +116,7 @@ pub fn machine_address(node: &Paths) -> Option<SocketAddr> {
 /// Keeps other commands from changing the nodes until the result is dropped.
 pub fn lock(cluster: &Paths) -> Result<File> {
     let path = cluster.data.join(DIR);
+    // The directory usually exists. If it could not be created, opening it fails.
     let _ = DirBuilder::new().mode(0o700).create(&path);
     let dir = File::open(&path).with_context(|| format!("open {path:?}"))?;
     if dir.try_lock().is_err() {
