@@ -22,6 +22,7 @@ pub fn local_runtime() -> Result<tokio::runtime::Runtime> {
 /// Resolves on SIGTERM or SIGINT.
 pub async fn shutdown_signal() {
     use tokio::signal::unix::{SignalKind, signal};
+    // Without handlers, these signals end the process by their default action.
     let (Ok(mut term), Ok(mut int)) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
     else {
         return std::future::pending().await;

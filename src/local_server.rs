@@ -58,6 +58,8 @@ impl LocalServer {
 
     /// Returns `None` unless a server with this data directory has started since the machine did.
     pub fn load(paths: &Paths) -> Option<Self> {
+        // The server writes the file at each start. Callers treat one that cannot be read like a server that
+        // has not started.
         let found = FORMAT.read(&paths.run.join(names::SERVER_ADDRESS)).ok()?;
         let mut server: Self = found.filter(|_| paths.ca_key().exists())?;
         if let Some(switch) = crate::topology::machine_address(paths) {

@@ -13,6 +13,7 @@ pub fn start_to<W: std::io::Write + 'static>(writer: fn() -> W) {
     // as the server name.
     let filter = EnvFilter::try_from_env("SKIFF_LOG")
         .unwrap_or_else(|_| EnvFilter::new("info,raft_engine=error,rustls=error"));
+    // The call fails only if logging has been started already.
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(writer)

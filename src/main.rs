@@ -50,7 +50,8 @@ use commands::{
 static ALLOCATOR: skiff_allocator::Allocator = skiff_allocator::Allocator;
 
 fn main() -> ExitCode {
-    // The monitor blocks the signals that it reads, and its children inherit the signal mask.
+    // The monitor blocks the signals that it reads, and its children inherit the signal mask. The call cannot
+    // fail with a valid set.
     let _ = nix::sys::signal::SigSet::empty().thread_set_mask();
     skiff_runtime::spawner::serve_if_launched();
     skiff_node_agent::quiesce::serve_if_launched();

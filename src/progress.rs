@@ -1,4 +1,6 @@
 //! The progress bar of the commands that copy images and volumes.
+//!
+//! Failed writes to standard error are ignored, because progress must not fail the work that it shows.
 
 use std::{
     collections::HashSet,

@@ -41,6 +41,7 @@ pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewA
     });
     Box::new(move |old, member| {
         let History { former, unrouted } = &mut *history.lock().ok()?;
+        // If the addresses or routes cannot be read, the server keeps its address until the next check.
         let local = LocalAddresses::read().ok()?;
         let is_provisional = member.is_none() && *unrouted == Some(old);
         let routed = || match member {

@@ -54,6 +54,7 @@ impl Destination {
     /// Frees the space of a [`Self::put`] that was killed.
     pub fn discard_unfinished(&self, name: &str) {
         if let Self::Directory(dir) = self {
+            // The file is usually missing. One that cannot be removed only costs space.
             let _ = fs::remove_file(dir.join(format!("{name}.tmp")));
         }
     }

@@ -137,6 +137,7 @@ impl Schedule {
             tracing::warn!(error = error_chain(&error), "scheduled backups will fail");
         }
         let mut history = BackupHistory::open(&self.paths, self.destination.name());
+        // A store of unknown age gets its first backup at once.
         let created = store_origin::created(&self.paths).unwrap_or(Timestamp::UNIX_EPOCH);
         let publish = |history: &BackupHistory| {
             let last = history.status.last_success;

@@ -89,6 +89,8 @@ impl Choice {
     /// directory.
     async fn kubeconfig_of_kubectl(&self) -> Result<Kubeconfig> {
         let node = self.paths.node_kubeconfig();
+        // The parser's error may quote a private key, so a kubeconfig that cannot be read is reported as
+        // none.
         let found = match self.has_selector && !node.exists() {
             true => Kubeconfig::from_env().ok().flatten(),
             false => Kubeconfig::read().ok(),

@@ -1,5 +1,7 @@
 //! Finds the cluster of skiff that a kubeconfig leads to, by its CA. It sends nothing, and runs no login
 //! plugin.
+//!
+//! A file, an address or a directory that cannot be read leads to no cluster.
 
 use std::{
     net::IpAddr,

@@ -22,6 +22,7 @@ pub fn report(mut error: clap::Error, args: &[OsString]) -> i32 {
     if matches!(error.get(ContextKind::Suggested), Some(ContextValue::StyledStrs(tips)) if tips.is_empty()) {
         error.remove(ContextKind::Suggested);
     }
+    // If the output is closed, the exit code still reports the error.
     let _ = error.print();
     // An engine that resolved a `skiff-oci` symlink ends up here.
     if error.use_stderr()

@@ -28,6 +28,7 @@ pub async fn trim_after_bursts(registry: Option<Registry>) {
     let mut before = cpu_time();
     let mut bursts = BurstDetector::default();
     tokio::time::sleep(INTERVAL).await;
+    // The task fails only when the runtime is shutting down.
     let _ = tokio::task::spawn_blocking(release_startup_memory).await;
     loop {
         let used = cpu_time().saturating_sub(before);
@@ -63,6 +64,7 @@ fn release(registry: Option<&Registry>, is_after_burst: bool) {
 
 /// Releases the code and the heap that only the start of the process needed.
 fn release_startup_memory() {
+    // A failure only costs memory.
     let _ = skiff_sys::process::forget_unused_pages();
     skiff_sys::process::trim_heap();
 }

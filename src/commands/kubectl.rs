@@ -54,6 +54,7 @@ fn installed() -> Option<PathBuf> {
             .args(["version", "--client", "--output=json"])
             .env(PROBING, "1")
             .stdin(Stdio::null());
+        // A program that does not tell its version is not used.
         let version: serde_json::Value = serde_json::from_slice(&command.output().ok()?.stdout).ok()?;
         version["clientVersion"]["gitVersion"]
             .as_str()?

@@ -195,6 +195,7 @@ fn list(cluster: &Paths, format: &FormatArgs) -> Result<()> {
 
 /// Returns the machine's addresses that lead to the nodes; `None` for a cluster without a switch.
 pub fn forwarded(cluster: &Paths) -> Option<skiff_dashboard::Forwarded> {
+    // The addresses are only for the dashboard's links, which otherwise name the nodes.
     let settings = State::load(cluster).ok()??.settings().ok()?;
     let [ingress, node_ports] = [
         options::ingress(&settings).address,

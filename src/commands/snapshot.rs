@@ -128,6 +128,7 @@ async fn save_running(paths: &Paths, file: &Path, out: &mut File) -> Result<()> 
     let mut body = response.into_body();
     if !code.is_success() {
         let answer = body.collect().await.context("read the response")?.to_bytes();
+        // If the body is no Status, the error has only the HTTP status.
         let status: Value = serde_json::from_slice(&answer).unwrap_or_default();
         bail!(
             "the server returned {code}: {}",

@@ -89,6 +89,7 @@ impl IngressListeners {
             .annotations
             .as_ref()?
             .get(skiff_protocol::names::ingress::LISTENERS)?;
+        // The addresses are only shown, so an annotation that does not parse is left out.
         let mut listeners: Self = serde_json::from_str(json).ok()?;
         let listed = node
             .status
@@ -243,7 +244,8 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
     let nodes = Api::<Node>::all(client.clone())
         .list(&ListParams::default())
         .await?;
-    // A server of an earlier release has no cluster images.
+    // A server of an earlier release has no cluster images. The rest of the status is shown after any failure
+    // of this request.
     let mut images_at_risk = super::image::remote::list(&client).await.unwrap_or_default();
     images_at_risk.retain(|image| image.is_at_risk);
     let volumes = volume::noteworthy(&client).await.unwrap_or_else(|error| {
@@ -388,6 +390,7 @@ fn pod_is_ready(pod: &Pod) -> bool {
 
 /// Proportional set size of a process, in bytes. Source: proc(5), smaps_rollup.
 fn memory(pid: i32) -> Option<u64> {
+    // The figure is left out for a process that has exited or may not be inspected.
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
     let kib: u64 = line.split_whitespace().next()?.parse().ok()?;

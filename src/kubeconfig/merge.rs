@@ -87,6 +87,7 @@ pub fn run(paths: &Paths, own: &str, name: &str, address: Address) -> Result<()>
 /// port or CA. Contexts for other addresses, or of a cluster with several servers, are left out because they
 /// may still work.
 pub fn stale_contexts(paths: &Paths, own: &str) -> Option<Vec<String>> {
+    // A kubeconfig that cannot be read is left as it is.
     let target = target(paths).ok().filter(|path| path.is_file())?;
     let merged = parse(&skiff_formats::text_file::read(&target, MAX_BYTES).ok()?).ok()?;
     let own = parse(own).ok().filter(|own| own["clusters"][1].is_null())?;
@@ -158,6 +159,7 @@ impl Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
+        // If the lock file stays, the next writer's error names it.
         let _ = std::fs::remove_file(&self.0);
     }
 }

@@ -308,6 +308,7 @@ fn forwarder(paths: &Paths) -> Option<u16> {
         return topology::machine_port(paths);
     }
     let path = paths.forwarder();
+    // Without a readable port, clients connect to a server directly.
     let file = File::open(&path).ok()?;
     match file.try_lock_shared() {
         Err(TryLockError::WouldBlock) => std::fs::read_to_string(path).ok()?.trim().parse().ok(),

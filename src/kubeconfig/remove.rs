@@ -43,6 +43,7 @@ fn remove_from(files: &[PathBuf], data: &Path, mut print: impl FnMut(String)) ->
     };
     let mut seen = BTreeSet::new();
     for file in files {
+        // A file that cannot be inspected keeps its contexts.
         if !file.is_file() || !seen.insert(file.canonicalize().ok()) {
             continue;
         }

@@ -117,6 +117,7 @@ impl Purge {
             }
         }
         if !self.nodes.is_empty() || Layout::exists(&cluster.data) {
+            // The directory stays while a node keeps data or volumes in it.
             let _ = std::fs::remove_dir(cluster.data.join(DIR));
         }
         Ok(keeps_volumes)

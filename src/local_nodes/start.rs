@@ -234,6 +234,7 @@ impl Starter<'_> {
     /// Returns a new node's subdirectory of the `--volume-dir` of an earlier start. Only the nodes that
     /// existed then have recorded that flag.
     fn remembered_volume_dir(&self, node: &Node) -> Option<PathBuf> {
+        // If the first node's record cannot be read, the new node keeps its volumes in its data directory.
         let first = volumes::store(self.cluster).current_dir().ok()?;
         if !first.ends_with(NodeId::FIRST.to_string()) || volumes::store(&node.paths).may_have_volumes() {
             return None;

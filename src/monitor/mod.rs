@@ -117,7 +117,8 @@ fn supervise(
     adopt: impl FnOnce() -> [Option<Child>; 2],
 ) -> Result<()> {
     paths.create()?;
-    // Leave the session of `skiff up`, so that closing its terminal does not affect the monitor.
+    // Leave the session of `skiff up`, so that closing its terminal does not affect the monitor. The call
+    // fails only in a group leader, which a new child is not.
     let _ = nix::unistd::setsid();
     Process::record_current(&paths.run, role)?;
 
@@ -140,6 +141,7 @@ fn supervise(
         say!("{READY}");
     };
     let mut kept = FdStore::new();
+    // A failure only costs memory.
     let _ = skiff_sys::process::forget_unused_pages();
     let mut is_serving = server.as_ref().is_none_or(|server| server.running.is_some());
     if is_serving {
@@ -372,6 +374,7 @@ fn wait(
     let mut hung_up = hung_up.into_iter();
     kept.retain(|_, _| hung_up.next() == Some(false));
     let mut woken = WakeReason::Other;
+    // The socket does not block, so the loop ends when it is empty.
     while let Ok(message) = notify::receive(notify) {
         if message.is_ready {
             woken = WakeReason::Ready;
@@ -437,6 +440,7 @@ pub fn last_line(paths: &Paths, role: &str) -> String {
         let from = file.metadata()?.len().saturating_sub(end.len() as u64);
         file.read_at(&mut end, from)
     });
+    // If the log cannot be read, the message names the file instead.
     let text = String::from_utf8_lossy(&end[..read.unwrap_or(0)]);
     text.lines()
         .rfind(|line| !line.trim().is_empty())

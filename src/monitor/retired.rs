@@ -32,6 +32,7 @@ fn dir(run: &Path, role: &str) -> PathBuf {
 }
 
 fn records(run: &Path, role: &str) -> impl Iterator<Item = PathBuf> {
+    // A retired process whose record is missed still exits when its drain times out.
     crate::paths::entries(&dir(run, role))
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
         .map(|entry| entry.path())

@@ -88,6 +88,7 @@ pub fn allows_parent() -> bool {
 
 /// Returns whether this process is alone in a cgroup that it may divide.
 fn has_usable_cgroup() -> bool {
+    // A cgroup that cannot be read is not usable.
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
     let own = read(Path::new("/proc/self/cgroup"));
     let procs = Path::new("/sys/fs/cgroup")
@@ -120,12 +121,14 @@ fn can_create_scope(more: &[&str]) -> bool {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
+    // Without systemd-run there are no scopes.
     let Ok(mut child) = child else { return false };
     let running = i32::try_from(child.id()).ok().and_then(Process::of);
     let ended = running
         .and_then(Process::pidfd)
         .is_none_or(|fd| process::wait_readable(&fd, MANAGER_TIMEOUT));
     if !ended {
+        // The call fails if the program has just exited.
         let _ = child.kill();
     }
     child.wait().is_ok_and(|status| status.success())

@@ -32,6 +32,7 @@ const ROLE: &str = "agent";
 /// Whether systemd has started this process for the agent's unit, and a child would not lose its pods'
 /// limits.
 pub fn is_main_process() -> bool {
+    // A process that cannot read its cgroup runs the agent itself.
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     std::env::var_os("NOTIFY_SOCKET").is_some()
         && std::env::var_os(retired::VARIABLE).is_none()
@@ -64,6 +65,7 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
     let signals = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
     let mut child = spawn(&socket_path, stored).context("start the agent")?;
     started();
+    // A failure only costs memory.
     let _ = skiff_sys::process::forget_unused_pages();
     while let Some(agent) = Process::of(child.id().cast_signed()) {
         if retired::has_left(run, ROLE, agent) && agent.is_alive() {
@@ -118,6 +120,7 @@ fn spawn(notify_socket: &Path, stored: FdStore) -> std::io::Result<Child> {
 
 /// Whether another agent will follow. systemd sends the same signal for a stop and for a restart.
 fn will_restart() -> bool {
+    // If systemd does not answer, the agent ends as for a stop, and no process is left behind.
     systemctl(&["list-jobs", "--no-legend", "--full", units::AGENT])
         .is_ok_and(|jobs| !jobs.split_whitespace().any(|word| word == "stop"))
 }

@@ -95,6 +95,7 @@ pub fn wait_for_local_node(
 /// whole seconds, so that agent's last heartbeat would pass for the new agent's.
 pub fn outwait_last_heartbeat(paths: &Paths) {
     let since_epoch = |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    // Without a log, no agent has run here.
     let logged = monitor::log_file(paths, "agent")
         .metadata()
         .and_then(|log| log.modified());

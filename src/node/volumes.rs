@@ -23,6 +23,7 @@ pub fn visible(store: &Store) -> Result<Vec<Volume>> {
 
 /// Returns a volume's claim, capacity and path, for a list that the user decides on.
 pub fn describe(volume: &Volume) -> String {
+    // A volume whose description cannot be read is still listed, by its path.
     let info = volume.info().unwrap_or_default();
     format!("{}  {}  {}", info.claim, info.capacity, volume.path().display())
 }

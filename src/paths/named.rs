@@ -17,6 +17,7 @@ pub fn base(data: &Path) -> Option<&Path> {
 
 /// Removes the directory of the named clusters if none is left.
 pub fn remove_if_empty(base: &Path) {
+    // The directory stays while it has a cluster.
     let _ = std::fs::remove_dir(base.join(DIR));
 }
 

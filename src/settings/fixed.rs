@@ -88,6 +88,7 @@ impl FixedSettings {
         if data.join("store").exists() {
             return Self::default();
         }
+        // If the routes cannot be read, the ranges avoid only the name servers.
         let host = HostRoutes::read().unwrap_or_default();
         let servers = skiff_node_agent::ResolvConf::Host.name_servers();
         let pick = |candidates: [Ipv4Net; 4], other: Option<DualRange>| {
@@ -108,6 +109,7 @@ impl FixedSettings {
 
     /// Describes how the ranges overlap networks of this host, if they do.
     pub fn overlap(&self) -> Option<String> {
+        // The result is only a warning, so there is none if the routes cannot be read.
         let host = HostRoutes::read().ok()?;
         host.describe_overlap(agent_range(self.cluster_cidr), agent_range(self.service_cidr))
     }

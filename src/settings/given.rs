@@ -167,6 +167,7 @@ fn default_path() -> Option<PathBuf> {
     let dir = config_dir()?;
     let path = dir.join("config.yaml");
     let misnamed = dir.join("config.yml");
+    // After `su`, `HOME` may be another user's, whose directory cannot be searched and has no file of ours.
     if path.symlink_metadata().is_ok() {
         return Some(path);
     }

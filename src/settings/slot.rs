@@ -50,6 +50,7 @@ impl Slot {
     }
 
     fn try_reserve(self) -> Option<Reservation> {
+        // A slot that cannot be bound, for whatever reason, is not free.
         let name = SocketAddr::from_abstract_name(format!("skiff-slot-{}", self.0)).ok()?;
         let _socket = UnixDatagram::bind_addr(&name).ok()?;
         let mut ports = (self.api_port()..).take(PORT_FLAGS.len());
@@ -80,6 +81,7 @@ impl Slot {
     fn ranges(self) -> Layer {
         let second = 100 + self.0 % SLOTS;
         let both = Ipv4Net::new_assert(Ipv4Addr::new(10, second, 0, 0), 16);
+        // Routes that cannot be read show no overlap.
         if HostRoutes::read()
             .unwrap_or_default()
             .overlap(both.into())

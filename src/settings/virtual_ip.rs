@@ -46,6 +46,7 @@ fn check_machine(address: Ipv4Addr, listen: IpAddr) -> Result<()> {
         nix::unistd::geteuid().is_root(),
         "only root can add an address to an interface; run the server as root, or use a load balancer and --tls-san"
     );
+    // A kernel without IPv6 lacks the setting, and listening then reports the error.
     let is_v6_only = listen.is_ipv6()
         && std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.trim() == "1");
     ensure!(

@@ -12,6 +12,7 @@ const PI_COMMAND_LINES: [&str; 2] = ["/boot/firmware/cmdline.txt", "/boot/cmdlin
 
 pub(super) fn check() -> Finding {
     let what = "cgroups";
+    // A container may hide these files. They then show no disabled controller.
     let read = |path| std::fs::read_to_string(path).unwrap_or_default();
     if is_memory_disabled(&read("/proc/cgroups"), &read("/proc/cmdline")) {
         let remedy = match PI_COMMAND_LINES.into_iter().find(|file| Path::new(file).exists()) {
@@ -45,6 +46,7 @@ pub(super) fn check() -> Finding {
             format!("loginctl enable-linger {}", login()),
         );
     };
+    // If the file cannot be read, all controllers are reported as missing.
     let have = std::fs::read_to_string(manager.join("cgroup.controllers")).unwrap_or_default();
     let missing: Vec<_> = ["cpu", "memory", "pids"]
         .into_iter()

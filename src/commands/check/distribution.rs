@@ -13,6 +13,7 @@ pub enum Distribution {
 
 impl Distribution {
     pub fn detect() -> Self {
+        // An unknown distribution only gets more general advice.
         let read = std::fs::read_to_string;
         Self::parse(
             &read("/etc/os-release")

@@ -154,6 +154,7 @@ pub fn essentials() -> Result<()> {
 }
 
 fn kernel() -> Finding {
+    // A release that cannot be read fails the check.
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let release = release.trim();
     let mut parts = release

@@ -15,6 +15,7 @@ pub(super) fn check() -> Finding {
     match skiff_node_agent::check_namespaces() {
         Ok(()) => Finding::ok(what, "allowed"),
         Err(reason) => {
+            // Each kernel has only some of these settings, and they only choose the advice.
             let sysctl =
                 |name: &str| std::fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/"))).ok();
             Finding::missing(

@@ -10,6 +10,7 @@ use crate::{output::shell_word, process};
 /// Checks this binary's label. Returns `None` unless SELinux is enforcing and the user is root: a user's
 /// service manager runs whatever the user can.
 pub(super) fn check() -> Option<Finding> {
+    // The finding is only a warning, so there is none if the mode or the label cannot be read.
     if !getuid().is_root() || std::fs::read_to_string("/sys/fs/selinux/enforce").ok()?.trim() != "1" {
         return None;
     }

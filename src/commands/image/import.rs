@@ -145,6 +145,8 @@ async fn may_stay_local(target: &Target, remote: &Remote, upload: &Upload, error
         status
             if matches!(status, Some(503 | 507)) || error.is::<MissingBlob>() || !upload.is_verifiable() =>
         {
+            // A server that has refused the push may not list its images either. The import then stays on
+            // this machine, with a warning.
             !remote::list(&remote.client)
                 .await
                 .unwrap_or_default()

@@ -38,7 +38,8 @@ pub async fn push(remote: &Remote, upload: &Upload, progress: &Progress) -> Resu
     let blobs = format!("{REGISTRY}/{}/blobs", repository(first));
     let mut missing = Vec::new();
     for (digest, file) in &upload.blobs {
-        // A refused HEAD has no message, so the upload reports the reason.
+        // A refused HEAD has no message, so the upload reports the reason. A blob whose check fails counts as
+        // missing. Its upload then reports the error, if the archive has it.
         let found = remote
             .send(Method::HEAD, &format!("{blobs}/{digest}"), Body::empty())
             .await;

@@ -71,6 +71,7 @@ impl Remote {
         if code.is_success() {
             return Ok(response);
         }
+        // If the body is not JSON, the HTTP status is the message.
         let body: Value =
             serde_json::from_slice(&response.into_body().collect_bytes().await?).unwrap_or_default();
         let message = body["errors"][0]["message"].as_str().or(body["message"].as_str());

@@ -77,6 +77,7 @@ fn journal(identifier: &str) -> Result<String> {
         .spawn()
         .context("run journalctl")?;
     let text = child.stdout.take().map(read).transpose();
+    // The program has usually exited already.
     let _ = child.kill();
     child.wait()?;
     let text = text?.unwrap_or_default();

@@ -76,6 +76,7 @@ pub fn run(paths: &Paths, file: &Path) -> Result<()> {
 }
 
 fn host(paths: &Paths) -> Value {
+    // A bundle is needed most on a broken machine, so a fact that cannot be read is null.
     let release = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
     let os = release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     let uname = rustix::system::uname();
@@ -98,6 +99,7 @@ fn host(paths: &Paths) -> Value {
 fn service_exits(paths: &Paths) -> Value {
     let show = |unit| systemd::systemctl(&["show", "--property=Result,ExecMainStatus,NRestarts", unit]);
     let units = systemd::installed(paths).into_iter();
+    // The entry is null if systemd does not answer.
     units.map(|unit| (unit, show(unit).ok())).collect()
 }
 

@@ -32,6 +32,7 @@ pub async fn print(paths: &Paths, code: i32) {
         Err(_) => eprintln!("skiff: the API server did not answer in time"),
     }
     for role in ["server", "agent"] {
+        // A process that never started has no log.
         let log = std::fs::read(monitor::log_file(paths, role)).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         section(

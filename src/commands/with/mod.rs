@@ -103,6 +103,7 @@ async fn supervise(mut command: Command, signals: &mut Signals, paths: &Paths) -
         if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()))
             && !(signal == Signal::INT && is_in_foreground())
         {
+            // The signal fails if the command has exited, which the next wait reports.
             let _ = kill_process(pid, signal);
         }
     };
@@ -141,6 +142,7 @@ impl Signals {
 /// The keeper: runs `skiff up OPTIONS`, writes a line, waits for the end of standard input, and purges the
 /// cluster.
 pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
+    // The call fails only in a group leader, which a new child is not.
     let _ = nix::unistd::setsid();
     // A CI runner that cancels a job signals all of its processes.
     nix::sys::signal::SigSet::from_iter([nix::sys::signal::SIGTERM, nix::sys::signal::SIGINT])
@@ -169,6 +171,7 @@ pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
     }
     nix::unistd::dup2_stdout(File::create("/dev/null")?)?;
     if is_up {
+        // An error ends the input too: the command that owns the cluster is gone.
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
     }
     down::run(
