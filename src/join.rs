@@ -85,8 +85,8 @@ impl NodeCredentials {
         }))
     }
 
-    /// Like [`Self::load`], but takes a corrupt file for none, so that joining again replaces it. Fails if the
-    /// file cannot be read, because it may hold the only key of the node.
+    /// Like [`Self::load`], but takes a corrupt file for none, so that joining again replaces it. Fails if
+    /// the file cannot be read, because it may hold the only key of the node.
     pub fn load_unless_corrupt(paths: &Paths) -> Result<Option<Self>> {
         let path = paths.node_kubeconfig();
         crate::paths::if_present(std::fs::read(&path)).with_context(|| format!("read {path:?}"))?;

@@ -64,7 +64,8 @@ impl BackupHistory {
             match FORMAT.read::<Self>(&dir.join(names::BACKUP_HISTORY)) {
                 Ok(Some(history)) if is_valid(&history) => return history,
                 Ok(_) => {}
-                // The older file in the data directory must not stand in: it may list a kept backup as obsolete.
+                // The older file in the data directory must not stand in: it may list a kept backup as
+                // obsolete.
                 Err(error) => {
                     let error = skiff_support::chain(&error);
                     tracing::warn!(

@@ -1,7 +1,6 @@
 //! Agents and switches that have retired, and drain their connections. See `docs/internals/restarts.md`.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };

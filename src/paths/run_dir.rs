@@ -243,7 +243,8 @@ fn usage(run: &Path, data: &Path) -> Usage {
     }
     let dir = run.join("agent/pods");
     let pods = list(&dir);
-    // Pods that cannot be listed may be running. A run directory that cannot even be searched is refused later.
+    // Pods that cannot be listed may be running. A run directory that cannot even be searched is refused
+    // later.
     let may_hide_pods = pods.is_err() && dir.is_dir();
     let pods = pods.unwrap_or_default();
     let has_pods = |data: &Path| {

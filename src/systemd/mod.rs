@@ -50,7 +50,8 @@ pub fn read(unit: &str) -> Result<Option<String>> {
 fn read_file(path: &Path) -> Result<Option<String>> {
     match paths::if_present(std::fs::read(path)) {
         Ok(bytes) => Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())),
-        // After `su`, `HOME` may be another user's. No unit can be installed in a folder that is not searchable.
+        // After `su`, `HOME` may be another user's. No unit can be installed in a folder that is not
+        // searchable.
         Err(_)
             if path
                 .symlink_metadata()

@@ -52,7 +52,7 @@ pub struct Grant {
     pub namespace: String,
     /// The claim whose backups these are.
     pub claim: String,
-    /// Its key.
+    /// The key of that claim's backups.
     pub key: ClaimKey,
     /// The UID of the volume's own claim.
     pub claim_uid: String,

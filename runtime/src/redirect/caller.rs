@@ -85,7 +85,7 @@ impl Caller {
             match descriptors::are_same(self.thread, fd, other) {
                 Ok(true) => numbers.push(other),
                 Ok(false) => others.push(other),
-                // The caller has closed this descriptor meanwhile.
+                // The descriptor was closed meanwhile, or cannot be compared. It is left alone.
                 Err(_) => (),
             }
         }

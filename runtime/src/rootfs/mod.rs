@@ -40,7 +40,7 @@ const MAX_OPTIONS_BYTES: usize = 4000;
 
 /// A container's root while it is being assembled.
 pub(crate) struct Root<'a> {
-    /// Its directory, on top of everything mounted there so far.
+    /// The root's directory, on top of everything mounted there so far.
     fd: OwnedFd,
     /// The relation of the mount namespace to the creator's.
     namespace: MountNamespace,

@@ -38,9 +38,9 @@ pub struct Inspection {
 pub struct InspectedContainer {
     /// As given at creation.
     pub id: String,
-    /// Host pid of its first process.
+    /// Host pid of the container's first process.
     pub pid: u32,
-    /// Its cgroup.
+    /// The container's cgroup.
     pub cgroup: Option<CgroupDirs>,
 }
 

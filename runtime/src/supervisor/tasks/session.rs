@@ -1,6 +1,6 @@
 //! Kills the processes that an exec process has started.
 
-use std::{collections::BTreeSet, os::fd::AsFd};
+use std::collections::BTreeSet;
 
 use nix::{
     sys::signal::{Signal, killpg},
