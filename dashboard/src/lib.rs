@@ -28,7 +28,7 @@ use std::{convert::Infallible, io, net::Ipv4Addr, sync::Arc};
 use skiff_diagnosis::{api, object};
 use tokio::net::TcpListener;
 
-pub use crate::cache::Forwarded;
+pub use crate::cache::ForwardedAddresses;
 use crate::{cache::Cache, guard::Guard, server::App};
 
 /// A dashboard that is bound to its port.
@@ -46,7 +46,7 @@ impl Dashboard {
         cluster: skiff_diagnosis::cache::Cache,
         context: String,
         port: u16,
-        forwarded: Option<Forwarded>,
+        forwarded: Option<ForwardedAddresses>,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let app = Arc::new(App {

@@ -22,14 +22,14 @@ use crate::{
 const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// A cluster of skiff.
-pub enum Lead {
+pub enum KubeconfigTarget {
     /// The cluster has these directories, which belong to this user.
     Local(Paths),
     /// The cluster has this address, and no directories that this user could act on.
     Remote(String),
 }
 
-impl Lead {
+impl KubeconfigTarget {
     /// Returns the cluster of the context, or of the current one. Returns `None` if that is no cluster of
     /// skiff, or if the files do not say. A command that needs such files reads them again, and reports their
     /// faults.

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, bail, ensure};
 
 pub use self::access::Client;
-use self::lead::Lead;
+use self::lead::KubeconfigTarget;
 use crate::{
     output::shell_word,
     paths::{self, Paths, is_marked, named},
@@ -120,16 +120,17 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     };
     let lead = match reach {
         Reach::Machine => None,
-        _ => Lead::find(files, selectors.context.as_deref(), &selected, &base),
+        _ => KubeconfigTarget::find(files, selectors.context.as_deref(), &selected, &base),
     };
-    let agrees = matches!(&lead, Some(Lead::Local(found)) if paths::is_same(&found.data, &selected.data));
+    let agrees =
+        matches!(&lead, Some(KubeconfigTarget::Local(found)) if paths::is_same(&found.data, &selected.data));
     let elsewhere = lead.filter(|_| !agrees);
     let exists = selected.has_cluster();
 
     let follows = match &selectors.kubeconfig {
         Some(file) => {
             ensure!(reach != Reach::Machine, "this command takes no --kubeconfig");
-            let has_dirs = agrees || matches!(elsewhere, Some(Lead::Local(_)));
+            let has_dirs = agrees || matches!(elsewhere, Some(KubeconfigTarget::Local(_)));
             ensure!(
                 has_dirs || reach == Reach::Api,
                 "{file:?} does not lead to a cluster of this user on this machine, which this command needs"
@@ -159,8 +160,8 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         (None, None) => KubeconfigUse::Selected,
     };
     let (paths, remote) = match elsewhere.filter(|_| follows) {
-        Some(Lead::Local(found)) => (found, None),
-        Some(Lead::Remote(url)) => (selected, Some(url)),
+        Some(KubeconfigTarget::Local(found)) => (found, None),
+        Some(KubeconfigTarget::Remote(url)) => (selected, Some(url)),
         None => (selected, None),
     };
 
@@ -194,7 +195,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
 /// Decides whether a command follows `$KUBECONFIG`, which leads to another cluster than the selected one.
 fn follows_ambient(
     selectors: &Selectors,
-    lead: &Lead,
+    lead: &KubeconfigTarget,
     selected: &Paths,
     base: &Paths,
     (reach, effect): (Reach, Effect),
@@ -208,8 +209,8 @@ fn follows_ambient(
     }
     let exists = selected.has_cluster();
     let (is_local, is_below_base) = match lead {
-        Lead::Local(found) => (true, paths::is_same(found.base(), &base.data)),
-        Lead::Remote(_) => (false, false),
+        KubeconfigTarget::Local(found) => (true, paths::is_same(found.base(), &base.data)),
+        KubeconfigTarget::Remote(_) => (false, false),
     };
     // `SKIFF_DATA_DIR` keeps a script among the clusters of that directory.
     let is_confined = has_source(&selectors.data_dir, Source::Environment) && !is_below_base;
@@ -224,9 +225,11 @@ fn follows_ambient(
         };
     if effect == Effect::Destroys && (exists || (may_follow && reach != Reach::Api)) {
         let flags = match lead {
-            Lead::Local(found) => format!("{} or {}", flags(found, base), flags(selected, base)),
-            Lead::Remote(_) if reach == Reach::Api => format!("--kubeconfig or {}", flags(selected, base)),
-            Lead::Remote(_) => flags(selected, base),
+            KubeconfigTarget::Local(found) => format!("{} or {}", flags(found, base), flags(selected, base)),
+            KubeconfigTarget::Remote(_) if reach == Reach::Api => {
+                format!("--kubeconfig or {}", flags(selected, base))
+            }
+            KubeconfigTarget::Remote(_) => flags(selected, base),
         };
         bail!(
             "KUBECONFIG leads to {}, but without it this command would act on {}; nothing was changed. Choose with {flags}",
@@ -304,7 +307,7 @@ impl Choice {
     /// Returns the line that names the cluster, if the user could have meant another one.
     pub fn notice(&self) -> Option<String> {
         let cluster = match (&self.remote, &self.kubeconfig_use) {
-            (Some(url), _) => Lead::Remote(url.clone()).describe(),
+            (Some(url), _) => KubeconfigTarget::Remote(url.clone()).describe(),
             (None, KubeconfigUse::Flag(file)) => format!("the cluster of {}", file.display()),
             (None, _) => describe(&self.paths),
         };

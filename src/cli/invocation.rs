@@ -8,7 +8,7 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, parser::ValueSo
 use super::{Cli, Command};
 use crate::{
     choice::{self, Choice, Selectors, Sourced},
-    settings::{ConfigFile, Given, Source},
+    settings::{ConfigFile, GivenSettings, Source},
 };
 
 /// A command that is ready to run.
@@ -18,7 +18,7 @@ pub struct Invocation {
     pub choice: Choice,
     pub config: ConfigFile,
     /// The settings of the flags and the file; none if the command takes no settings.
-    pub given: Given,
+    pub given: GivenSettings,
 }
 
 impl Invocation {
@@ -44,11 +44,11 @@ impl Invocation {
         let is_other_cluster = choice.paths.name().is_some() || matches!(command, Command::With(_));
         let is_shared = is_other_cluster && !selectors.has_own_config;
         let given = match command {
-            Command::Config(_) => Given::from_file(&config, is_shared)?,
+            Command::Config(_) => GivenSettings::from_file(&config, is_shared)?,
             // A monitor's command line is complete.
-            Command::Monitor(_) => Given::collect(leaf, leaf_matches, &ConfigFile::default(), false)?,
-            _ if command.takes_settings() => Given::collect(leaf, leaf_matches, &config, is_shared)?,
-            _ => Given::default(),
+            Command::Monitor(_) => GivenSettings::collect(leaf, leaf_matches, &ConfigFile::default(), false)?,
+            _ if command.takes_settings() => GivenSettings::collect(leaf, leaf_matches, &config, is_shared)?,
+            _ => GivenSettings::default(),
         };
         Ok(Self {
             command,

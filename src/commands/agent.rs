@@ -12,14 +12,14 @@ use crate::{
     node,
     paths::Paths,
     process,
-    settings::{FixedSettings, Given, Start},
+    settings::{FixedSettings, GivenSettings, Start},
 };
 
 /// How long to wait for the previous agent to exit, as when a script restarts it.
 const PREDECESSOR_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Joins if necessary, then runs the agent and returns its exit code.
-pub fn run(paths: &Paths, args: &AgentArgs, given: &Given, server_port: Option<u16>) -> Result<i32> {
+pub fn run(paths: &Paths, args: &AgentArgs, given: &GivenSettings, server_port: Option<u16>) -> Result<i32> {
     if service::is_main_process() {
         return service::run(paths, || given.mask_token());
     }

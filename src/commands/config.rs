@@ -13,7 +13,7 @@ use crate::{
     output::{aligned, printable, say},
     paths::Paths,
     settings::{
-        ConfigFile, Entry, FixedSettings, Given, Key, Layer, Lifetime, Part, Record, Settings, Source,
+        ConfigFile, Entry, FixedSettings, GivenSettings, Key, Layer, Lifetime, Part, Record, Settings, Source,
     },
     topology,
 };
@@ -46,7 +46,7 @@ pub fn run(
     paths: &Paths,
     selectors: &Selectors,
     file: &ConfigFile,
-    given: &Given,
+    given: &GivenSettings,
     args: &FormatArgs,
 ) -> Result<()> {
     let running = topology::has_processes(paths);

@@ -29,7 +29,8 @@ use crate::{
     paths::Paths,
     process, server_url,
     settings::{
-        self, ConfigFile, FixedSettings, Given, JoinArgs, Key, NodeArgs, Part, ServerArgs, Start, Starter,
+        self, ConfigFile, FixedSettings, GivenSettings, JoinArgs, Key, NodeArgs, Part, ServerArgs, Start,
+        Starter,
     },
     systemd::{
         self, systemctl,
@@ -51,7 +52,7 @@ pub fn install(
     command: &InstallCommand,
     selectors: &Selectors,
     file: &ConfigFile,
-    given: &Given,
+    given: &GivenSettings,
 ) -> Result<()> {
     given.mask_token();
     let (args, has_server, has_node) = match command {

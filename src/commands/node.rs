@@ -194,7 +194,7 @@ fn list(cluster: &Paths, format: &FormatArgs) -> Result<()> {
 }
 
 /// Returns the machine's addresses that lead to the nodes; `None` for a cluster without a switch.
-pub fn forwarded(cluster: &Paths) -> Option<skiff_dashboard::Forwarded> {
+pub fn forwarded(cluster: &Paths) -> Option<skiff_dashboard::ForwardedAddresses> {
     // The addresses are only for the dashboard's links, which otherwise name the nodes.
     let settings = State::load(cluster).ok()??.settings().ok()?;
     let [ingress, node_ports] = [
@@ -206,7 +206,7 @@ pub fn forwarded(cluster: &Paths) -> Option<skiff_dashboard::Forwarded> {
             .filter(|ip| !ip.is_unspecified())
             .unwrap_or(Ipv4Addr::LOCALHOST.into())
     });
-    Some(skiff_dashboard::Forwarded { ingress, node_ports })
+    Some(skiff_dashboard::ForwardedAddresses { ingress, node_ports })
 }
 
 /// Prints the nodes and the switch's part of `skiff status`.

@@ -27,13 +27,13 @@ use crate::{
     monitor::notify,
     paths::Paths,
     process, server_address, server_url,
-    settings::{FixedSettings, Given, ServerArgs, Start, TlsVersion},
+    settings::{FixedSettings, GivenSettings, ServerArgs, Start, TlsVersion},
     store_origin,
 };
 
 /// Serves until SIGTERM or SIGINT, or until one of its tasks dies. Joins first, if requested and not done
 /// yet.
-pub fn run(paths: &Paths, command: &ServerCommand, given: &Given) -> Result<()> {
+pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Result<()> {
     given.mask_token();
     let start = Start::of_process(paths, given, command.start.forget_flags)?;
     start.check_join(true)?;

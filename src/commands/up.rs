@@ -17,13 +17,13 @@ use crate::{
     output::say,
     paths::Paths,
     process::{self, Process},
-    settings::{FixedSettings, Given, Record, Settings, Start, Starter},
+    settings::{FixedSettings, GivenSettings, Record, Settings, Start, Starter},
     systemd::services,
     topology,
 };
 
 /// Starts any process that is not running yet, waits until the node is ready, and prints the next steps.
-pub fn run(paths: &Paths, args: &UpArgs, given: &Given, forget_flags: bool) -> Result<()> {
+pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bool) -> Result<()> {
     let begin = Instant::now();
     let [monitor, server, agent] = process::ROLES.map(|role| process::surviving(&paths.run, role));
     let layout = topology::Layout::resolve(paths, args.size)?;

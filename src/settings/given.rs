@@ -195,7 +195,7 @@ fn read_known(path: &Path) -> Result<Vec<Setting>> {
 
 /// The settings that one command is given.
 #[derive(Clone, Default)]
-pub struct Given {
+pub struct GivenSettings {
     /// The command's words, such as `skiff install server`, for a usage error.
     pub(super) command: String,
     /// The settings that the command has flags for. It neither takes nor changes any other.
@@ -206,7 +206,7 @@ pub struct Given {
     pub(super) file_path: PathBuf,
 }
 
-impl Given {
+impl GivenSettings {
     /// Collects the settings of a parsed command. `is_shared` says that the file belongs to another cluster
     /// than the command's.
     pub fn collect(

@@ -29,7 +29,7 @@ pub enum Lifetime {
 
 /// Whether a start without the setting would leave the cluster more exposed, or its data less safe.
 #[derive(Clone, Copy, Debug)]
-pub enum Protects {
+pub enum Protection {
     No,
     Yes,
     /// The setting protects through a file or directory, which must exist.
@@ -47,15 +47,15 @@ pub enum Protects {
 pub struct Declaration {
     field: &'static str,
     lifetime: Lifetime,
-    protects: Protects,
+    protects: Protection,
 }
 
 impl Declaration {
     /// [`settings!`] evaluates this at compile time, so a protective setting that is not remembered does not
     /// compile.
-    pub const fn new(field: &'static str, lifetime: Lifetime, protects: Protects) -> Self {
+    pub const fn new(field: &'static str, lifetime: Lifetime, protects: Protection) -> Self {
         assert!(
-            matches!(protects, Protects::No) != matches!(lifetime, Lifetime::Remembered),
+            matches!(protects, Protection::No) != matches!(lifetime, Lifetime::Remembered),
             "exactly the protective settings are remembered"
         );
         Self {
@@ -73,7 +73,7 @@ pub trait Section: clap::Args {
 }
 
 /// Defines a struct of settings. Each field is a flag with clap's attributes, followed by
-/// `=> (LIFETIME, PROTECTS)`, which are variants of [`Lifetime`] and [`Protects`]. The optional `sections`
+/// `=> (LIFETIME, PROTECTS)`, which are variants of [`Lifetime`] and [`Protection`]. The optional `sections`
 /// are further such structs.
 macro_rules! settings {
     (
@@ -92,9 +92,13 @@ macro_rules! settings {
 
         impl $crate::settings::key::Section for $name {
             fn declare(all: &mut Vec<$crate::settings::key::Declaration>) {
-                use $crate::settings::key::{Declaration, Lifetime, Protects};
+                use $crate::settings::key::{Declaration, Lifetime, Protection};
                 $(all.push(const {
-                    Declaration::new(stringify!($field), Lifetime::$lifetime, Protects::$protects $(($test))?)
+                    Declaration::new(
+                        stringify!($field),
+                        Lifetime::$lifetime,
+                        Protection::$protects $(($test))?,
+                    )
                 });)*
                 $($(<$section_type>::declare(all);)*)?
             }
@@ -128,7 +132,7 @@ pub struct Key {
     /// The name of the flag, and of the key in the configuration file.
     pub name: String,
     pub lifetime: Lifetime,
-    pub protects: Protects,
+    pub protects: Protection,
     pub part: Part,
     /// Whether the flag takes no value.
     pub is_switch: bool,
@@ -191,12 +195,12 @@ impl Key {
     /// Whether the setting protects the cluster with these values.
     pub fn is_protective(&self, values: &[String]) -> bool {
         match self.protects {
-            Protects::No => false,
-            Protects::Yes | Protects::ByFile | Protects::ByLog => !values.is_empty(),
-            Protects::ByAddress => {
+            Protection::No => false,
+            Protection::Yes | Protection::ByFile | Protection::ByLog => !values.is_empty(),
+            Protection::ByAddress => {
                 !values.is_empty() && !self.addresses(values).any(|ip| ip.is_unspecified())
             }
-            Protects::IfAny(accepts) => values.iter().any(|value| accepts(value)),
+            Protection::IfAny(accepts) => values.iter().any(|value| accepts(value)),
         }
     }
 
@@ -204,7 +208,7 @@ impl Key {
     pub fn addresses(&self, values: &[String]) -> impl Iterator<Item = IpAddr> {
         let values = values
             .iter()
-            .filter(|_| matches!(self.protects, Protects::ByAddress));
+            .filter(|_| matches!(self.protects, Protection::ByAddress));
         values.filter_map(|value| value.trim().parse().ok())
     }
 

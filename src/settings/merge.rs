@@ -10,7 +10,8 @@ use clap::{
 };
 
 use super::{
-    Entry, Given, Key, Layer, Part, Settings, Source, arguments, key::LOCAL_ONLY, layer::entries, slot,
+    Entry, GivenSettings, Key, Layer, Part, Settings, Source, arguments, key::LOCAL_ONLY, layer::entries,
+    slot,
 };
 
 /// The part of the record that a start takes over.
@@ -49,7 +50,12 @@ pub struct MergedSettings {
 /// # Errors
 /// A [`clap::Error`] if the command line is at fault. Any other error names the line of the file, or the
 /// remedy for the record.
-pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) -> Result<MergedSettings> {
+pub fn merge(
+    given: &GivenSettings,
+    record: &Layer,
+    recall: Recall,
+    defaults: &Layer,
+) -> Result<MergedSettings> {
     let mut chosen = Layer::new();
     for key in &given.scope {
         let default = defaults.get(&key.name);
@@ -94,7 +100,7 @@ pub fn merge(given: &Given, record: &Layer, recall: Recall, defaults: &Layer) ->
 }
 
 /// Chooses between the flag, the file and the record for one setting.
-fn choose(key: &Key, given: &Given, recorded: Option<&Entry>, recall: Recall) -> Option<Entry> {
+fn choose(key: &Key, given: &GivenSettings, recorded: Option<&Entry>, recall: Recall) -> Option<Entry> {
     let file = given.file.get(&key.name);
     if let Some(flag) = given.flags.get(&key.name) {
         let overridden_before = flag.overrides.clone().or_else(|| recorded?.overrides.clone());
@@ -136,7 +142,7 @@ fn is_displaced(key: &Key, remembered: &Entry, chosen: &Layer) -> bool {
 }
 
 /// Restates a usage error if the setting that it is about does not come from the command line.
-fn blame(error: clap::Error, given: &Given, chosen: &Layer) -> anyhow::Error {
+fn blame(error: clap::Error, given: &GivenSettings, chosen: &Layer) -> anyhow::Error {
     let reason = reason(&error);
     let parses_without_record = || {
         let mut fresh = chosen.clone();

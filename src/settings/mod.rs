@@ -40,7 +40,7 @@ pub use self::{
     flags::{
         Egress, JoinArgs, NodeArgs, OidcArgs, ProxyMode, ScheduleArgs, ServerArgs, SwapBehavior, TlsVersion,
     },
-    given::{CONFIG_VARIABLE, ConfigFile, Flags, Given, config_dir},
+    given::{CONFIG_VARIABLE, ConfigFile, Flags, GivenSettings, config_dir},
     key::{Key, Lifetime, Part},
     layer::{Entry, Layer, Source, arguments},
     merge::MergedSettings,

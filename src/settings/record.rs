@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
 use super::{
-    Entry, Given, Key, Layer, Lifetime, Recall, Source, arguments, earlier_releases, layer::entries, merge,
-    slot::Slots,
+    Entry, GivenSettings, Key, Layer, Lifetime, Recall, Source, arguments, earlier_releases, layer::entries,
+    merge, slot::Slots,
 };
 use crate::{
     paths::{Paths, names},
@@ -154,7 +154,7 @@ impl Record {
                 )
             });
             restored = merge(
-                &Given::from_layer(own.collect()),
+                &GivenSettings::from_layer(own.collect()),
                 backup,
                 Recall::Protective,
                 &Layer::new(),
@@ -176,7 +176,7 @@ impl Record {
     /// the values that the cluster keeps with its data.
     pub fn effective(
         paths: &Paths,
-        given: &Given,
+        given: &GivenSettings,
         is_running: bool,
         mut stored: Layer,
     ) -> Result<super::MergedSettings> {

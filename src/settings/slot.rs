@@ -13,7 +13,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use skiff_node_agent::HostRoutes;
 
-use super::{Entry, FixedSettings, Given, Layer, Source, record};
+use super::{Entry, FixedSettings, GivenSettings, Layer, Source, record};
 use crate::paths::{Paths, named};
 
 const SLOTS: u8 = 128;
@@ -128,7 +128,7 @@ impl Assignment {
 
     /// Chooses the slot of a named cluster, or of one with `--port 0`. A cluster that runs keeps its slot
     /// unchecked.
-    pub fn choose(paths: &Paths, given: &Given, mut slots: Slots, is_running: bool) -> Result<Self> {
+    pub fn choose(paths: &Paths, given: &GivenSettings, mut slots: Slots, is_running: bool) -> Result<Self> {
         let is_named = paths.name().is_some();
         if !is_named && !given.values("port").is_some_and(is_any_port) {
             return Ok(Self::unused(slots));
@@ -161,7 +161,7 @@ pub fn is_any_port(values: &[String]) -> bool {
 }
 
 /// Whether this is a new cluster of root, and no range is given.
-fn needs_ranges(paths: &Paths, given: &Given) -> Result<bool> {
+fn needs_ranges(paths: &Paths, given: &GivenSettings) -> Result<bool> {
     let is_new = FixedSettings::read(&paths.data)?.is_none() && !paths.data.join("store").exists();
     let has_range = given
         .values("cluster-cidr")

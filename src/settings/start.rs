@@ -7,8 +7,8 @@ use anyhow::{Result, bail};
 use clap::error::ErrorKind as UsageKind;
 
 use super::{
-    Entry, Given, Key, Layer, MergedSettings, Part, Recall, Record, Settings, Source, arguments,
-    key::{LOCAL_ONLY, Protects},
+    Entry, GivenSettings, Key, Layer, MergedSettings, Part, Recall, Record, Settings, Source, arguments,
+    key::{LOCAL_ONLY, Protection},
     layer::entries,
     merge,
     record::warn_of_failure,
@@ -32,7 +32,7 @@ pub enum Starter {
 pub struct Start {
     pub settings: Settings,
     chosen: Layer,
-    given: Given,
+    given: GivenSettings,
     recall: Recall,
     /// The record before this start; `None` under a monitor, whose starter has resolved and recorded the
     /// settings.
@@ -43,7 +43,12 @@ pub struct Start {
 impl Start {
     /// Merges the given settings with the record, and refuses those that contradict each other or cannot be
     /// honoured. Writes nothing.
-    pub fn resolve(paths: &Paths, given: &Given, starter: Starter, forget_flags: bool) -> Result<Self> {
+    pub fn resolve(
+        paths: &Paths,
+        given: &GivenSettings,
+        starter: Starter,
+        forget_flags: bool,
+    ) -> Result<Self> {
         let record = match starter {
             Starter::Install => Record::survey(paths)?,
             Starter::Up { .. } | Starter::Service => Record::load(paths)?,
@@ -67,7 +72,7 @@ impl Start {
 
     /// Resolves the settings of `skiff server` or `skiff agent`. Under a monitor, their command line is
     /// complete.
-    pub fn of_process(paths: &Paths, given: &Given, forget_flags: bool) -> Result<Self> {
+    pub fn of_process(paths: &Paths, given: &GivenSettings, forget_flags: bool) -> Result<Self> {
         if !process::has_monitor(&paths.run) {
             return Self::resolve(paths, given, Starter::Service, forget_flags);
         }
@@ -80,7 +85,7 @@ impl Start {
     }
 
     pub(super) fn from_record(
-        given: &Given,
+        given: &GivenSettings,
         record: Record,
         recall: Recall,
         assignment: Assignment,
@@ -345,8 +350,8 @@ impl Recall {
 fn check_available(key: &Key, entry: &Entry) -> Result<()> {
     for value in &entry.values {
         let needed = match key.protects {
-            Protects::ByFile => Some(Path::new(value)),
-            Protects::ByLog if value != "-" => Path::new(value).parent(),
+            Protection::ByFile => Some(Path::new(value)),
+            Protection::ByLog if value != "-" => Path::new(value).parent(),
             _ => None,
         };
         if let Some(path) = needed {

@@ -38,11 +38,11 @@ impl Machine {
     }
 
     /// Collects the settings of a command that has all flags.
-    pub fn given(&self, line: &str) -> Result<Given> {
+    pub fn given(&self, line: &str) -> Result<GivenSettings> {
         let file = ConfigFile::read(Some(&self.dir.path().join("config.yaml")))?;
         let mut command = Flags::<Settings>::augment_args(clap::Command::new("skiff").no_binary_name(true));
         let matches = command.try_get_matches_from_mut(line.split_whitespace())?;
-        Given::collect(&command, &matches, &file, false)
+        GivenSettings::collect(&command, &matches, &file, false)
     }
 
     /// Starts as a service does.

@@ -9,7 +9,7 @@ use crate::{
     api::PODS,
     format,
     object::{Object as _, Tone, container_failure, container_statuses, pod_state},
-    remedies::{Lasts, look_up, remedy},
+    remedies::{WarningLifetime, look_up, remedy},
 };
 
 pub fn check(case: &Case, report: &mut Report) {
@@ -140,7 +140,7 @@ fn explain_wait(case: &Case, pod: &Value) -> (Option<String>, String) {
     let is_cause = |event: &Value| {
         matches!(
             look_up(event.text("reason")).0,
-            Lasts::Unhealthy | Lasts::Restated | Lasts::Retried
+            WarningLifetime::Unhealthy | WarningLifetime::Restated | WarningLifetime::Retried
         )
     };
     let event = case.evidence.warning_that(pod, is_cause).unwrap_or_default();

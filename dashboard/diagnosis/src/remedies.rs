@@ -1,12 +1,12 @@
 //! The reasons of all warnings and problems, each with its remedy and the rule for how long it lasts. A test
 //! checks that the table has every reason which skiff can emit.
 
-use self::Lasts::{Followed, Limit, Once, Restated, Retried, Unchanged, Unhealthy};
+use self::WarningLifetime::{Followed, Limit, Once, Restated, Retried, Unchanged, Unhealthy};
 use crate::object::Tone::{self, Bad, Warn};
 
 /// How long a Warning event describes the present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lasts {
+pub enum WarningLifetime {
     /// The event's writer marks it when the fault ends.
     Followed(Tone),
     /// The warning holds while its object is unhealthy.
@@ -29,7 +29,7 @@ const GENERAL: &str = "Read the object's events with `kubectl describe`, and the
 /// Each row has reasons, how long their events last, and the remedy. A reason that ends in `*` is a prefix.
 /// Reasons that only the checks use count as [`Restated`].
 #[rustfmt::skip]
-pub(crate) const TABLE: &[(&str, Lasts, &str)] = &[
+pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     // Images
     ("ErrImagePull ImagePullBackOff", Restated, "Check the image's name and tag, and the pod's imagePullSecrets. Import a local image with `skiff image import`."),
     ("ErrImageNeverPull", Restated, "Import the image with `skiff image import`, or change imagePullPolicy."),
@@ -149,7 +149,7 @@ pub(crate) const TABLE: &[(&str, Lasts, &str)] = &[
 
 /// Returns how long a warning with this reason lasts, and its remedy. A warning of another program counts as
 /// something that has happened.
-pub fn look_up(reason: &str) -> (Lasts, &'static str) {
+pub fn look_up(reason: &str) -> (WarningLifetime, &'static str) {
     let find =
         |matches: &dyn Fn(&str) -> bool| TABLE.iter().find(|(reasons, ..)| reasons.split(' ').any(matches));
     let has_prefix = |pattern: &str| {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use skiff_protocol::events::{ENDED, LASTS_UNTIL};
 
 use crate::{
-    remedies::{Lasts, TABLE, remedy},
+    remedies::{TABLE, WarningLifetime, remedy},
     tests::{ago, diagnose_with_remedies},
 };
 
@@ -118,12 +118,12 @@ async fn shown(reason: &str, is_healthy: bool, age: i64, version: &str, until: &
 async fn every_warning_is_shown_with_its_remedy_while_it_lasts_and_is_no_problem_afterwards() {
     for (reasons, lasts, remedy) in TABLE {
         for reason in reasons.split(' ').map(|reason| reason.replace('*', "Anything")) {
-            let is_of_state = matches!(lasts, Lasts::Unhealthy | Lasts::Restated);
+            let is_of_state = matches!(lasts, WarningLifetime::Unhealthy | WarningLifetime::Restated);
             let [open, ended] = match lasts {
-                Lasts::Followed(_) => [ago(-60), ENDED.into()],
+                WarningLifetime::Followed(_) => [ago(-60), ENDED.into()],
                 _ => [Value::Null, Value::Null],
             };
-            let age = if matches!(lasts, Lasts::Retried | Lasts::Once) {
+            let age = if matches!(lasts, WarningLifetime::Retried | WarningLifetime::Once) {
                 10
             } else {
                 3000
@@ -135,7 +135,7 @@ async fn every_warning_is_shown_with_its_remedy_while_it_lasts_and_is_no_problem
                     .all(|part| during.contains(part)),
                 "{during}"
             );
-            let is_note = matches!(lasts, Lasts::Limit | Lasts::Once);
+            let is_note = matches!(lasts, WarningLifetime::Limit | WarningLifetime::Once);
             assert_eq!(during.starts_with("No problems"), is_note, "{during}");
 
             let afterwards = shown(&reason, true, 3000, "2", &ended).await;

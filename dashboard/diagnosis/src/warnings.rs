@@ -12,7 +12,7 @@ use skiff_protocol::events::LASTS_UNTIL;
 use super::{Case, Report, Subject, is_recent, scope};
 use crate::{
     object::{Object as _, Tone, event_time},
-    remedies::{Lasts, look_up},
+    remedies::{WarningLifetime, look_up},
 };
 
 /// A failure that is repeated gets at least one event in five minutes.
@@ -135,20 +135,22 @@ fn showing(subject: &Subject, event: &Value, has_problem: bool) -> Option<Presen
         event.at("involvedObject.resourceVersion") == subject.object.at("metadata.resourceVersion");
     let problem = Presentation::Problem(Tone::Warn);
     match look_up(event.text("reason")).0 {
-        Lasts::Followed(tone) if is_open(event) == Some(true) => Some(Presentation::Problem(tone)),
-        Lasts::Restated => (!has_problem && is_unhealthy(subject, event)).then_some(problem),
-        Lasts::Unhealthy if has_problem => Some(Presentation::Related),
-        Lasts::Unhealthy => is_unhealthy(subject, event).then_some(problem),
-        Lasts::Retried if !is_within(event, RETRY_WINDOW) => None,
-        Lasts::Retried => Some(if has_problem {
+        WarningLifetime::Followed(tone) if is_open(event) == Some(true) => Some(Presentation::Problem(tone)),
+        WarningLifetime::Restated => (!has_problem && is_unhealthy(subject, event)).then_some(problem),
+        WarningLifetime::Unhealthy if has_problem => Some(Presentation::Related),
+        WarningLifetime::Unhealthy => is_unhealthy(subject, event).then_some(problem),
+        WarningLifetime::Retried if !is_within(event, RETRY_WINDOW) => None,
+        WarningLifetime::Retried => Some(if has_problem {
             Presentation::Related
         } else {
             problem
         }),
-        Lasts::Unchanged if is_unchanged => Some(problem),
+        WarningLifetime::Unchanged if is_unchanged => Some(problem),
         // After a change the fault may be gone, and an older agent does not follow its faults.
-        Lasts::Unchanged | Lasts::Followed(_) | Lasts::Limit => Some(Presentation::Note),
-        Lasts::Once => is_within(event, NEWS_WINDOW).then_some(Presentation::Note),
+        WarningLifetime::Unchanged | WarningLifetime::Followed(_) | WarningLifetime::Limit => {
+            Some(Presentation::Note)
+        }
+        WarningLifetime::Once => is_within(event, NEWS_WINDOW).then_some(Presentation::Note),
     }
 }
 
@@ -203,7 +205,9 @@ fn fetch_others(case: &Case) -> Vec<Subject> {
             .split_once('/')
             .map_or("", |(group, _)| group);
         let may_last = match look_up(event.text("reason")).0 {
-            Lasts::Followed(_) | Lasts::Unchanged | Lasts::Limit => is_open(event) != Some(false),
+            WarningLifetime::Followed(_) | WarningLifetime::Unchanged | WarningLifetime::Limit => {
+                is_open(event) != Some(false)
+            }
             _ => is_within(event, NEWS_WINDOW),
         };
         // An event names any object that its writer likes, and a diagnosis has no business with Secrets.

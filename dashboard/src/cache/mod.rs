@@ -25,7 +25,7 @@ const RELEASE_POLL: Duration = Duration::from_secs(300);
 /// The addresses of this machine that forward to nodes which it cannot reach directly, as under
 /// `skiff up --nodes`.
 #[derive(Clone, Copy)]
-pub struct Forwarded {
+pub struct ForwardedAddresses {
     /// The address for Ingresses and Gateways.
     pub ingress: IpAddr,
     /// The address for NodePorts.
@@ -35,7 +35,7 @@ pub struct Forwarded {
 #[derive(Clone)]
 pub struct Cache {
     pub cluster: skiff_diagnosis::cache::Cache,
-    pub forwarded: Option<Forwarded>,
+    pub forwarded: Option<ForwardedAddresses>,
     releases: Feeds<Value>,
     indexes: Feeds<Index>,
     traffic: Feeds<Traffic>,
@@ -45,7 +45,7 @@ pub struct Cache {
 }
 
 impl Cache {
-    pub fn new(cluster: skiff_diagnosis::cache::Cache, forwarded: Option<Forwarded>) -> Self {
+    pub fn new(cluster: skiff_diagnosis::cache::Cache, forwarded: Option<ForwardedAddresses>) -> Self {
         Self {
             cluster,
             forwarded,

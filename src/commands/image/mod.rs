@@ -29,13 +29,13 @@ use crate::{
     output::{amount, error_chain, say},
     paths::Paths,
     progress,
-    settings::{Given, Layer, Record},
+    settings::{GivenSettings, Layer, Record},
 };
 
 const API_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a subcommand.
-pub fn run(choice: &Choice, args: &ImageArgs, given: &Given) -> Result<()> {
+pub fn run(choice: &Choice, args: &ImageArgs, given: &GivenSettings) -> Result<()> {
     let paths = &choice.paths;
     ensure!(
         !(args.local && choice.is_api_only()),

@@ -28,13 +28,13 @@ use crate::{
     executor,
     paths::{Paths, named},
     process,
-    settings::{self, CONFIG_VARIABLE, Given, Source},
+    settings::{self, CONFIG_VARIABLE, GivenSettings, Source},
     teardown::PurgeArgs,
 };
 
 /// Runs the command, removes the cluster, and returns the command's exit code. `base` has the directories of
 /// the unnamed cluster.
-pub fn run(base: &Paths, selectors: &Selectors, args: &WithArgs, given: &Given) -> Result<i32> {
+pub fn run(base: &Paths, selectors: &Selectors, args: &WithArgs, given: &GivenSettings) -> Result<i32> {
     let name_source = selectors.name.as_ref().map(|name| name.source);
     let run_dir_source = selectors.run_dir.as_ref().map(|dir| dir.source);
     ensure!(
