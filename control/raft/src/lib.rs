@@ -17,6 +17,7 @@
 
 mod confirmed;
 pub mod core;
+mod decoding;
 mod direct;
 mod disk;
 mod driver;

@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfState, Entry, HardState};
@@ -18,6 +19,7 @@ use skiff_support::open_private;
 
 use crate::{
     confirmed::Confirmed,
+    decoding::decode,
     disk::{LogDisk, LogError, Record},
     files::{FileHealth, LogFiles, Truncations},
     freeing::SpaceReclaimer,
@@ -191,7 +193,11 @@ impl Log {
 
 impl LogDisk for Log {
     fn hard_state(&self) -> Result<Option<HardState>, LogError> {
-        self.engine.get_message(GROUP, HARD).map_err(LogError::Read)
+        let Some(bytes) = self.engine.get(GROUP, HARD) else {
+            return Ok(None);
+        };
+        let hard = decode(&bytes.into()).map_err(|error| LogError::Read(error.into()))?;
+        Ok(Some(hard))
     }
 
     fn base(&self) -> Result<Option<Position>, LogError> {
@@ -217,6 +223,10 @@ impl LogDisk for Log {
         Some((self.engine.first_index(GROUP)?, self.engine.last_index(GROUP)?))
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the engine has no undecoded read; see decoding.rs"
+    )]
     fn entries(&self, low: u64, high: u64, max_bytes: Option<u64>) -> Result<Vec<Entry>, LogError> {
         let mut entries = Vec::new();
         let max = max_bytes.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
@@ -226,6 +236,10 @@ impl LogDisk for Log {
         Ok(entries)
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the engine has no undecoded read; see decoding.rs"
+    )]
     fn term(&self, index: u64) -> Result<Option<u64>, LogError> {
         let entry = self
             .engine
@@ -320,7 +334,7 @@ pub fn members_of_one(member: u64) -> Vec<u8> {
 
 /// The reverse of [`encode_members`].
 pub(crate) fn decode_members(bytes: &[u8]) -> Result<ConfState, LogError> {
-    ConfState::parse_from_bytes(bytes).map_err(|error| LogError::Damaged(format!("members: {error}")))
+    decode(&Bytes::copy_from_slice(bytes)).map_err(|error| LogError::Damaged(format!("members: {error}")))
 }
 
 #[cfg(test)]

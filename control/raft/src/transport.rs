@@ -17,7 +17,7 @@ pub fn encode(message: &Message, out: &mut Vec<u8>) -> Result<(), ProtobufError>
 /// # Errors
 /// The bytes are not a message.
 pub fn decode(bytes: &Bytes) -> Result<Message, ProtobufError> {
-    Message::parse_from_carllerche_bytes(bytes)
+    crate::decoding::decode(bytes)
 }
 
 /// Carries Raft messages to other members. The other direction is [`Group::receive`](crate::Group::receive).

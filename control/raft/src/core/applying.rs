@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering;
 
-use protobuf::Message as _;
 use raft::{
     RawNode, StateRole, Storage,
     eraftpb::{ConfChange, ConfChangeV2, ConfState, Entry, EntryType},
@@ -10,6 +9,7 @@ use raft::{
 
 use super::{Core, LogDisk};
 use crate::{
+    decoding::decode,
     group::{Error, Leadership},
     machine::StateMachine,
 };
@@ -148,12 +148,10 @@ pub(crate) fn change_members<T: Storage>(
 ) -> Result<raft::Result<ConfState>, String> {
     let damaged = |error: protobuf::ProtobufError| format!("entry {}: {error}", entry.index);
     Ok(if entry.get_entry_type() == EntryType::EntryConfChange {
-        let mut change = ConfChange::default();
-        change.merge_from_bytes(&entry.data).map_err(damaged)?;
+        let change: ConfChange = decode(&entry.data).map_err(damaged)?;
         raw.apply_conf_change(&change)
     } else {
-        let mut change = ConfChangeV2::default();
-        change.merge_from_bytes(&entry.data).map_err(damaged)?;
+        let change: ConfChangeV2 = decode(&entry.data).map_err(damaged)?;
         raw.apply_conf_change(&change)
     })
 }
