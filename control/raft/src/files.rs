@@ -2,8 +2,8 @@
 //!
 //! The default implementation is unsuitable: `raft-engine` panics when an fsync fails, and a failed disk must
 //! close the store, not end the process. So `sync` never fails here: it keeps the first error in
-//! [`FileHealth`], which the writer checks afterwards (see `log.rs`). This module also counts fsyncs, creates
-//! files with mode 0600, and lets tests inject disk faults.
+//! [`FileHealth`], which the writer checks afterwards (see `log.rs`). This module also counts fsyncs, and
+//! creates files with mode 0600.
 
 use std::{
     fs::{File, OpenOptions},
@@ -14,7 +14,6 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -43,18 +42,20 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
         || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// Counters and errors of the log's files. Tests also inject faults here.
+/// Counters and errors of the log's files.
 #[derive(Debug, Default)]
-pub struct FileHealth {
+pub(crate) struct FileHealth {
     syncs: AtomicU64,
     written: AtomicU64,
     sync_error: Mutex<Option<String>>,
     no_space: AtomicBool,
     pub(crate) reserve: OnceLock<Reserve>,
-    fault_sync: AtomicBool,
-    fault_space: AtomicBool,
-    fault_read_only: AtomicBool,
-    fault_delay_us: AtomicU64,
+    /// The error with which this crate's unit tests make every write fail.
+    #[cfg(test)]
+    pub write_fault: Mutex<Option<io::ErrorKind>>,
+    /// The error with which this crate's unit tests make every fsync fail.
+    #[cfg(test)]
+    pub sync_fault: Mutex<Option<io::ErrorKind>>,
 }
 
 impl FileHealth {
@@ -81,31 +82,6 @@ impl FileHealth {
     /// Whether a write failed for lack of space since the last call.
     pub(crate) fn take_no_space(&self) -> bool {
         self.no_space.swap(false, Ordering::Relaxed)
-    }
-
-    /// For tests: from now on every fsync fails.
-    #[doc(hidden)]
-    pub fn fail_syncs(&self) {
-        self.fault_sync.store(true, Ordering::Relaxed);
-    }
-
-    /// For tests: from now on writes fail with ENOSPC (or no longer do).
-    #[doc(hidden)]
-    pub fn fill_disk(&self, full: bool) {
-        self.fault_space.store(full, Ordering::Relaxed);
-    }
-
-    /// For tests: from now on writes fail as on a disk that the kernel has made read-only.
-    #[doc(hidden)]
-    pub fn make_read_only(&self) {
-        self.fault_read_only.store(true, Ordering::Relaxed);
-    }
-
-    /// For tests: every fsync takes this much longer.
-    #[doc(hidden)]
-    pub fn slow_syncs(&self, by: Duration) {
-        self.fault_delay_us
-            .store(by.as_micros() as u64, Ordering::Relaxed);
     }
 }
 
@@ -172,7 +148,8 @@ impl FileSystem for LogFiles {
     type Writer = Writer;
 
     fn create<P: AsRef<Path>>(&self, path: P) -> io::Result<LogFile> {
-        if self.health.fault_space.load(Ordering::Relaxed) {
+        #[cfg(test)]
+        if *self.health.write_fault.lock() == Some(io::ErrorKind::StorageFull) {
             return Err(self.full());
         }
         // Check for a spare file descriptor: the engine opens the directory next, to fsync it, and panics if
@@ -262,15 +239,13 @@ impl Handle for LogFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let delay = self.health.fault_delay_us.load(Ordering::Relaxed);
-        if delay > 0 {
-            std::thread::sleep(Duration::from_micros(delay));
-        }
-        let result = if self.health.fault_sync.load(Ordering::Relaxed) {
-            Err(io::Error::other("fault injected"))
-        } else {
-            self.file.sync_data()
-        };
+        let result = self.file.sync_data();
+        #[cfg(test)]
+        let result = self
+            .health
+            .sync_fault
+            .lock()
+            .map_or(result, |kind| Err(kind.into()));
         self.health.syncs.fetch_add(1, Ordering::Relaxed);
         if let Err(error) = result {
             self.health.sync_failed(&error);
@@ -290,16 +265,16 @@ impl Read for Cursor {
 impl Write for Writer {
     fn write(&mut self, buf: &[u8]) -> io::Result<usize> {
         let LogFile { file, health, .. } = &*self.at.file;
-        let result = if health.fault_space.load(Ordering::Relaxed) {
-            Err(io::Error::from(io::ErrorKind::StorageFull))
-        } else if health.fault_read_only.load(Ordering::Relaxed) {
-            Err(io::Error::from(io::ErrorKind::ReadOnlyFilesystem))
-        } else {
-            let mut append = || self.appender.append(file, buf, self.at.offset);
-            match (append(), health.reserve.get()) {
-                (Err(error), Some(reserve)) => reserve.retry(error, buf.len() as u64, append),
-                (result, _) => result,
+        let mut append = || {
+            #[cfg(test)]
+            if let Some(kind) = *health.write_fault.lock() {
+                return Err(kind.into());
             }
+            self.appender.append(file, buf, self.at.offset)
+        };
+        let result = match (append(), health.reserve.get()) {
+            (Err(error), Some(reserve)) => reserve.retry(error, buf.len() as u64, append),
+            (result, _) => result,
         };
         match result {
             Ok(()) => {

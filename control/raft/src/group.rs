@@ -327,6 +327,20 @@ impl<O: Send + 'static> Group<O> {
         S: StateMachine<Output = O>,
         T: Transport,
     {
+        Self::open_layered(config, machine, transport, |log| log)
+    }
+
+    /// Opens the group like [`Group::open`], and uses its log through the [`LogDisk`] that `layer` builds
+    /// around it.
+    ///
+    /// # Errors
+    /// As [`Group::open`].
+    pub fn open_layered<D: LogDisk>(
+        config: Config,
+        machine: impl StateMachine<Output = O>,
+        transport: impl Transport,
+        layer: impl FnOnce(Log) -> D,
+    ) -> Result<Self, OpenError> {
         let shared = Arc::new(Shared::default());
         if let Some(reserve) = &config.reserve {
             match Reserve::open(reserve, shared.members.subscribe()) {
@@ -337,7 +351,7 @@ impl<O: Send + 'static> Group<O> {
             }
         }
         let log = Log::open(&config.dir, shared.health.clone())?;
-        Self::start(&config, log, machine, transport, shared)
+        Self::start(&config, layer(log), machine, transport, shared)
     }
 
     /// Starts a group of one whose log ends with the process. It touches no file.
@@ -484,12 +498,6 @@ impl<O: Send + 'static> Group<O> {
             election_timeout: self.tick
                 * u32::try_from(load(&self.shared.election_ticks)).unwrap_or(u32::MAX),
         }
-    }
-
-    /// Returns the health of the log's disk, where tests inject faults.
-    #[doc(hidden)]
-    pub fn disk(&self) -> &FileHealth {
-        &self.shared.health
     }
 
     /// Stops: writes a checkpoint if asked, and returns when the log is closed. Later calls fail with

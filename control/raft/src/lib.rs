@@ -37,7 +37,7 @@ mod writer;
 
 pub use confirmed::accept_loss;
 pub use disk::LogError;
-pub use files::{FileHealth, free_space};
+pub use files::free_space;
 pub use group::{
     Answer, Config, Error, FinalCheckpoint, FirstStart, Group, Leadership, MemberChange, NO_SPACE, OpenError,
     Request, Shared, Stats, change_of,

@@ -57,7 +57,7 @@ struct WriteState {
 }
 
 /// The log on disk. Writes come from one thread at a time, reads from any.
-pub(crate) struct Log {
+pub struct Log {
     engine: Engine<LogFiles>,
     health: Arc<FileHealth>,
     confirmed: Confirmed,
@@ -81,7 +81,7 @@ impl Log {
     ///
     /// # Errors
     /// The disk is left as it was found.
-    pub fn open(dir: &Path, health: Arc<FileHealth>) -> Result<Self, LogError> {
+    pub(crate) fn open(dir: &Path, health: Arc<FileHealth>) -> Result<Self, LogError> {
         let (log, lost) = Self::read(dir, health)?;
         match lost {
             0 => log.commit(|_| Ok(())).map(|()| log),
@@ -91,7 +91,7 @@ impl Log {
 
     /// Opens the log for reading, and returns how many fsynced records are missing at its end. If there are
     /// any, dropping the log restores the files as they were found.
-    pub fn read(dir: &Path, health: Arc<FileHealth>) -> Result<(Self, u64), LogError> {
+    pub(crate) fn read(dir: &Path, health: Arc<FileHealth>) -> Result<(Self, u64), LogError> {
         let name = dir.to_string_lossy().into_owned();
         let config = raft_engine::Config {
             dir: name.clone(),
@@ -285,7 +285,7 @@ impl LogDisk for Log {
 ///
 /// # Errors
 /// The log is corrupt, or cannot be written.
-pub fn open_log(dir: &Path) -> Result<impl LogDisk + use<>, LogError> {
+pub fn open_log(dir: &Path) -> Result<Log, LogError> {
     Log::open(dir, Arc::default())
 }
 
@@ -339,6 +339,8 @@ pub(crate) fn decode_members(bytes: &[u8]) -> Result<ConfState, LogError> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::ErrorKind;
+
     use rand::RngExt as _;
 
     use super::*;
@@ -366,10 +368,10 @@ mod tests {
         let log = Log::open(dir.path(), Arc::default()).unwrap();
         fill(&log);
         let oldest = dir.path().join("0000000000000001.raftlog");
-        log.health.fill_disk(true);
+        *log.health.write_fault.lock() = Some(ErrorKind::StorageFull);
         assert!(matches!(log.purge(), Err(LogError::NoSpace)));
         assert!(oldest.exists());
-        log.health.fill_disk(false);
+        *log.health.write_fault.lock() = None;
         let base = Position {
             index: 18,
             ..Position::default()
@@ -400,12 +402,12 @@ mod tests {
             }),
         };
         log.append(&record(1, b"a longer one", 1)).unwrap();
-        log.health.fill_disk(true);
+        *log.health.write_fault.lock() = Some(ErrorKind::StorageFull);
         assert!(matches!(
             log.append(&record(2, b"refused", 9)),
             Err(LogError::NoSpace)
         ));
-        log.health.fill_disk(false);
+        *log.health.write_fault.lock() = None;
         let Record { entries, .. } = record(2, b"b", 0);
         log.append(&Record { entries, hard: None }).unwrap();
         let check = |log: &Log| {
@@ -448,9 +450,27 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let log = Log::open(dir.path(), Arc::default()).unwrap();
         fill(&log);
-        log.health.fail_syncs();
+        *log.health.sync_fault.lock() = Some(ErrorKind::Other);
         assert!(matches!(log.compact(&base(18)), Err(LogError::Sync(_))));
         assert!(log.purge().is_err());
         assert!(dir.path().join("0000000000000001.raftlog").exists());
+    }
+
+    #[test]
+    fn a_failed_fsync_fails_its_write_and_every_later_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = Log::open(dir.path(), Arc::default()).unwrap();
+        *log.health.sync_fault.lock() = Some(ErrorKind::Other);
+        assert!(matches!(log.append(&Record::default()), Err(LogError::Sync(_))));
+        *log.health.sync_fault.lock() = None;
+        assert!(matches!(log.append(&Record::default()), Err(LogError::Sync(_))));
+    }
+
+    #[test]
+    fn a_read_only_disk_is_not_taken_for_a_full_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = Log::open(dir.path(), Arc::default()).unwrap();
+        *log.health.write_fault.lock() = Some(ErrorKind::ReadOnlyFilesystem);
+        assert!(matches!(log.append(&Record::default()), Err(LogError::Write(_))));
     }
 }

@@ -1,5 +1,7 @@
 //! Three members in one process, over channels: joining, forwarding, failover, snapshots, restarts.
 
+mod faults;
+
 use std::{
     collections::HashMap,
     io::ErrorKind,
@@ -13,6 +15,8 @@ use skiff_raft::{
     change_of,
     eraftpb::{ConfChangeType, Message, MessageType},
 };
+
+use self::faults::{Fault, FaultSwitch};
 
 /// The simulated checkpoint disk of a [`List`] of applied entries. The disk outlives the list.
 #[derive(Default)]
@@ -125,6 +129,7 @@ struct Member {
     disk: Arc<Mutex<Disk>>,
     items: Arc<Mutex<Vec<Bytes>>>,
     wires: Wires,
+    log_fault: FaultSwitch,
 }
 
 impl Member {
@@ -136,6 +141,7 @@ impl Member {
             disk,
             items,
             wires: wires.clone(),
+            log_fault: FaultSwitch::default(),
         }
     }
 
@@ -155,7 +161,8 @@ impl Member {
                 disk: self.disk.clone(),
                 checkpoint_bytes: 2_000,
             };
-            match Group::open(config.clone(), machine, Wire(self.wires.clone())) {
+            let wire = Wire(self.wires.clone());
+            match Group::open_layered(config.clone(), machine, wire, self.log_fault.layer()) {
                 Ok(group) => break group,
                 // The previous run's threads are still closing the log.
                 Err(error) if Instant::now() < deadline => {
@@ -371,20 +378,20 @@ async fn a_member_that_was_taken_out_has_no_leader() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_disk_of_the_leader_does_not_cost_it_the_leadership() {
-    let (_members, [first, _second, _third]) = three_led_by_the_first().await;
+    let (members, [first, _second, _third]) = three_led_by_the_first().await;
     let before = first.leadership().borrow().clone();
     // Ten times the election timeout.
-    first.disk().slow_syncs(Duration::from_secs(2));
+    members[0].log_fault.set(Fault::Slow(Duration::from_secs(2)));
     first.propose(Bytes::from_static(b"slow")).await.unwrap();
     assert_eq!(*first.leadership().borrow(), before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_a_slow_disk_does_not_take_its_leader_for_unreachable() {
-    let (_members, [_first, second, _third]) = three_led_by_the_first().await;
+    let (members, [_first, second, _third]) = three_led_by_the_first().await;
     second.propose(Bytes::from_static(b"quick")).await.unwrap();
     // The others commit at once, and many heartbeats arrive before this member can acknowledge.
-    second.disk().slow_syncs(Duration::from_secs(1));
+    members[1].log_fault.set(Fault::Slow(Duration::from_secs(1)));
     let mut ticks = tokio::time::interval(Duration::from_millis(50));
     let mut proposals = Vec::new();
     for _ in 0..16 {
@@ -404,8 +411,8 @@ async fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
     let (members, [first, second, third]) = three_led_by_the_first().await;
     write(&[&first], "before").await;
     // While two members have no space no other could be elected, so the leader stays, to serve reads.
-    for group in [&first, &second] {
-        group.disk().fill_disk(true);
+    for member in &members[..2] {
+        member.log_fault.set(Fault::Full);
     }
     let waiting = tokio::spawn({
         let third = third.clone();
@@ -416,7 +423,7 @@ async fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
         .expect("a read is answered")
         .unwrap();
     assert_eq!(third.leadership().borrow().leader, Some(1));
-    second.disk().fill_disk(false);
+    members[1].log_fault.clear();
     until("another leader", || {
         third
             .leadership()
@@ -432,7 +439,7 @@ async fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
         matches!(&refused, Err(Error::Unavailable(reason)) if reason.contains("no space")),
         "{refused:?}"
     );
-    first.disk().fill_disk(false);
+    members[0].log_fault.clear();
     until("all to have it", || {
         let last = Some(Bytes::from("with two"));
         members
@@ -456,14 +463,14 @@ async fn a_snapshot_that_finds_no_space_is_taken_in_when_there_is() {
         .unwrap();
     until("no space for the snapshot", || second.write_error().is_some()).await;
     // Then there is space for the snapshot, but not for the log after it.
-    second.disk().fill_disk(true);
+    two.log_fault.set(Fault::Full);
     two.disk.lock().unwrap().full = false;
     until("the snapshot on disk", || {
         two.disk.lock().unwrap().checkpoint.is_some()
     })
     .await;
     assert!(second.closed().is_none() && two.items().is_empty());
-    second.disk().fill_disk(false);
+    two.log_fault.clear();
     until("the snapshot taken in", || two.items() == one.items()).await;
     assert_eq!(second.write_error(), None);
 }
@@ -499,8 +506,9 @@ async fn a_snapshot_whose_job_panics_is_made_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_whose_disk_is_full_can_be_closed() {
     let wires = Wires::default();
-    let one = Member::new(1, &wires).start(FirstStart::Alone).await;
-    one.disk().fill_disk(true);
+    let member = Member::new(1, &wires);
+    let one = member.start(FirstStart::Alone).await;
+    member.log_fault.set(Fault::Full);
     assert!(one.propose(Bytes::from("refused")).await.is_err());
     let closed = tokio::time::timeout(Duration::from_secs(10), one.close(FinalCheckpoint::Skip));
     closed.await.expect("it ends").unwrap();
@@ -508,8 +516,8 @@ async fn a_member_whose_disk_is_full_can_be_closed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_whose_disk_is_full_refuses_reads_for_that_reason() {
-    let (_members, [first, second, _third]) = three_led_by_the_first().await;
-    second.disk().fill_disk(true);
+    let (members, [first, second, _third]) = three_led_by_the_first().await;
+    members[1].log_fault.set(Fault::Full);
     write(&[&first], "with two").await;
     until("the full disk", || second.write_error().is_some()).await;
     // Each read takes a tick until the follower counts as isolated, so the loop covers both states.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use parking_lot::RwLockWriteGuard;
 use skiff_raft::{
     Alone, FinalCheckpoint, FirstStart, Group, Leadership, NO_SPACE, ReserveConfig, Stats, Transport,
+    core::{Log, LogDisk},
 };
 use tokio::sync::watch;
 
@@ -65,6 +66,19 @@ impl Store {
     /// # Errors
     /// As [`Store::open`].
     pub async fn open_with<T: Transport>(config: Config, transport: T) -> Result<Self, OpenError> {
+        Self::open_layered(config, transport, |log| log).await
+    }
+
+    /// Opens the store like [`Store::open_with`], and uses its log through the [`LogDisk`] that `layer`
+    /// builds around it.
+    ///
+    /// # Errors
+    /// As [`Store::open`].
+    pub async fn open_layered<D: LogDisk>(
+        config: Config,
+        transport: impl Transport,
+        layer: impl FnOnce(Log) -> D + Send + 'static,
+    ) -> Result<Self, OpenError> {
         let member = config.member;
         let opened = tokio::task::spawn_blocking(move || {
             if config.first_start == FirstStart::Past {
@@ -84,7 +98,7 @@ impl Store {
                 ..skiff_raft::Config::new(log, config.member)
             };
             let dir = raft.dir.clone();
-            let group = Group::open(raft, machine, transport).map_err(log_failed(&dir))?;
+            let group = Group::open_layered(raft, machine, transport, layer).map_err(log_failed(&dir))?;
             Ok::<_, OpenError>(Self::new(&config, watched, group))
         });
         let store = opened.await.map_err(|_| OpenError::Failed)??;
@@ -434,12 +448,6 @@ impl Store {
     /// `Closed` when it was closed already, or when the checkpoint failed (nothing is lost: the log is kept).
     pub async fn close(&self) -> Result<(), Error> {
         Ok(self.inner.group.close(FinalCheckpoint::Write).await?)
-    }
-
-    /// Returns the health of the log's disk, where tests inject faults.
-    #[doc(hidden)]
-    pub fn disk(&self) -> &skiff_raft::FileHealth {
-        self.inner.group.disk()
     }
 }
 

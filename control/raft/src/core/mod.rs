@@ -36,7 +36,7 @@ use skiff_support::chain;
 
 pub use crate::{
     disk::{LogDisk, LogError, Record},
-    log::{encode_members, members_of_one, open_log},
+    log::{Log, encode_members, members_of_one, open_log},
     writer::{Report, Task, gather},
 };
 use crate::{

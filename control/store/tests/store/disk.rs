@@ -563,10 +563,10 @@ async fn damage_in_the_middle_of_the_log_refuses_to_open_instead_of_losing_write
 #[tokio::test]
 async fn a_failed_fsync_closes_the_store_and_never_acknowledges() {
     let dir = tempfile::tempdir().unwrap();
-    let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
+    let (store, log_fault) = open_with_fault_switch(dir.path()).await;
     soon(store.commit(put("/a", "v"))).await.unwrap();
     let mut watch = store.watch(b"/", 2).unwrap();
-    store.disk().fail_syncs();
+    log_fault.set(Fault::FailedSync);
     match soon(store.commit(put("/b", "v"))).await {
         Err(Error::Closed(reason)) => assert!(reason.contains("fsync"), "{reason}"),
         other => panic!("{other:?}"),
@@ -589,9 +589,9 @@ async fn a_failed_fsync_closes_the_store_and_never_acknowledges() {
 #[tokio::test]
 async fn a_disk_that_became_read_only_closes_the_store_and_loses_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
+    let (store, log_fault) = open_with_fault_switch(dir.path()).await;
     soon(store.commit(put("/a", "v"))).await.unwrap();
-    store.disk().make_read_only();
+    log_fault.set(Fault::ReadOnly);
     let refused = soon(store.commit(put("/b", "v"))).await;
     assert!(matches!(refused, Err(Error::Closed(_))), "{refused:?}");
     assert!(store.get(b"/a").is_some());
@@ -604,8 +604,8 @@ async fn a_disk_that_became_read_only_closes_the_store_and_loses_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_disk_refuses_writes_and_is_over_when_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
-    let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
-    store.disk().fill_disk(true);
+    let (store, log_fault) = open_with_fault_switch(dir.path()).await;
+    log_fault.set(Fault::Full);
     // The first write hits the full disk, unless the leader's own entry has; the second is not even proposed.
     for key in ["/first", "/second"] {
         let refused = soon(store.commit(put(key, "v"))).await.unwrap_err();
@@ -616,7 +616,7 @@ async fn a_full_disk_refuses_writes_and_is_over_when_there_is_space() {
     }
     assert_eq!(store.revision(), 1);
     assert!(store.leadership().borrow().is_leader);
-    store.disk().fill_disk(false);
+    log_fault.clear();
     soon(async { while store.commit(put("/c", "v")).await.is_err() {} }).await;
     // The first write may have been applied, as its error said.
     assert!(store.get(b"/second").is_none());
@@ -630,11 +630,11 @@ async fn a_full_disk_refuses_writes_and_is_over_when_there_is_space() {
 #[tokio::test]
 async fn a_slow_disk_slows_writes_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
-    let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
+    let (store, log_fault) = open_with_fault_switch(dir.path()).await;
     let leadership = store.leadership();
     assert!(leadership.borrow().is_leader);
     let before = leadership.borrow().clone();
-    store.disk().slow_syncs(Duration::from_secs(3));
+    log_fault.set(Fault::Slow(Duration::from_secs(3)));
     let write = tokio::spawn({
         let store = store.clone();
         async move { store.commit(put("/a", "v")).await }

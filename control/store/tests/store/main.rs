@@ -2,6 +2,8 @@
 
 mod crash;
 mod disk;
+#[path = "../../../raft/tests/faults/mod.rs"]
+mod faults;
 mod snapshot;
 mod wires;
 
@@ -12,6 +14,15 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use skiff_store::{
     Compare, Config, Error, Filter, Op, OpenError, Range, Store, Txn, Value, snapshot::Offline,
 };
+
+use self::faults::{Fault, FaultSwitch};
+
+/// Opens a store of one member, with the switch for the faults of its log.
+async fn open_with_fault_switch(dir: &std::path::Path) -> (Store, FaultSwitch) {
+    let switch = FaultSwitch::default();
+    let opening = Store::open_layered(Config::new(dir), skiff_raft::Alone, switch.layer());
+    (soon(opening).await.unwrap(), switch)
+}
 
 fn bytes(text: impl AsRef<str>) -> Bytes {
     Bytes::copy_from_slice(text.as_ref().as_bytes())
@@ -134,8 +145,8 @@ async fn what_is_committed_can_be_read_watched_and_is_there_after_a_restart() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_commits_share_one_fsync() {
     let dir = tempfile::tempdir().unwrap();
-    let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
-    store.disk().slow_syncs(Duration::from_millis(2));
+    let (store, log_fault) = open_with_fault_switch(dir.path()).await;
+    log_fault.set(Fault::Slow(Duration::from_millis(2)));
     let before = store.log_stats();
     let writers: Vec<_> = (0..64)
         .map(|writer| {
