@@ -13,7 +13,10 @@
 //! (and at least [`Config::checkpoint_log_bytes`](crate::Config)). So at most one byte is rewritten per
 //! incoming byte, and disk use stays under twice the live data (old and new file) plus that log.
 
-use std::io::{self, Read, Write};
+use std::{
+    io::{self, Read, Write},
+    num::NonZeroU64,
+};
 
 use bytes::Bytes;
 use skiff_raft::{Position, core::members_of_one};
@@ -187,9 +190,9 @@ impl Image {
         Ok(image)
     }
 
-    pub fn into_state(self) -> (Position, State) {
+    pub fn into_state(self, block_events: NonZeroU64) -> (Position, State) {
         let live_bytes = self.live_bytes();
-        let mut history = History::new(self.floor);
+        let mut history = History::new(self.floor, block_events);
         for event in self.events {
             history.push(event);
         }

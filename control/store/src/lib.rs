@@ -47,7 +47,7 @@ pub use stored::StoredEntry;
 pub use topic::Filter;
 pub use watch::Watch;
 
-use std::path::PathBuf;
+use std::{num::NonZeroU64, path::PathBuf};
 
 use bytes::Bytes;
 
@@ -236,6 +236,8 @@ pub struct Config {
     pub history_revisions: u64,
     /// The same in bytes; whichever is less.
     pub history_bytes: usize,
+    /// The number of changes in a block of the history, which is compressed as a whole.
+    pub history_block_events: NonZeroU64,
     /// Largest transaction in bytes.
     pub max_txn_bytes: usize,
     /// The limit on the number of objects. Concurrent writes may exceed it slightly.
@@ -258,6 +260,7 @@ impl Config {
             first_start: FirstStart::Alone,
             history_revisions: 100_000,
             history_bytes: 64 << 20,
+            history_block_events: history::BLOCK_EVENTS,
             max_txn_bytes: 3 << 20,
             max_objects: 2_000_000,
             max_bytes: 8 << 30,

@@ -91,11 +91,14 @@ impl Machine {
         storage: Arc<dyn CheckpointStorage>,
         checkpoint: Option<Image>,
     ) -> Self {
-        let restored = checkpoint.map(|image| {
-            let (at, state) = image.into_state();
-            *watched.state.write() = state;
-            at
-        });
+        let (restored, state) = match checkpoint {
+            Some(image) => {
+                let (at, state) = image.into_state(config.history_block_events);
+                (Some(at), state)
+            }
+            None => (None, State::new(config.history_block_events)),
+        };
+        *watched.state.write() = state;
         let allowance = config.checkpoint_log_bytes / 2;
         Self {
             config,
@@ -160,10 +163,11 @@ impl StateMachine for Machine {
     fn receive(&mut self, at: Position, data: Bytes) -> Attempt {
         let checkpoints = self.checkpoints.clone();
         let received = self.received.clone();
+        let block_events = self.config.history_block_events;
         let mut checked = None;
         Box::new(move || {
             if checked.is_none() {
-                let (position, state) = Image::read(&mut data.as_ref())?.into_state();
+                let (position, state) = Image::read(&mut data.as_ref())?.into_state(block_events);
                 if (position.index, position.term) != (at.index, at.term) {
                     return Err(io::Error::new(
                         io::ErrorKind::InvalidData,

@@ -8,6 +8,7 @@ mod block;
 
 use std::{
     collections::{HashMap, VecDeque},
+    num::NonZeroU64,
     ops::DerefMut,
 };
 
@@ -19,14 +20,18 @@ use crate::{Entry, Event, Revision};
 
 /// The memory that an event takes in addition to its bytes.
 const EVENT_OVERHEAD: usize = 224;
-/// The number of events in a block. It is small in tests, which have short histories.
-const BLOCK: u64 = if cfg!(test) { 4 } else { 128 };
+/// The default number of events in a block.
+pub(crate) const BLOCK_EVENTS: NonZeroU64 = NonZeroU64::new(128).unwrap();
+/// A number of events in a block with which the short histories of tests have many blocks.
+#[cfg(test)]
+pub(crate) const FEW_BLOCK_EVENTS: NonZeroU64 = NonZeroU64::new(4).unwrap();
 
-#[derive(Default)]
 pub(crate) struct History {
     /// The blocks, oldest first. No block is empty, and each but the first starts at a number that is a
-    /// multiple of [`BLOCK`].
+    /// multiple of `block_events`.
     blocks: VecDeque<Block>,
+    /// The number of events in a full block.
+    block_events: u64,
     /// The number of the oldest event. Events are numbered in order, from 0.
     first: u64,
     next: u64,
@@ -36,17 +41,21 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub fn new(floor: Revision) -> Self {
+    pub fn new(floor: Revision, block_events: NonZeroU64) -> Self {
         Self {
+            blocks: VecDeque::new(),
+            block_events: block_events.get(),
+            first: 0,
+            next: 0,
+            bytes: 0,
             floor,
-            ..Self::default()
         }
     }
 
     pub fn push(&mut self, event: Event) {
         self.bytes += weight(&event);
         match self.blocks.back_mut() {
-            Some(block) if !self.next.is_multiple_of(BLOCK) => {
+            Some(block) if !self.next.is_multiple_of(self.block_events) => {
                 block.last = event.revision;
                 block.events_mut().push_back(event);
             }
@@ -62,8 +71,10 @@ impl History {
 
     /// Returns the event with this number, if it is retained.
     pub fn get(&self, number: u64) -> Option<&Event> {
-        let at = number.checked_sub(self.first)?.min(number % BLOCK);
-        let block = self.blocks.get((number / BLOCK - self.first / BLOCK) as usize)?;
+        let at = number.checked_sub(self.first)?.min(number % self.block_events);
+        let block = self
+            .blocks
+            .get((number / self.block_events - self.first / self.block_events) as usize)?;
         block.events().get(at as usize)
     }
 
@@ -205,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_packed_history_is_read_and_trimmed_like_any_other() {
-        let history = RefCell::new(History::new(1));
+        let history = RefCell::new(History::new(1, FEW_BLOCK_EVENTS));
         (0..60).for_each(|number| history.borrow_mut().push(event(number)));
         let packed = || {
             assert!(history.borrow().can_pack());
@@ -244,6 +255,17 @@ mod tests {
                 packed().tail(10 * weight(&event(0))),
                 (18, (51..60).map(event).collect())
             );
+        }
+    }
+
+    #[test]
+    fn a_history_with_the_default_blocks_is_packed_and_read() {
+        let history = RefCell::new(History::new(1, BLOCK_EVENTS));
+        let count = 4 * BLOCK_EVENTS.get();
+        (0..count).for_each(|number| history.borrow_mut().push(event(number)));
+        assert!(pack(|| history.borrow_mut()) > 0);
+        for number in 0..count {
+            assert_eq!(history.borrow().get(number), Some(&event(number)));
         }
     }
 }

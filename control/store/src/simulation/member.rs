@@ -81,6 +81,7 @@ fn store_config() -> crate::Config {
         // snapshots.
         history_revisions: 60,
         history_bytes: 64 << 10,
+        history_block_events: crate::history::FEW_BLOCK_EVENTS,
         checkpoint_log_bytes: 3 << 10,
         ..crate::Config::new("simulated")
     }

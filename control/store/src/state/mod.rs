@@ -1,10 +1,12 @@
 //! The state that the log is applied to: the map as it is now, and its recent history.
 
+use std::num::NonZeroU64;
+
 use bytes::{BufMut, Bytes};
 
 use crate::{
     Committed, Compare, Config, Entry, Error, Event, Op, Page, Range, Revision, StoredEntry, Txn, Value,
-    history::History,
+    history::{BLOCK_EVENTS, History},
     index::{Index, IndexDefinition},
     map::{Map, prefix_end},
 };
@@ -31,18 +33,23 @@ pub(crate) struct State {
 
 impl Default for State {
     fn default() -> Self {
-        Self {
-            map: Map::default(),
-            live_bytes: 0,
-            revision: 1,
-            history: History::new(1),
-            index: None,
-            closed: None,
-        }
+        Self::new(BLOCK_EVENTS)
     }
 }
 
 impl State {
+    /// Returns the empty state, whose history has blocks of `block_events` events.
+    pub fn new(block_events: NonZeroU64) -> Self {
+        Self {
+            map: Map::default(),
+            live_bytes: 0,
+            revision: 1,
+            history: History::new(1, block_events),
+            index: None,
+            closed: None,
+        }
+    }
+
     /// Applies a transaction, and passes the changes that concern watchers to `note`. Deterministic except
     /// for the history's bounds.
     pub fn apply(

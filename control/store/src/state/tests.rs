@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     checkpoint::Image,
+    history::FEW_BLOCK_EVENTS,
     topic::{Name, wake},
     watch::{Delivery, Watch, Watched},
 };
@@ -17,6 +18,7 @@ fn config(revisions: u64, bytes: usize) -> Config {
     Config {
         history_revisions: revisions,
         history_bytes: bytes,
+        history_block_events: FEW_BLOCK_EVENTS,
         ..Config::new("/nowhere")
     }
 }
@@ -194,7 +196,7 @@ proptest! {
         checkpoint_at in 0usize..60,
     ) {
         let config = config(revisions, history_bytes);
-        let mut state = State::default();
+        let mut state = State::new(FEW_BLOCK_EVENTS);
         let mut now = ModelState::new();
         let mut revision = 1;
         let mut thens = BTreeMap::from([(1, now.clone())]);
@@ -223,7 +225,7 @@ proptest! {
                 let at = skiff_raft::Position { index: 7, term: 3, members: vec![1, 2, 3] };
                 let mut file = Vec::new();
                 Image::of(&state, at.clone()).write(&mut file).expect("to memory");
-                let (position, read) = Image::read(&mut file.as_slice()).expect("what was written").into_state();
+                let (position, read) = Image::read(&mut file.as_slice()).expect("what was written").into_state(FEW_BLOCK_EVENTS);
                 prop_assert_eq!(position, at);
                 prop_assert_eq!(read.live_bytes, state.live_bytes);
                 prop_assert_eq!(read.history.floor, state.history.floor);
@@ -241,7 +243,7 @@ proptest! {
         bit in 0u8..8,
         cut in any::<bool>(),
     ) {
-        let mut state = State::default();
+        let mut state = State::new(FEW_BLOCK_EVENTS);
         for txn in txns {
             state.apply(txn, &config(100, 10_000), |_| ()).ok();
         }
@@ -264,6 +266,7 @@ proptest! {
     ) {
         let config = config(revisions, 1 << 20);
         let watched = Arc::new(Watched::default());
+        *watched.state.write() = State::new(FEW_BLOCK_EVENTS);
         // Each letter of a value is a term.
         let definition = IndexDefinition { prefix: "/registry/core/".into(), terms: |value| value.chunks(1).collect() };
         watched.state.write().index = Some(Index::build(definition, &Map::default()));
