@@ -9,6 +9,7 @@
 
 mod certificate_names;
 mod controllers;
+mod earlier_releases;
 mod gateways;
 mod join;
 pub mod member;

@@ -149,7 +149,7 @@ pub trait Members: Send + Sync + 'static {
     fn member_of(&self, user: &User, key: &str) -> Option<u64>;
 
     /// Returns why a certificate that was accepted at the handshake has since been refused, if it has.
-    fn refused(&self, certificate: &Certificate) -> Option<String>;
+    fn refused(&self, certificate: &Certificate) -> Option<Status>;
 
     /// Checks that a node's key holds its name, and registers the key if it is entitled to the name.
     /// `is_connected` tells whether the name has a tunnel, and is awaited only if two keys claim it.

@@ -58,6 +58,8 @@ impl Verdict {
                 serde_json::from_str(&message(record)).map_or(Outcome::Unrecorded, Outcome::Recorded)
             }
             Some(_) => Outcome::Refused,
+            // A status of an earlier release has no record, and only its message tells this refusal from
+            // others.
             None if find("Accepted").is_some_and(|accepted| message(accepted).starts_with(LIMIT_MESSAGE)) => {
                 Outcome::Refused
             }

@@ -241,9 +241,7 @@ async fn apply(manifest: &Manifest, kinds: &mut Kinds, inventory: &mut Inventory
     let applied = match last {
         Some(_) => write_plainly().await,
         None => match api.patch(&key.name, &options, &Patch::Apply(object)).await {
-            Err(kube::Error::Api(status)) if status.message.contains(plain::UNMERGEABLE) => {
-                write_plainly().await
-            }
+            Err(error) if plain::is_unmergeable(&error) => write_plainly().await,
             applied => applied,
         },
     };

@@ -9,8 +9,14 @@ use serde_json::Value;
 use crate::{apply::FIELD_MANAGER, folder::Manifest};
 
 /// The words with which server-side apply refuses such an object. Source: Kubernetes' `structuredmerge.go`.
-pub const UNMERGEABLE: &str = "failed to create typed patch object";
+const UNMERGEABLE: &str = "failed to create typed patch object";
 const LAST_WRITTEN: &str = "kubectl.kubernetes.io/last-applied-configuration";
+
+/// Whether server-side apply refused an object that it cannot merge. Kubernetes sends this refusal as a 500
+/// without a reason or a cause, and the API server sends the same, so there is only the message to go by.
+pub fn is_unmergeable(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.message.contains(UNMERGEABLE))
+}
 
 /// Returns what [`write()`] last wrote to an object. Such an object is written that way from then on, because
 /// server-side apply would not remove the fields of that write.

@@ -24,18 +24,20 @@ use serde_json::Value;
 use skiff_api::{
     Registry, Status,
     members::{Announcement, BoxStream, Certificate, Members, Requester, StreamKind},
+    status::{Cause, Details},
 };
 use skiff_auth::User;
 use skiff_store::Store;
 use tokio::sync::{Notify, SetOnce, watch};
 
 use crate::{
+    earlier_releases::REMOVED_WORDS,
     peers::{Peers, TunnelLocations},
     pki::{self, Pki},
 };
 
-/// Part of the error that a removed member gets, by which it recognises its removal.
-pub(crate) const REMOVED: &str = "was removed from the cluster";
+/// The reason of the cause in a refusal, by which a removed member recognises its removal.
+pub(crate) const REMOVED_CAUSE: &str = "KeyRemoved";
 
 /// This member's part in the membership.
 pub struct Membership {
@@ -90,6 +92,24 @@ fn conflict(message: impl Into<String>) -> Status {
     Status::new(409, "Conflict", message.into())
 }
 
+/// Returns the refusal of a certificate whose key was revoked.
+pub(crate) fn removal_status() -> Status {
+    let cause = Cause {
+        reason: REMOVED_CAUSE.into(),
+        message: String::new(),
+        field: String::new(),
+    };
+    let details = Details {
+        causes: vec![cause],
+        ..Details::default()
+    };
+    let message = format!("the certificate is refused: its owner {REMOVED_WORDS}");
+    Status {
+        details: Some(Box::new(details)),
+        ..Status::new(401, "Unauthorized", message)
+    }
+}
+
 #[async_trait]
 impl Members for Membership {
     fn member_of(&self, user: &User, key: &str) -> Option<u64> {
@@ -101,13 +121,14 @@ impl Members for Membership {
         (record.key == key).then_some(id)
     }
 
-    fn refused(&self, certificate: &Certificate) -> Option<String> {
+    fn refused(&self, certificate: &Certificate) -> Option<Status> {
         let Certificate { key, issuer, .. } = certificate;
         if !key.is_empty() && record::is_removed(&self.store, key) {
-            return Some(format!("the certificate is refused: its owner {REMOVED}"));
+            return Some(removal_status());
         }
         let is_past = self.pki.has_dropped(issuer);
-        is_past.then(|| "the certificate is refused: the cluster's keys were rotated".to_owned())
+        let message = "the certificate is refused: the cluster's keys were rotated";
+        is_past.then(|| Status::new(401, "Unauthorized", message))
     }
 
     async fn admit_node(

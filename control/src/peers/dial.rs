@@ -16,7 +16,11 @@ use skiff_http::{BodyError, connection, read_body};
 use tokio::net::TcpStream;
 
 use super::Peers;
-use crate::{members::version::Version, pki::member_name};
+use crate::{
+    earlier_releases,
+    members::{REMOVED_CAUSE, version::Version},
+    pki::member_name,
+};
 
 /// The timeout for connecting, including TLS and the response.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -63,6 +67,9 @@ pub enum DialError {
     /// The response is incomplete or too long.
     #[error("read the response of a member")]
     Body(#[from] BodyError),
+    /// The response is not JSON.
+    #[error("decode the response of a member")]
+    Json(#[from] serde_json::Error),
     /// The request could not be built.
     #[error("build a request")]
     Request(#[from] http::Error),
@@ -72,6 +79,12 @@ pub enum DialError {
         /// The HTTP status.
         code: u16,
         /// Its reason.
+        message: String,
+    },
+    /// The member refused this member's certificate, because this member was removed from the cluster.
+    #[error("{message} (401)")]
+    Removed {
+        /// The message of the refusal.
         message: String,
     },
     /// The request timed out.
@@ -99,9 +112,7 @@ impl Peers {
         let opened = self
             .upgrade(id, address, Some(UNACKED_TIMEOUT), path, protocol)
             .await;
-        if let Err(DialError::Refused { code: 401, message }) = &opened
-            && message.contains(crate::members::REMOVED)
-        {
+        if let Err(DialError::Removed { message }) = &opened {
             self.removed.send_replace(Some(message.clone()));
         }
         opened
@@ -150,7 +161,7 @@ impl Peers {
                 .body(Full::default())?;
             let response = sender.send_request(request).await?;
             if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-                return Err(refused(response).await);
+                return Err(read_refusal(response).await);
             }
             let stream: BoxStream = Box::new(TokioIo::new(hyper::upgrade::on(response).await?));
             Ok(stream)
@@ -177,10 +188,10 @@ impl Peers {
                 .body(Full::new(body))?;
             let response = sender.send_request(request).await?;
             if response.status() != StatusCode::OK {
-                return Err(refused(response).await);
+                return Err(read_refusal(response).await);
             }
             let bytes = read_body(response.into_body(), MAX_RESPONSE_BYTES).await?;
-            Ok(serde_json::from_slice(&bytes).unwrap_or_default())
+            Ok(serde_json::from_slice(&bytes)?)
         };
         within(REQUEST_TIMEOUT, work).await
     }
@@ -220,17 +231,23 @@ fn not_connected(address: SocketAddr, source: std::io::Error) -> DialError {
     }
 }
 
-async fn refused(response: http::Response<hyper::body::Incoming>) -> DialError {
+async fn read_refusal(response: http::Response<hyper::body::Incoming>) -> DialError {
     let code = response.status().as_u16();
-    let bytes = read_body(response.into_body(), MAX_RESPONSE_BYTES).await;
-    let status: Value = bytes
-        .ok()
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-        .unwrap_or_default();
-    DialError::Refused {
-        code,
-        message: status["message"].as_str().unwrap_or("refused").to_owned(),
+    // The status code is a refusal even if its body cannot be read.
+    let body = read_body(response.into_body(), MAX_RESPONSE_BYTES).await;
+    parse_refusal(code, &body.unwrap_or_default())
+}
+
+fn parse_refusal(code: u16, body: &[u8]) -> DialError {
+    // A body that is not a `Status` makes a refusal without a message, and never a removal.
+    let status: Value = serde_json::from_slice(body).unwrap_or_default();
+    let message = status["message"].as_str().unwrap_or("refused").to_owned();
+    let mut causes = status["details"]["causes"].as_array().into_iter().flatten();
+    let has_cause = causes.any(|cause| cause["reason"] == REMOVED_CAUSE);
+    if code == 401 && (has_cause || earlier_releases::reports_removal(&message)) {
+        return DialError::Removed { message };
     }
+    DialError::Refused { code, message }
 }
 
 async fn within<T>(
@@ -240,4 +257,30 @@ async fn within<T>(
     tokio::time::timeout(limit, work)
         .await
         .unwrap_or(Err(DialError::Timeout))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_removal_is_recognised_by_its_cause_or_by_the_words_of_an_earlier_release() {
+        let is_removal = |code, status: &Value| {
+            let refusal = parse_refusal(code, status.to_string().as_bytes());
+            matches!(refusal, DialError::Removed { .. })
+        };
+        let mut status = crate::members::removal_status().to_value();
+        assert!(is_removal(401, &status));
+        assert!(!is_removal(403, &status));
+        assert!(is_removal(401, &json!({"message": status["message"]})));
+        status["message"] = "other words".into();
+        assert!(is_removal(401, &status));
+        assert!(!is_removal(401, &json!({"message": "Unauthorized"})));
+        assert!(matches!(
+            parse_refusal(401, b"<html>"),
+            DialError::Refused { code: 401, .. }
+        ));
+    }
 }

@@ -93,8 +93,8 @@ impl Peer {
                 self.admitted_at.store(count, Ordering::Relaxed);
             }
         }
-        if let Some(why) = refusal {
-            return Err(Status::new(401, "Unauthorized", why));
+        if let Some(status) = refusal {
+            return Err(status);
         }
         if !self.is_admitted.initialized() {
             let _ = self.is_admitted.set(());

@@ -67,6 +67,7 @@ pub enum ClaimError {
 }
 
 /// Whether a new or changed volume, class or object of a CSI driver may remove this reason.
+/// The texts are the constants that the reasons are built from, so they cannot drift apart.
 pub fn depends_on_storage(reason: &Reason) -> bool {
     [
         NODE_CONFLICT,
