@@ -170,6 +170,9 @@ impl Membership {
     async fn without_new_keys(&self, registry: &Registry) -> Result<Vec<String>, Status> {
         let stage = self.pki.stage().to_string();
         let mut missing = Vec::new();
+        if record::all_if_readable(&self.store).is_none() {
+            missing.push("a member whose record cannot be parsed".to_owned());
+        }
         for stored in record::all(&self.store) {
             let said = self.store.get(&has_key(stored.record.id));
             if said.is_none_or(|entry| entry.value != stage.as_bytes()) {

@@ -58,6 +58,9 @@ pub enum AddError {
     /// It could not read the log.
     #[error(transparent)]
     TooOld(#[from] TooOld),
+    /// The counter of ids is damaged. Any guess could be the id of a removed member.
+    #[error("read the next member ID from the store")]
+    Counter(#[source] serde_json::Error),
     /// The store failed.
     #[error(transparent)]
     Store(#[from] Error),
@@ -113,16 +116,28 @@ fn stored(entry: &Entry) -> Option<Stored> {
     })
 }
 
-/// All records, as applied here, by id.
-pub fn all(store: &Store) -> Vec<Stored> {
+fn entries(store: &Store) -> Vec<Entry> {
     let range = Range {
         prefix: Bytes::from_static(RECORDS.as_bytes()),
         ..Range::default()
     };
-    let entries = store.range(&range).map(|page| page.entries).unwrap_or_default();
-    let mut all: Vec<Stored> = entries.iter().filter_map(stored).collect();
+    // Only a read at a given revision can fail.
+    store.range(&range).map(|page| page.entries).unwrap_or_default()
+}
+
+/// All records that can be parsed, as applied here, by id.
+pub fn all(store: &Store) -> Vec<Stored> {
+    let mut all: Vec<Stored> = entries(store).iter().filter_map(stored).collect();
     all.sort_by_key(|stored| stored.record.id);
     all
+}
+
+/// Returns the records like [`all`], or `None` if one cannot be parsed. A decision that rests on the absence
+/// of a member needs this.
+pub fn all_if_readable(store: &Store) -> Option<Vec<Stored>> {
+    let mut all: Vec<Stored> = entries(store).iter().map(stored).collect::<Option<_>>()?;
+    all.sort_by_key(|stored| stored.record.id);
+    Some(all)
 }
 
 /// One record, as applied here.
@@ -193,10 +208,12 @@ pub async fn add(store: &Store, applicant: &Applicant) -> Result<Record, AddErro
                 record
             }
             None => {
-                let next = store.get(NEXT.as_bytes());
-                let from_counter = next.and_then(|entry| serde_json::from_slice::<u64>(&entry.value).ok());
+                let from_counter: u64 = match store.get(NEXT.as_bytes()) {
+                    Some(entry) => serde_json::from_slice(&entry.value).map_err(AddError::Counter)?,
+                    None => 2,
+                };
                 let highest = known.iter().map(|stored| stored.record.id).max().unwrap_or(1);
-                let id = from_counter.unwrap_or(2).max(highest + 1);
+                let id = from_counter.max(highest + 1);
                 compare.push(Compare::Absent(key_of(id)));
                 ops.push(Op::Put(Bytes::from_static(NEXT.as_bytes()), value(&(id + 1))));
                 record_with(id, false)
@@ -280,5 +297,22 @@ mod tests {
         assert_eq!(three.id, 3);
         forget_others(&store, 7).await.unwrap();
         assert!(all(&store).is_empty() && is_removed(&store, "key-c"));
+    }
+
+    #[tokio::test]
+    async fn no_id_is_guessed_from_a_damaged_counter() {
+        let store = Store::in_memory().await.unwrap();
+        let txn = Txn {
+            compare: Vec::new(),
+            ops: vec![Op::Put(NEXT.into(), value(&"damaged"))],
+        };
+        store.commit(txn).await.unwrap();
+        let applicant = Applicant {
+            name: "host".into(),
+            address: ([127, 0, 0, 1], 1).into(),
+            key: "key".into(),
+            version: Version::current(),
+        };
+        assert!(matches!(add(&store, &applicant).await, Err(AddError::Counter(_))));
     }
 }

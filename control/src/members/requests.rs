@@ -76,10 +76,12 @@ impl Membership {
             }
             (&Method::POST, "rotate-keys") => self.rotate_keys().await,
             (&Method::POST, "rotate-keys/finish") => {
+                // A body that is empty or malformed forces nothing.
                 let request = parse_json(&body).unwrap_or_default();
                 self.finish_keys(request["force"] == true).await
             }
             (&Method::POST, "revoke") => {
+                // A malformed body names no node, which `revoke` refuses.
                 let request = parse_json(&body).unwrap_or_default();
                 let node = request["node"].as_str().unwrap_or_default();
                 super::nodes::revoke(&self.store, node).await?;
@@ -132,6 +134,7 @@ impl Membership {
             .map_err(|error| match error {
                 AddError::Removed => Status::new(403, "Forbidden", error.to_string()),
                 AddError::TooOld(_) => conflict(error.to_string()),
+                AddError::Counter(_) => Status::internal(error),
                 AddError::Store(error) => error.into(),
             })?;
         // Read the keys after adding the record: a rotation cannot finish until every recorded member has the

@@ -54,6 +54,7 @@ impl Version {
         let mut parts = header.split(';').map(str::trim);
         Self {
             release: parts.next().unwrap_or_default().to_owned(),
+            // Without a readable format the member counts as the oldest, which holds the format back.
             log_format: parts
                 .find_map(|part| part.strip_prefix("log-format=")?.parse().ok())
                 .unwrap_or(format::FIRST),
@@ -98,8 +99,12 @@ pub(super) async fn reconcile(store: &Store, running: impl Fn(u64) -> Option<Ver
         record::unchanged(store, record::NEXT),
         record::unchanged(store, format::KEY),
     ];
+    // A member whose record cannot be parsed may not support a newer format. The failure has been logged.
+    let Some(records) = record::all_if_readable(store) else {
+        return Ok(());
+    };
     let mut supported = Vec::new();
-    for stored in record::all(store) {
+    for stored in records {
         let version = running(stored.record.id);
         supported.push(version.as_ref().map(|version| version.log_format));
         match version {
@@ -223,5 +228,17 @@ mod tests {
         let outcome = reconcile(&store, joins_meanwhile).await;
         assert!(matches!(outcome, Err(Error::Conflict { .. })), "{outcome:?}");
         assert_eq!(store.log_format(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_record_that_cannot_be_parsed_holds_the_format_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = three_old_members(dir.path()).await;
+        let txn = Txn {
+            compare: Vec::new(),
+            ops: vec![Op::Put(record::key_of(4), record::value(&"damaged"))],
+        };
+        store.commit(txn).await.unwrap();
+        assert_eq!(settle(&store, [Some(2), Some(2), None]).await, 1);
     }
 }

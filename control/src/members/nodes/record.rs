@@ -54,7 +54,9 @@ impl<'a> Name<'a> {
 
     /// Parses the stored registration. A corrupt one counts as absent, and is made again from the Node.
     pub fn stored(&self) -> Option<Registration> {
-        serde_json::from_slice(&self.entry.as_ref()?.value).ok()
+        serde_json::from_slice(&self.entry.as_ref()?.value)
+            .inspect_err(|error| tracing::debug!(node = self.name, %error, "cannot parse a registration"))
+            .ok()
     }
 
     /// Returns the stored registration, or else the one that the Node implies.
@@ -63,6 +65,7 @@ impl<'a> Name<'a> {
     }
 
     pub fn node(&self) -> Option<NodeFacts> {
+        // The API server stores only valid JSON, and sets the creation time itself.
         let node: Value = serde_json::from_slice(&self.node.as_ref()?.value).ok()?;
         let metadata = &node["metadata"];
         let created = metadata["creationTimestamp"].as_str();
@@ -79,7 +82,10 @@ impl<'a> Name<'a> {
     /// Whether the Node was beside a server that has been removed, or whose place the only server has taken.
     fn has_lost_its_server(&self, metadata: &Value) -> bool {
         let has_role = !metadata["labels"][role::LABEL].is_null();
-        let members = record::all(self.store);
+        // A record that cannot be parsed may be that of the Node's server.
+        let Some(members) = record::all_if_readable(self.store) else {
+            return false;
+        };
         if members.len() <= 1 {
             // A Node of 0.1.0 has no role.
             return has_role || self.stored().is_none_or(|stored| stored.is_presumed);
@@ -277,6 +283,12 @@ mod tests {
         assert!(!is_abandoned(beside_server(), "2").await);
         assert!(is_abandoned(beside_server(), "1").await);
         assert!(!is_abandoned(worker(), "").await);
+        let damage = Txn {
+            compare: Vec::new(),
+            ops: vec![Op::Put(record::key_of(2), record::value(&"damaged"))],
+        };
+        store.commit(damage).await.unwrap();
+        assert!(!is_abandoned(beside_server(), "2").await);
         record::refuse(&store, "a", &Value::Null).await.unwrap();
         assert!(is_abandoned(worker(), "").await);
         assert_eq!(node_with_key(&store, "a").unwrap().as_deref(), Some("n"));
