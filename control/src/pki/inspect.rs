@@ -32,8 +32,11 @@ impl Authorities {
         let kind = match files::read(&path)?.map(|bundle| Self::parse(&bundle)) {
             Some(Some(found)) => return Ok(Some(found)),
             Some(None) => ErrorKind::InvalidData,
-            None if dir.join(keyring::CA_KEY).exists() => ErrorKind::NotFound,
-            None => return Ok(None),
+            None => match dir.join(keyring::CA_KEY).try_exists() {
+                Ok(false) => return Ok(None),
+                // A key that cannot be inspected may exist.
+                Ok(true) | Err(_) => ErrorKind::NotFound,
+            },
         };
         Err(PkiError::File {
             operation: "read",
@@ -79,4 +82,17 @@ pub fn descends_from(dir: &Path, earlier: &Path) -> Option<bool> {
     let rotations = Authorities::read(dir).ok()??.generation().saturating_sub(1);
     let is_complete = (former.len() / wanted.len()) as u64 >= rotations;
     is_complete.then_some(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_that_cannot_be_inspected_does_not_count_as_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(matches!(Authorities::read(dir.path()), Ok(None)));
+        std::os::unix::fs::symlink(keyring::CA_KEY, dir.path().join(keyring::CA_KEY)).unwrap();
+        assert!(Authorities::read(dir.path()).is_err());
+    }
 }

@@ -130,9 +130,9 @@ impl Directory {
         self.path.join("checkpoint")
     }
 
-    /// Whether anything was ever stored.
+    /// Whether it is certain that nothing was ever stored. A directory that cannot be read is not empty.
     pub fn is_empty(&self) -> bool {
-        !self.checkpoint().exists()
+        self.checkpoint().try_exists().is_ok_and(|exists| !exists)
             && std::fs::read_dir(self.log()).is_ok_and(|mut files| files.next().is_none())
     }
 
@@ -162,7 +162,8 @@ impl Directory {
             }),
             Ok(Err(source)) => Err(failed("read", &path)(source)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if self.log().exists() || self.checkpoint().exists() {
+                let exists = |path: PathBuf| path.try_exists().map_err(failed("inspect", &path));
+                if exists(self.log())? || exists(self.checkpoint())? {
                     return Err(OpenError::NoFormat {
                         dir: self.path.clone(),
                     });
@@ -254,4 +255,31 @@ pub(crate) fn is_unfinished(path: &Path) -> bool {
 /// Replaces a file atomically and durably, with mode 0600.
 pub(crate) fn replace(path: &Path, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
     AtomicFile::new(path).private().write_with(write)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Makes the checkpoint a link to itself, so that every attempt to inspect it fails.
+    fn break_checkpoint(dir: &Path) {
+        std::os::unix::fs::symlink("checkpoint", dir.join("checkpoint")).unwrap();
+    }
+
+    #[test]
+    fn a_directory_whose_checkpoint_cannot_be_inspected_is_not_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Directory::open(dir.path()).unwrap();
+        assert!(directory.is_empty());
+        break_checkpoint(dir.path());
+        assert!(!directory.is_empty());
+    }
+
+    #[test]
+    fn no_format_is_written_beside_a_checkpoint_that_cannot_be_inspected() {
+        let dir = tempfile::tempdir().unwrap();
+        break_checkpoint(dir.path());
+        assert!(matches!(Directory::open(dir.path()), Err(OpenError::Io { .. })));
+        assert!(!dir.path().join("FORMAT").exists());
+    }
 }
