@@ -35,6 +35,7 @@ pub(crate) async fn keep(store: Store, registry: Registry, member: u64, find: Fi
             Some(node) => label(&registry, node, &member.to_string()).await,
             None => Ok(()),
         };
+        // A watch that fails is opened again after a delay.
         let has_changed = match (labelled, store.watch(&prefix, revision)) {
             (Ok(()), Ok(mut watch)) => watch.next().await.is_ok(),
             (Err(error), _) => {

@@ -45,6 +45,7 @@ fn pause(newest: Option<SystemTime>, now: SystemTime) -> Duration {
     INTERVAL.saturating_sub(age)
 }
 
+/// Returns the time of the newest snapshot. Files that cannot be read only shift the time of the next one.
 fn newest(dir: &Path) -> Option<SystemTime> {
     let saved = snapshot::saved(dir, NAME_PREFIX).ok()?;
     let times = saved

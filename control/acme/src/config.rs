@@ -92,7 +92,13 @@ impl Config {
         let authorities = match &self.ca_file {
             Some(path) => Authorities::only(
                 CertificateDer::pem_slice_iter(&read(path)?)
-                    .map_while(Result::ok)
+                    .map_while(|certificate| {
+                        certificate
+                            .inspect_err(
+                                |error| tracing::warn!(?path, %error, "ignoring the rest of a CA file"),
+                            )
+                            .ok()
+                    })
                     .collect(),
             ),
             None => Authorities::host(),

@@ -39,8 +39,13 @@ pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
     let issuer = Arc::new(Issuer::new(api.clone(), settings.clone(), current.subscribe()));
     let mut queue = Queue::default();
     // The former leader may have left challenges for a namespace that is gone by now.
-    for namespace in challenges::namespaces(&*api).await.unwrap_or_default() {
-        queue.schedule(&namespace, Duration::ZERO);
+    match challenges::namespaces(&*api).await {
+        Ok(namespaces) => {
+            for namespace in namespaces {
+                queue.schedule(&namespace, Duration::ZERO);
+            }
+        }
+        Err(error) => tracing::warn!(%error, "cannot look for abandoned ACME challenges"),
     }
     let mut plan_at = None;
     let mut has_plan = false;
@@ -114,6 +119,7 @@ impl Queue {
             // A list does not tell which Secrets were deleted.
             WatchEvent::Synced => self.schedule_differences(&Plan::new(), plan),
             WatchEvent::Applied(json) | WatchEvent::Deleted(json) => {
+                // A Secret that cannot be decoded here is examined at the next recheck.
                 if let Ok(Secret { metadata }) = serde_json::from_slice(json)
                     && let Some(requests) = plan.get(&metadata.namespace)
                     && requests.by_secret.contains_key(&metadata.name)

@@ -50,6 +50,7 @@ impl<T: PartialEq> Mirror<T> {
             }
             WatchEvent::Synced => self.is_synced = true,
             WatchEvent::Applied(json) | WatchEvent::Deleted(json) => {
+                // The API server sends only valid JSON.
                 let object: Value = serde_json::from_slice(json).unwrap_or_default();
                 let key: Key = ["metadata.namespace", "metadata.name"]
                     .map(|path| text(&object, path).to_owned())

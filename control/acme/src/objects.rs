@@ -51,6 +51,7 @@ pub async fn write_secret(api: &dyn Api, secret: &Value) -> Result<Arc<Value>, A
     }
 }
 
+/// Returns a value of a Secret, which is empty if it is absent. The API server stores only valid Base64.
 pub fn secret_data(secret: &Value, key: &str) -> Vec<u8> {
     BASE64_STANDARD
         .decode(secret["data"][key].as_str().unwrap_or_default())

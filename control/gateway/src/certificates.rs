@@ -50,6 +50,7 @@ impl Source {
     }
 
     fn parse_certificate(&self) -> Result<Item, &'static str> {
+        // Whatever cannot be decoded is empty, and fails one of the checks below.
         let object: Value = serde_json::from_slice(&self.json).unwrap_or_default();
         if object["type"] != TLS_TYPE {
             return Err("its type is not kubernetes.io/tls");
@@ -69,6 +70,7 @@ impl Source {
         Ok(Item::Certificate { chain, key })
     }
 
+    /// Returns `None` if any part of `ca.crt` is invalid, which makes the reference to it unresolved.
     fn parse_roots(&self, kind: Kind) -> Option<String> {
         let object: Value = serde_json::from_slice(&self.json).ok()?;
         let text = match kind {

@@ -55,6 +55,7 @@ impl Verdict {
         let outcome = match record {
             _ if conflicted["status"] != "False" => Outcome::Refused,
             Some(record) if record["status"] == "True" => {
+                // The condition is true, so the listener has its port even if the record cannot be parsed.
                 serde_json::from_str(&message(record)).map_or(Outcome::Unrecorded, Outcome::Recorded)
             }
             Some(_) => Outcome::Refused,

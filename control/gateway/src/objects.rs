@@ -97,6 +97,7 @@ impl<S> Object<S> {
         struct Part {
             status: Value,
         }
+        // The object was decoded when it was inserted, so the only possible error is a missing status.
         serde_json::from_slice::<Part>(&self.json)
             .map(|part| part.status)
             .unwrap_or_default()

@@ -143,7 +143,7 @@ where
 }
 
 impl Applier {
-    /// Lists the folder. Returns `None` if it is refused or unreadable.
+    /// Lists the folder. Returns `None` if it is refused or unreadable, which [`Self::apply_folder`] reports.
     async fn list(&self) -> Option<Listing> {
         let dir = self.config.dir.clone();
         spawn_blocking(move || Listing::of(&dir)).await.ok()?.ok()

@@ -26,6 +26,7 @@ pub fn last_written(object: &DynamicObject) -> Option<Value> {
         .iter()
         .filter(|entry| entry.operation.as_deref() == Some("Update"));
     writes.find(|entry| entry.manager.as_deref() == Some(FIELD_MANAGER))?;
+    // With a damaged annotation the object counts as never written this way, so no field is removed.
     serde_json::from_str(object.annotations().get(LAST_WRITTEN)?).ok()
 }
 

@@ -71,12 +71,19 @@ impl Report {
 
     /// Reads the report. Returns `None` if it is missing or unreadable.
     pub fn load(file: &Path) -> Option<Self> {
-        FORMAT.read(file).ok()?
+        FORMAT
+            .read(file)
+            .inspect_err(|error| tracing::debug!(%error, "cannot read the report of the manifests"))
+            .ok()?
     }
 
     /// Removes the report of an earlier server.
     pub fn clear(file: &Path) {
-        let _ = std::fs::remove_file(file);
+        if let Err(error) = std::fs::remove_file(file)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "cannot remove the previous report of the manifests");
+        }
     }
 
     /// Waits until all objects are applied or there is no more progress. `None` if the first attempt outlasts

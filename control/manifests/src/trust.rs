@@ -75,6 +75,7 @@ impl Trust {
     /// Finds the trusted users of a folder. Fails if an untrusted user has put the folder, or a directory
     /// above it, in its place.
     pub fn of(folder: &Path) -> Result<Self> {
+        // If the setting cannot be read, hard links count as unprotected, which trusts fewer files.
         let setting = fs::read_to_string("/proc/sys/fs/protected_hardlinks");
         let mut trust = Self {
             users: vec![0, nix::unistd::geteuid().as_raw()],

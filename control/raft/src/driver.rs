@@ -61,7 +61,9 @@ pub(crate) fn start<S: StateMachine, D: LogDisk, T: Transport>(
         .name("raft-log".into())
         .spawn(move || {
             // The report is not needed once the raft thread has exited.
-            let send = |report| drop(reports.send(Input::Report(report)));
+            let send = |report| {
+                reports.send(Input::Report(report)).ok();
+            };
             if catch_unwind(AssertUnwindSafe(|| writer::run(&*writers_log, &tasks, send))).is_err() {
                 send(Report::Failed(LogError::Write(raft_engine::Error::Other(
                     PANICKED.into(),
@@ -240,6 +242,7 @@ impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
             }
             End::Gone => ("the store was dropped".to_owned(), FinalCheckpoint::Skip, None),
         };
+        // The thread catches its own panics, so the join has nothing to report.
         if let Some(thread) = self.checkpointing.take() {
             thread.join().ok();
         }
@@ -258,6 +261,7 @@ impl<S: StateMachine, D: LogDisk, T> Drop for Driver<S, D, T> {
     /// Closes the log before the machine is dropped, also after a panic.
     fn drop(&mut self) {
         self.writer = None;
+        // The thread reports its own panics, so the join has nothing to add.
         if let Some(thread) = self.writer_thread.take() {
             thread.join().ok();
         }

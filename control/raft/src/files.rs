@@ -223,7 +223,7 @@ impl Handle for LogFile {
     /// it finds corrupt.
     fn truncate(&self, offset: usize) -> io::Result<()> {
         let at = offset as u64;
-        let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len().saturating_sub(at)).unwrap_or(0)];
+        let mut bytes = vec![0; self.file_size()?.saturating_sub(offset)];
         self.file.read_exact_at(&mut bytes, at)?;
         self.file.set_len(at)?;
         self.cuts.0.lock().push(Truncation {

@@ -71,6 +71,7 @@ impl Deref for DeferredFreeFile {
 
 impl Drop for DeferredFreeFile {
     fn drop(&mut self) {
+        // A file that cannot be inspected may still have a name, so it is closed and never truncated.
         let is_removed = |file: &mut File| file.metadata().is_ok_and(|file| file.nlink() == 0);
         if let Some(file) = self.file.take_if(is_removed) {
             let deadline = Instant::now() + FREE_TIMEOUT;

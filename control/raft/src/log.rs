@@ -119,6 +119,7 @@ impl Log {
             freeing: SpaceReclaimer::start(dir, health.clone()).map_err(|source| failed(source.into()))?,
         });
         let engine = Engine::open_with_file_system(config, files).map_err(failed)?;
+        // A malformed count is 0, so all confirmed records count as lost and the log is refused.
         let records = engine
             .get(GROUP, RECORDS)
             .and_then(|bytes| bytes.try_into().ok())

@@ -62,6 +62,7 @@ pub fn replay<S: StateMachine>(dir: &Path, member: u64, machine: &mut S) -> Resu
             at.index = entry.index;
             at.term = entry.term;
             if entry.get_entry_type() != EntryType::EntryNormal {
+                // A change that Raft rejects has no effect on any member.
                 if let Ok(changed) = change_members(&mut raw, &entry).map_err(LogError::Damaged)? {
                     members = changed;
                 }

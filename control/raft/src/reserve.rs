@@ -68,6 +68,7 @@ impl Reserve {
         let file = self.file.lock();
         // Another process may take the released space first.
         while is_disk_full(&error) {
+            // If the reserve cannot be inspected or shrunk, the write fails with its own error.
             let left = file.metadata().map_or(0, |found| found.len());
             if left == 0 || file.set_len(left.saturating_sub(length + SLACK_BYTES)).is_err() {
                 break;
@@ -85,6 +86,7 @@ impl Reserve {
 
     /// Returns whether space was taken from the reserve and cannot be put back yet.
     pub fn is_in_use(&self) -> bool {
+        // While the allocation fails, the disk still counts as full.
         if self.in_use.load(Ordering::Relaxed)
             && let Some(file) = self.file.try_lock()
             && rustix::fs::fallocate(&*file, FallocateFlags::empty(), 0, self.bytes).is_ok()

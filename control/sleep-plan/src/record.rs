@@ -99,6 +99,7 @@ impl PodSample {
             .flat_map(|container| list(container, "ports"))
             .filter(|port| port["protocol"] == "TCP");
         Self {
+            // The API server stores labels only as strings, so this fails only if there are none.
             labels: BTreeMap::deserialize(&pod["metadata"]["labels"]).unwrap_or_default(),
             ports: ports
                 .filter_map(|port| Some((port["name"].as_str()?.into(), port["containerPort"].as_i64()?)))

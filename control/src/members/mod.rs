@@ -80,6 +80,7 @@ impl Membership {
     /// Sets the registry, once the API server has created it. The leader publishes the servers' addresses
     /// through it.
     pub fn publish_through(&self, registry: Registry) {
+        // There is only one registry, so a second call has nothing to change.
         let _ = self.registry.set(registry);
     }
 

@@ -29,6 +29,7 @@ impl Membership {
             Err(status) if status.code == 404 => return Ok(false),
             found => found?,
         };
+        // A Secret that cannot be decoded admits no machine.
         let secret = serde::Deserialize::deserialize(&*secret).ok();
         let record = secret.as_ref().and_then(Record::from_secret);
         Ok(record.is_some_and(|record| record.admits(&self.pki, token, role, Timestamp::now())))

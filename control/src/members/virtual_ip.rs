@@ -44,6 +44,7 @@ fn address_of(lease: &Entry) -> Option<Ipv4Addr> {
     key.strip_prefix(VIRTUAL_IP_PREFIX)?.parse().ok()
 }
 
+/// Returns the holder of a lease. A lease that cannot be parsed counts as held by another member.
 fn holder_of(lease: &Entry) -> Option<u64> {
     serde_json::from_slice(&lease.value).ok()
 }
@@ -53,6 +54,7 @@ fn leases(store: &Store) -> Vec<Entry> {
         prefix: Bytes::from_static(VIRTUAL_IP_PREFIX.as_bytes()),
         ..Range::default()
     };
+    // Only a read at a given revision can fail.
     store.range(&range).map(|page| page.entries).unwrap_or_default()
 }
 
@@ -187,6 +189,7 @@ impl Candidate {
                 }
             }
         };
+        // A lease that is not released expires.
         timeout(RELEASE_TIMEOUT, deleting).await.ok();
     }
 }

@@ -130,6 +130,7 @@ impl Peers {
 
     /// Sets the store that receives the messages, once it is open.
     pub fn serve(&self, store: Store) {
+        // There is only one store, so a second call has nothing to change.
         let _ = self.store.set(store);
     }
 
@@ -271,6 +272,7 @@ impl Peers {
         };
         let version = announced.version.as_deref();
         peer.version = version.map(Version::from_header).unwrap_or_default();
+        // An address that cannot be parsed leaves the known one in use.
         if let Some(address) = announced
             .address
             .as_ref()

@@ -66,6 +66,7 @@ pub(super) fn write_private_bytes(path: &Path, bytes: &[u8]) -> Result<(), PkiEr
         path: path.into(),
         source,
     };
+    // A file that cannot be read is replaced, because the caller has its whole content.
     let is_private = path
         .metadata()
         .is_ok_and(|found| found.permissions().mode() & 0o777 == 0o600);

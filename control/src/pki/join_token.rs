@@ -69,7 +69,14 @@ impl Record {
         let data = secret.data.as_ref()?;
         let text = |key: &str| String::from_utf8(data.get(key)?.0.clone()).ok();
         let role = text("role")?;
-        (secret.type_.as_deref() == Some(SECRET_TYPE)).then_some(())?;
+        if secret.type_.as_deref() != Some(SECRET_TYPE) {
+            return None;
+        }
+        let expires = match data.get("expires") {
+            // A token whose expiry cannot be read is invalid. It must not count as one that never expires.
+            Some(_) => Some(text("expires")?.parse().ok()?),
+            None => None,
+        };
         Some(Self {
             id: secret
                 .metadata
@@ -80,7 +87,7 @@ impl Record {
             role: [Role::Agent, Role::Server]
                 .into_iter()
                 .find(|known| known.name() == role)?,
-            expires: text("expires").map(|time| time.parse()).transpose().ok()?,
+            expires,
             description: text("description").unwrap_or_default(),
             pin: text("pin")?,
             verifier: text("verifier")?,

@@ -105,6 +105,7 @@ impl Keyring {
             former = FORMER_FORMAT.read(&dir.join(FORMER))?;
         }
         // A cross-signed certificate that an interrupted rotation left behind belongs to another key.
+        // One that cannot be parsed is not served either.
         let is_own = |pem: &String| parse(pem).is_ok_and(|cas| cas[0].key == own);
         Ok(Self {
             trusted,
@@ -202,6 +203,7 @@ fn ca(block: &pem::Pem) -> Result<Ca, String> {
     let der = block.contents();
     let (_, certificate) = x509_parser::parse_x509_certificate(der).map_err(|error| error.to_string())?;
     let subject = certificate.subject().iter_common_name().next();
+    // A CA whose name has no readable number, such as that of a new cluster, is the first generation.
     let subject = subject.and_then(|cn| cn.as_str().ok()).unwrap_or_default();
     let number = subject
         .strip_prefix(CA_NAME)

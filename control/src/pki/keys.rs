@@ -252,8 +252,11 @@ impl Keys {
             (keyring::FORMER, former.is_some()),
             (keyring::CROSS, self.cross.is_some()),
         ] {
-            if !stays {
-                let _ = std::fs::remove_file(dir.join(name));
+            if !stays
+                && let Err(error) = std::fs::remove_file(dir.join(name))
+                && error.kind() != ErrorKind::NotFound
+            {
+                tracing::warn!(name, %error, "cannot remove a file of the previous keys");
             }
         }
         Ok(())

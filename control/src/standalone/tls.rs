@@ -65,6 +65,7 @@ impl Tls {
 
 /// Returns only the certificates of a PEM text, which may also hold their key, so that they can be published.
 pub(super) fn public_part(text: &str) -> String {
+    // A text that cannot be parsed publishes no CA. `Tls::server_config` reports an unusable one.
     let mut blocks = pem::parse_many(text).unwrap_or_default();
     blocks.retain(|block| block.tag() == "CERTIFICATE");
     pem::encode_many_config(

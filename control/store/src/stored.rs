@@ -62,6 +62,7 @@ impl From<Entry> for StoredEntry {
 impl StoredEntry {
     /// Compresses the value if it is an Event and shrinks.
     pub(crate) fn compact(entry: Entry) -> Self {
+        // A value that cannot be compressed is kept as it is.
         if is_compressible(&entry)
             && let Ok(plain_len) = u16::try_from(entry.value.len())
             && let Ok(compressed) = COMPRESSOR.lock().compress(&entry.value)

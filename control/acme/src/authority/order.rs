@@ -105,6 +105,7 @@ pub async fn complete(
 /// Finds out why an order is invalid.
 async fn cause(order: &mut Order) -> Error {
     let mut authorizations = order.authorizations();
+    // The order has failed already, so a failed read only makes its error less specific.
     while let Some(Ok(mut authorization)) = authorizations.next().await {
         if let Ok(state) = authorization.refresh().await
             && let Some(detail) = state

@@ -56,6 +56,7 @@ async fn set(api: &dyn Api, namespace: &str, answers: Option<&str>) -> Result<()
 /// Waits until every Ready node has opened the ports of a request, which may be as new as the request itself.
 pub async fn wait_for_ports(api: &dyn Api, request: &Request) {
     let mut nodes = Mirror::new(api.watch(core("nodes"), |_| true), |node| {
+        // A report that cannot be parsed lists no open port, so the order waits for that node.
         let report: Report = annotation(node, REPORT_ANNOTATION)
             .and_then(|json| serde_json::from_str(json).ok())
             .unwrap_or_default();
@@ -74,5 +75,7 @@ pub async fn wait_for_ports(api: &dyn Api, request: &Request) {
             nodes.changed().await;
         }
     };
-    let _ = tokio::time::timeout(LISTEN_TIMEOUT, all_listen).await;
+    if tokio::time::timeout(LISTEN_TIMEOUT, all_listen).await.is_err() {
+        tracing::debug!("validating an ACME order although a node has not opened its ports");
+    }
 }

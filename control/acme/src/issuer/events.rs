@@ -24,6 +24,7 @@ pub enum Reason {
 pub async fn record(api: &dyn Api, subjects: &[Reference], reason: Reason, message: &str) {
     for subject in subjects {
         let name = format!("acme.{:.32}", digest(format!("{} {message}", subject.uid)));
+        // After a failed read the event is created, which the API server refuses if it exists.
         if api.get(core("events"), &subject.namespace, &name).await.is_ok() {
             continue;
         }

@@ -7,6 +7,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 pub fn scaled(value: &IntOrString, total: i32, round: Round) -> i32 {
     let percent = match value {
         IntOrString::Int(n) => return (*n).max(0),
+        // The API server has validated the percentage.
         IntOrString::String(text) => text.trim_end_matches('%').parse::<i64>().unwrap_or(0),
     };
     let hundredths = percent * i64::from(total);

@@ -142,9 +142,11 @@ async fn write(event: QueuedEvent) {
             .patch(resource, namespace, name, "", PatchKind::Merge, &patch)
             .await
     };
+    // If the update fails, as it does for an Event that has expired, the Event is created again.
     if *count > 1 && update().await.is_ok() {
         return;
     }
+    // An Event always serialises.
     let Ok(object) = serde_json::to_value(event_object(&event)) else {
         return;
     };

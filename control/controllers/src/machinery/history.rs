@@ -36,6 +36,7 @@ const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 pub fn hash(template: &PodTemplateSpec, collisions: Option<i32>) -> String {
     let mut hasher = Sha256::new();
     // Field order is fixed by the type and maps are sorted, so equal templates give equal text.
+    // A template always serialises.
     hasher.update(serde_json::to_vec(template).unwrap_or_default());
     hasher.update(collisions.unwrap_or(0).to_le_bytes());
     let digest = hasher.finalize();
@@ -69,7 +70,9 @@ pub struct History {
 }
 
 pub fn template_of(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
-    PodTemplateSpec::deserialize(revision.data.0.pointer("/spec/template")?).ok()
+    PodTemplateSpec::deserialize(revision.data.0.pointer("/spec/template")?)
+        .inspect_err(|error| tracing::debug!(revision = %revision.key(), %error, "cannot decode a template"))
+        .ok()
 }
 
 fn holds_template(revision: &ControllerRevision, owner: &impl Revisioned) -> bool {

@@ -60,7 +60,7 @@ impl<'a> Meta<'a> {
         Some(start..start + text.len())
     }
 
-    /// resourceVersion as the number it is in this store.
+    /// Returns the `resourceVersion`, which is a number in this store, or 0 if there is none.
     pub fn revision(&self) -> u64 {
         self.resource_version.parse().unwrap_or_default()
     }

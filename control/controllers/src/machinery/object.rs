@@ -54,7 +54,7 @@ pub trait Object:
     fn uid(&self) -> &str {
         self.metadata().uid.as_deref().unwrap_or_default()
     }
-    /// resourceVersion as the number it is in this store.
+    /// Returns the `resourceVersion`, which is a number in this store, or 0 if there is none.
     fn revision(&self) -> u64 {
         self.metadata()
             .resource_version

@@ -36,6 +36,7 @@ impl Amounts {
     pub fn of(list: Option<&BTreeMap<String, Quantity>>) -> Self {
         let mut amounts = Self::default();
         for (name, quantity) in list.into_iter().flatten() {
+            // The API server has validated the quantities.
             let Ok(quantity) = quantity.0.parse::<skiff_resources::quantity::Quantity>() else {
                 continue;
             };

@@ -26,6 +26,7 @@ pub fn key(pod: &Pod) -> Option<String> {
     if selectors.is_empty() {
         return None;
     }
+    // Selectors always serialise.
     serde_json::to_string(&(pod.namespace(), &selectors)).ok()
 }
 

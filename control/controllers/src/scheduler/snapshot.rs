@@ -123,6 +123,7 @@ impl Snapshot {
             let list = node.status.as_ref().and_then(|s| s.allocatable.as_ref());
             state.allocatable = Amounts::of(list);
             let pods = list.and_then(|l| l.get("pods"));
+            // A node without a readable limit takes no pod.
             let pods = pods.and_then(|p| p.0.parse::<skiff_resources::quantity::Quantity>().ok());
             state.max_pods = pods.map_or(0, |p| p.to_units());
         }

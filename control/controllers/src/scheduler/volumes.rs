@@ -295,6 +295,7 @@ fn pools_with_room(
     let requested = matching::requested(claim);
     pools.retain(|pool| {
         let largest = pool.maximum_volume_size.as_ref().or(pool.capacity.as_ref());
+        // A pool without a readable size has no room.
         pool.storage_class_name == class.name()
             && largest.and_then(|size| size.0.parse::<Quantity>().ok()) >= Some(requested)
     });

@@ -232,6 +232,7 @@ impl RuleResolver<'_> {
                 .map(|policy| policy.tls.clone())
                 .transpose();
         }
+        // A backend whose TLS policy is invalid gets no target, so it is never reached without TLS.
         Ok(tls.ok().map(|tls| Target {
             service: key,
             port: number,

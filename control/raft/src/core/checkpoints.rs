@@ -122,6 +122,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             .index
             .min(store.first_cached() - 1)
             .min(sent.unwrap_or(u64::MAX));
+        // If the term cannot be read, the log is kept until the next checkpoint.
         if index > store.base().index
             && let Ok(term) = store.term(index)
         {

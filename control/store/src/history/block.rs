@@ -68,6 +68,7 @@ impl Packed {
         }
     }
 
+    /// Returns `None` if the block is not packed or is damaged, at which [`Block::events`] panics.
     fn unpack(&self) -> Option<VecDeque<Event>> {
         let Self::Zstd { bytes, plain_len, .. } = self else {
             return None;

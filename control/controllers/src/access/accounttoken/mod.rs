@@ -86,6 +86,7 @@ impl Controller {
                     let WatchEvent::Applied(json) = event else {
                         continue;
                     };
+                    // A Secret whose metadata cannot be decoded gets no token.
                     let head = serde_json::from_slice::<Head>(&json).ok();
                     if let Some(head) = head.filter(|head| head.r#type.as_deref() == Some(TYPE)) {
                         let namespace = head.metadata.namespace;

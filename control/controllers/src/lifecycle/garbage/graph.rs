@@ -298,6 +298,7 @@ impl Graph {
                             }
                         },
                         WatchEvent::Deleted(json) => {
+                            // An object without metadata was never inserted, and was logged then.
                             if let Ok(meta) = Meta::of(&json) {
                                 self.note_deleted(kind, &meta.uid);
                                 self.remove(&meta.uid, &meta.namespace);

@@ -84,6 +84,7 @@ fn stored(node: &Node) -> Vec<IpNet> {
         .spec
         .iter()
         .flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
+    // The API server has validated the ranges.
     let mut cidrs: Vec<_> = texts.filter_map(|text| text.parse().ok()).collect();
     cidrs.dedup();
     cidrs

@@ -354,6 +354,7 @@ impl<T: Object> Cache<T> {
     /// Stores an object from the watch. Returns the object if it cannot be decoded.
     fn applied(&self, json: Bytes) -> Option<Undecodable> {
         let error = self.try_apply(json.clone()).err()?;
+        // The metadata only names the object in the report of the first error.
         let object: Value = serde_json::from_slice(&json).unwrap_or_default();
         Some(Undecodable::new(
             T::API_VERSION,
@@ -398,6 +399,7 @@ impl<T: Object> Cache<T> {
     }
 
     fn removed(&self, json: &Bytes) {
+        // An object without metadata was never inserted, and was reported then.
         let Ok(meta) = Meta::of(json) else { return };
         let revision = meta.revision();
         {
@@ -519,7 +521,10 @@ impl<T: Object> Cache<T> {
                     self.applied(value.to_string().into());
                 }
                 Err(error) if error.code == 404 => self.forget(&key, &uid),
-                Err(_) => continue,
+                Err(error) => {
+                    tracing::debug!(%key, %error, "cannot confirm a cached write; will retry");
+                    continue;
+                }
             }
             self.state.write().unconfirmed.remove(&key);
         }

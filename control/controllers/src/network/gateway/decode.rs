@@ -13,6 +13,7 @@ const STRING_MAPS: [&str; 4] = ["annotations", "labels", "matchLabels", "options
 /// replaced by a stand-in that fails closed.
 pub(super) fn set(resolver: &mut Resolver, kind: Kind, json: Bytes, exists: bool) -> Option<Undecodable> {
     resolver.set(kind, json.clone(), exists).err()?;
+    // The API server sends only valid JSON.
     let mut object: Value = serde_json::from_slice(&json).ok()?;
     let mut set = |object: &Value| resolver.set(kind, object.to_string().into(), exists);
     read_as_go(object.get_mut("spec")?);

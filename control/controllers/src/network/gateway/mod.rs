@@ -304,7 +304,9 @@ fn node_inputs(node: &Node) -> Option<(&String, Vec<&str>)> {
 
 fn node_state(node: &Node) -> Option<NodeState> {
     let (report, addresses) = node_inputs(node)?;
-    let report: Report = serde_json::from_str(report).ok()?;
+    let report: Report = serde_json::from_str(report)
+        .inspect_err(|error| tracing::debug!(node = node.name(), %error, "cannot parse a Gateway report"))
+        .ok()?;
     let addresses = match report.address.filter(|only| !only.is_unspecified()) {
         Some(only) => vec![only],
         None => addresses.iter().filter_map(|ip| ip.parse().ok()).collect(),

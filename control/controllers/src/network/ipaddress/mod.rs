@@ -106,6 +106,7 @@ impl Controller {
     }
 }
 
+/// Returns a claim for each cluster IP. The only valid value that is not an address is `None`.
 fn claims(service: &Service) -> Vec<Claim> {
     let addresses = service
         .spec

@@ -354,6 +354,7 @@ fn privileged_port(service: &Service, nodes: &[Arc<Node>]) -> Option<i32> {
     }
     let lowest = |node: &Arc<Node>| {
         let annotated = node.annotations().get(LOWEST_PORT);
+        // A node that reports no readable limit is assumed to serve every port.
         annotated.and_then(|port| port.parse().ok()).unwrap_or(0)
     };
     let lowest: i32 = nodes.iter().map(lowest).min()?;

@@ -32,6 +32,7 @@ pub async fn commit(
     transition: &Transition,
 ) -> Result<BTreeMap<String, u64>, ApiError> {
     let written = client.api.commit_sleep(namespace, transition).await?;
+    // A Service that cannot be decoded is left out here, and reported by the watch.
     let cached = written
         .iter()
         .filter_map(|service| client.caches.services.written(service).ok());

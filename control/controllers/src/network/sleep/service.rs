@@ -25,7 +25,9 @@ pub fn reason(service: &Service) -> Option<Reason> {
 }
 
 pub fn record(service: &Service) -> Option<Record> {
-    serde_json::from_str(service.annotations().get(RECORD)?).ok()
+    serde_json::from_str(service.annotations().get(RECORD)?)
+        .inspect_err(|error| tracing::debug!(service = %service.key(), %error, "cannot parse a sleep record"))
+        .ok()
 }
 
 /// Whether the Service has opted in to sleep, or still has sleep state.

@@ -54,6 +54,7 @@ impl Survey {
                 let reports = client.api.activity(&node.name, questions).await;
                 let reports =
                     reports.inspect_err(|error| tracing::debug!(%node, %error, "no report of activity"));
+                // A node without a report keeps every Service awake.
                 (node.name, reports.unwrap_or_default())
             };
             let answers: Answers = Arc::new(

@@ -225,6 +225,7 @@ fn metric_selector(metric: &MetricIdentifier) -> Result<String, AutoscaleError> 
     let Some(selector) = &metric.selector else {
         return Ok(String::new());
     };
+    // A selector always serialises.
     let selector = serde_json::to_value(selector).unwrap_or_default();
     match LabelSelector::from_object(Some(&selector)) {
         Ok(selector) => Ok(selector.to_string()),
@@ -248,6 +249,7 @@ fn resource_sample(pod: &Value, resource: &str, container: Option<&str>) -> Opti
     let values: Option<Vec<i64>> = containers.map(|entry| milli(&entry["usage"][resource])).collect();
     let value = values?.into_iter().reduce(i64::saturating_add)?;
     let time: Timestamp = text(pod, "timestamp").parse().ok()?;
+    // A sample without a readable window counts as taken at one instant.
     let window: SignedDuration = text(pod, "window").parse().unwrap_or_default();
     let since = time.checked_sub(window).ok()?;
     Some((text(pod, "metadata.name").to_owned(), PodSample { value, since }))

@@ -91,6 +91,7 @@ impl Calculator<'_> {
     /// Whether a ratio of current to target value is too close to 1 to act on.
     fn is_tolerated(&self, ratio: f64) -> bool {
         let tolerance = |rules: Option<&HPAScalingRules>| {
+            // The API server has validated the tolerance.
             let quantity = rules.and_then(|rules| rules.tolerance.as_ref()?.0.parse::<Quantity>().ok());
             quantity.map_or(DEFAULT_TOLERANCE, |quantity| quantity.ratio(Quantity::units(1)))
         };

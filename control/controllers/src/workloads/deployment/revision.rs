@@ -88,7 +88,7 @@ pub fn age(set: &ReplicaSet) -> (Option<jiff::Timestamp>, String) {
     )
 }
 
-/// The revision a ReplicaSet is at; 0 without one.
+/// The revision a ReplicaSet is at; 0 without a readable one.
 pub fn of(set: &ReplicaSet) -> i64 {
     number(set.annotations().get(REVISION))
 }

@@ -36,6 +36,7 @@ impl Attempt {
         let index = i64::from(number(INDEX)?);
         (index < spec.completions?.into()).then(|| Self {
             index,
+            // A pod without readable counts is the first attempt at its index.
             failures: number(FAILURES).unwrap_or_default(),
             ignored: number(IGNORED_FAILURES).unwrap_or_default(),
         })

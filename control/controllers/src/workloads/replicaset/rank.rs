@@ -59,6 +59,7 @@ fn phase_order(pod: &Pod) -> u8 {
     }
 }
 
+/// Returns the deletion cost of a pod, which the API server has validated, or 0 if it has none.
 fn cost(pod: &Pod) -> i32 {
     pod.annotations()
         .get(DELETION_COST)
