@@ -7,6 +7,7 @@
 //! has the caches, queue and client that they share.
 
 mod access;
+mod earlier_releases;
 mod lifecycle;
 mod machinery;
 mod network;

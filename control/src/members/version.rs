@@ -23,16 +23,6 @@ pub struct Version {
     pub log_format: u8,
 }
 
-/// Release 0.1.0, the only one that does not publish its version.
-impl Default for Version {
-    fn default() -> Self {
-        Self {
-            release: "0.1.0".into(),
-            log_format: format::FIRST,
-        }
-    }
-}
-
 /// The value of the header: `0.2.0; log-format=1`.
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

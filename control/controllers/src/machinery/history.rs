@@ -7,10 +7,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::{
-    api::{
-        apps::v1::ControllerRevision,
-        core::v1::{PodSpec, PodTemplateSpec},
-    },
+    api::{apps::v1::ControllerRevision, core::v1::PodTemplateSpec},
     apimachinery::pkg::{
         apis::meta::v1::{LabelSelector, ObjectMeta},
         runtime::RawExtension,
@@ -21,7 +18,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{Cached, Client, Error, Object, Outcome, replica::Replica, selector};
-use crate::DeleteOptions;
+use crate::{DeleteOptions, earlier_releases::comparable};
 
 /// Pod label that identifies the revision a pod was created from.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
@@ -79,19 +76,6 @@ fn holds_template(revision: &ControllerRevision, owner: &impl Revisioned) -> boo
     let wanted = owner.template();
     let form = |t: &PodTemplateSpec| comparable(t.metadata.as_ref(), t.spec.as_ref());
     template_of(revision).is_some_and(|held| held == *wanted || form(&held) == form(wanted))
-}
-
-/// Returns a template as this release would store it. An earlier one may have kept zero values or lacked a
-/// default, and neither may start a rollout.
-pub fn comparable(metadata: Option<&ObjectMeta>, spec: Option<&PodSpec>) -> Value {
-    let mut object = json!({"template": {"metadata": metadata, "spec": spec}});
-    if let Some(ty) = skiff_schema::lookup("v1", "PodTemplate") {
-        skiff_schema::canonicalize(&mut object, ty);
-    }
-    if let Some(resource) = skiff_resources::find_kind("v1", "PodTemplate") {
-        resource.strategy.default(&mut object);
-    }
-    object
 }
 
 fn new_revision<O: Revisioned>(owner: &O, number: i64, collisions: Option<i32>) -> ControllerRevision {

@@ -2,8 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::{
+    api::core::v1::Pod,
+    apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement},
+};
 pub use skiff_protocol::selector::{Labels, matches_map};
+
+use super::Object as _;
 
 /// Whether `labels` match. An empty selector matches everything, and an invalid expression nothing.
 pub fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
@@ -22,6 +27,18 @@ pub fn matches(selector: &LabelSelector, labels: &Labels) -> bool {
 pub fn is_empty(selector: &LabelSelector) -> bool {
     selector.match_labels.as_ref().is_none_or(BTreeMap::is_empty)
         && selector.match_expressions.as_ref().is_none_or(Vec::is_empty)
+}
+
+/// Adds a requirement on the pod's value of the label `key`, if it has that label.
+pub fn require_own_label(selector: &mut Option<LabelSelector>, key: &str, operator: &str, pod: &Pod) {
+    if let (Some(selector), Some(value)) = (selector, pod.labels().get(key)) {
+        let requirements = selector.match_expressions.get_or_insert_default();
+        requirements.push(LabelSelectorRequirement {
+            key: key.to_owned(),
+            operator: operator.to_owned(),
+            values: Some(vec![value.clone()]),
+        });
+    }
 }
 
 #[cfg(test)]

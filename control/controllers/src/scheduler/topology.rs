@@ -8,17 +8,20 @@ use std::{
 
 use k8s_openapi::{
     api::core::v1::{Namespace, Node, Pod, PodAffinityTerm, PodSpec, TopologySpreadConstraint},
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement},
+    apimachinery::pkg::apis::meta::v1::LabelSelector,
 };
 
 use super::{
     filter::{Reason, matches_node, never, no_room, untolerated},
     snapshot::{Placed, Snapshot},
 };
-use crate::machinery::{
-    Object,
-    cache::Cache,
-    selector::{self, Labels},
+use crate::{
+    earlier_releases::with_match_keys,
+    machinery::{
+        Object,
+        cache::Cache,
+        selector::{self, Labels},
+    },
 };
 
 /// A label of nodes and one of its values.
@@ -100,7 +103,7 @@ impl<'a> Term<'a> {
         // A `NotIn` requirement in the selector may be the user's own, so those of `mismatchLabelKeys` are
         // always added.
         for key in term.mismatch_label_keys.iter().flatten() {
-            require(&mut selector, key, "NotIn", owner);
+            selector::require_own_label(&mut selector, key, "NotIn", owner);
         }
         Self {
             term,
@@ -356,37 +359,6 @@ impl Spread<'_> {
     /// Whether `other` counts for this constraint of `pod`.
     fn includes(&self, pod: &Pod, other: &Placed) -> bool {
         !other.is_terminating && other.namespace == pod.namespace() && self.selects(&other.labels)
-    }
-}
-
-/// Returns a selector with the pod's values of its `matchLabelKeys`. The API server merges them into a new
-/// pod, and that value holds even if the label changes. Only pods from releases up to 0.2.0 are merged here.
-fn with_match_keys(
-    stored: &Option<LabelSelector>,
-    keys: &Option<Vec<String>>,
-    pod: &Pod,
-) -> Option<LabelSelector> {
-    let mut selector = stored.clone();
-    let Some(keys) = keys else { return selector };
-    // The merged keys are a set, because a tenant chooses the lengths of both lists.
-    let expressions = stored.iter().flat_map(|s| s.match_expressions.iter().flatten());
-    let merged = expressions.filter(|e| e.operator == "In" && matches!(e.values.as_deref(), Some([_])));
-    let merged: HashSet<&String> = merged.map(|e| &e.key).collect();
-    for key in keys.iter().filter(|key| !merged.contains(key)) {
-        require(&mut selector, key, "In", pod);
-    }
-    selector
-}
-
-/// Adds a requirement on the pod's value of the label `key`, if it has that label.
-fn require(selector: &mut Option<LabelSelector>, key: &str, operator: &str, pod: &Pod) {
-    if let (Some(selector), Some(value)) = (selector, pod.labels().get(key)) {
-        let requirements = selector.match_expressions.get_or_insert_default();
-        requirements.push(LabelSelectorRequirement {
-            key: key.to_owned(),
-            operator: operator.to_owned(),
-            values: Some(vec![value.clone()]),
-        });
     }
 }
 

@@ -6,9 +6,12 @@ use k8s_openapi::{
     api::core::v1::{ObjectReference, Pod, Service, ServicePort},
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use skiff_resources::validate::{meta::NameRule, names};
+use skiff_resources::validate::names;
 
-use crate::machinery::{Object, pods};
+use crate::{
+    earlier_releases::if_valid,
+    machinery::{Object, pods},
+};
 
 /// One pod behind a service.
 #[derive(Clone, Debug)]
@@ -148,10 +151,4 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
         port: number,
         app_protocol: if_valid(&port.app_protocol, names::qualified_name),
     })
-}
-
-/// Drops an invalid name that an earlier release stored, because the API server would refuse the whole slice
-/// for it.
-pub fn if_valid(name: &Option<String>, rule: NameRule) -> Option<String> {
-    name.clone().filter(|name| rule(name).is_empty())
 }

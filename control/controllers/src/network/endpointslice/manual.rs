@@ -12,12 +12,15 @@ use k8s_openapi::api::{
 use skiff_resources::validate::names;
 
 use super::{
-    backends::{Port, if_valid},
+    backends::Port,
     carry_out, queue_slices_of,
     slices::{Group, arrange, common},
     trigger::LAST_CHANGE,
 };
-use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys};
+use crate::{
+    earlier_releases::if_valid,
+    machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys},
+};
 
 const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
 /// Label: `true` on Endpoints whose author writes slices too.

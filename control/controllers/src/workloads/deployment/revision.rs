@@ -12,9 +12,9 @@ use k8s_openapi::{
 use serde_json::Value;
 
 use super::rollout;
-use crate::machinery::{
-    Object,
-    history::{comparable, hash},
+use crate::{
+    earlier_releases::comparable,
+    machinery::{Object, history::hash},
 };
 
 /// Label that tells the pods of one template from those of another.
