@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! Ingresses, Gateways ─► plan ─► controller ─► issuer ◄─► authority (the CA)
-//!                                                ├─► ledger: orders, failures and limits of one namespace
+//!                                                ├─► order history: orders, failures and limits of one namespace
 //!                                                ├─► challenges, which the nodes answer
 //!                                                └─► the TLS Secret, and events
 //! ```
@@ -11,7 +11,7 @@
 //! The main path starts at [`run`] in `controller.rs`, and goes on in `issuer/mod.rs`. The crate's terms:
 //! - The *plan* lists the certificates that each namespace requests and may have.
 //! - A *turn* is one reconcile of a namespace, with at most one order.
-//! - The *ledger* is the stored record of a namespace's orders, on which its rate limits rest.
+//! - The *order history* is the stored record of a namespace's orders, on which its rate limits rest.
 
 mod authority;
 mod certificate;

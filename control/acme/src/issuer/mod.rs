@@ -2,7 +2,7 @@
 
 pub mod challenges;
 mod events;
-mod ledger;
+mod order_history;
 
 use std::{panic::AssertUnwindSafe, slice, sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, watch};
 
 use self::{
     events::Reason,
-    ledger::{Goal, Ledger, ORDERS_PER_HOUR, Step},
+    order_history::{Goal, ORDERS_PER_HOUR, OrderHistory, Step},
 };
 use crate::{
     Settings,
@@ -57,16 +57,16 @@ impl Issuer {
         let object = find(api, core("namespaces"), "", namespace).await?;
         if let Some(object) = object.filter(|object| !has(object, "metadata.deletionTimestamp")) {
             let owner = json!({"apiVersion": "v1", "kind": "Namespace", "name": namespace, "uid": object["metadata"]["uid"]});
-            let ledger = State::load(api, &format!(".{namespace}"), &[owner]).await?;
+            let history = State::load(api, &format!(".{namespace}"), &[owner]).await?;
             let mut turn = Turn {
                 issuer: self,
                 api,
                 namespace,
-                ledger,
+                history,
             };
             let requests = self.requests(namespace);
             let next = turn.run(&requests).await?;
-            turn.ledger.save(api).await?;
+            turn.history.save(api).await?;
             if requests != Requests::default() {
                 delay = Some(
                     next.duration_since(Timestamp::now())
@@ -88,7 +88,7 @@ struct Turn<'a> {
     issuer: &'a Issuer,
     api: &'a dyn Api,
     namespace: &'a str,
-    ledger: State<Ledger>,
+    history: State<OrderHistory>,
 }
 
 impl Turn<'_> {
@@ -96,7 +96,7 @@ impl Turn<'_> {
     async fn run(&mut self, requests: &Requests) -> Result<Timestamp, Error> {
         let config = &self.issuer.settings.config;
         let now = Timestamp::now();
-        self.ledger.value.prune(requests, now);
+        self.history.value.prune(requests, now);
         for (subject, message) in &requests.refusals {
             events::record(
                 self.api,
@@ -109,10 +109,10 @@ impl Turn<'_> {
         // A pending order goes first: the CA may be validating it, and another order would replace its
         // answers.
         let mut requests = Vec::from_iter(&requests.by_secret);
-        requests.sort_by_key(|(secret, _)| !self.ledger.value.has_order(secret));
+        requests.sort_by_key(|(secret, _)| !self.history.value.has_order(secret));
         let mut next = now + RECHECK_INTERVAL;
         for (secret, request) in requests {
-            let goal = self.ledger.value.goal(&config.directory, secret, request);
+            let goal = self.history.value.goal(&config.directory, secret, request);
             let Some(step) = self.examine(&goal, now).await? else {
                 continue;
             };
@@ -183,7 +183,7 @@ impl Turn<'_> {
             return Ok(None);
         }
         let leaf = secret.and_then(|secret| Leaf::of_secret(&secret, &config.directory));
-        Ok(Some(self.ledger.value.step(
+        Ok(Some(self.history.value.step(
             goal,
             leaf.as_ref(),
             config.weekly_limit.into(),
@@ -191,9 +191,9 @@ impl Turn<'_> {
         )))
     }
 
-    /// Tries to get a certificate, and enters the outcome in the ledger.
+    /// Tries to get a certificate, and enters the outcome in the order history.
     async fn attempt(&mut self, goal: &Goal<'_>) -> Result<(), Error> {
-        self.ledger.save(self.api).await?;
+        self.history.save(self.api).await?;
         let transport = Transport::new(self.issuer.settings.client.clone());
         // instant-acme panics at a malformed URL in the directory.
         let issuing = AssertUnwindSafe(self.issue(goal, &transport)).catch_unwind();
@@ -201,7 +201,7 @@ impl Turn<'_> {
             Ok(result) => result.unwrap_or(Err(Error::Protocol("sent a malformed response"))),
             Err(_) => Err(Error::Timeout),
         };
-        let entry = self.ledger.value.entry(goal.secret);
+        let entry = self.history.value.entry(goal.secret);
         let Err(error) = result else {
             entry.order = None;
             entry.failure = None;
@@ -217,10 +217,10 @@ impl Turn<'_> {
             error = format!("{message:.600}"),
             "ACME order failed"
         );
-        self.ledger
+        self.history
             .value
             .record_failure(goal, &message, transport.retry_after(), Timestamp::now());
-        self.ledger.save(self.api).await?;
+        self.history.save(self.api).await?;
         if error.is_unknown_account() {
             account::forget(self.api, &self.issuer.settings).await?;
         }
@@ -232,7 +232,7 @@ impl Turn<'_> {
             let _exclusive = self.issuer.account.lock().await;
             account::open(self.api, &self.issuer.settings, transport).await?
         };
-        let (mut order, key) = match self.ledger.value.entry(goal.secret).order.clone() {
+        let (mut order, key) = match self.history.value.entry(goal.secret).order.clone() {
             Some(pending) => (
                 account.order(pending.url).await?,
                 KeyPair::from_pem(&pending.key)?,
@@ -240,10 +240,10 @@ impl Turn<'_> {
             None => {
                 let order = order::place(&account, &goal.hosts).await?;
                 let key = KeyPair::generate()?;
-                self.ledger
+                self.history
                     .value
                     .record_order(goal, order.url(), key.serialize_pem(), Timestamp::now());
-                self.ledger.save(self.api).await?;
+                self.history.save(self.api).await?;
                 (order, key)
             }
         };
@@ -254,10 +254,10 @@ impl Turn<'_> {
             order::start_validation(&mut order).await?;
         }
         let (chain, leaf) = order::complete(&mut order, transport, &goal.hosts, &key).await?;
-        self.ledger
+        self.history
             .value
             .record_certificate(goal, &leaf, Timestamp::now());
-        self.ledger.save(self.api).await?;
+        self.history.save(self.api).await?;
         self.deliver(goal, &chain, &leaf, &key).await
     }
 

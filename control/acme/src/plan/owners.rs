@@ -43,7 +43,7 @@ impl<'a> Owners<'a> {
             }
         }
         for (host, sources) in &mut claims {
-            sources.sort_by_cached_key(|&source| source.standing(host));
+            sources.sort_by_cached_key(|&source| source.claim_rank(host));
         }
         Self { claims, parents }
     }
@@ -70,7 +70,8 @@ impl<'a> Owners<'a> {
         let above = self.claims(&wildcard).find(|source| source.is_ingress());
         let yields = |source: &Source| {
             above.is_some_and(|above| {
-                above.standing(&wildcard) < source.standing(host) && !above.shares_with(source.namespace())
+                above.claim_rank(&wildcard) < source.claim_rank(host)
+                    && !above.shares_with(source.namespace())
             })
         };
         self.claims(host)

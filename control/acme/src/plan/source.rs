@@ -177,7 +177,7 @@ impl Source {
     }
 
     /// Returns the sort key of an Ingress's claim to a host. The senior claim comes first, as on the nodes.
-    pub fn standing(&self, host: &str) -> (Option<i64>, [&str; 3]) {
+    pub fn claim_rank(&self, host: &str) -> (Option<i64>, [&str; 3]) {
         (self.late_claims.get(Claim::Host(host)), self.seniority())
     }
 

@@ -28,7 +28,7 @@ const MAX_MESSAGE_BYTES: usize = 600;
 
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
-pub struct Ledger {
+pub struct OrderHistory {
     /// The attempts of the last hour, oldest first.
     attempts: Vec<Timestamp>,
     /// The new certificates of the last week, oldest first.
@@ -97,7 +97,7 @@ impl Entry {
     }
 }
 
-impl Ledger {
+impl OrderHistory {
     /// Removes the records that have expired or are no longer requested.
     pub fn prune(&mut self, requests: &Requests, now: Timestamp) {
         self.attempts.retain(|time| *time > now - HOUR);
@@ -263,36 +263,36 @@ mod tests {
     }
 
     /// Returns a ledger with one certificate, which is due after two hours.
-    fn issued(request: &Request) -> (Ledger, Goal<'_>, Leaf) {
-        let mut ledger = Ledger::default();
-        let goal = ledger.goal("ca", "tls", request);
+    fn issued(request: &Request) -> (OrderHistory, Goal<'_>, Leaf) {
+        let mut history = OrderHistory::default();
+        let goal = history.goal("ca", "tls", request);
         let leaf = Leaf {
             hosts: goal.hosts.clone(),
             public_key: Vec::new(),
             renew_at: START + 2 * HOUR,
             not_after: START + 3 * HOUR,
         };
-        ledger.record_order(&goal, "url", String::new(), START);
-        ledger.record_certificate(&goal, &leaf, START);
+        history.record_order(&goal, "url", String::new(), START);
+        history.record_certificate(&goal, &leaf, START);
         assert_eq!(
-            ledger.step(&goal, Some(&leaf), 1, START),
+            history.step(&goal, Some(&leaf), 1, START),
             Step::Keep(leaf.renew_at)
         );
-        (ledger, goal, leaf)
+        (history, goal, leaf)
     }
 
     #[test]
     fn failures_back_off_across_leaders_and_recreated_objects() {
-        let mut ledger = Ledger::default();
+        let mut history = OrderHistory::default();
         let request = request();
         let mut now = START;
-        let goal = ledger.goal("ca", "tls", &request);
+        let goal = history.goal("ca", "tls", &request);
         for minutes in [1, 4, 16, 64, 256, 720, 720] {
-            assert_eq!(ledger.step(&goal, None, 1, now), Step::Order);
-            ledger.record_failure(&goal, &"€".repeat(1000), Duration::ZERO, now);
-            ledger.prune(&Requests::default(), now);
-            ledger = serde_json::from_value(serde_json::json!(ledger)).unwrap();
-            let step = ledger.step(&goal, None, 1, now);
+            assert_eq!(history.step(&goal, None, 1, now), Step::Order);
+            history.record_failure(&goal, &"€".repeat(1000), Duration::ZERO, now);
+            history.prune(&Requests::default(), now);
+            history = serde_json::from_value(serde_json::json!(history)).unwrap();
+            let step = history.step(&goal, None, 1, now);
             now += Duration::from_mins(minutes);
             assert!(matches!(step, Step::BackOff(failure) if failure.retry_at == now));
         }
@@ -300,25 +300,25 @@ mod tests {
 
     #[test]
     fn manual_retries_end_at_the_hourly_limit() {
-        let mut ledger = Ledger::default();
+        let mut history = OrderHistory::default();
         let mut request = request();
         for attempt in 0..=ORDERS_PER_HOUR {
             request.retry = attempt.to_string();
-            let goal = ledger.goal("ca", "tls", &request);
+            let goal = history.goal("ca", "tls", &request);
             let expected = if attempt < ORDERS_PER_HOUR {
                 Step::Order
             } else {
                 Step::HourlyLimit(START + HOUR)
             };
-            assert_eq!(ledger.step(&goal, None, 1, START), expected);
-            ledger.record_failure(&goal, "", Duration::ZERO, START);
+            assert_eq!(history.step(&goal, None, 1, START), expected);
+            history.record_failure(&goal, "", Duration::ZERO, START);
         }
     }
 
     #[test]
     fn only_a_real_renewal_passes_the_weekly_limit() {
         let request = request();
-        let (mut ledger, goal, leaf) = issued(&request);
+        let (mut history, goal, leaf) = issued(&request);
         let forged = Leaf {
             hosts: goal.hosts.clone(),
             public_key: Vec::new(),
@@ -327,26 +327,26 @@ mod tests {
         };
         for leaf in [None, Some(&forged)] {
             assert_eq!(
-                ledger.step(&goal, leaf, 1, START + HOUR),
+                history.step(&goal, leaf, 1, START + HOUR),
                 Step::WeeklyLimit(START + WEEK)
             );
         }
-        assert_eq!(ledger.step(&goal, Some(&leaf), 1, leaf.renew_at), Step::Order);
+        assert_eq!(history.step(&goal, Some(&leaf), 1, leaf.renew_at), Step::Order);
     }
 
     #[test]
     fn a_contested_host_stays_with_its_holder_until_it_lets_go() {
         let request = request();
-        let (mut ledger, goal, leaf) = issued(&request);
-        ledger.prune(&Requests::default(), START);
+        let (mut history, goal, leaf) = issued(&request);
+        history.prune(&Requests::default(), START);
         let contested = Request {
             contested: [("shop.test".to_owned(), Reference::default())].into(),
             ..request.clone()
         };
-        assert_eq!(ledger.goal("ca", "tls", &contested).hosts, request.hosts);
-        ledger.prune(&Requests::default(), START + HOLD_TIME);
+        assert_eq!(history.goal("ca", "tls", &contested).hosts, request.hosts);
+        history.prune(&Requests::default(), START + HOLD_TIME);
         // A certificate in the Secret, which may be forged, does not restore the hold on the host.
-        ledger.step(&goal, Some(&leaf), 1, START);
-        assert!(ledger.goal("ca", "tls", &contested).hosts.is_empty());
+        history.step(&goal, Some(&leaf), 1, START);
+        assert!(history.goal("ca", "tls", &contested).hosts.is_empty());
     }
 }
