@@ -21,7 +21,7 @@ use crate::{
     join::Signer,
     members::{Membership, identity::Identity, record, version::Version, virtual_ip},
     peers::Peers,
-    pki::{MinTls, Pki, Serving, Tls},
+    pki::{MinTls, Pki, ServingCertificate, Tls},
     threads::Threads,
 };
 
@@ -102,8 +102,10 @@ pub struct Member {
 /// # Errors
 /// Names what could not be opened or created; nothing is left running.
 pub async fn start(mut config: Config) -> Result<Member> {
-    let acme = config.acme.take().map(skiff_acme::Config::load).transpose();
-    let acme = acme.context("set up automatic certificates")?;
+    let acme = match config.acme.take() {
+        Some(acme) => Some(acme.load().context("set up automatic certificates")?),
+        None => None,
+    };
     let now = SystemTime::now();
     let id = config.identity.id;
     let pki = config.pki.clone();
@@ -117,7 +119,8 @@ pub async fn start(mut config: Config) -> Result<Member> {
     finish_recovery(&store, &config.data_dir, &mut config.identity).await?;
     let membership = Membership::new(store.clone(), peers.clone(), pki.clone(), fixed_settings(&config));
     let mut names = CertificateNames::take_from(&mut config);
-    let (serving, tls) = Serving::start(&pki, names.current(config.advertise.ip()), config.min_tls, now)?;
+    let (serving, tls) =
+        ServingCertificate::start(&pki, names.current(config.advertise.ip()), config.min_tls, now)?;
     let tasks = Tasks::default();
     spawn_store_tasks(&config, &tasks, &store, &membership)?;
 
@@ -144,7 +147,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
     });
     let server = tokio::select! {
         server = starting => server.context("start the API server")?,
-        why = peers.removed() => return Err(gone(&why)),
+        why = peers.removed() => return Err(removal_error(&why)),
     };
     let member = Member {
         server,
@@ -344,7 +347,7 @@ impl Member {
     /// caller may wait at a time.
     pub async fn failed(&self) -> anyhow::Error {
         let failure = tokio::select! {
-            why = self.peers.removed() => return gone(&why),
+            why = self.peers.removed() => return removal_error(&why),
             failure = self.tasks.failure() => failure,
             failure = self.server.failure() => failure,
             failure = self.peers.failure() => failure,
@@ -384,7 +387,7 @@ async fn wait_until_voter(store: &Store, id: u64) -> Result<()> {
 }
 
 /// Returns the error of a member that the others have removed.
-fn gone(why: &str) -> anyhow::Error {
+fn removal_error(why: &str) -> anyhow::Error {
     anyhow!(
         "{why}: this server no longer belongs to a cluster; run {} to join again",
         skiff_support::remedy!("server reset")
@@ -395,7 +398,7 @@ fn gone(why: &str) -> anyhow::Error {
 /// certificate.
 fn address_check(
     peers: Arc<Peers>,
-    serving: Arc<Serving>,
+    serving: Arc<ServingCertificate>,
     new_address: FindNewAddress,
     mut names: CertificateNames,
 ) -> impl FnMut() {
@@ -413,7 +416,12 @@ fn address_check(
 
 /// Renews this member's certificates: before they expire, when the cluster's keys are rotated, and when its
 /// address changes. The address is checked here so that it needs no timer of its own.
-async fn renew(serving: Arc<Serving>, members: Arc<Tls>, mut check_address: impl FnMut(), pki: Arc<Pki>) {
+async fn renew(
+    serving: Arc<ServingCertificate>,
+    members: Arc<Tls>,
+    mut check_address: impl FnMut(),
+    pki: Arc<Pki>,
+) {
     let mut ca = pki.follow_ca();
     loop {
         check_address();

@@ -16,7 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node on the same machine as a server.
 pub struct LocalNode {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// The hash of its key, which tells it from another machine that has taken the name.
     pub key: String,

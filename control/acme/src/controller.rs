@@ -52,26 +52,26 @@ pub async fn run(api: Arc<dyn Api>, settings: Arc<Settings>) {
     loop {
         let next = queue.next().filter(|_| has_plan);
         tokio::select! {
-                    () = inputs.changed() => {
-                        plan_at.get_or_insert_with(|| Instant::now() + SETTLE_TIME);
-                    }
-                    Some(()) = at(plan_at.map(|time| (time, ()))) => {
-                        let new = inputs.complete().map(|inputs| plan(&inputs, &settings.config.domains));
-                        plan_at = None;
-        has_plan = new.is_some();
-                        if let Some(new) = new {
-                            let old = current.send_replace(new);
-                            queue.schedule_differences(&old, &current.borrow());
-                        }
-                    }
-                    Some(events) = secrets.next() => {
-                        for event in &events {
-                            queue.schedule_secret(event, &current.borrow());
-                        }
-                    }
-                    Some(namespace) = at(next) => queue.start(namespace, issuer.clone()),
-                    Some(ended) = queue.turns.join_next_with_id() => queue.finish(ended),
+            () = inputs.changed() => {
+                plan_at.get_or_insert_with(|| Instant::now() + SETTLE_TIME);
+            }
+            Some(()) = at(plan_at.map(|time| (time, ()))) => {
+                let new = inputs.complete().map(|inputs| plan(&inputs, &settings.config.domains));
+                plan_at = None;
+                has_plan = new.is_some();
+                if let Some(new) = new {
+                    let old = current.send_replace(new);
+                    queue.schedule_differences(&old, &current.borrow());
                 }
+            }
+            Some(events) = secrets.next() => {
+                for event in &events {
+                    queue.schedule_secret(event, &current.borrow());
+                }
+            }
+            Some(namespace) = at(next) => queue.start(namespace, issuer.clone()),
+            Some(ended) = queue.turns.join_next_with_id() => queue.finish(ended),
+        }
     }
 }
 

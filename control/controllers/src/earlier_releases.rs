@@ -45,6 +45,6 @@ pub fn with_match_keys(
 
 /// Drops an invalid name that an earlier release stored, because the API server would refuse the whole slice
 /// for it.
-pub fn if_valid(name: &Option<String>, rule: NameRule) -> Option<String> {
+pub fn name_if_valid(name: &Option<String>, rule: NameRule) -> Option<String> {
     name.clone().filter(|name| rule(name).is_empty())
 }

@@ -83,7 +83,7 @@ impl Trust {
             protects_hard_links: setting.is_ok_and(|value| value.trim() == "1"),
         };
         walk(folder, |path, entry, parent| {
-            if !trust.is_roots(parent) {
+            if !trust.is_owned_by_root(parent) {
                 return trust.check_owner(path, entry);
             }
             if entry.uid() != trust.system {
@@ -97,7 +97,7 @@ impl Trust {
     /// Checks a path with all directories and links that lead to it, and returns the metadata of its target.
     pub fn check_path(&self, path: &Path) -> Result<Metadata> {
         let target = walk(path, |path, entry, parent| {
-            if self.is_roots(parent) && entry.uid() == self.system {
+            if self.is_owned_by_root(parent) && entry.uid() == self.system {
                 return Ok(());
             }
             self.check_owner(path, entry)
@@ -132,7 +132,7 @@ impl Trust {
     }
 
     /// Whether a directory belongs to the host's root and is not writable by all users.
-    fn is_roots(&self, directory: &Metadata) -> bool {
+    fn is_owned_by_root(&self, directory: &Metadata) -> bool {
         directory.uid() == self.system && directory.mode() & OTHER_WRITE == 0
     }
 }

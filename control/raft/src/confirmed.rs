@@ -21,12 +21,12 @@ use skiff_support::open_private;
 /// A number and its checksum.
 const LENGTH: usize = 12;
 
-pub(crate) struct Confirmed {
+pub(crate) struct ConfirmedCount {
     file: File,
     records: u64,
 }
 
-impl Confirmed {
+impl ConfirmedCount {
     pub fn open(dir: &Path) -> io::Result<Self> {
         let path = path(dir);
         let file = open_private(&path)?;
@@ -97,12 +97,12 @@ mod tests {
     fn what_was_noted_is_there_and_an_unreadable_note_says_nothing() {
         let dir = tempfile::tempdir().unwrap();
         for records in [1, 2, u64::MAX] {
-            Confirmed::open(dir.path()).unwrap().note(records);
-            assert_eq!(Confirmed::open(dir.path()).unwrap().records(), records);
+            ConfirmedCount::open(dir.path()).unwrap().note(records);
+            assert_eq!(ConfirmedCount::open(dir.path()).unwrap().records(), records);
         }
         for bytes in [&b"0123456789ab"[..], &b"0123"[..], &[]] {
             std::fs::write(path(dir.path()), bytes).unwrap();
-            assert_eq!(Confirmed::open(dir.path()).unwrap().records(), 0);
+            assert_eq!(ConfirmedCount::open(dir.path()).unwrap().records(), 0);
         }
         for _ in 0..2 {
             accept_loss(dir.path()).unwrap();

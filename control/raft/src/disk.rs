@@ -11,7 +11,7 @@ pub enum LogError {
     /// Opening or recovering the log.
     #[error("open the log in {dir}")]
     Open {
-        /// Its directory.
+        /// The log's directory.
         dir: String,
         /// The cause.
         source: raft_engine::Error,

@@ -191,17 +191,17 @@ pub enum Request<O> {
     Message(Box<Message>),
     /// Transfer leadership to a member.
     Transfer {
-        /// Its id.
+        /// The member's id.
         to: u64,
     },
     /// The last message to a member did not get through.
     Unreachable {
-        /// Its id.
+        /// The member's id.
         member: u64,
     },
     /// A member's process has exited.
     Ended {
-        /// Its id.
+        /// The member's id.
         member: u64,
     },
     /// Sending a snapshot has ended.

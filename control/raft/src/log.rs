@@ -18,7 +18,7 @@ use raft_engine::{Command, Engine, LogBatch, MessageExt, ReadableSize, RecoveryM
 use skiff_support::open_private;
 
 use crate::{
-    confirmed::Confirmed,
+    confirmed::ConfirmedCount,
     decoding::decode,
     disk::{LogDisk, LogError, Record},
     files::{FileHealth, LogFiles, Truncations},
@@ -60,7 +60,7 @@ struct WriteState {
 pub struct Log {
     engine: Engine<LogFiles>,
     health: Arc<FileHealth>,
-    confirmed: Confirmed,
+    confirmed: ConfirmedCount,
     writing: Mutex<WriteState>,
     /// Restores truncated tails once the engine is closed (see [`Log::read`]), so it must be declared after
     /// the engine.
@@ -111,7 +111,7 @@ impl Log {
         let lock = dir.join("LOCK");
         open_private(&lock).map_err(|source| failed(source.into()))?;
         remove_headerless_file(dir).map_err(|source| failed(source.into()))?;
-        let confirmed = Confirmed::open(dir).map_err(|source| failed(source.into()))?;
+        let confirmed = ConfirmedCount::open(dir).map_err(|source| failed(source.into()))?;
         let cuts = Truncations::default();
         let files = Arc::new(LogFiles {
             health: health.clone(),

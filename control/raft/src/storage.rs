@@ -149,7 +149,7 @@ fn size(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + 64
 }
 
-fn broken(error: LogError) -> raft::Error {
+fn storage_error(error: LogError) -> raft::Error {
     raft::Error::Store(StorageError::Other(Box::new(error)))
 }
 
@@ -172,7 +172,7 @@ impl<D: LogDisk> Storage for LogStorage<D> {
         let mut entries = Vec::new();
         if low < self.cache_start {
             let end = high.min(self.cache_start);
-            entries = self.log.entries(low, end, max_size).map_err(broken)?;
+            entries = self.log.entries(low, end, max_size).map_err(storage_error)?;
             if low + (entries.len() as u64) < end {
                 raft::util::limit_size(&mut entries, max_size);
                 return Ok(entries);
@@ -209,7 +209,7 @@ impl<D: LogDisk> Storage for LogStorage<D> {
         }
         self.log
             .term(index)
-            .map_err(broken)?
+            .map_err(storage_error)?
             .ok_or(raft::Error::Store(StorageError::Unavailable))
     }
 

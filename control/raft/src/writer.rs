@@ -28,7 +28,7 @@ const MAX_RECORD_BYTES: usize = 4 << 20;
 pub enum Task {
     /// Persist a `Ready`.
     Write {
-        /// Its number.
+        /// The number of the `Ready`.
         number: u64,
         /// The entries and hard state of the `Ready`.
         record: Record,

@@ -19,7 +19,7 @@ const FORMAT: Format = Format {
 /// This member, and the members that it knew when the file was last saved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// Its id in the group.
+    /// This member's id in the group.
     pub id: u64,
     /// Whether the member joined an existing group; the first member created the group.
     pub joined: bool,

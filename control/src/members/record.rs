@@ -17,7 +17,7 @@ pub(super) const NEXT: &str = "/skiff/next-member";
 /// A member, or a server that is becoming one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Its id, which no other member ever gets.
+    /// The member's id, which no other member ever gets.
     pub id: u64,
     /// The member's host name, for display.
     pub name: String,
@@ -42,7 +42,7 @@ pub struct Applicant {
     pub address: SocketAddr,
     /// Hex SHA-256 of its member key.
     pub key: String,
-    /// Its release.
+    /// The server's release.
     #[serde(default)]
     pub version: Version,
 }
@@ -50,12 +50,12 @@ pub struct Applicant {
 /// Why a server was not added.
 #[derive(Debug, thiserror::Error)]
 pub enum AddError {
-    /// Its key is refused.
+    /// The server's key is refused.
     #[error(
         "a member with this key was removed; run `skiff server reset` on this server to join as a new one"
     )]
     Removed,
-    /// It could not read the log.
+    /// The server could not read the log.
     #[error(transparent)]
     TooOld(#[from] TooOld),
     /// The counter of ids is damaged. Any guess could be the id of a removed member.
@@ -68,7 +68,7 @@ pub enum AddError {
 
 /// A record and the revision it was written at.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct StoredRecord {
     /// The record.
     pub record: Record,
     /// The record's revision, for conditional writes.
@@ -106,11 +106,11 @@ pub(super) fn unchanged_since(key: Bytes, read_at: Option<Revision>) -> Compare 
     }
 }
 
-fn stored(entry: &Entry) -> Option<Stored> {
+fn stored(entry: &Entry) -> Option<StoredRecord> {
     let record = serde_json::from_slice(&entry.value)
         .inspect_err(|error| tracing::error!(key = ?entry.key, %error, "cannot parse a member record"))
         .ok()?;
-    Some(Stored {
+    Some(StoredRecord {
         record,
         revision: entry.mod_revision,
     })
@@ -126,22 +126,22 @@ fn entries(store: &Store) -> Vec<Entry> {
 }
 
 /// All records that can be parsed, as applied here, by id.
-pub fn all(store: &Store) -> Vec<Stored> {
-    let mut all: Vec<Stored> = entries(store).iter().filter_map(stored).collect();
+pub fn all(store: &Store) -> Vec<StoredRecord> {
+    let mut all: Vec<StoredRecord> = entries(store).iter().filter_map(stored).collect();
     all.sort_by_key(|stored| stored.record.id);
     all
 }
 
 /// Returns the records like [`all`], or `None` if one cannot be parsed. A decision that rests on the absence
 /// of a member needs this.
-pub fn all_if_readable(store: &Store) -> Option<Vec<Stored>> {
-    let mut all: Vec<Stored> = entries(store).iter().map(stored).collect::<Option<_>>()?;
+pub fn all_if_readable(store: &Store) -> Option<Vec<StoredRecord>> {
+    let mut all: Vec<StoredRecord> = entries(store).iter().map(stored).collect::<Option<_>>()?;
     all.sort_by_key(|stored| stored.record.id);
     Some(all)
 }
 
 /// One record, as applied here.
-pub fn get(store: &Store, id: u64) -> Option<Stored> {
+pub fn get(store: &Store, id: u64) -> Option<StoredRecord> {
     stored(&store.get(&key_of(id))?)
 }
 

@@ -224,7 +224,7 @@ impl Membership {
                     None => return Ok(()),
                     Some(stored) if stored.record.removing => {}
                     Some(_) => {
-                        self.may_go(id).await.map_err(conflict)?;
+                        self.check_removal(id).await.map_err(conflict)?;
                         record::set_removing(&self.store, id, true).await?;
                         self.changed.notify_one();
                     }

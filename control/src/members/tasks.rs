@@ -25,7 +25,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The published server addresses and trusted CAs, and when they were last verified.
-type Published = (Vec<SocketAddr>, Vec<String>, Instant);
+type Publication = (Vec<SocketAddr>, Vec<String>, Instant);
 
 impl Membership {
     /// Follows the records, and saves them for the next start. `identity` is the last saved state.
@@ -131,18 +131,23 @@ impl Membership {
             if leadership.wait_for(|l| l.is_leader).await.is_err() {
                 return;
             }
+            let interval = if is_settled {
+                PUBLISH_INTERVAL
+            } else {
+                RECONCILE_INTERVAL
+            };
             tokio::select! {
-                            () = self.changed.notified() => {}
-                            () = tokio::time::sleep(if is_settled { PUBLISH_INTERVAL } else { RECONCILE_INTERVAL }) => {}
-                            gone = leadership.wait_for(|l| !l.is_leader) => {
-                                if gone.is_err() {
-                                    return;
-                                }
-                                published = None;
-            is_settled = false;
-                                continue;
-                            }
-                        }
+                () = self.changed.notified() => {}
+                () = tokio::time::sleep(interval) => {}
+                gone = leadership.wait_for(|l| !l.is_leader) => {
+                    if gone.is_err() {
+                        return;
+                    }
+                    published = None;
+                    is_settled = false;
+                    continue;
+                }
+            }
             let records: Vec<Record> = record::all(&self.store).into_iter().map(|s| s.record).collect();
             let step = plan::next(&View {
                 me: self.me(),
@@ -170,7 +175,7 @@ impl Membership {
     ///
     /// # Errors
     /// The reason why the member must stay.
-    pub(super) async fn may_go(&self, id: u64) -> Result<(), String> {
+    pub(super) async fn check_removal(&self, id: u64) -> Result<(), String> {
         let asked = std::time::Instant::now();
         loop {
             let members = self.store.members().borrow().clone();
@@ -191,7 +196,7 @@ impl Membership {
             _ => None,
         };
         if let Some(id) = leaving
-            && let Err(why) = self.may_go(id).await
+            && let Err(why) = self.check_removal(id).await
         {
             // Cancel the removal, so that it does not happen unexpectedly later.
             tracing::warn!(id, why, "cancelled the removal of a member");
@@ -245,7 +250,7 @@ impl Membership {
     }
 
     /// Publishes the servers' addresses. Returns whether they are up to date.
-    async fn publish(&self, records: &[Record], published: &mut Option<Published>) -> bool {
+    async fn publish(&self, records: &[Record], published: &mut Option<Publication>) -> bool {
         let Some(registry) = self.registry.get() else {
             return false;
         };
@@ -257,7 +262,7 @@ impl Membership {
             .collect();
         let pins = self.pki.pins();
         let now = Instant::now();
-        let is_same = |(at, of, since): &Published| {
+        let is_same = |(at, of, since): &Publication| {
             (at, of) == (&servers, &pins) && now.duration_since(*since) < PUBLISH_INTERVAL
         };
         if servers.is_empty() || published.as_ref().is_some_and(is_same) {

@@ -78,7 +78,7 @@ pub enum DialError {
     Refused {
         /// The HTTP status.
         code: u16,
-        /// Its reason.
+        /// The message of the refusal.
         message: String,
     },
     /// The member refused this member's certificate, because this member was removed from the cluster.

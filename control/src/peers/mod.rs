@@ -63,7 +63,7 @@ pub struct Peers {
     shared: tokio::runtime::Handle,
     store: OnceLock<Store>,
     by_id: Mutex<BTreeMap<u64, Peer>>,
-    partial: snapshot::Partials,
+    partial: snapshot::PartialSnapshots,
     started: Instant,
     removed: watch::Sender<Option<String>>,
     /// The sending tasks, one for each peer.
@@ -110,7 +110,7 @@ impl Peers {
             shared: tokio::runtime::Handle::current(),
             store: OnceLock::new(),
             by_id: Mutex::default(),
-            partial: snapshot::Partials::default(),
+            partial: snapshot::PartialSnapshots::default(),
             started: Instant::now(),
             removed: watch::Sender::new(None),
             senders: Tasks::default(),

@@ -40,12 +40,12 @@ const MAX_HEADER_BYTES: usize = 1 << 20;
 
 /// The received parts of running or interrupted transfers, by sender.
 #[derive(Default)]
-pub(super) struct Partials {
-    parts: Mutex<HashMap<u64, Partial>>,
+pub(super) struct PartialSnapshots {
+    parts: Mutex<HashMap<u64, PartialSnapshot>>,
     connections: AtomicU64,
 }
 
-struct Partial {
+struct PartialSnapshot {
     /// The snapshot's index, term and length. A different snapshot starts from zero.
     of: (u64, u64, u64),
     /// The connection that delivers the rest. A partitioned one may linger here long after the sender has
@@ -54,7 +54,7 @@ struct Partial {
     bytes: Vec<u8>,
 }
 
-impl Partials {
+impl PartialSnapshots {
     /// Registers a connection that resumes a snapshot, superseding the previous one. Returns its number and
     /// the bytes received so far.
     fn resume(&self, member: u64, of: (u64, u64, u64)) -> (u64, usize) {
@@ -65,7 +65,7 @@ impl Partials {
             _ => Vec::new(),
         };
         let there = bytes.len();
-        let part = Partial {
+        let part = PartialSnapshot {
             of,
             connection,
             bytes,
@@ -117,7 +117,7 @@ impl Partials {
             let mut chunk = vec![0; CHUNK];
             while left > 0 {
                 let want = usize::try_from(left).unwrap_or(CHUNK).min(CHUNK);
-                let read = in_time(stream.read(&mut chunk[..want])).await?;
+                let read = with_stall_timeout(stream.read(&mut chunk[..want])).await?;
                 if read == 0 {
                     return Err(io::ErrorKind::UnexpectedEof.into());
                 }
@@ -210,7 +210,7 @@ async fn attempt(
     let work = async {
         stream.write_all(&head(message, data.len())?).await?;
         stream.flush().await?;
-        let there = in_time(stream.read_u64()).await?;
+        let there = with_stall_timeout(stream.read_u64()).await?;
         let mut at = usize::try_from(there).unwrap_or(0).min(data.len());
         while at < data.len() {
             let end = (at + CHUNK).min(data.len());
@@ -218,11 +218,11 @@ async fn attempt(
                 stream.write_all(&data[at..end]).await?;
                 stream.flush().await
             };
-            in_time(chunk).await?;
+            with_stall_timeout(chunk).await?;
             at = end;
             *reached = (*reached).max(at);
         }
-        in_time(stream.read_u8()).await?;
+        with_stall_timeout(stream.read_u8()).await?;
         Ok(())
     };
     let done: io::Result<()> = work.await;
@@ -230,7 +230,7 @@ async fn attempt(
 }
 
 /// Applies the stall timeout, since a partitioned peer stays silent forever.
-async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+async fn with_stall_timeout<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let done = tokio::time::timeout(STALL_TIMEOUT, work).await;
     done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
@@ -258,7 +258,7 @@ mod tests {
 
     #[test]
     fn the_next_connection_goes_on_where_the_last_one_hangs() {
-        let partials = Partials::default();
+        let partials = PartialSnapshots::default();
         let of = (7, 2, 6);
         let (first, there) = partials.resume(1, of);
         assert_eq!(there, 0);
@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn another_snapshot_begins_anew_and_each_member_has_its_own() {
-        let partials = Partials::default();
+        let partials = PartialSnapshots::default();
         let (first, _) = partials.resume(1, (7, 2, 6));
         assert!(partials.add(1, first, b"abc"));
         assert_eq!(partials.resume(2, (7, 2, 6)).1, 0);
@@ -284,7 +284,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_a_dead_member_has_sent_is_kept_no_longer_than_it_would_have_tried() {
-        let partials = Partials::default();
+        let partials = PartialSnapshots::default();
         let (mut sender, stream) = tokio::io::duplex(64);
         let dies = async {
             assert_eq!(sender.read_u64().await.unwrap(), 0);

@@ -52,7 +52,7 @@ impl Role {
 pub struct Record {
     /// Names the token in lists. It is not secret.
     pub id: String,
-    /// Whom it admits.
+    /// The role of the machines that the token admits.
     pub role: Role,
     /// `None`: never.
     pub expires: Option<Timestamp>,

@@ -48,7 +48,7 @@ pub fn is_cluster_ca(der: &[u8]) -> bool {
 
 /// The credentials from before a rotation, other than the CA. They stay valid until the rotation is finished.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Former {
+pub struct FormerCredentials {
     /// Verifies service-account tokens.
     pub(super) service_account_key: String,
     pub(super) join_token: String,
@@ -77,7 +77,7 @@ pub(super) struct Keyring {
     pub service_account_key: String,
     pub join_token: String,
     pub server_token: String,
-    pub former: Option<Former>,
+    pub former: Option<FormerCredentials>,
 }
 
 impl Keyring {

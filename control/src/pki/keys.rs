@@ -13,7 +13,7 @@ use skiff_api::FORMER_SECRETS_KEYS;
 
 use super::{
     Pki, PkiError, files,
-    keyring::{self, Former, Keyring},
+    keyring::{self, FormerCredentials, Keyring},
     new_key_pem,
 };
 
@@ -40,7 +40,7 @@ pub struct Keys {
     #[serde(default)]
     cross: Option<String>,
     #[serde(default)]
-    former: Option<Former>,
+    former: Option<FormerCredentials>,
 }
 
 /// The rotation stage of the cluster's keys.
@@ -154,7 +154,7 @@ impl Pki {
             server_token: keyring::new_token(),
             secrets_key: String::new(),
             former_secrets_keys: String::new(),
-            former: Some(Former {
+            former: Some(FormerCredentials {
                 service_account_key: keyring.service_account_key.clone(),
                 join_token: keyring.join_token.clone(),
                 server_token: keyring.server_token.clone(),
@@ -290,7 +290,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::pki::{MinTls, Serving};
+    use crate::pki::{MinTls, ServingCertificate};
 
     struct Member {
         _dir: tempfile::TempDir,
@@ -471,7 +471,8 @@ mod tests {
         let member = member();
         let pki = &member.pki;
         let now = SystemTime::now();
-        let (serving, _) = Serving::start(pki, vec!["kubernetes".into()], MinTls::default(), now).unwrap();
+        let (serving, _) =
+            ServingCertificate::start(pki, vec!["kubernetes".into()], MinTls::default(), now).unwrap();
         let before = serving.leaf();
         serving.renew_if_due(pki, now).unwrap();
         assert_eq!(serving.leaf(), before);

@@ -12,7 +12,7 @@ use skiff_auth::User;
 
 use super::{
     Identity, Pki, PkiError, SERVER_LIFETIME, client_params,
-    renewable::{Renewable, certified},
+    renewable::{RenewableCertificate, certified},
     serving::roots,
 };
 
@@ -58,7 +58,7 @@ impl Pki {
 }
 
 #[derive(Debug)]
-struct ClientCertResolver(Renewable);
+struct ClientCertResolver(RenewableCertificate);
 
 impl ResolvesClientCert for ClientCertResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
@@ -85,7 +85,7 @@ impl Tls {
     /// `Certificate`, `Tls`.
     pub fn start(pki: &Pki, id: u64, now: SystemTime) -> Result<Self, PkiError> {
         let first = certified(&pki.issue_member(id, now)?)?;
-        let holder = Arc::new(ClientCertResolver(Renewable::new(
+        let holder = Arc::new(ClientCertResolver(RenewableCertificate::new(
             first,
             SERVER_LIFETIME,
             now,
@@ -103,7 +103,7 @@ impl Tls {
         self.client.read().clone()
     }
 
-    /// See [`super::Serving::renew_if_due`].
+    /// See [`super::ServingCertificate::renew_if_due`].
     ///
     /// # Errors
     /// `Certificate`; the old one stays.

@@ -40,7 +40,7 @@ pub use keyring::is_cluster_ca;
 pub use keys::{Keys, Stage, prepare_member_key};
 pub(crate) use member::is_member_name;
 pub use member::{Tls, member_name, member_of};
-pub use serving::{MinTls, Serving};
+pub use serving::{MinTls, ServingCertificate};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Longer than most machines live; a new CA is a deliberate act.
@@ -103,7 +103,7 @@ pub enum PkiError {
 pub struct Identity {
     /// The certificate.
     pub certificate_pem: String,
-    /// Its private key, PKCS#8.
+    /// The certificate's private key, PKCS#8.
     pub key_pem: String,
 }
 

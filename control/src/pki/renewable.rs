@@ -21,13 +21,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The current certificate and its expiry. It is replaced in the last third of its life, and when another CA
 /// signs.
 #[derive(Debug)]
-pub(super) struct Renewable {
-    current: RwLock<Current>,
+pub(super) struct RenewableCertificate {
+    current: RwLock<CurrentCertificate>,
     lifetime: Duration,
 }
 
 #[derive(Debug)]
-struct Current {
+struct CurrentCertificate {
     key: Arc<CertifiedKey>,
     ends: SystemTime,
     stage: Stage,
@@ -36,10 +36,10 @@ struct Current {
 /// The rotation stage of the keys when the certificate was issued.
 pub(super) type Stage = (u64, bool);
 
-impl Renewable {
+impl RenewableCertificate {
     pub(super) fn new(key: CertifiedKey, lifetime: Duration, now: SystemTime, stage: Stage) -> Self {
         Self {
-            current: RwLock::new(Current {
+            current: RwLock::new(CurrentCertificate {
                 key: Arc::new(key),
                 ends: now + lifetime,
                 stage,
@@ -71,7 +71,7 @@ impl Renewable {
         };
         let left = ends.duration_since(now).unwrap_or_default();
         if left < self.lifetime / 3 || left > self.lifetime + BACKDATE / 2 || of != stage {
-            *self.current.write() = Current {
+            *self.current.write() = CurrentCertificate {
                 key: Arc::new(issue()?),
                 ends: now + self.lifetime,
                 stage,

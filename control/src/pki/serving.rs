@@ -24,7 +24,7 @@ use skiff_auth::authn::{self, NodeCertificate, Origin};
 
 use super::{
     Pki, PkiError, SERVER_LIFETIME,
-    renewable::{Renewable, certified},
+    renewable::{RenewableCertificate, certified},
 };
 
 /// The minimum TLS version for clients.
@@ -49,13 +49,13 @@ impl MinTls {
 
 /// The serving certificate, replaceable while connections are accepted.
 #[derive(Debug)]
-pub struct Serving {
-    current: Renewable,
+pub struct ServingCertificate {
+    current: RenewableCertificate,
     names: RwLock<Vec<String>>,
     clients: Arc<ClientVerifier>,
 }
 
-impl Serving {
+impl ServingCertificate {
     /// Issues the first certificate for `names`, and builds the TLS configuration that serves it: h2 and
     /// HTTP/1.1, with client certificates of our CA accepted but not required (there are tokens and anonymous
     /// requests).
@@ -71,7 +71,7 @@ impl Serving {
         let clients = Arc::new(ClientVerifier::new(pki)?);
         let first = certified(&pki.issue_server(&names, now)?)?;
         let serving = Arc::new(Self {
-            current: Renewable::new(first, SERVER_LIFETIME, now, pki.keyring().stage()),
+            current: RenewableCertificate::new(first, SERVER_LIFETIME, now, pki.keyring().stage()),
             names: RwLock::new(names),
             clients: clients.clone(),
         });
@@ -106,7 +106,7 @@ impl Serving {
     }
 }
 
-impl ResolvesServerCert for Serving {
+impl ResolvesServerCert for ServingCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.current.get())
     }
@@ -250,7 +250,7 @@ pub(super) fn roots(pki: &Pki) -> Result<RootCertStore, PkiError> {
 }
 
 #[cfg(test)]
-impl Serving {
+impl ServingCertificate {
     pub(super) fn leaf(&self) -> Vec<u8> {
         self.current.get().cert[0].to_vec()
     }
@@ -264,14 +264,14 @@ mod tests {
     fn the_certificate_is_replaced_in_its_last_third_only() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(&dir.path().join("pki")).unwrap();
-        let (serving, _) = Serving::start(
+        let (serving, _) = ServingCertificate::start(
             &pki,
             vec!["localhost".into()],
             MinTls::default(),
             SystemTime::now(),
         )
         .unwrap();
-        let certificate = Serving::leaf;
+        let certificate = ServingCertificate::leaf;
         let first = certificate(&serving);
         serving
             .renew_if_due(&pki, SystemTime::now() + SERVER_LIFETIME / 2)
@@ -292,7 +292,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(&dir.path().join("pki")).unwrap();
         let now = SystemTime::now();
-        let (serving, _) = Serving::start(&pki, vec!["old.test".into()], MinTls::default(), now).unwrap();
+        let (serving, _) =
+            ServingCertificate::start(&pki, vec!["old.test".into()], MinTls::default(), now).unwrap();
         serving.set_names(vec!["new.test".into()]);
         serving.renew_if_due(&pki, now).unwrap();
         let leaf = serving.leaf();
@@ -308,13 +309,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(&dir.path().join("pki")).unwrap();
         let begun = SystemTime::now();
-        let (serving, _) = Serving::start(&pki, vec!["localhost".into()], MinTls::default(), begun).unwrap();
+        let (serving, _) =
+            ServingCertificate::start(&pki, vec!["localhost".into()], MinTls::default(), begun).unwrap();
         let ca = pem::parse(pki.ca_pem()).unwrap().into_contents();
         let mut now = begun;
         for hours in [1, 10, 13, 30, 24 * 9, 24 * 300] {
             now -= Duration::from_secs(hours * 3600);
             serving.renew_if_due(&pki, now).unwrap();
-            for der in [&Serving::leaf(&serving), &ca] {
+            for der in [&ServingCertificate::leaf(&serving), &ca] {
                 let (_, certificate) = x509_parser::parse_x509_certificate(der).unwrap();
                 let seconds = now.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
                 let now = x509_parser::time::ASN1Time::from_timestamp(seconds as i64).unwrap();

@@ -38,13 +38,13 @@ pub enum OpenError {
     /// Another process has it open.
     #[error("the store in {dir} is in use by another process")]
     Locked {
-        /// Its directory.
+        /// The store's directory.
         dir: PathBuf,
     },
     /// A newer version wrote the directory, or it is not a store.
     #[error("the store in {dir} has format {found:?}; this version supports format {FORMAT}")]
     Format {
-        /// Its directory.
+        /// The store's directory.
         dir: PathBuf,
         /// The content of the directory's format file.
         found: String,
@@ -52,7 +52,7 @@ pub enum OpenError {
     /// There is data but no format file. The format is never guessed.
     #[error("{dir} contains store data but no FORMAT file")]
     NoFormat {
-        /// Its directory.
+        /// The store's directory.
         dir: PathBuf,
     },
     /// Creating, reading or writing a file failed.
@@ -82,7 +82,7 @@ pub enum OpenError {
     /// The directory to restore a snapshot into is not empty.
     #[error("the store in {dir} is not empty: move it away before restoring a snapshot")]
     NotEmpty {
-        /// Its directory.
+        /// The store's directory.
         dir: PathBuf,
     },
     /// The thread that was opening the store exited.
@@ -179,7 +179,7 @@ impl Directory {
 impl CheckpointStorage for Directory {
     fn replace(&self, write: &dyn Fn(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         replace(&self.checkpoint(), |file| {
-            let mut out = BufWriter::with_capacity(64 << 10, Synced(file));
+            let mut out = BufWriter::with_capacity(64 << 10, SyncingFile(file));
             write(&mut out)?;
             // Not `flush`: `replace` has an fsync of its own.
             out.into_inner()?;
@@ -189,9 +189,9 @@ impl CheckpointStorage for Directory {
 }
 
 /// A file whose `flush` syncs its data to disk.
-struct Synced<'a>(&'a File);
+struct SyncingFile<'a>(&'a File);
 
-impl Write for Synced<'_> {
+impl Write for SyncingFile<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.write(bytes)
     }

@@ -148,7 +148,7 @@ pub enum Error {
     /// The transaction is larger than one log entry may be.
     #[error("request of {size} bytes is over the limit of {limit}")]
     TooLarge {
-        /// Its size in bytes.
+        /// The transaction's size in bytes.
         size: usize,
         /// The limit in bytes.
         limit: usize,
@@ -234,7 +234,7 @@ pub struct Config {
     pub first_start: FirstStart,
     /// How long changes stay readable and watchable, in revisions.
     pub history_revisions: u64,
-    /// The same in bytes; whichever is less.
+    /// The limit on the history in bytes. Whichever limit is reached first applies.
     pub history_bytes: usize,
     /// The number of changes in a block of the history, which is compressed as a whole.
     pub history_block_events: NonZeroU64,
@@ -242,7 +242,7 @@ pub struct Config {
     pub max_txn_bytes: usize,
     /// The limit on the number of objects. Concurrent writes may exceed it slightly.
     pub max_objects: usize,
-    /// The same in bytes of keys and values, which are kept in memory.
+    /// The limit on the bytes of keys and values, which are kept in memory.
     pub max_bytes: usize,
     /// A checkpoint is written after this many bytes of log, or as many as the state has, whichever is more.
     pub checkpoint_log_bytes: u64,

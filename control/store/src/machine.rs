@@ -17,10 +17,10 @@ use crate::{
     checkpoint::Image,
     codec::decode_txn,
     index::Index,
-    paced::{Paced, Schedule},
+    paced::{PacedWriter, Schedule},
     state::State,
     topic::{Topic, wake, wake_all},
-    watch::Watched,
+    watch::WatchedState,
 };
 
 /// The storage of a member's checkpoint.
@@ -65,7 +65,7 @@ impl CheckpointWriter {
                 allowance: self.allowance,
             };
             self.storage
-                .replace(&|out| write(&mut Paced::new(out, &self.applied, schedule)))?;
+                .replace(&|out| write(&mut PacedWriter::new(out, &self.applied, schedule)))?;
             *newest = index;
         }
         Ok(())
@@ -74,7 +74,7 @@ impl CheckpointWriter {
 
 pub(crate) struct Machine {
     config: Config,
-    watched: Arc<Watched>,
+    watched: Arc<WatchedState>,
     checkpoints: Arc<CheckpointWriter>,
     restored: Option<Position>,
     /// A received snapshot that is durable but not installed yet.
@@ -87,7 +87,7 @@ impl Machine {
     /// Starts from `checkpoint`, if there is one, and publishes the state in `watched`.
     pub fn new(
         config: Config,
-        watched: Arc<Watched>,
+        watched: Arc<WatchedState>,
         storage: Arc<dyn CheckpointStorage>,
         checkpoint: Option<Image>,
     ) -> Self {

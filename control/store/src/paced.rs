@@ -31,7 +31,7 @@ pub(crate) struct Schedule {
 }
 
 /// A writer that flushes `out` in steps. Flushing `out` must sync its data to disk.
-pub(crate) struct Paced<'a, W> {
+pub(crate) struct PacedWriter<'a, W> {
     out: W,
     schedule: Schedule,
     written: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Paced<'a, W> {
     quiet_steps: u32,
 }
 
-impl<'a, W: Write> Paced<'a, W> {
+impl<'a, W: Write> PacedWriter<'a, W> {
     pub fn new(out: W, applied: &'a AtomicU64, schedule: Schedule) -> Self {
         let first = applied.load(Ordering::Relaxed);
         Self {
@@ -59,7 +59,7 @@ impl<'a, W: Write> Paced<'a, W> {
     }
 
     /// Whether clients are writing, and the schedule leaves time to yield to them.
-    fn gives_way(&mut self) -> bool {
+    fn should_yield(&mut self) -> bool {
         let applied = self.applied.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.seen, applied) < applied {
             self.quiet_steps = 0;
@@ -70,13 +70,13 @@ impl<'a, W: Write> Paced<'a, W> {
     }
 }
 
-impl<W: Write> Write for Paced<'_, W> {
+impl<W: Write> Write for PacedWriter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.written - self.flushed >= STEP_BYTES && self.gives_way() {
+        if self.written - self.flushed >= STEP_BYTES && self.should_yield() {
             let begun = Instant::now();
             self.flush()?;
             self.quiet_steps += 1;
-            if self.gives_way() {
+            if self.should_yield() {
                 std::thread::sleep(LONGEST_PAUSE.min(PAUSE_STEPS * begun.elapsed()));
             }
         }
@@ -105,7 +105,7 @@ mod tests {
             allowance: 16,
         };
         let out = io::BufWriter::with_capacity(100 * step.len(), Vec::new());
-        let mut paced = Paced::new(out, &applied, schedule);
+        let mut paced = PacedWriter::new(out, &applied, schedule);
         more.map(|more| {
             applied.fetch_add(more, Ordering::Relaxed);
             paced.write_all(&step).unwrap();

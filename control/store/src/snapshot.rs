@@ -23,7 +23,7 @@ use crate::{
     directory::{Directory, failed, is_unfinished, log_failed, replace},
     machine::{CheckpointStorage, Machine},
     state::State,
-    watch::Watched,
+    watch::WatchedState,
 };
 
 /// The jump in revisions if the clock is behind: more than a cluster writes between a snapshot and its loss.
@@ -176,7 +176,7 @@ pub fn restore(path: &Path, dir: &Path, member: u64) -> Result<Summary, OpenErro
 /// A stopped store. Holds its directory's lock.
 pub struct Offline {
     directory: Arc<Directory>,
-    watched: Arc<Watched>,
+    watched: Arc<WatchedState>,
     member: u64,
     replayed: Replayed,
 }
@@ -188,7 +188,7 @@ impl Offline {
     /// The store is in use, corrupt or empty.
     pub fn open(dir: &Path, member: u64) -> Result<Self, OpenError> {
         let directory = Arc::new(Directory::open(dir)?);
-        let watched = Arc::new(Watched::default());
+        let watched = Arc::new(WatchedState::default());
         let checkpoint = directory.read_checkpoint()?;
         let config = Config::new(dir);
         let mut machine = Machine::new(config, watched.clone(), directory.clone(), checkpoint);

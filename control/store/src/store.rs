@@ -20,7 +20,7 @@ use crate::{
     reserve,
     snapshot::Snapshot,
     topic::Name,
-    watch::{Delivery, Watch, Watched},
+    watch::{Delivery, Watch, WatchedState},
 };
 
 /// The number of keys below which a range is read under the lock.
@@ -33,7 +33,7 @@ pub struct Store {
 }
 
 struct Inner {
-    watched: Arc<Watched>,
+    watched: Arc<WatchedState>,
     group: Group<Result<Committed, Error>>,
     max_txn_bytes: usize,
     max_objects: usize,
@@ -86,7 +86,7 @@ impl Store {
             }
             let directory = Directory::open(&config.dir)?;
             let log = directory.log();
-            let watched = Arc::new(Watched::default());
+            let watched = Arc::new(WatchedState::default());
             let checkpoint = directory.read_checkpoint()?;
             let machine = Machine::new(config.clone(), watched.clone(), Arc::new(directory), checkpoint);
             let raft = skiff_raft::Config {
@@ -129,7 +129,7 @@ impl Store {
             checkpoint_log_bytes: 1 << 20,
             ..Config::new("")
         };
-        let watched = Arc::new(Watched::default());
+        let watched = Arc::new(WatchedState::default());
         let machine = Machine::new(config.clone(), watched.clone(), Arc::new(NoCheckpoints), None);
         let group = Group::in_memory(machine).map_err(OpenError::Log)?;
         let store = Self::new(&config, watched, group);
@@ -137,7 +137,7 @@ impl Store {
         Ok(store)
     }
 
-    fn new(config: &Config, watched: Arc<Watched>, group: Group<Result<Committed, Error>>) -> Self {
+    fn new(config: &Config, watched: Arc<WatchedState>, group: Group<Result<Committed, Error>>) -> Self {
         let inner = Inner {
             watched,
             group,

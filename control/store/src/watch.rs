@@ -42,12 +42,12 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// The state and its watchers.
 #[derive(Default)]
-pub(crate) struct Watched {
+pub(crate) struct WatchedState {
     pub state: RwLock<State>,
     pub topics: Topics,
 }
 
-impl Watched {
+impl WatchedState {
     /// Unpacks the changes after `revision` under `prefix` ahead of reading them, and lets writes in between
     /// the blocks.
     pub fn unpack(&self, mut revision: Revision, prefix: &[u8]) {
@@ -108,7 +108,7 @@ impl Wake {
 
 /// A running watch. Dropping it ends it.
 pub struct Watch {
-    watched: Arc<Watched>,
+    watched: Arc<WatchedState>,
     topic: Arc<Topic>,
     topic_name: Name,
     wake: Wake,
@@ -128,7 +128,7 @@ impl std::fmt::Debug for Watch {
 
 impl Watch {
     pub(crate) fn begin(
-        watched: &Arc<Watched>,
+        watched: &Arc<WatchedState>,
         prefix: &[u8],
         after: Revision,
         delivery: Delivery,
@@ -139,7 +139,7 @@ impl Watch {
 
     /// Starts watching the keys of a topic that have `prefix`.
     pub(crate) fn of_topic(
-        watched: &Arc<Watched>,
+        watched: &Arc<WatchedState>,
         topic_name: Name,
         prefix: &[u8],
         after: Revision,
@@ -205,7 +205,7 @@ impl Watch {
                 if self.may_read(&state)? {
                     return Ok(());
                 }
-                if self.nothing_new() {
+                if self.is_caught_up() {
                     self.position = self.position.max(state.revision);
                 }
             }
@@ -226,7 +226,7 @@ impl Watch {
     /// Every change up to this revision has been returned by `next` (for bookmarks).
     pub fn progress(&self) -> Revision {
         let state = self.watched.state.read();
-        if self.nothing_new() {
+        if self.is_caught_up() {
             state.revision.max(self.position)
         } else {
             self.position
@@ -234,13 +234,13 @@ impl Watch {
     }
 
     /// Whether nothing changed since `position`; only meaningful under the lock on the state.
-    fn nothing_new(&self) -> bool {
+    fn is_caught_up(&self) -> bool {
         self.topic.last() <= self.position
     }
 
     /// Whether there may be something to read in this state.
     fn may_read(&self, state: &State) -> Result<bool, Error> {
-        if !self.nothing_new() {
+        if !self.is_caught_up() {
             if self.position < self.topic.forgotten() {
                 return Err(Error::Compacted {
                     requested: self.position,

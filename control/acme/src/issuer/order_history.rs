@@ -262,7 +262,7 @@ mod tests {
         }
     }
 
-    /// Returns a ledger with one certificate, which is due after two hours.
+    /// Returns a history with one certificate, which is due after two hours.
     fn issued(request: &Request) -> (OrderHistory, Goal<'_>, Leaf) {
         let mut history = OrderHistory::default();
         let goal = history.goal("ca", "tls", request);

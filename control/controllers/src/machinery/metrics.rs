@@ -27,14 +27,14 @@ pub struct Metrics {
     waited: Durations,
     worked: Durations,
     panics: Family<Name, Counter>,
-    exported: Exported,
+    exported: MetricsExporter,
 }
 
 /// The collector of [`Metrics::export`].
 #[derive(Clone, Debug, Default)]
-struct Exported(Arc<Mutex<Option<Weak<dyn Collector>>>>);
+struct MetricsExporter(Arc<Mutex<Option<Weak<dyn Collector>>>>);
 
-impl Collector for Exported {
+impl Collector for MetricsExporter {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
         let collector = self.0.lock().as_ref().and_then(Weak::upgrade);
         collector.map_or(Ok(()), |collector| collector.encode(encoder))
@@ -63,7 +63,7 @@ impl Default for Metrics {
             waited: durations(),
             worked: durations(),
             panics: Family::default(),
-            exported: Exported::default(),
+            exported: MetricsExporter::default(),
         }
     }
 }

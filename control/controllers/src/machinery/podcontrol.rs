@@ -35,14 +35,14 @@ pub fn from_template(owner: &impl Object, template: &PodTemplateSpec) -> Pod {
 
 /// The result of [`Client::create_pods`].
 #[derive(Default)]
-pub struct Created {
+pub struct CreationOutcome {
     /// The pods that now exist.
     pub pods: Vec<Arc<Pod>>,
     /// Why the others do not.
     pub error: Option<Error>,
 }
 
-impl Created {
+impl CreationOutcome {
     /// The error, if any pod was not created.
     pub fn into_result(self) -> Result<(), Error> {
         self.error.map_or(Ok(()), Err)
@@ -57,8 +57,8 @@ pub fn api_message(error: &Error) -> String {
 impl Client {
     /// Creates pods in batches, and stops after the first batch with an error, since quota or admission would
     /// refuse the rest too.
-    pub async fn create_pods(&self, owner: &impl Object, pods: Vec<&Pod>) -> Created {
-        let mut created = Created::default();
+    pub async fn create_pods(&self, owner: &impl Object, pods: Vec<&Pod>) -> CreationOutcome {
+        let mut created = CreationOutcome::default();
         for batch in pods.chunks(BATCH) {
             for result in join_all(batch.iter().map(|pod| self.create(*pod))).await {
                 match result {

@@ -11,11 +11,11 @@ use super::{Caches, Object, history::REVISION_LABEL, pods};
 #[derive(Clone, Debug)]
 pub struct Replica {
     pub pod: Arc<Pod>,
-    /// Its deletion has begun, even if the watch has not shown that yet.
+    /// Whether the pod's deletion has begun, even if the watch has not shown that yet.
     pub terminating: bool,
-    /// Its Ready condition is true.
+    /// Whether the pod's Ready condition is true.
     pub ready: bool,
-    /// It has been ready for `minReadySeconds`.
+    /// Whether the pod has been ready for `minReadySeconds`.
     pub available: bool,
     /// Like `ready`, but also true while the pod terminates. The owner's status counts these pods.
     pub counts_as_ready: bool,

@@ -10,7 +10,7 @@ use super::{
     choose::Choice,
     report::Report,
     reservations::{BIND_TIMEOUT, BindError, Reservation},
-    work::{Done, Work, is_ours},
+    work::{Work, WriteOutcome, is_ours},
 };
 use crate::{
     ApiError, Binding,
@@ -21,13 +21,13 @@ use crate::{
 const BATCH: usize = 256;
 
 /// The result of a call of bind.
-pub struct Bound {
+pub struct BindOutcome {
     pods: Vec<(Arc<Pod>, String)>,
     results: Vec<Result<(), ApiError>>,
 }
 
 /// The result of writing a reservation.
-pub struct Reserved {
+pub struct ReservationOutcome {
     reservation: Reservation,
     result: Result<(), BindError>,
 }
@@ -50,13 +50,13 @@ impl Work {
         let client = self.client.clone();
         let write = async move {
             let result = reservation.write(&client).await;
-            Done::Reserved(Reserved { reservation, result })
+            WriteOutcome::Reserved(ReservationOutcome { reservation, result })
         };
         self.tasks.spawn(write.in_current_span());
     }
 
     /// Starts to wait for the claims of a reservation that has been written.
-    pub fn finish_reservation(&mut self, Reserved { reservation, result }: Reserved) {
+    pub fn finish_reservation(&mut self, ReservationOutcome { reservation, result }: ReservationOutcome) {
         let uid = reservation.pod.uid();
         let now = Instant::now();
         let current = self.reservations.get_mut(uid);
@@ -128,12 +128,12 @@ impl Work {
         let bindings: Vec<Binding> = bindings.collect();
         self.tasks.spawn(async move {
             let results = api.bind(&bindings).await;
-            Done::Bound(Bound { pods, results })
+            WriteOutcome::Bound(BindOutcome { pods, results })
         });
     }
 
     /// Records an event for each bound pod, and requeues the others.
-    pub fn finish_binding(&mut self, bound: Bound) {
+    pub fn finish_binding(&mut self, bound: BindOutcome) {
         let mut results = bound.results.into_iter();
         for (pod, node) in bound.pods {
             match results.next() {

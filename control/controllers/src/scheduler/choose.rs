@@ -41,7 +41,7 @@ pub struct Refusal {
 }
 
 /// A node that cannot take the pod, with the reasons.
-type Refused<'a> = (&'a Node, &'a NodeState, Vec<Reason>);
+type RefusedNode<'a> = (&'a Node, &'a NodeState, Vec<Reason>);
 
 impl Work {
     /// Finds the best node for a pod.
@@ -60,7 +60,7 @@ impl Work {
         })
     }
 
-    fn best_node(&self, wanted: &PodContext<'_>) -> Result<&Node, Vec<Refused<'_>>> {
+    fn best_node(&self, wanted: &PodContext<'_>) -> Result<&Node, Vec<RefusedNode<'_>>> {
         let nominated = self.nominations.node_of(wanted.pod.uid());
         if let Some((node, state)) = nominated.and_then(|name| self.snapshot.node(name))
             && wanted.fits(node, state).is_ok()
@@ -79,7 +79,7 @@ impl Work {
             SAMPLE
         };
         let mut fitting: Vec<(&Node, &NodeState)> = Vec::new();
-        let mut refused: Vec<Refused<'_>> = Vec::new();
+        let mut refused: Vec<RefusedNode<'_>> = Vec::new();
         for (node, state) in nodes {
             match wanted.fits(node, state) {
                 Ok(()) => fitting.push((node, state)),
@@ -161,7 +161,7 @@ impl Work {
         }
     }
 
-    fn refuse(&self, wanted: &PodContext<'_>, refused: &[Refused<'_>]) -> Refusal {
+    fn refuse(&self, wanted: &PodContext<'_>, refused: &[RefusedNode<'_>]) -> Refusal {
         let total = self.snapshot.existing().count();
         if total == 0 {
             return without_nodes();

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{
-    filter::{Reason, never, no_room},
-    snapshot::{NodeState, Placed},
+    filter::{Reason, resolvable, unresolvable},
+    snapshot::{NodeState, PlacedPod},
 };
 use crate::{
     machinery::{Caches, Object},
@@ -47,7 +47,7 @@ impl<'a> PodDrivers<'a> {
     }
 
     /// Records that a pod is added to (`sign` 1) or removed from (-1) a node.
-    pub fn account(&self, delta: &mut VolumeDelta, placed: &Placed, sign: i64) {
+    pub fn account(&self, delta: &mut VolumeDelta, placed: &PlacedPod, sign: i64) {
         let claims = placed.claims.iter().filter(|_| !self.volumes.is_empty());
         for id in claims.filter_map(|claim| volume_id(self.caches, &placed.namespace, claim)) {
             *delta.users.entry(id).or_default() += sign;
@@ -65,7 +65,7 @@ impl<'a> PodDrivers<'a> {
             else {
                 let driver = self.caches.csi_drivers.get("", name);
                 if driver.is_some_and(|d| d.spec.prevent_pod_scheduling_if_missing == Some(true)) {
-                    return Err(never(format!("{name} {NOT_INSTALLED}")));
+                    return Err(unresolvable(format!("{name} {NOT_INSTALLED}")));
                 }
                 continue;
             };
@@ -77,7 +77,7 @@ impl<'a> PodDrivers<'a> {
                 let mut taken = self.taken(node, state, delta);
                 taken.retain(|id| id.driver == *name);
                 if !wanted.is_subset(&taken) && wanted.union(&taken).count() > limit {
-                    return Err(no_room(TOO_MANY_VOLUMES));
+                    return Err(resolvable(TOO_MANY_VOLUMES));
                 }
             }
         }

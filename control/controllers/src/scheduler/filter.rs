@@ -10,7 +10,7 @@ use super::{
     amounts::{Amounts, requests},
     drivers::{PodDrivers, VolumeDelta},
     nominations::Nominations,
-    snapshot::{ANY, HostPort, NodeState, Placed, Snapshot, host_ports, priority},
+    snapshot::{ANY, HostPort, NodeState, PlacedPod, Snapshot, host_ports, priority},
     topology::{Topology, TopologyDelta},
     volumes::PodVolumes,
 };
@@ -29,7 +29,7 @@ pub struct Reason {
 }
 
 /// Builds a reason that no preemption removes.
-pub fn never(text: impl Into<String>) -> Vec<Reason> {
+pub fn unresolvable(text: impl Into<String>) -> Vec<Reason> {
     vec![Reason {
         text: text.into(),
         is_room: false,
@@ -37,7 +37,7 @@ pub fn never(text: impl Into<String>) -> Vec<Reason> {
 }
 
 /// Builds a reason that preemption may remove.
-pub fn no_room(text: impl Into<String>) -> Vec<Reason> {
+pub fn resolvable(text: impl Into<String>) -> Vec<Reason> {
     vec![Reason {
         text: text.into(),
         is_room: true,
@@ -122,7 +122,7 @@ impl<'a> PodContext<'a> {
     }
 
     /// Records in `delta` that a pod is added to (`sign` 1) or removed from (-1) a node.
-    pub fn account(&self, delta: &mut Delta, placed: &Placed, node: &Node, sign: i64) {
+    pub fn account(&self, delta: &mut Delta, placed: &PlacedPod, node: &Node, sign: i64) {
         delta.pods += sign;
         if sign > 0 {
             delta.requests.add(&placed.requests);
@@ -139,7 +139,7 @@ impl<'a> PodContext<'a> {
     fn fits_ignoring_pods(&self, node: &Node, state: &NodeState) -> Result<(), Vec<Reason>> {
         // There are no ResourceClaims, and no node has devices to allocate.
         if self.spec.resource_claims.iter().flatten().next().is_some() {
-            return Err(never("cannot allocate all claims"));
+            return Err(unresolvable("cannot allocate all claims"));
         }
         let tolerations = self.spec.tolerations.as_deref().unwrap_or_default();
         if state.is_tainted && node.spec.as_ref().is_some_and(|s| s.unschedulable == Some(true)) {
@@ -149,7 +149,7 @@ impl<'a> PodContext<'a> {
                 ..Taint::default()
             };
             if !is_tolerated(&taint, tolerations) {
-                return Err(never("node(s) were unschedulable"));
+                return Err(unresolvable("node(s) were unschedulable"));
             }
         }
         if self
@@ -158,19 +158,19 @@ impl<'a> PodContext<'a> {
             .as_deref()
             .is_some_and(|n| !n.is_empty() && n != node.name())
         {
-            return Err(never("node(s) didn't match the requested node name"));
+            return Err(unresolvable("node(s) didn't match the requested node name"));
         }
         if state.is_tainted
             && let Some(taint) = untolerated(node, tolerations)
         {
             let value = taint.value.as_deref().unwrap_or_default();
-            return Err(never(format!(
+            return Err(unresolvable(format!(
                 "node(s) had untolerated taint {{{}: {value}}}",
                 taint.key
             )));
         }
         if !matches_node(self.spec, node) {
-            return Err(never("node(s) didn't match Pod's node affinity/selector"));
+            return Err(unresolvable("node(s) didn't match Pod's node affinity/selector"));
         }
         Ok(())
     }
@@ -187,7 +187,7 @@ impl<'a> PodContext<'a> {
 
     fn ports_free(&self, state: &NodeState, delta: &Delta) -> Result<(), Vec<Reason>> {
         if self.port_clashes(&state.ports) + delta.port_clashes > 0 {
-            return Err(no_room(
+            return Err(resolvable(
                 "node(s) didn't have free ports for the requested pod ports",
             ));
         }
@@ -198,7 +198,7 @@ impl<'a> PodContext<'a> {
         let mut reasons = Vec::new();
         let count = i64::try_from(state.pods.len()).unwrap_or(i64::MAX);
         if count + delta.pods >= state.max_pods {
-            reasons.extend(no_room("Too many pods"));
+            reasons.extend(resolvable("Too many pods"));
         }
         let mut check = |name: &str, of: &dyn Fn(&Amounts) -> i64| {
             let wanted = of(&self.requests);

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
 
-use super::snapshot::Placed;
+use super::snapshot::PlacedPod;
 use crate::machinery::Object;
 
 /// The nominated node of each pod that has one. `status.nominatedNodeName` is its durable copy.
@@ -13,14 +13,14 @@ pub struct Nominations {
     /// uid → node.
     nodes: HashMap<String, String>,
     /// node → uid → pod.
-    pods: HashMap<String, HashMap<String, Placed>>,
+    pods: HashMap<String, HashMap<String, PlacedPod>>,
 }
 
 impl Nominations {
     /// Nominates a node for a pod, in place of any other.
     pub fn set(&mut self, pod: &Arc<Pod>, node: &str) {
         self.remove(pod.uid());
-        let placed = Placed::new(pod, Arc::new(pod.labels().clone()));
+        let placed = PlacedPod::new(pod, Arc::new(pod.labels().clone()));
         self.nodes.insert(pod.uid().to_owned(), node.to_owned());
         let pods = self.pods.entry(node.to_owned()).or_default();
         pods.insert(pod.uid().to_owned(), placed);
@@ -43,7 +43,7 @@ impl Nominations {
     }
 
     /// Lists the pods nominated for a node, with their UIDs.
-    pub fn on(&self, node: &str) -> impl Iterator<Item = (&String, &Placed)> + use<'_> {
+    pub fn on(&self, node: &str) -> impl Iterator<Item = (&String, &PlacedPod)> + use<'_> {
         self.pods.get(node).into_iter().flatten()
     }
 }

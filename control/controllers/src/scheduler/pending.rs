@@ -20,7 +20,7 @@ const BACKOFF_CAP: Duration = Duration::from_secs(10);
 /// A pod that does not fit is tried again after this time even if nothing seems to have changed.
 const RETRY: Duration = Duration::from_secs(60);
 
-struct Waiting {
+struct WaitingPod {
     pod: Arc<Pod>,
     attempts: u32,
     /// The end of the pod's backoff.
@@ -36,15 +36,15 @@ struct Waiting {
 
 /// All pending pods, by UID.
 #[derive(Default)]
-pub struct Pending {
-    pods: HashMap<String, Waiting>,
+pub struct PendingPods {
+    pods: HashMap<String, WaitingPod>,
     arrivals: u64,
     /// The parked pods that may fit once others are placed, by [`prerequisites::key`]. The pods of one
     /// controller share a key, so a placement checks few of them.
     by_prerequisite: HashMap<String, HashSet<String>>,
 }
 
-impl Pending {
+impl PendingPods {
     /// Adds or updates a pod. One whose spec or labels changed may be tried at once.
     pub fn offer(&mut self, pod: Arc<Pod>, now: Instant) {
         if let Some(known) = self.pods.get_mut(pod.uid()) {
@@ -58,7 +58,7 @@ impl Pending {
             return;
         }
         self.arrivals += 1;
-        let waiting = Waiting {
+        let waiting = WaitingPod {
             attempts: 0,
             back_off: now,
             parked_until: None,
@@ -162,7 +162,7 @@ impl Pending {
 
     /// When the next pod is due.
     pub fn next(&self) -> Option<Instant> {
-        self.pods.values().map(Waiting::when).min()
+        self.pods.values().map(WaitingPod::when).min()
     }
 
     /// Parks an unschedulable pod until a change, and doubles its backoff.
@@ -191,7 +191,7 @@ impl Pending {
     }
 }
 
-impl Waiting {
+impl WaitingPod {
     fn activate(&mut self, now: Instant) {
         self.parked_until = None;
         self.back_off = now;

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::{core::v1::Node, policy::v1::PodDisruptionBudget};
 
 use super::{
-    filter::{Delta, PodContext, Reason, no_room},
-    snapshot::{NodeState, Placed, priority},
+    filter::{Delta, PodContext, Reason, resolvable},
+    snapshot::{NodeState, PlacedPod, priority},
 };
 use crate::machinery::{Object, selector};
 
@@ -20,7 +20,7 @@ pub struct Candidate<'a> {
     pub node: &'a Node,
     /// The pods to delete, with their UIDs. Pods that are already terminating are only waited for, and not
     /// listed.
-    pub victims: Vec<(&'a str, &'a Placed)>,
+    pub victims: Vec<(&'a str, &'a PlacedPod)>,
     /// Number of victims that a PodDisruptionBudget does not allow.
     violations: usize,
 }
@@ -65,7 +65,7 @@ impl Preemption<'_> {
             .filter(|(_, pod)| pod.priority < priority(wanted.pod))
             .collect();
         if lower.is_empty() {
-            return Err(no_room(NO_VICTIMS));
+            return Err(resolvable(NO_VICTIMS));
         }
         let mut delta = Delta::default();
         delta.volumes.after_detach = true;
@@ -110,7 +110,7 @@ impl Preemption<'_> {
     }
 
     /// Charges a pod's deletion to its budgets, and returns whether all of them allow it.
-    fn spend(&self, allowance: &mut [i32], pod: &Placed) -> bool {
+    fn spend(&self, allowance: &mut [i32], pod: &PlacedPod) -> bool {
         let mut is_allowed = true;
         for (budget, left) in self.budgets.iter().zip(allowance) {
             let wanted = budget.spec.as_ref().and_then(|s| s.selector.as_ref());
@@ -128,11 +128,11 @@ impl Preemption<'_> {
 }
 
 /// Whether a pod is terminating or among the `evicted`.
-pub fn is_leaving(uid: &str, pod: &Placed, evicted: &HashSet<String>) -> bool {
+pub fn is_leaving(uid: &str, pod: &PlacedPod, evicted: &HashSet<String>) -> bool {
     pod.is_terminating || evicted.contains(uid)
 }
 
 /// Returns when a pod started; one that has not counts as the youngest.
-fn started(pod: &Placed) -> Timestamp {
+fn started(pod: &PlacedPod) -> Timestamp {
     pod.started.unwrap_or(Timestamp::MAX)
 }

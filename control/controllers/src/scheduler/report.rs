@@ -31,7 +31,7 @@ pub struct Report {
 }
 
 /// The result of writing a [`Report`].
-pub struct Reported {
+pub struct ReportOutcome {
     /// UID of the pending pod.
     pub uid: String,
     /// UIDs of the victims, unless all were deleted.
@@ -118,7 +118,7 @@ impl Reporter {
     }
 
     /// Returns the task that writes the report, unless it is queued or there is nothing to write.
-    pub fn submit(&mut self, mut report: Report) -> Option<impl Future<Output = Reported> + use<>> {
+    pub fn submit(&mut self, mut report: Report) -> Option<impl Future<Output = ReportOutcome> + use<>> {
         let uid = report.pod.uid().to_owned();
         if let Some(next) = self.writing.get_mut(&uid) {
             report
@@ -149,7 +149,7 @@ impl Reporter {
                 Ok(Ok(true)) => Vec::new(),
                 _ => report.victims.iter().map(|pod| pod.uid().to_owned()).collect(),
             };
-            Reported { uid, spared }
+            ReportOutcome { uid, spared }
         })
     }
 

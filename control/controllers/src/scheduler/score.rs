@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 
 use super::{
     filter::{PodContext, is_tolerated, matches_term},
-    snapshot::{NodeState, Placed},
+    snapshot::{NodeState, PlacedPod},
 };
 use crate::machinery::{Object, selector};
 
@@ -35,7 +35,7 @@ impl Group<'_> {
         match self {
             Self::Owner(counts) => counts.get(&state.number).copied().unwrap_or(0),
             Self::Services(selectors) => {
-                let same = |p: &Placed| {
+                let same = |p: &PlacedPod| {
                     p.namespace == pod.namespace()
                         && selectors.iter().all(|s| selector::matches_map(s, &p.labels))
                 };
@@ -79,7 +79,7 @@ pub fn score(
     }
     add(-TAINTS, &|node, state| {
         if state.is_tainted {
-            discouraging(wanted, node)
+            untolerated_preferences(wanted, node)
         } else {
             0
         }
@@ -119,7 +119,7 @@ fn node_preference(wanted: &PodContext<'_>, node: &Node) -> i64 {
     matching.map(|t| i64::from(t.weight)).sum()
 }
 
-fn discouraging(wanted: &PodContext<'_>, node: &Node) -> i64 {
+fn untolerated_preferences(wanted: &PodContext<'_>, node: &Node) -> i64 {
     let tolerations = wanted.spec.tolerations.as_deref().unwrap_or_default();
     let taints = node.spec.iter().flat_map(|s| s.taints.iter().flatten());
     let soft = taints.filter(|t| t.effect == "PreferNoSchedule" && !is_tolerated(t, tolerations));

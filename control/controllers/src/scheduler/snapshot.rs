@@ -32,7 +32,7 @@ pub struct NodeState {
     /// Used cpu and memory for scores.
     pub score_used: (i64, i64),
     /// By uid. (Boxed: half of a large table is empty.)
-    pub pods: HashMap<String, Box<Placed>>,
+    pub pods: HashMap<String, Box<PlacedPod>>,
     pub ports: Vec<HostPort>,
     /// Identifies the node while it has pods, more cheaply than its name. It is 0 before the first pod.
     pub number: u64,
@@ -40,7 +40,7 @@ pub struct NodeState {
 
 /// The fields of a placed pod that affect scheduling. Whole pods would take ten times the memory.
 #[derive(PartialEq)]
-pub struct Placed {
+pub struct PlacedPod {
     pub namespace: String,
     pub name: String,
     pub labels: Arc<Labels>,
@@ -58,7 +58,7 @@ pub struct Placed {
     pub affine: Option<Arc<Pod>>,
 }
 
-impl Placed {
+impl PlacedPod {
     /// Summarizes a pod; `labels` are the pod's, shared with others.
     pub fn new(pod: &Arc<Pod>, labels: Arc<Labels>) -> Self {
         Self {
@@ -147,7 +147,7 @@ impl Snapshot {
             None => Arc::new(pod.labels().clone()),
         };
         let uid = pod.uid();
-        let placed = Box::new(Placed::new(pod, labels));
+        let placed = Box::new(PlacedPod::new(pod, labels));
         let known = self.nodes.get(node).and_then(|n| n.pods.get(uid));
         if known == Some(&placed) {
             return Placement::default();
@@ -212,7 +212,7 @@ impl Snapshot {
         Some(name)
     }
 
-    fn index(&mut self, placed: &Placed, sign: i64) {
+    fn index(&mut self, placed: &PlacedPod, sign: i64) {
         count(&mut self.priorities, placed.priority, sign);
         for claim in &placed.claims {
             count(&mut self.claim_users, Key::new(&placed.namespace, claim), sign);

@@ -12,8 +12,8 @@ use k8s_openapi::{
 };
 
 use super::{
-    filter::{Reason, matches_node, never, no_room, untolerated},
-    snapshot::{Placed, Snapshot},
+    filter::{Reason, matches_node, resolvable, unresolvable, untolerated},
+    snapshot::{PlacedPod, Snapshot},
 };
 use crate::{
     earlier_releases::with_match_keys,
@@ -236,7 +236,7 @@ impl<'a> Topology<'a> {
         self.preferred = points;
     }
 
-    fn count_own_terms(&self, counts: &mut AffinityCounts, placed: &Placed, node: &Node, sign: i64) {
+    fn count_own_terms(&self, counts: &mut AffinityCounts, placed: &PlacedPod, node: &Node, sign: i64) {
         // A pod counts for the affinity only if it matches every term.
         if self
             .required
@@ -266,7 +266,7 @@ impl<'a> Topology<'a> {
     }
 
     /// Records in `delta` that a pod is added to (`sign` 1) or removed from (-1) a node.
-    pub fn account(&self, delta: &mut TopologyDelta, placed: &Placed, node: &Node, sign: i64) {
+    pub fn account(&self, delta: &mut TopologyDelta, placed: &PlacedPod, node: &Node, sign: i64) {
         for (index, spread) in self.spread.iter().enumerate() {
             if spread.includes(self.pod, placed) {
                 *delta.spread.entry(index).or_default() += sign;
@@ -283,13 +283,13 @@ impl<'a> Topology<'a> {
         const TEXT: &str = "node(s) didn't match pod topology spread constraints";
         for (index, spread) in self.spread.iter().enumerate().filter(|(_, s)| s.is_required) {
             let Some(value) = node.labels().get(&spread.constraint.topology_key) else {
-                return Err(never(format!("{TEXT} (missing required label)")));
+                return Err(unresolvable(format!("{TEXT} (missing required label)")));
             };
             let count = spread.counts.get(value).copied().unwrap_or(0);
             let lowest_elsewhere = spread.lowest[usize::from(count == spread.lowest[0])];
             let count = count + delta.spread.get(&index).copied().unwrap_or(0);
             if count + spread.own - lowest_elsewhere.min(count) > spread.constraint.max_skew.into() {
-                return Err(no_room(TEXT));
+                return Err(resolvable(TEXT));
             }
         }
         Ok(())
@@ -309,17 +309,17 @@ impl<'a> Topology<'a> {
                 .is_some_and(|d| is_first || is_occupied(&d, [&counts.attracting, &delta.attracting]))
         };
         if !self.required.iter().all(is_met) {
-            return Err(never("node(s) didn't match pod affinity rules"));
+            return Err(unresolvable("node(s) didn't match pod affinity rules"));
         }
         let touches = |counts: [&Counts; 2]| {
             let mut domains = counts.iter().flat_map(|c| c.keys());
             domains.any(|d| node.labels().get(&d.0) == Some(&d.1) && is_occupied(d, counts))
         };
         if touches([&counts.avoided, &delta.avoided]) {
-            return Err(no_room("node(s) didn't match pod anti-affinity rules"));
+            return Err(resolvable("node(s) didn't match pod anti-affinity rules"));
         }
         if touches([&counts.repelling, &delta.repelling]) {
-            return Err(no_room(
+            return Err(resolvable(
                 "node(s) didn't satisfy existing pods anti-affinity rules",
             ));
         }
@@ -357,7 +357,7 @@ impl Spread<'_> {
     }
 
     /// Whether `other` counts for this constraint of `pod`.
-    fn includes(&self, pod: &Pod, other: &Placed) -> bool {
+    fn includes(&self, pod: &Pod, other: &PlacedPod) -> bool {
         !other.is_terminating && other.namespace == pod.namespace() && self.selects(&other.labels)
     }
 }

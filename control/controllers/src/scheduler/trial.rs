@@ -16,7 +16,7 @@ use crate::{
 /// The error for a pod that would not fit on a node.
 #[derive(Debug, thiserror::Error)]
 #[error("pod {pod} could not run on node {node}: {reason}")]
-pub struct Misfit {
+pub struct FitError {
     pod: String,
     node: String,
     reason: String,
@@ -85,13 +85,13 @@ impl<'a> Trial<'a> {
     }
 
     /// Checks that all replacements fit on the node together, without preemption.
-    pub fn check(&mut self, node: &Node) -> Result<(), Misfit> {
+    pub fn check(&mut self, node: &Node) -> Result<(), FitError> {
         for pod in &self.replacements {
             self.snapshot.remove(pod.uid());
         }
         for pod in &self.replacements {
             if let Some(reason) = self.objection(pod, node) {
-                return Err(Misfit {
+                return Err(FitError {
                     pod: pod.name().into(),
                     node: node.name().into(),
                     reason,

@@ -11,9 +11,9 @@ use skiff_resources::quantity::Quantity;
 
 use super::{
     drivers::{NOT_INSTALLED, TOO_MANY_VOLUMES},
-    filter::{Reason, matches_term, never, no_room},
+    filter::{Reason, matches_term, resolvable, unresolvable},
     reservations::{Assignment, Reservations},
-    snapshot::{Placed, Snapshot},
+    snapshot::{PlacedPod, Snapshot},
 };
 use crate::{
     machinery::{Caches, Key, Object, selector},
@@ -89,7 +89,7 @@ pub struct PodVolumes {
     bound: Vec<Option<Arc<PersistentVolume>>>,
     /// Unbound claims, the smallest first.
     delayed: Vec<DelayedClaim>,
-    /// Its ReadWriteOncePod claims.
+    /// The pod's ReadWriteOncePod claims.
     exclusive: Vec<Key>,
     /// Number of uses of `exclusive` by placed pods.
     exclusive_users: i64,
@@ -144,7 +144,7 @@ impl PodVolumes {
     }
 
     /// Counts the ReadWriteOncePod claims that another pod uses too.
-    pub fn exclusive_uses(&self, other: &Placed) -> i64 {
+    pub fn exclusive_uses(&self, other: &PlacedPod) -> i64 {
         let is_exclusive = |name: &String| {
             self.exclusive
                 .iter()
@@ -160,7 +160,7 @@ impl PodVolumes {
     /// Checks that no other pod uses a ReadWriteOncePod claim, given `delta` more uses.
     pub fn check_exclusive(&self, delta: i64) -> Result<(), Vec<Reason>> {
         if self.exclusive_users + delta > 0 {
-            return Err(no_room(IN_USE));
+            return Err(resolvable(IN_USE));
         }
         Ok(())
     }
@@ -170,9 +170,9 @@ impl PodVolumes {
     pub fn assign(&self, node: &Node) -> Result<Vec<Assignment>, Vec<Reason>> {
         for volume in &self.bound {
             match volume {
-                None => return Err(never(VOLUME_MISSING)),
-                Some(volume) if !is_reachable(volume, node) => return Err(never(NODE_CONFLICT)),
-                Some(volume) if !is_in_zone(volume, node) => return Err(never(ZONE_CONFLICT)),
+                None => return Err(unresolvable(VOLUME_MISSING)),
+                Some(volume) if !is_reachable(volume, node) => return Err(unresolvable(NODE_CONFLICT)),
+                Some(volume) if !is_in_zone(volume, node) => return Err(unresolvable(ZONE_CONFLICT)),
                 Some(_) => {}
             }
         }
@@ -250,7 +250,7 @@ impl DelayedClaim {
         };
         if let Some(selected) = self.selected_node.as_ref().filter(|_| !self.is_reserved) {
             if selected != node.name() {
-                return Err(never(NO_VOLUME));
+                return Err(unresolvable(NO_VOLUME));
             }
             return Ok(assignment(None));
         }
@@ -266,13 +266,13 @@ impl DelayedClaim {
                 .is_some_and(|nodes| selector::matches(nodes, node.labels()))
         };
         match matching::best_match(&self.claim, &self.candidates, usable) {
-            None if self.is_reserved || !can_provision(&self.class, node) => Err(never(NO_VOLUME)),
+            None if self.is_reserved || !can_provision(&self.class, node) => Err(unresolvable(NO_VOLUME)),
             None if self
                 .pools
                 .as_ref()
                 .is_some_and(|pools| !pools.iter().any(reaches)) =>
             {
-                Err(never(NO_SPACE))
+                Err(unresolvable(NO_SPACE))
             }
             volume => Ok(assignment(volume)),
         }

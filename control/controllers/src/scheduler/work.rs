@@ -14,25 +14,25 @@ use tracing::Instrument as _;
 
 use super::{
     Changes, NAME,
-    bind::{Bound, Reserved},
+    bind::{BindOutcome, ReservationOutcome},
     choose::Refusal,
     nominations::{Nominations, recorded_node},
-    pending::Pending,
-    report::{Report, Reported, Reporter},
+    pending::PendingPods,
+    report::{Report, ReportOutcome, Reporter},
     reservations::Reservations,
     snapshot::{Snapshot, priority},
 };
 use crate::machinery::{Client, Key, Object, Severity, pods};
 
 /// The result of a background write.
-pub enum Done {
-    Bound(Bound),
-    Reserved(Reserved),
-    Reported(Reported),
+pub enum WriteOutcome {
+    Bound(BindOutcome),
+    Reserved(ReservationOutcome),
+    Reported(ReportOutcome),
 }
 
 /// A pod that is counted on a node before the cache shows its binding.
-pub struct Assumed {
+pub struct AssumedPod {
     pub node: String,
     /// Failed attempts before this one.
     pub attempts: u32,
@@ -42,9 +42,9 @@ pub struct Assumed {
 pub struct Work {
     pub client: Client,
     pub snapshot: Snapshot,
-    pub pending: Pending,
+    pub pending: PendingPods,
     /// By uid.
-    pub assumed: HashMap<String, Assumed>,
+    pub assumed: HashMap<String, AssumedPod>,
     pub nominations: Nominations,
     pub reservations: Reservations,
     /// UIDs of preemption victims that are still on their nodes.
@@ -52,7 +52,7 @@ pub struct Work {
     /// The pods and their nodes for the next calls of `bind`. Each namespace has its own batch, because a
     /// call waits for the webhooks of all its pods.
     pub batches: HashMap<String, Vec<(Arc<Pod>, String)>>,
-    pub tasks: JoinSet<Done>,
+    pub tasks: JoinSet<WriteOutcome>,
     /// The last node that the previous search looked at.
     pub cursor: Mutex<String>,
     reporter: Reporter,
@@ -65,7 +65,7 @@ impl Work {
             reporter: Reporter::new(client.clone()),
             client,
             snapshot: Snapshot::default(),
-            pending: Pending::default(),
+            pending: PendingPods::default(),
             assumed: HashMap::new(),
             nominations: Nominations::default(),
             reservations: Reservations::default(),
@@ -194,7 +194,7 @@ impl Work {
             let _attempt = super::span(&pod).entered();
             match self.choose(&pod) {
                 Ok(choice) => {
-                    let assumed = Assumed {
+                    let assumed = AssumedPod {
                         node: choice.node.clone(),
                         attempts: self.pending.attempts(pod.uid()).unwrap_or(0),
                     };
@@ -267,16 +267,16 @@ impl Work {
         let pod = report.pod.clone();
         if let Some(task) = self.reporter.submit(report) {
             self.tasks
-                .spawn(task.map(Done::Reported).instrument(super::span(&pod)));
+                .spawn(task.map(WriteOutcome::Reported).instrument(super::span(&pod)));
         }
     }
 
     /// Applies the result of a background write.
-    pub fn finish(&mut self, done: Done) {
+    pub fn finish(&mut self, done: WriteOutcome) {
         match done {
-            Done::Bound(bound) => self.finish_binding(bound),
-            Done::Reserved(reserved) => self.finish_reservation(reserved),
-            Done::Reported(Reported { uid, spared }) => {
+            WriteOutcome::Bound(bound) => self.finish_binding(bound),
+            WriteOutcome::Reserved(reserved) => self.finish_reservation(reserved),
+            WriteOutcome::Reported(ReportOutcome { uid, spared }) => {
                 if !spared.is_empty() {
                     self.evicted.retain(|victim| !spared.contains(victim));
                     self.pending.wake();

@@ -17,7 +17,7 @@ const MAX_ADDRESSES: usize = 16;
 /// A node that takes traffic from outside.
 #[derive(Debug, PartialEq)]
 pub struct NodeState {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// The node's addresses for clients.
     pub addresses: Vec<IpAddr>,
@@ -196,9 +196,9 @@ impl Builder<'_> {
         let unprogrammed = conflict.clone().or_else(|| self.unprogrammed(listener));
         let warning = (!listener.spec.tls.options.is_empty()).then_some("tls.options has no effect");
         let mut conditions = vec![
-            Condition::unless("Accepted", self.refusal(listener).as_ref()).noting(warning),
+            Condition::unless("Accepted", self.refusal(listener).as_ref()).with_message(warning),
             Condition::unless("Programmed", unprogrammed.as_ref())
-                .noting(self.bind_failure(listener).as_deref()),
+                .with_message(self.bind_failure(listener).as_deref()),
             Condition::unless("ResolvedRefs", listener.unresolved.as_ref()),
             Condition {
                 name: "Conflicted",

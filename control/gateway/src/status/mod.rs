@@ -92,7 +92,7 @@ impl Condition {
     }
 
     /// Sets the message if the condition is true.
-    fn noting(mut self, message: Option<&str>) -> Self {
+    fn with_message(mut self, message: Option<&str>) -> Self {
         if let Some(message) = message.filter(|_| self.holds) {
             message.clone_into(&mut self.detail.message);
         }

@@ -19,7 +19,7 @@ pub fn of_route(
     let entries = binding.parents.iter().map(|(reference, refusal)| {
         let refusal = refusal.as_ref().or(over_limit);
         let mut conditions = vec![
-            Condition::unless("Accepted", refusal).noting(findings.warning),
+            Condition::unless("Accepted", refusal).with_message(findings.warning),
             Condition::unless("ResolvedRefs", findings.unresolved.as_ref()),
         ];
         let invalid = findings.invalid.clone().filter(|_| refusal.is_none());

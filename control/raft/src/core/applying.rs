@@ -102,7 +102,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 if !votes && (raft.state == StateRole::Leader || !learns) {
                     raft.become_follower(raft.term, raft::INVALID_ID);
                 }
-                self.tell_members();
+                self.publish_members();
             }
             // Every member rejects the change alike, so it has no effect.
             Err(error) => tracing::warn!(%error, "membership change rejected"),

@@ -62,7 +62,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             self.shared.applied.store(self.applied.index, Ordering::Release);
             self.log_bytes = 0;
             self.raw.advance_apply_to(self.applied.index);
-            self.tell_members();
+            self.publish_members();
             self.publish_leadership();
             self.fail_lost_proposals();
         }

@@ -94,7 +94,7 @@ pub enum End {
     Gone,
 }
 
-struct Proposed<O> {
+struct PendingProposal<O> {
     /// The term it was proposed in.
     term: u64,
     /// The leader it was proposed to.
@@ -136,8 +136,8 @@ pub struct Core<S: StateMachine, D: LogDisk> {
     /// Distinguishes this run's proposals from those of earlier runs and other members.
     incarnation: u64,
     next_id: u64,
-    proposed: BTreeMap<u64, Proposed<S::Output>>,
-    changes: BTreeMap<u64, Proposed<()>>,
+    proposed: BTreeMap<u64, PendingProposal<S::Output>>,
+    changes: BTreeMap<u64, PendingProposal<()>>,
     /// Proposals that wait for a leader to exist, oldest first.
     unproposed: VecDeque<Entry>,
     leader_wait: Duration,
@@ -221,7 +221,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 // The proposal has no term yet, because it cannot be lost before it is passed to Raft.
                 self.proposed.insert(
                     id,
-                    Proposed {
+                    PendingProposal {
                         term: u64::MAX,
                         leader: raft::INVALID_ID,
                         doubted: None,
@@ -257,7 +257,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 }
                 let raft = &self.raw.raft;
                 if (from, term) == (raft.leader_id, raft.term) {
-                    self.pace.heard(term);
+                    self.pace.note_leader_message(term);
                 }
                 self.note_failed_election(kind, term, refused);
                 self.draw_timeout(now);
@@ -265,7 +265,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             Request::Transfer { to } => self.raw.transfer_leader(to),
             Request::Unreachable { member } => {
                 self.raw.report_unreachable(member);
-                self.doubt(now, member);
+                self.mark_possibly_lost(now, member);
             }
             Request::Ended { member } => self.ended(member),
             Request::SnapshotSent { member, status } => self.raw.report_snapshot(member, status),
@@ -383,7 +383,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         self.outputs.extend(messages.into_iter().map(Output::Send));
     }
 
-    fn tell_members(&mut self) {
+    fn publish_members(&mut self) {
         let members = self.raw.store().members();
         let mut others: Vec<u64> = [&members.voters, &members.learners, &members.voters_outgoing]
             .into_iter()

@@ -30,7 +30,7 @@ pub(super) struct Pace {
     /// Bounds of the shortest timeout, in ticks.
     least: usize,
     most: usize,
-    write: Smoothed,
+    write: SmoothedLatency,
     /// The longest silence, in ticks, and how many ticks ago it ended.
     longest: (usize, usize),
     /// The term whose leader was heard last, and the ticks since.
@@ -44,7 +44,7 @@ impl Pace {
             tick,
             least: election_ticks,
             most: MAX_TIMEOUT_FACTOR * election_ticks,
-            write: Smoothed::default(),
+            write: SmoothedLatency::default(),
             longest: (0, 0),
             heard: (0, 0),
         }
@@ -57,7 +57,7 @@ impl Pace {
     }
 
     /// Records a message from the leader of `term`.
-    pub(super) fn heard(&mut self, term: u64) {
+    pub(super) fn note_leader_message(&mut self, term: u64) {
         let (last, silence) = std::mem::replace(&mut self.heard, (term, 0));
         // The gap between two leaders is not a silence of either.
         if last == term && (self.silence()..=self.most).contains(&silence) {
@@ -66,7 +66,7 @@ impl Pace {
     }
 
     /// Ticks since the leader of a term was heard.
-    pub(super) fn unheard(&self, term: u64) -> usize {
+    pub(super) fn ticks_since_leader(&self, term: u64) -> usize {
         if self.heard.0 == term { self.heard.1 } else { 0 }
     }
 
@@ -111,12 +111,12 @@ impl Pace {
 /// Mean and deviation of the samples (RFC 6298, section 2.3). Both start at zero, so the disk counts as fast
 /// until measured.
 #[derive(Default)]
-struct Smoothed {
+struct SmoothedLatency {
     mean: Duration,
     deviation: Duration,
 }
 
-impl Smoothed {
+impl SmoothedLatency {
     fn add(&mut self, sample: Duration) {
         self.deviation = self.deviation * 3 / 4 + self.mean.abs_diff(sample) / 4;
         self.mean = self.mean * 7 / 8 + sample / 8;
@@ -146,7 +146,7 @@ mod tests {
     /// The leader of `term` is heard after so many ticks.
     fn silence(pace: &mut Pace, term: u64, ticks: usize) {
         (0..ticks).for_each(|_| pace.tick());
-        pace.heard(term);
+        pace.note_leader_message(term);
     }
 
     #[test]

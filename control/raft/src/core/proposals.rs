@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use raft::eraftpb::{ConfChangeV2, Message, MessageType};
 
-use super::{Core, LogDisk, Now, Proposed, STEP_BYTES, isolation::LEADER_SILENCE_TICKS};
+use super::{Core, LogDisk, Now, PendingProposal, STEP_BYTES, isolation::LEADER_SILENCE_TICKS};
 use crate::{
     group::{Answer, Error},
     machine::StateMachine,
@@ -38,7 +38,9 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 return;
             }
             // A proposal sent to a dead leader is lost, so keep it for the next one.
-            if raft.leader_id != self.member && self.pace.unheard(raft.term) >= LEADER_SILENCE_TICKS {
+            if raft.leader_id != self.member
+                && self.pace.ticks_since_leader(raft.term) >= LEADER_SILENCE_TICKS
+            {
                 return;
             }
             let mut message = Message {
@@ -75,7 +77,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 
     /// Marks the proposals sent to `member` as possibly lost, after messages to it were dropped.
-    pub(super) fn doubt(&mut self, now: Now, member: u64) {
+    pub(super) fn mark_possibly_lost(&mut self, now: Now, member: u64) {
         for proposed in self.proposed.values_mut() {
             if proposed.leader == member {
                 proposed.doubted.get_or_insert(now);
@@ -88,7 +90,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     /// proposal stays.
     pub(super) fn fail_doubted_proposals(&mut self, now: Now) {
         let timeout = self.leader_wait;
-        let is_lost = |proposed: &Proposed<S::Output>| {
+        let is_lost = |proposed: &PendingProposal<S::Output>| {
             let since = proposed.doubted;
             since.is_some_and(|since| now.saturating_sub(since) > timeout)
         };
@@ -138,7 +140,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         match self.raw.propose_conf_change(context.to_vec(), change.clone()) {
             Ok(()) => {
                 let raft = &self.raw.raft;
-                let change = Proposed {
+                let change = PendingProposal {
                     term: raft.term,
                     leader: raft.leader_id,
                     doubted: None,

@@ -109,7 +109,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
             follower_bytes: config.follower_bytes,
         };
         core.draw_timeout(Now::ZERO);
-        core.tell_members();
+        core.publish_members();
         Ok(core)
     }
 }

@@ -22,7 +22,7 @@ use skiff_store::{Error, Store};
 
 use self::{
     plan::{Claimant, Verdict},
-    record::Name,
+    record::NodeEntries,
 };
 use super::{
     Membership, conflict,
@@ -47,7 +47,7 @@ pub(super) async fn admit(
     let is_connected = futures::FutureExt::shared(is_connected);
     let mut is_current = false;
     loop {
-        let name = Name::read(store, node);
+        let name = NodeEntries::read(store, node);
         let known = name.known();
         let claimant = Claimant {
             key,
@@ -98,7 +98,7 @@ pub(super) async fn admit(
 /// gains a name.
 pub(super) async fn may_renew(store: &Store, key: &str, certificate: &NodeCertificate) -> Result<(), Status> {
     store.read_barrier().await?;
-    let name = Name::read(store, &certificate.name);
+    let name = NodeEntries::read(store, &certificate.name);
     let known = name.known().unwrap_or_default();
     if known.has_displaced(key) {
         return Err(displaced(&certificate.name));
@@ -122,7 +122,7 @@ pub(super) async fn may_renew(store: &Store, key: &str, certificate: &NodeCertif
 
 /// Whether the name of a certificate that was admitted is now registered for another key, as applied here.
 pub(super) fn is_superseded(store: &Store, key: &str, certificate: &NodeCertificate) -> bool {
-    let stored = Name::read(store, &certificate.name).stored();
+    let stored = NodeEntries::read(store, &certificate.name).stored();
     stored.is_some_and(|stored| !stored.admits(key, certificate.origin))
 }
 
@@ -130,7 +130,7 @@ pub(super) fn is_superseded(store: &Store, key: &str, certificate: &NodeCertific
 pub(super) async fn register(store: &Store, node: &str, key: &str) -> Result<(), Status> {
     loop {
         store.read_barrier().await?;
-        let name = Name::read(store, node);
+        let name = NodeEntries::read(store, node);
         let mut registration = name.known().unwrap_or_default();
         if registration.has_displaced(key) {
             return Err(displaced(node));
@@ -162,7 +162,7 @@ pub(super) async fn register(store: &Store, node: &str, key: &str) -> Result<(),
 /// Revokes the key that holds a node's name. The Node, if there is one, stays.
 pub(super) async fn revoke(store: &Store, node: &str) -> Result<(), Status> {
     store.read_barrier().await?;
-    let name = Name::read(store, node);
+    let name = NodeEntries::read(store, node);
     let facts = name.node();
     // The registration's key and the Node's differ after a join through an older server.
     let mut keys: Vec<String> = name.stored().map(|stored| stored.key).into_iter().collect();
@@ -318,7 +318,7 @@ mod tests {
         let store = open(&dir).await;
         let expired = certificate(Origin::Joined, i64::MAX);
         assert!(may_renew(&store, "a", &expired).await.is_err());
-        assert!(Name::read(&store, "n").stored().is_none());
+        assert!(NodeEntries::read(&store, "n").stored().is_none());
         register(&store, "n", "a").await.unwrap();
         assert!(may_renew(&store, "b", &expired).await.is_err());
         assert!(

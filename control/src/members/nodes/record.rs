@@ -35,14 +35,14 @@ fn unchanged(key: Bytes, entry: Option<&Entry>) -> Compare {
 }
 
 /// The registration and the Node of one name, as applied on this member at one moment.
-pub(super) struct Name<'a> {
+pub(super) struct NodeEntries<'a> {
     store: &'a Store,
     name: &'a str,
     entry: Option<Entry>,
     node: Option<Entry>,
 }
 
-impl<'a> Name<'a> {
+impl<'a> NodeEntries<'a> {
     pub fn read(store: &'a Store, name: &'a str) -> Self {
         Self {
             store,
@@ -146,7 +146,7 @@ fn names(store: &Store, prefix: Bytes) -> Result<Vec<String>, Error> {
 /// Returns the name of a Node that has this key.
 pub(super) fn node_with_key(store: &Store, key: &str) -> Result<Option<String>, Error> {
     let has_key = |name: &String| {
-        Name::read(store, name)
+        NodeEntries::read(store, name)
             .node()
             .is_some_and(|node| node.key.as_deref() == Some(key))
     };
@@ -168,7 +168,7 @@ pub(super) async fn sweep(store: &Store, now: i64) -> Result<(), Error> {
     let mut missing = Vec::new();
     let registered = names(store, Bytes::from_static(PREFIX.as_bytes()))?;
     for name in &registered {
-        let name = Name::read(store, name);
+        let name = NodeEntries::read(store, name);
         let Some(mut registration) = name.stored() else {
             continue;
         };
@@ -190,7 +190,7 @@ pub(super) async fn sweep(store: &Store, now: i64) -> Result<(), Error> {
         }
     }
     for name in names(store, node_key(""))? {
-        let name = Name::read(store, &name);
+        let name = NodeEntries::read(store, &name);
         if name.entry.is_none()
             && let Some(presumed) = name.known()
         {
@@ -227,7 +227,7 @@ mod tests {
         let store = Store::open(skiff_store::Config::new(dir.path())).await.unwrap();
         let swept = async |now| {
             sweep(&store, now).await.unwrap();
-            Name::read(&store, "n").stored()
+            NodeEntries::read(&store, "n").stored()
         };
         set_node(&store, Some("a")).await;
         let presumed = swept(0).await.unwrap();
@@ -260,12 +260,12 @@ mod tests {
                 ops: vec![Op::Put(node_key("n"), record::value(&node))],
             };
             store.commit(txn).await.unwrap();
-            Name::read(&store, "n").node().unwrap().is_abandoned
+            NodeEntries::read(&store, "n").node().unwrap().is_abandoned
         };
         let worker = || json!({});
         let beside_server = || json!({role::LABEL: ""});
         assert!(is_abandoned(worker(), "").await, "it may be of 0.1.0");
-        Name::read(&store, "n")
+        NodeEntries::read(&store, "n")
             .put(&Registration::default())
             .await
             .unwrap();
@@ -299,7 +299,7 @@ mod tests {
     async fn a_name_is_not_transferred_if_its_node_has_come_back_meanwhile() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(skiff_store::Config::new(dir.path())).await.unwrap();
-        let name = Name::read(&store, "n");
+        let name = NodeEntries::read(&store, "n");
         set_node(&store, Some("a")).await;
         let transferred = name.transfer(&Registration::default()).await;
         assert!(matches!(transferred, Err(Error::Conflict { .. })));

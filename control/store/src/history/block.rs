@@ -18,13 +18,13 @@ const MAX_PACKED_BYTES: usize = 4 << 20;
 /// [`Block::release`].
 pub(super) struct Block {
     events: OnceLock<VecDeque<Event>>,
-    packed: Packed,
+    packed: PackedEvents,
     /// The revision of the newest event.
     pub last: Revision,
 }
 
 /// The compressed form of a block.
-pub(super) enum Packed {
+pub(super) enum PackedEvents {
     Untried,
     /// The block is over the limit, or packing would take more memory than it frees: the values are encrypted
     /// or are still in the map.
@@ -37,7 +37,7 @@ pub(super) enum Packed {
     },
 }
 
-impl Packed {
+impl PackedEvents {
     pub fn of(events: &VecDeque<Event>) -> Self {
         let weight = events.iter().map(super::weight).sum();
         if weight > MAX_PACKED_BYTES {
@@ -83,7 +83,7 @@ impl Block {
         Self {
             last: event.revision,
             events: VecDeque::from([event]).into(),
-            packed: Packed::Untried,
+            packed: PackedEvents::Untried,
         }
     }
 
@@ -97,13 +97,13 @@ impl Block {
 
     pub fn events_mut(&mut self) -> &mut VecDeque<Event> {
         self.events();
-        self.packed = Packed::Untried;
+        self.packed = PackedEvents::Untried;
         self.events.get_mut().expect("unpacked above")
     }
 
     /// Whether a key in the block may have this prefix, judged without unpacking.
     pub fn may_have(&self, prefix: &[u8]) -> bool {
-        let Packed::Zstd { folders, .. } = &self.packed else {
+        let PackedEvents::Zstd { folders, .. } = &self.packed else {
             return true;
         };
         let parent = folder(prefix);
@@ -117,19 +117,19 @@ impl Block {
     }
 
     pub fn can_pack(&self) -> bool {
-        !self.is_released() && !matches!(self.packed, Packed::TooLarge)
+        !self.is_released() && !matches!(self.packed, PackedEvents::TooLarge)
     }
 
     /// Returns the events, unless packing them has been tried.
     pub fn untried(&self) -> Option<&VecDeque<Event>> {
-        matches!(self.packed, Packed::Untried).then(|| self.events())
+        matches!(self.packed, PackedEvents::Untried).then(|| self.events())
     }
 
     /// Keeps the compressed form of `events`, unless the block has changed since they were copied.
-    pub fn set_packed(&mut self, events: &VecDeque<Event>, packed: Packed) {
+    pub fn set_packed(&mut self, events: &VecDeque<Event>, packed: PackedEvents) {
         if self
             .untried()
-            .is_some_and(|now| matches!(packed, Packed::TooLarge) || now == events)
+            .is_some_and(|now| matches!(packed, PackedEvents::TooLarge) || now == events)
         {
             self.packed = packed;
         }
@@ -138,8 +138,8 @@ impl Block {
     /// Takes the events out of a packed block.
     pub fn release(&mut self) -> Option<VecDeque<Event>> {
         match self.packed {
-            Packed::Zstd { .. } => self.events.take(),
-            Packed::Untried | Packed::TooLarge => None,
+            PackedEvents::Zstd { .. } => self.events.take(),
+            PackedEvents::Untried | PackedEvents::TooLarge => None,
         }
     }
 }

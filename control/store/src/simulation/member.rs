@@ -13,7 +13,7 @@ use super::{disk::SimDisk, torn, truth::Truth};
 use crate::{
     Committed, Error, Revision,
     machine::Machine,
-    watch::{Delivery, Watch, Watched},
+    watch::{Delivery, Watch, WatchedState},
 };
 
 pub type In = Input<Result<Committed, Error>>;
@@ -37,7 +37,7 @@ pub enum Work {
 /// A member's volatile state, from a start to a crash.
 pub struct Run {
     pub core: Core<Machine, SimDisk>,
-    pub watched: Arc<Watched>,
+    pub watched: Arc<WatchedState>,
     pub shared: Arc<Shared>,
     pub inbox: Vec<In>,
     pub waking: bool,
@@ -107,7 +107,7 @@ impl Member {
     /// Starts the member from the state on its disk.
     pub fn start(&mut self, seed: u64, truth: &mut Truth) -> Effects {
         self.life += 1;
-        let watched = Arc::new(Watched::default());
+        let watched = Arc::new(WatchedState::default());
         let checkpoint = self.disk.checkpoint();
         let storage = Arc::new(self.disk.clone());
         let machine = Machine::new(store_config(), watched.clone(), storage.clone(), checkpoint);

@@ -14,7 +14,7 @@ use crate::{
 /// A change that enters or leaves the history.
 pub(crate) struct Note<'a> {
     pub event: &'a Event,
-    /// Its number in the history.
+    /// The change's number in the history.
     pub number: u64,
     pub is_forgotten: bool,
     pub index: Option<&'a IndexDefinition>,

@@ -9,7 +9,7 @@ use crate::{
     checkpoint::Image,
     history::FEW_BLOCK_EVENTS,
     topic::{Name, wake},
-    watch::{Delivery, Watch, Watched},
+    watch::{Delivery, Watch, WatchedState},
 };
 
 type ModelState = BTreeMap<Bytes, (Bytes, Revision, Revision)>;
@@ -265,7 +265,7 @@ proptest! {
         starts in proptest::collection::vec((0u64..60, 0usize..4, any::<bool>(), any::<bool>()), 1..8),
     ) {
         let config = config(revisions, 1 << 20);
-        let watched = Arc::new(Watched::default());
+        let watched = Arc::new(WatchedState::default());
         *watched.state.write() = State::new(FEW_BLOCK_EVENTS);
         // Each letter of a value is a term.
         let definition = IndexDefinition { prefix: "/registry/core/".into(), terms: |value| value.chunks(1).collect() };

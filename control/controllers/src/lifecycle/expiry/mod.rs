@@ -24,19 +24,19 @@ const PARALLEL: usize = 32;
 
 /// An Event to delete, unless it has been written since.
 #[derive(PartialEq, Eq, Hash)]
-struct Expired {
+struct ExpiredEvent {
     key: Key,
     uid: Option<String>,
     resource_version: Option<String>,
 }
 
-impl QueueKey for Arc<Expired> {
+impl QueueKey for Arc<ExpiredEvent> {
     fn tenant(&self) -> &str {
         &self.key.namespace
     }
 }
 
-impl fmt::Display for Expired {
+impl fmt::Display for ExpiredEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.key.fmt(f)
     }
@@ -44,7 +44,7 @@ impl fmt::Display for Expired {
 
 pub struct Controller {
     client: Client,
-    queue: Queue<Arc<Expired>>,
+    queue: Queue<Arc<ExpiredEvent>>,
 }
 
 impl machinery::Controller for Controller {
@@ -80,7 +80,7 @@ impl Controller {
                 _ => None,
             });
             for event in listed.filter(|event| last_write(event) <= Some(before)) {
-                self.queue.add(Arc::new(Expired {
+                self.queue.add(Arc::new(ExpiredEvent {
                     key: Key::new(
                         event.namespace.unwrap_or_default(),
                         event.name.unwrap_or_default(),
@@ -98,7 +98,7 @@ impl Controller {
     }
 
     /// Deletes an Event. If that fails, the next sweep tries again.
-    async fn delete(&self, event: Arc<Expired>) -> Outcome {
+    async fn delete(&self, event: Arc<ExpiredEvent>) -> Outcome {
         let options = DeleteOptions {
             uid: event.uid.clone(),
             resource_version: event.resource_version.clone(),

@@ -50,12 +50,12 @@ impl fmt::Display for Uid {
 
 /// An object that needs a decision.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub struct Due {
+pub struct DueObject {
     pub uid: Uid,
     namespace: String,
 }
 
-impl Due {
+impl DueObject {
     fn of(entry: &Entry) -> Self {
         Self {
             uid: entry.uid.clone(),
@@ -64,13 +64,13 @@ impl Due {
     }
 }
 
-impl QueueKey for Due {
+impl QueueKey for DueObject {
     fn tenant(&self) -> &str {
         &self.namespace
     }
 }
 
-impl fmt::Display for Due {
+impl fmt::Display for DueObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.uid.fmt(f)
     }
@@ -128,7 +128,7 @@ pub struct Graph {
     /// The kinds that are stored now.
     kinds: RwLock<Vec<Arc<ResourceKind>>>,
     state: Mutex<State>,
-    queue: Arc<Queue<Due>>,
+    queue: Arc<Queue<DueObject>>,
     /// The initial kinds that are not listed yet; `None` before the start.
     missing: watch::Sender<Option<HashSet<Arc<ResourceKind>>>>,
     on_removed: RwLock<Vec<OnRemoved>>,
@@ -145,14 +145,14 @@ struct State {
 
 impl Graph {
     /// Returns the queue of objects that need a decision.
-    pub fn queue(&self) -> Arc<Queue<Due>> {
+    pub fn queue(&self) -> Arc<Queue<DueObject>> {
         self.queue.clone()
     }
 
     /// Queues the given objects that are in the graph. The others need no decision.
     pub fn enqueue(&self, uids: &[Uid]) {
         for entry in uids.iter().filter_map(|uid| self.entry(uid)) {
-            self.queue.add(Due::of(&entry));
+            self.queue.add(DueObject::of(&entry));
         }
     }
 
@@ -209,9 +209,9 @@ impl Graph {
     }
 
     /// Returns all objects that may need a decision.
-    pub fn all(&self) -> Vec<Due> {
+    pub fn all(&self) -> Vec<DueObject> {
         let state = self.state.lock();
-        state.entries.values().map(|entry| Due::of(entry)).collect()
+        state.entries.values().map(|entry| DueObject::of(entry)).collect()
     }
 
     /// Watches every kind, including those added later, until the future is dropped.
@@ -280,7 +280,7 @@ impl Graph {
             .entries
             .values()
             .filter(is_owned)
-            .for_each(|entry| self.queue.add(Due::of(entry)));
+            .for_each(|entry| self.queue.add(DueObject::of(entry)));
     }
 
     async fn follow(&self, api: &dyn Api, kind: &Arc<ResourceKind>) {
@@ -374,7 +374,7 @@ impl Graph {
         state.entries.insert(entry.uid.clone(), entry.clone());
         drop(state);
         if needs_decision {
-            self.queue.add(Due::of(&entry));
+            self.queue.add(DueObject::of(&entry));
         }
         self.enqueue(&concerned);
     }

@@ -24,7 +24,7 @@ use plan::{Decision, OwnerState, decide};
 pub struct Controller {
     client: Client,
     graph: Arc<Graph>,
-    queue: Arc<Queue<graph::Due>>,
+    queue: Arc<Queue<graph::DueObject>>,
 }
 
 impl machinery::Controller for Controller {
@@ -45,7 +45,7 @@ impl Controller {
         Self { client, graph, queue }
     }
 
-    async fn reconcile(&self, due: graph::Due) -> Outcome {
+    async fn reconcile(&self, due: graph::DueObject) -> Outcome {
         let Some(subgraph) = self.graph.subgraph_of(&due.uid) else {
             return Ok(None);
         };

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Severity, Worker, pods};
 use cidr::Allocator;
 use disruption::{Limiter, Verdict};
-use plan::{Observed, Plan, is_evicting, plan, ready};
+use plan::{ObservedState, Plan, is_evicting, plan, ready};
 use ranges::PodRange;
 
 /// How often a tainted node is checked, because its taint is removed if all nodes become unhealthy.
@@ -160,7 +160,7 @@ impl Controller {
             is_ready,
             went_silent,
         } = plan(
-            &Observed {
+            &ObservedState {
                 node: &node,
                 is_silent,
                 may_evict: verdict == Some(Verdict::Taint),

@@ -18,7 +18,7 @@ const PRESSURES: [(&str, &str); 4] = [
 ];
 
 /// The state that a plan is computed from.
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     pub node: &'a Node,
     /// Whether the node has sent no heartbeat for longer than the grace period.
     pub is_silent: bool,
@@ -59,7 +59,7 @@ pub fn condition<'a>(status: &'a NodeStatus, type_: &str) -> Option<&'a str> {
 }
 
 /// Plans the changes to one node.
-pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
+pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     let node = observed.node;
     let mut status = node.status.clone().unwrap_or_default();
     let mut went_silent = false;

@@ -71,20 +71,20 @@ pub struct PodRange {
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Stored {
+struct StoredRange {
     cidr: String,
     node_cidr_mask_size: u8,
 }
 
-impl TryFrom<Stored> for PodRange {
+impl TryFrom<StoredRange> for PodRange {
     type Error = Error;
 
-    fn try_from(stored: Stored) -> Result<Self, Error> {
+    fn try_from(stored: StoredRange) -> Result<Self, Error> {
         Self::new(&stored.cidr, stored.node_cidr_mask_size)
     }
 }
 
-impl From<PodRange> for Stored {
+impl From<PodRange> for StoredRange {
     fn from(range: PodRange) -> Self {
         Self {
             cidr: range.to_string(),
@@ -131,7 +131,7 @@ impl PodRange {
         1 << (self.mask - self.v4.prefix_len())
     }
 
-    /// Its networks, IPv4 first.
+    /// Returns the range's networks, IPv4 first.
     pub fn networks(&self) -> impl Iterator<Item = IpNet> + use<> {
         [IpNet::V4(self.v4)].into_iter().chain(self.v6.map(IpNet::V6))
     }

@@ -18,7 +18,7 @@ const MAX_TERMINAL_PODS: usize = 12_500;
 /// The reason to delete a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Its node does not exist.
+    /// The pod's node does not exist.
     NodeGone,
     /// The pod is terminating, and its node [is out of service](is_out_of_service).
     OutOfService,

@@ -9,7 +9,7 @@ use k8s_openapi::{
 use skiff_resources::validate::names;
 
 use crate::{
-    earlier_releases::if_valid,
+    earlier_releases::name_if_valid,
     machinery::{Object, pods},
 };
 
@@ -19,7 +19,7 @@ pub struct Backend {
     pub pod: Arc<Pod>,
     /// `IPv4` or `IPv6`.
     pub family: &'static str,
-    /// Its address of that family.
+    /// The pod's address of that family.
     pub address: String,
     /// Ports, with named ones resolved in this pod.
     pub ports: Vec<Port>,
@@ -129,7 +129,7 @@ fn address(pod: &Pod, family: &str) -> Option<String> {
 fn hostname(service: &Service, pod: &Pod) -> Option<String> {
     let spec = pod.spec.as_ref()?;
     (spec.subdomain.as_deref() == Some(service.name()))
-        .then(|| if_valid(&spec.hostname, names::dns1123_label))
+        .then(|| name_if_valid(&spec.hostname, names::dns1123_label))
         .flatten()
 }
 
@@ -149,6 +149,6 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
         name: port.name.clone().unwrap_or_default(),
         protocol: protocol.to_owned(),
         port: number,
-        app_protocol: if_valid(&port.app_protocol, names::qualified_name),
+        app_protocol: name_if_valid(&port.app_protocol, names::qualified_name),
     })
 }

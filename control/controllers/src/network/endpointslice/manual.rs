@@ -18,7 +18,7 @@ use super::{
     trigger::LAST_CHANGE,
 };
 use crate::{
-    earlier_releases::if_valid,
+    earlier_releases::name_if_valid,
     machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen::own_keys},
 };
 
@@ -74,7 +74,7 @@ impl Controller {
         let mut common = common(&*endpoints, MANAGER, endpoints.labels().clone());
         let annotations = common.annotations.insert(endpoints.annotations().clone());
         annotations.retain(|key, _| !UNMIRRORED.contains(&key.as_str()));
-        carry_out(&self.client, &arrange(&common, groups, existing)).await?;
+        apply_plan(&self.client, &arrange(&common, groups, existing)).await?;
         Ok(None)
     }
 }
@@ -107,7 +107,7 @@ fn port(port: &EndpointPort) -> Port {
         name: port.name.clone().unwrap_or_default(),
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".to_owned()),
         port: port.port,
-        app_protocol: if_valid(&port.app_protocol, names::qualified_name),
+        app_protocol: name_if_valid(&port.app_protocol, names::qualified_name),
     }
 }
 
@@ -118,8 +118,8 @@ fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
             ready: Some(ready),
             ..EndpointConditions::default()
         }),
-        hostname: if_valid(&address.hostname, names::dns1123_label),
-        node_name: if_valid(&address.node_name, names::dns1123_subdomain),
+        hostname: name_if_valid(&address.hostname, names::dns1123_label),
+        node_name: name_if_valid(&address.node_name, names::dns1123_subdomain),
         target_ref: address.target_ref.clone(),
         ..Endpoint::default()
     }

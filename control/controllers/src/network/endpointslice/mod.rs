@@ -92,7 +92,7 @@ impl Controller {
         for slice in updated.chain(&mut plan.create) {
             annotate(&mut slice.metadata, trigger);
         }
-        carry_out(&self.client, &plan).await?;
+        apply_plan(&self.client, &plan).await?;
         Ok(None)
     }
 
@@ -130,7 +130,7 @@ fn queue_slices_of(manager: &'static str, caches: &Caches, queue: &Arc<Queue<Key
     });
 }
 
-async fn carry_out(client: &Client, plan: &Plan) -> Result<(), Error> {
+async fn apply_plan(client: &Client, plan: &Plan) -> Result<(), Error> {
     let updates = plan.update.iter().map(|(old, new)| client.patch(&**old, new, ""));
     try_join_all(updates).await?;
     try_join_all(plan.create.iter().map(|slice| client.create(slice))).await?;

@@ -115,7 +115,7 @@ impl Pool {
         self.ranges.iter().any(|range| range.contains(&address))
     }
 
-    /// Its ranges, first and last address of each.
+    /// Returns the first and last address of each of the pool's ranges.
     pub fn ranges(&self) -> impl Iterator<Item = (Ipv4Addr, Ipv4Addr)> {
         self.ranges.iter().map(|range| (*range.start(), *range.end()))
     }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The reason why an attempt left its group awake. The next reconcile restores the endpoints.
-pub enum Setback {
+pub enum AttemptFailure {
     /// The group cannot be idle before this time has passed.
     Busy(Duration),
     Blocked(Blocker),
@@ -49,15 +49,18 @@ pub struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    pub async fn run(&self) -> Result<(), Setback> {
+    pub async fn run(&self) -> Result<(), AttemptFailure> {
         let group = self.group()?;
         let members = group
             .members
             .values()
             .map(|member| (member.service.key(), member.sleep_after));
-        let _claim = self.tracker.claim(members.collect()).map_err(Setback::Busy)?;
+        let _claim = self
+            .tracker
+            .claim(members.collect())
+            .map_err(AttemptFailure::Busy)?;
         if !group.is_awake() {
-            return Err(Setback::Changed);
+            return Err(AttemptFailure::Changed);
         }
         self.confirm_idle(&group, None).await?;
         // The revision is a unique id, because no other drain can start from it.
@@ -68,7 +71,7 @@ impl Attempt<'_> {
         let is_ours =
             |(name, member): (&String, &Member)| revisions.get(name) == Some(&member.service.revision());
         if drained.workloads != group.workloads || !drained.members.iter().all(is_ours) {
-            return Err(Setback::Changed);
+            return Err(AttemptFailure::Changed);
         }
         confirmed?;
         self.enter(&drained, Reason::Asleep, &id).await?;
@@ -83,17 +86,17 @@ impl Attempt<'_> {
         Ok(())
     }
 
-    fn group(&self) -> Result<Group, Setback> {
+    fn group(&self) -> Result<Group, AttemptFailure> {
         let current = self
             .client
             .caches
             .services
             .get_key(&self.service.key())
-            .ok_or(Setback::Changed)?;
-        Group::of(self.client, current).map_err(Setback::Blocked)
+            .ok_or(AttemptFailure::Changed)?;
+        Group::of(self.client, current).map_err(AttemptFailure::Blocked)
     }
 
-    async fn confirm_idle(&self, group: &Group, withdrawal: Option<&str>) -> Result<(), Setback> {
+    async fn confirm_idle(&self, group: &Group, withdrawal: Option<&str>) -> Result<(), AttemptFailure> {
         let questions = group
             .members
             .values()
@@ -110,13 +113,18 @@ impl Attempt<'_> {
                 withdrawal,
             ) {
                 Idleness::Idle => Ok(()),
-                Idleness::Busy(left) => Err(Setback::Busy(left)),
-                Idleness::Unknown(node) => Err(Setback::Blocked(Blocker::SilentNode(node.clone()))),
+                Idleness::Busy(left) => Err(AttemptFailure::Busy(left)),
+                Idleness::Unknown(node) => Err(AttemptFailure::Blocked(Blocker::SilentNode(node.clone()))),
             }
         })
     }
 
-    async fn enter(&self, group: &Group, reason: Reason, id: &str) -> Result<BTreeMap<String, u64>, Setback> {
+    async fn enter(
+        &self,
+        group: &Group,
+        reason: Reason,
+        id: &str,
+    ) -> Result<BTreeMap<String, u64>, AttemptFailure> {
         let change = |member: &Member| ServiceChange {
             name: member.service.name().into(),
             revision: member.service.revision(),
@@ -138,8 +146,8 @@ impl Attempt<'_> {
         commit(self.client, self.service.namespace(), &transition)
             .await
             .map_err(|error| match error.code {
-                404 | 409 => Setback::Changed,
-                _ => Setback::Blocked(Blocker::Refused(error.message)),
+                404 | 409 => AttemptFailure::Changed,
+                _ => AttemptFailure::Blocked(Blocker::Refused(error.message)),
             })
     }
 }

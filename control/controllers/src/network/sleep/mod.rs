@@ -27,11 +27,11 @@ use tokio::time::Instant;
 use crate::machinery::{
     self, Client, Key, Object, Outcome, Severity, Worker, client::api_error, resource_of,
 };
-use attempt::{Attempt, Setback};
+use attempt::{Attempt, AttemptFailure};
 use group::Blocker;
-use observe::Observed;
+use observe::ObservedState;
 use survey::Survey;
-use tracker::{Memory, Tracker, Work};
+use tracker::{SleepState, Tracker, Work};
 
 /// The most concurrent reconciles. The number is high because an attempt mostly waits for nodes.
 const PARALLEL: usize = 256;
@@ -83,11 +83,12 @@ impl Controller {
         };
         // A key whose memory lags the cache is skipped: the listener queues it again once it has seen this
         // state.
-        let is_current = |memory: &Memory| !memory.is_claimed && memory.reason == service::reason(&service);
+        let is_current =
+            |memory: &SleepState| !memory.is_claimed && memory.reason == service::reason(&service);
         let Some(memory) = self.tracker.get(&key).filter(is_current) else {
             return Ok(None);
         };
-        let observed = Observed::read(client, &service, &memory);
+        let observed = ObservedState::read(client, &service, &memory);
         self.tracker
             .queue
             .pace(&Work::Service(key.clone()), observed.pods.len());
@@ -125,7 +126,7 @@ impl Controller {
     }
 
     /// Makes an attempt, or returns the time until the next one.
-    async fn sleep_if_due(&self, service: &Arc<Service>, memory: &Memory) -> Option<Duration> {
+    async fn sleep_if_due(&self, service: &Arc<Service>, memory: &SleepState) -> Option<Duration> {
         let due = memory
             .retry
             .unwrap_or(memory.changed + service::sleep_after(service)?);
@@ -139,13 +140,13 @@ impl Controller {
             service,
         };
         let (delay, blocker) = match attempt.run().await.err()? {
-            Setback::Busy(left) => (
+            AttemptFailure::Busy(left) => (
                 left.max((memory.changed.elapsed() / 16).min(MAX_BUSY_BACKOFF)),
                 None,
             ),
-            Setback::Changed => (MIN_RETRY, None),
-            Setback::Blocked(blocker @ Blocker::Refused(_)) => (MAX_BLOCKED_RETRY, Some(blocker)),
-            Setback::Blocked(blocker) => (
+            AttemptFailure::Changed => (MIN_RETRY, None),
+            AttemptFailure::Blocked(blocker @ Blocker::Refused(_)) => (MAX_BLOCKED_RETRY, Some(blocker)),
+            AttemptFailure::Blocked(blocker) => (
                 (memory.changed.elapsed() / 4).min(MAX_BLOCKED_RETRY),
                 Some(blocker),
             ),

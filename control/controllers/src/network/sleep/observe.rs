@@ -8,7 +8,7 @@ use skiff_sleep_plan::{Facts, Record, Workload};
 
 use super::{
     claims, service,
-    tracker::Memory,
+    tracker::SleepState,
     workload::{self, Tree},
 };
 use crate::machinery::{Client, Object, pods};
@@ -18,17 +18,17 @@ const MAX_MESSAGE_BYTES: usize = 1024;
 /// too.
 const FATAL_RESTARTS: i32 = 2;
 
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     client: &'a Client,
     service: &'a Service,
-    memory: &'a Memory,
+    memory: &'a SleepState,
     pub record: Option<Record>,
     workloads: Vec<Workload>,
     pub pods: Vec<Arc<Pod>>,
 }
 
-impl<'a> Observed<'a> {
-    pub fn read(client: &'a Client, service: &'a Service, memory: &'a Memory) -> Self {
+impl<'a> ObservedState<'a> {
+    pub fn read(client: &'a Client, service: &'a Service, memory: &'a SleepState) -> Self {
         let record = service::record(service);
         let recorded = record.iter().flat_map(|record| &record.workloads);
         let workloads = recorded

@@ -45,7 +45,7 @@ impl fmt::Display for Work {
 }
 
 #[derive(Clone)]
-pub struct Memory {
+pub struct SleepState {
     pub reason: Option<Reason>,
     /// The time of the last change of `reason`.
     pub entered: Instant,
@@ -63,7 +63,7 @@ pub struct Memory {
     labels: Vec<Vec<(String, String)>>,
 }
 
-impl Memory {
+impl SleepState {
     fn new() -> Self {
         let now = Instant::now();
         Self {
@@ -88,7 +88,7 @@ impl Memory {
 #[derive(Default)]
 pub struct Tracker {
     pub queue: Queue<Work>,
-    services: Mutex<HashMap<Key, Memory>>,
+    services: Mutex<HashMap<Key, SleepState>>,
 }
 
 /// Keeps other reconciles away from the Services of an attempt, and queues them when it is dropped.
@@ -124,12 +124,12 @@ impl Tracker {
         self.services.lock().is_empty()
     }
 
-    pub fn get(&self, key: &Key) -> Option<Memory> {
+    pub fn get(&self, key: &Key) -> Option<SleepState> {
         self.services.lock().get(key).cloned()
     }
 
     /// Changes the memory of a tracked Service, and queues it.
-    pub fn update(&self, key: &Key, change: impl FnOnce(&mut Memory)) {
+    pub fn update(&self, key: &Key, change: impl FnOnce(&mut SleepState)) {
         match self.services.lock().get_mut(key) {
             Some(memory) => change(memory),
             None => return,
@@ -203,7 +203,7 @@ impl Tracker {
             services.remove(&key);
             return;
         };
-        let memory = services.entry(key.clone()).or_insert_with(Memory::new);
+        let memory = services.entry(key.clone()).or_insert_with(SleepState::new);
         let recorded = service::record(&current).unwrap_or_default().pods;
         memory.labels = recorded
             .into_iter()
@@ -257,7 +257,7 @@ impl Tracker {
         caches: &Caches,
         namespace: &str,
         labels: &Labels,
-        change: impl Fn(&mut Memory),
+        change: impl Fn(&mut SleepState),
     ) {
         if self.is_empty() {
             return;

@@ -36,7 +36,7 @@ use crate::{
     network::sleep,
 };
 use behavior::History;
-use plan::{Measured, Observed};
+use plan::{Measurement, ObservedState};
 use status::{Failure, Report};
 use target::{Scale, Target};
 
@@ -161,7 +161,7 @@ impl Controller {
             .as_ref()
             .ok()
             .and_then(|measured| self.leaving_zero_to_sleep(autoscaler, &measured.pods));
-        let observed = Observed {
+        let observed = ObservedState {
             autoscaler: raised.as_ref().unwrap_or(autoscaler),
             scale: &scale,
             measured,
@@ -206,11 +206,11 @@ impl Controller {
         &self,
         autoscaler: &HorizontalPodAutoscaler,
         scale: &Scale,
-    ) -> Result<Measured, Failure> {
+    ) -> Result<Measurement, Failure> {
         let selector = parse_selector(&scale.selector);
         self.with_state(autoscaler, |state| state.selector = selector.clone().ok());
         if !plan::needs_metrics(autoscaler, scale) {
-            return Ok(Measured::default());
+            return Ok(Measurement::default());
         }
         let selector = selector?;
         let pods = self
@@ -229,7 +229,7 @@ impl Controller {
             return Err(Failure::new("AmbiguousSelector", message));
         }
         let readings = metrics::read_all(&self.client, autoscaler, &scale.selector).await;
-        Ok(Measured { pods, readings })
+        Ok(Measurement { pods, readings })
     }
 
     /// The names of the other autoscalers whose targets select any of these pods.

@@ -17,15 +17,15 @@ use super::{
     target::Scale,
 };
 
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     pub autoscaler: &'a HorizontalPodAutoscaler,
     pub scale: &'a Scale,
     /// Unused unless [`needs_metrics`].
-    pub measured: Result<Measured, Failure>,
+    pub measured: Result<Measurement, Failure>,
 }
 
 #[derive(Default)]
-pub struct Measured {
+pub struct Measurement {
     pub pods: Vec<Arc<Pod>>,
     /// One for each entry of `spec.metrics`.
     pub readings: Vec<Result<Reading, AutoscaleError>>,
@@ -62,8 +62,8 @@ pub fn needs_metrics(autoscaler: &HorizontalPodAutoscaler, scale: &Scale) -> boo
     limits.contains(&scale.desired) && !is_disabled(autoscaler, scale)
 }
 
-pub fn plan(observed: Observed<'_>, history: &mut History, now: Timestamp) -> Plan {
-    let Observed {
+pub fn plan(observed: ObservedState<'_>, history: &mut History, now: Timestamp) -> Plan {
+    let ObservedState {
         autoscaler,
         scale,
         measured,
@@ -86,7 +86,7 @@ pub fn plan(observed: Observed<'_>, history: &mut History, now: Timestamp) -> Pl
 
     let decision = if needs_metrics(autoscaler, scale) {
         let recommendation = match measured {
-            Ok(Measured { pods, readings }) => {
+            Ok(Measurement { pods, readings }) => {
                 let calculator = Calculator {
                     spec,
                     scale,

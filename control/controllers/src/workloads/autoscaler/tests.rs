@@ -8,7 +8,7 @@ use super::{
     behavior::History,
     error::AutoscaleError,
     metrics::{PodSample, Reading},
-    plan::{Measured, Observed, plan},
+    plan::{Measurement, ObservedState, plan},
     target::Scale,
 };
 
@@ -105,10 +105,10 @@ impl Bench {
             actual: self.replicas,
             selector: String::new(),
         };
-        let observed = Observed {
+        let observed = ObservedState {
             autoscaler: &self.autoscaler,
             scale: &scale,
-            measured: Ok(Measured { pods, readings }),
+            measured: Ok(Measurement { pods, readings }),
         };
         let mut plan = plan(observed, &mut self.history, at(self.seconds));
         if let Some(rescale) = plan.rescale {

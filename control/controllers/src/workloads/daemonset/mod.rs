@@ -31,7 +31,7 @@ use crate::machinery::{
 };
 use backoff::Backoff;
 use placement::Placement;
-use plan::{Observed, Slot};
+use plan::{ObservedState, Slot};
 
 /// A backoff, after the uid and generation of the set that it applies to.
 type ScopedBackoff = (String, Option<i64>, Backoff);
@@ -101,7 +101,7 @@ impl Controller {
         let hash = hash_of(&history.latest);
         let prototype = placement::prototype(set, hash);
         let slots = self.slots(set, &prototype, pods);
-        let mut observed = Observed { set, hash, slots };
+        let mut observed = ObservedState { set, hash, slots };
         let stepped = if set.is_terminating() {
             Ok(None)
         } else {
@@ -160,7 +160,7 @@ impl Controller {
     }
 
     /// Plans one step and carries it out.
-    async fn step(&self, observed: &Observed<'_>, prototype: &Pod) -> Outcome {
+    async fn step(&self, observed: &ObservedState<'_>, prototype: &Pod) -> Outcome {
         let client = &self.client;
         let set = observed.set;
         let now = self.client.now();

@@ -27,7 +27,7 @@ pub struct Slot {
 }
 
 /// The state that a plan is computed from.
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     pub set: &'a DaemonSet,
     /// The hash of the latest revision.
     pub hash: &'a str,
@@ -55,14 +55,14 @@ enum Strategy {
 }
 
 /// The pods that stay on a node after [`prune`].
-struct Kept<'a> {
+struct KeptPods<'a> {
     slot: &'a Slot,
     outdated: Option<&'a Replica>,
     updated: Option<&'a Replica>,
 }
 
 /// Plans the next step.
-pub fn plan(observed: &Observed<'_>, backoff: &Backoff, now: Timestamp) -> Plan {
+pub fn plan(observed: &ObservedState<'_>, backoff: &Backoff, now: Timestamp) -> Plan {
     let strategy = strategy(observed);
     let surges = matches!(strategy, Strategy::Surge(_));
     let mut plan = Plan::default();
@@ -96,14 +96,14 @@ pub fn plan(observed: &Observed<'_>, backoff: &Backoff, now: Timestamp) -> Plan 
     plan
 }
 
-fn desired<'a>(observed: &'a Observed<'_>) -> impl Iterator<Item = &'a Slot> {
+fn desired<'a>(observed: &'a ObservedState<'_>) -> impl Iterator<Item = &'a Slot> {
     observed
         .slots
         .iter()
         .filter(|slot| slot.placement == Placement::Run)
 }
 
-fn strategy(observed: &Observed<'_>) -> Strategy {
+fn strategy(observed: &ObservedState<'_>) -> Strategy {
     let strategy = observed.set.spec.update_strategy.as_ref();
     if strategy.is_some_and(|s| s.type_.as_deref() == Some("OnDelete")) {
         return Strategy::OnDelete;
@@ -135,7 +135,7 @@ fn delete_terminal(slot: &Slot, delay: Option<Duration>, plan: &mut Plan) {
 
 /// Keeps the first active pod of a node and deletes the rest. With surge, a ready outdated pod stays until
 /// the updated one is available.
-fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> Kept<'a> {
+fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> KeptPods<'a> {
     let mut outdated = None;
     let mut updated = None;
     for replica in slot
@@ -161,7 +161,7 @@ fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> Kept<
         plan.delete.push(old.pod.clone());
         outdated = None;
     }
-    Kept {
+    KeptPods {
         slot,
         outdated,
         updated,
@@ -170,8 +170,8 @@ fn prune<'a>(slot: &'a Slot, hash: &str, surges: bool, plan: &mut Plan) -> Kept<
 
 /// Deletes outdated pods: unavailable ones at once, the others while fewer than `limit` nodes are
 /// unavailable.
-fn replace(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
-    let is_unavailable = |k: &&Kept<'_>| {
+fn replace(kept: &[KeptPods<'_>], limit: i32, plan: &mut Plan) {
+    let is_unavailable = |k: &&KeptPods<'_>| {
         k.slot.placement == Placement::Run && !k.outdated.or(k.updated).is_some_and(|r| r.available)
     };
     let room = limit - count(kept.iter().filter(is_unavailable));
@@ -180,16 +180,16 @@ fn replace(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
 
 /// Creates updated pods beside outdated ones: at once beside unavailable ones, else while fewer than `limit`
 /// nodes wait for theirs.
-fn surge(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
+fn surge(kept: &[KeptPods<'_>], limit: i32, plan: &mut Plan) {
     let nodes = || kept.iter().filter(|k| k.slot.placement == Placement::Run);
     // A terminal pod is a failed attempt that waits out its backoff.
-    let has_failed = |k: &Kept<'_>| {
+    let has_failed = |k: &KeptPods<'_>| {
         k.slot
             .replicas
             .iter()
             .any(|r| !r.terminating && pods::is_terminal(&r.pod))
     };
-    let is_waiting = |k: &&Kept<'_>| {
+    let is_waiting = |k: &&KeptPods<'_>| {
         k.updated
             .map_or(k.outdated.is_none() || has_failed(k), |r| !r.available)
     };
@@ -209,7 +209,7 @@ fn surge(kept: &[Kept<'_>], limit: i32, plan: &mut Plan) {
 
 /// Deletes the outdated pods of nodes that get no updated one: unavailable ones at once, the others while
 /// more than `desired` nodes are available.
-fn retire(kept: &[Kept<'_>], desired: i32, plan: &mut Plan) {
+fn retire(kept: &[KeptPods<'_>], desired: i32, plan: &mut Plan) {
     let serving = kept.iter().filter_map(|k| k.outdated.or(k.updated));
     let room = count(serving.filter(|r| r.available)) - desired;
     let closed = kept
@@ -229,7 +229,7 @@ fn delete_within<'a>(replicas: impl Iterator<Item = &'a Replica>, mut room: i32,
 }
 
 /// Computes the status. A node with several pods counts as updated only when all of them are.
-pub fn status(observed: &Observed<'_>, collision_count: Option<i32>) -> DaemonSetStatus {
+pub fn status(observed: &ObservedState<'_>, collision_count: Option<i32>) -> DaemonSetStatus {
     let occupied = || desired(observed).filter(|slot| !slot.replicas.is_empty());
     let wanted = count(desired(observed));
     let available = count(occupied().filter(|slot| slot.replicas.iter().any(|r| r.counts_as_available)));

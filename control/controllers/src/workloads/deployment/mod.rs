@@ -21,7 +21,7 @@ use crate::{
         selector::{self, Labels},
     },
 };
-use plan::{Action, Observed, Plan, plan};
+use plan::{Action, ObservedState, Plan, plan};
 
 pub struct Controller {
     client: Client,
@@ -85,7 +85,7 @@ impl Controller {
             .filter(|s| rollout::is_recreate(&deployment) && has_pods(s.uid()))
             .map(|s| s.uid().to_owned())
             .collect();
-        let observed = Observed {
+        let observed = ObservedState {
             deployment: deployment.clone(),
             sets,
             with_pods,

@@ -13,7 +13,7 @@ use super::{revision, rollout, status};
 use crate::machinery::Object;
 
 /// The state that a plan is computed from.
-pub struct Observed {
+pub struct ObservedState {
     pub deployment: Arc<Deployment>,
     pub sets: Vec<Arc<ReplicaSet>>,
     /// uids of the sets with pods that have not ended, those being deleted included.
@@ -58,7 +58,7 @@ struct Work {
 }
 
 struct Planner<'a> {
-    observed: &'a Observed,
+    observed: &'a ObservedState,
     deployment: Deployment,
     now: Timestamp,
     work: Vec<Work>,
@@ -72,7 +72,7 @@ struct Planner<'a> {
 }
 
 /// Plans the next step.
-pub fn plan(observed: &Observed, now: Timestamp) -> Plan {
+pub fn plan(observed: &ObservedState, now: Timestamp) -> Plan {
     let deployment = (*observed.deployment).clone();
     let work = observed.sets.iter().map(|s| Work {
         old: Some(s.clone()),

@@ -19,7 +19,7 @@ use crate::machinery::{
     self, Client, Key, Object, Outcome, Queue, Scalable, Worker, listen,
     selector::{self, Labels},
 };
-use plan::{Observed, plan};
+use plan::{ObservedState, plan};
 
 pub struct Controller {
     client: Client,
@@ -68,7 +68,7 @@ impl Controller {
         self.queue.pace(&key, selected.len());
         let wanted = owners::desired_replicas(&self.client, &selected).await;
         let plan = plan(
-            &Observed {
+            &ObservedState {
                 budget: &budget,
                 pods: selected,
                 wanted,

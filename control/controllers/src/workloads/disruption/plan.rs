@@ -26,7 +26,7 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 const CONDITION: &str = "DisruptionAllowed";
 
 /// The state that a plan is computed from.
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     pub budget: &'a PodDisruptionBudget,
     /// Pods its selector selects.
     pub pods: Vec<Arc<Pod>>,
@@ -44,7 +44,7 @@ pub struct Plan {
 }
 
 /// Plans the status of a budget. Source: `pkg/controller/disruption/disruption.go`.
-pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
+pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     let budget = observed.budget;
     let spec = budget.spec.clone().unwrap_or_default();
     let before = budget.status.clone().unwrap_or_default();

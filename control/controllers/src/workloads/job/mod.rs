@@ -34,7 +34,7 @@ use k8s_openapi::{
 use crate::machinery::{
     self, Client, Error, Key, Object, Outcome, Queue, Severity, Worker, listen, ownership, selector,
 };
-use plan::{Observed, Plan, plan};
+use plan::{ObservedState, Plan, plan};
 use tracker::Tracker;
 
 /// The `managedBy` value that names this controller.
@@ -153,7 +153,7 @@ impl Controller {
             pods.iter().for_each(|pod| self.tracker.add(pod));
         }
         let namespace = caches.namespaces.get("", job.namespace());
-        let observed = Observed {
+        let observed = ObservedState {
             job,
             spec,
             streak: self.tracker.streak(job, spec, &pods),

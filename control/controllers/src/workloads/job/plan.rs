@@ -25,7 +25,7 @@ use crate::{
 pub const MAX_WRITES: usize = 500;
 
 /// The state that a plan is computed from.
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     pub job: &'a Job,
     pub spec: &'a JobSpec,
     /// The Job's pods. Those that are finished and counted may be missing.
@@ -52,7 +52,7 @@ pub struct Plan {
     pub again: Option<Duration>,
 }
 
-impl Observed<'_> {
+impl ObservedState<'_> {
     pub fn is_indexed(&self) -> bool {
         self.spec.completion_mode.as_deref() == Some("Indexed")
     }
@@ -81,8 +81,8 @@ impl Observed<'_> {
 }
 
 /// Computes the plan for a Job that is not finished.
-pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
-    let Observed { job, spec, .. } = *observed;
+pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
+    let ObservedState { job, spec, .. } = *observed;
     let mut plan = Plan {
         status: job.status.clone().unwrap_or_default(),
         ..Plan::default()
@@ -134,7 +134,7 @@ impl Plan {
 
     /// Deletes the active pods of a Job whose outcome is decided, and sets the terminal condition once all
     /// are ended and counted.
-    fn finish(&mut self, observed: &Observed<'_>, verdict: JobCondition, now: Timestamp) {
+    fn finish(&mut self, observed: &ObservedState<'_>, verdict: JobCondition, now: Timestamp) {
         let untracked: HashSet<&str> = self.untrack.iter().map(|pod| pod.uid()).collect();
         let deletable = observed
             .active()
@@ -157,7 +157,7 @@ impl Plan {
         }
     }
 
-    fn set_suspended(&mut self, observed: &Observed<'_>, now: Timestamp) {
+    fn set_suspended(&mut self, observed: &ObservedState<'_>, now: Timestamp) {
         let was_suspended = conditions::get(observed.job, SUSPENDED).is_some();
         let condition = match (was_suspended, observed.spec.suspend == Some(true)) {
             (false, true) => conditions::new(SUSPENDED, "JobSuspended", "Job suspended", now),
@@ -171,7 +171,7 @@ impl Plan {
     }
 
     /// Deletes surplus pods, or else creates the missing ones.
-    fn scale(&mut self, observed: &Observed<'_>, tally: &Tally, now: Timestamp) {
+    fn scale(&mut self, observed: &ObservedState<'_>, tally: &Tally, now: Timestamp) {
         let spec = observed.spec;
         let active = observed.active().count();
         let parallelism = i64::from(spec.parallelism.unwrap_or(1));
@@ -227,7 +227,7 @@ impl Plan {
 }
 
 /// The active pods to delete: those with an invalid or duplicate index, then those above `wanted`.
-fn surplus(observed: &Observed<'_>, wanted: usize, now: Timestamp) -> Vec<Arc<Pod>> {
+fn surplus(observed: &ObservedState<'_>, wanted: usize, now: Timestamp) -> Vec<Arc<Pod>> {
     let mut active: Vec<Arc<Pod>> = observed.active().cloned().collect();
     let mut seen = HashSet::new();
     // Of two pods with one index the ready one stays, or else the older one.

@@ -11,7 +11,7 @@ use skiff_resources::kinds::job::Indexes;
 
 use super::{
     conditions::{self, FAILURE_TARGET, SUCCESS_CRITERIA_MET},
-    plan::Observed,
+    plan::ObservedState,
     pod,
     tally::Tally,
 };
@@ -35,13 +35,13 @@ const FAILED_INDEXES: (&str, &str) = ("FailedIndexes", "Job has failed indexes")
 /// The effect of a pod's failure.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Action {
-    /// It counts towards the backoff limits.
+    /// The failure counts towards the backoff limits.
     Count,
-    /// It does not count.
+    /// The failure does not count.
     Ignore,
-    /// It counts, and the index is not retried.
+    /// The failure counts, and the index is not retried.
     FailIndex,
-    /// It counts, and the Job fails with this message.
+    /// The failure counts, and the Job fails with this message.
     FailJob(String),
 }
 
@@ -89,12 +89,12 @@ pub fn until_deadline(spec: &JobSpec, start: Timestamp, now: Timestamp) -> Optio
 /// The `FailureTarget` or `SuccessCriteriaMet` condition, once the outcome of the Job is decided. A stored
 /// one is final.
 pub fn verdict(
-    observed: &Observed<'_>,
+    observed: &ObservedState<'_>,
     tally: &Tally,
     is_overdue: bool,
     now: Timestamp,
 ) -> Option<JobCondition> {
-    let Observed { job, spec, .. } = *observed;
+    let ObservedState { job, spec, .. } = *observed;
     if let Some(stored) =
         conditions::get(job, SUCCESS_CRITERIA_MET).or_else(|| conditions::get(job, FAILURE_TARGET))
     {
@@ -140,7 +140,7 @@ pub fn verdict(
     })
 }
 
-fn is_past_backoff_limit(observed: &Observed<'_>, tally: &Tally) -> bool {
+fn is_past_backoff_limit(observed: &ObservedState<'_>, tally: &Tally) -> bool {
     let Some(limit) = observed.spec.backoff_limit.map(i64::from) else {
         return false;
     };

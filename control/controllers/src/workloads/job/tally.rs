@@ -12,7 +12,7 @@ use k8s_openapi::api::{
 use skiff_resources::kinds::job::Indexes;
 
 use super::{
-    plan::{MAX_WRITES, Observed},
+    plan::{MAX_WRITES, ObservedState},
     pod::{self, Attempt},
     policy::{self, Action},
 };
@@ -62,7 +62,7 @@ fn uncounted(status: &JobStatus) -> [&[String]; 2] {
 
 impl Tally {
     /// Adds the pods that `status` does not include yet to its counts.
-    pub fn new(observed: &Observed<'_>, status: &JobStatus) -> Self {
+    pub fn new(observed: &ObservedState<'_>, status: &JobStatus) -> Self {
         let spec = observed.spec;
         let completions = spec.completions.unwrap_or_default().into();
         let [succeeded, failed] = uncounted(status);
@@ -134,7 +134,12 @@ impl Tally {
 
     /// Updates the counters and lists in `status`. Returns the pods whose finalizer may be removed once that
     /// is stored.
-    pub fn record(&self, observed: &Observed<'_>, status: &mut JobStatus, stage: Stage) -> Vec<Arc<Pod>> {
+    pub fn record(
+        &self,
+        observed: &ObservedState<'_>,
+        status: &mut JobStatus,
+        stage: Stage,
+    ) -> Vec<Arc<Pod>> {
         let spec = observed.spec;
         let tracked: HashSet<&str> = observed.tracked().map(|pod| pod.uid()).collect();
         let settle = |uids: &[String], count: Option<i32>| {
@@ -201,7 +206,7 @@ impl Tally {
 /// The stage of a Job, which decides how its unfinished pods are counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// They keep their finalizers.
+    /// Unfinished pods keep their finalizers.
     Running,
     /// The Job has succeeded or is being deleted: they are not counted.
     Ending,

@@ -20,13 +20,13 @@ use crate::machinery::{
     selector::{self, Labels},
 };
 use crate::network::sleep::writers;
-use plan::{Observed, Plan, plan};
+use plan::{ObservedState, Plan, plan};
 
 /// A kind that keeps a number of identical pods.
 pub trait Replicated: Cached {
     /// Whether its selector matches these labels.
     fn selects(&self, labels: &Labels) -> bool;
-    /// Its metadata, spec and conditions as a ReplicaSet.
+    /// Returns the object's metadata, spec and conditions as a ReplicaSet.
     fn as_replica_set(&self) -> Cow<'_, ReplicaSet>;
     fn set_status(&mut self, status: ReplicaSetStatus);
 }
@@ -100,7 +100,7 @@ impl<T: Replicated> Replicator<T> {
             members.into_iter().partition(|member| member.is_deleting);
         let namespace = caches.namespaces.get("", set.namespace());
         let mut plan = plan(
-            &Observed {
+            &ObservedState {
                 set: &set,
                 may_create: namespace.is_none_or(|n| !n.is_terminating()),
                 active: &active,

@@ -16,7 +16,7 @@ const BURST: usize = 500;
 const REJECTED_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
 /// The state that a plan is computed from.
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     pub set: &'a ReplicaSet,
     /// False in a terminating namespace.
     pub may_create: bool,
@@ -39,7 +39,7 @@ pub struct Plan {
 }
 
 /// Plans the next step.
-pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
+pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     let set = observed.set;
     let spec = set.spec.clone();
     let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or_default();

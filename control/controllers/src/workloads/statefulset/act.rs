@@ -32,7 +32,7 @@ impl Writer<'_> {
             let name = identity::claim_name(template, pod.name());
             self.client.caches.claims.get(self.set.namespace(), &name)
         });
-        if let Some(claim) = existing.find(|claim| claims::is_doomed(claim, self.set, pod.name())) {
+        if let Some(claim) = existing.find(|claim| claims::will_be_deleted(claim, self.set, pod.name())) {
             let error = format!("pvc {} is being deleted", claim.name());
             self.failed("FailedCreate", &format!("create Pod {}", pod.name()), &error);
             return Ok(());

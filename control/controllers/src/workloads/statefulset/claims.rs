@@ -62,7 +62,7 @@ fn is_retention_reference(reference: &OwnerReference, set: &StatefulSet, pod_nam
 
 /// Whether the claim of a missing pod is being deleted, or is about to be because an earlier pod or set of
 /// that name owns it.
-pub fn is_doomed(claim: &PersistentVolumeClaim, set: &StatefulSet, pod_name: &str) -> bool {
+pub fn will_be_deleted(claim: &PersistentVolumeClaim, set: &StatefulSet, pod_name: &str) -> bool {
     let mut references = claim.metadata.owner_references.iter().flatten();
     claim.is_terminating()
         || references.any(|r| is_retention_reference(r, set, pod_name) && r.uid != set.uid())

@@ -29,7 +29,7 @@ use crate::machinery::{
     replica::Replica,
 };
 use act::Writer;
-use plan::{Observed, Revision};
+use plan::{ObservedState, Revision};
 
 pub struct Controller {
     client: Client,
@@ -101,7 +101,7 @@ impl Controller {
             return Ok(None);
         };
         let (current, current_template) = current_revision(set, &history);
-        let mut observed = Observed {
+        let mut observed = ObservedState {
             set,
             replicas: self.by_ordinal(set, pods),
             current,
@@ -139,7 +139,7 @@ impl Controller {
     }
 
     /// Plans one step and carries it out.
-    async fn step(&self, observed: &Observed<'_>, current_template: &PodTemplateSpec) -> Outcome {
+    async fn step(&self, observed: &ObservedState<'_>, current_template: &PodTemplateSpec) -> Outcome {
         let set = observed.set;
         let writer = Writer {
             client: &self.client,

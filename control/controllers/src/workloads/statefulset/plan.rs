@@ -22,7 +22,7 @@ const BURST: usize = 500;
 const REJECTED_DELAY: SignedDuration = SignedDuration::from_secs(5);
 
 /// The state that a plan is computed from.
-pub struct Observed<'a> {
+pub struct ObservedState<'a> {
     pub set: &'a StatefulSet,
     /// The set's pods by ordinal.
     pub replicas: BTreeMap<i64, Replica>,
@@ -51,7 +51,7 @@ pub struct Plan {
 }
 
 /// Plans the next step: missing pods first, then surplus ones, then outdated ones.
-pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
+pub fn plan(observed: &ObservedState<'_>, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     plan.may_scale_down = scale_up(observed, now, &mut plan).is_continue();
     if plan.may_scale_down && scale_down(observed, &mut plan).is_continue() {
@@ -60,7 +60,7 @@ pub fn plan(observed: &Observed<'_>, now: Timestamp) -> Plan {
     plan
 }
 
-impl Observed<'_> {
+impl ObservedState<'_> {
     fn is_ordered(&self) -> bool {
         self.set.spec.pod_management_policy.as_deref() != Some("Parallel")
     }
@@ -101,7 +101,7 @@ impl Observed<'_> {
 
 /// Creates missing pods and deletes terminal ones, lowest ordinal first. An ordinal counts as missing only
 /// once its pod has left the API, so two pods never share an identity.
-fn scale_up(observed: &Observed<'_>, now: Timestamp, plan: &mut Plan) -> ControlFlow<()> {
+fn scale_up(observed: &ObservedState<'_>, now: Timestamp, plan: &mut Plan) -> ControlFlow<()> {
     let first_updated = observed.first_updated();
     for ordinal in identity::ordinals(observed.set) {
         match observed.replicas.get(&ordinal) {
@@ -129,7 +129,7 @@ fn rejection_delay(pod: &Pod, now: Timestamp) -> Option<Duration> {
 }
 
 /// Deletes the pods whose ordinals are out of range, highest first.
-fn scale_down(observed: &Observed<'_>, plan: &mut Plan) -> ControlFlow<()> {
+fn scale_down(observed: &ObservedState<'_>, plan: &mut Plan) -> ControlFlow<()> {
     let ordinals = identity::ordinals(observed.set);
     let surplus = observed
         .replicas
@@ -153,7 +153,7 @@ fn scale_down(observed: &Observed<'_>, plan: &mut Plan) -> ControlFlow<()> {
 }
 
 /// Deletes outdated pods from the highest ordinal down to the partition, within `maxUnavailable`.
-fn roll(observed: &Observed<'_>, plan: &mut Plan) {
+fn roll(observed: &ObservedState<'_>, plan: &mut Plan) {
     if observed.is_on_delete() {
         return;
     }
@@ -191,7 +191,7 @@ fn roll(observed: &Observed<'_>, plan: &mut Plan) {
 }
 
 /// Computes the status. The update revision becomes the current one when every pod has it and is ready.
-pub fn status(observed: &Observed<'_>, collision_count: Option<i32>) -> StatefulSetStatus {
+pub fn status(observed: &ObservedState<'_>, collision_count: Option<i32>) -> StatefulSetStatus {
     let set = observed.set;
     let all = || observed.replicas.values();
     let replicas = count(all());
