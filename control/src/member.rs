@@ -698,6 +698,10 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn a_server_that_waits_to_be_taken_in_ends_when_its_store_has_closed() {
         let dir = tempfile::tempdir().unwrap();
         let config = skiff_store::Config {

@@ -90,6 +90,10 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn a_snapshot_dated_in_the_future_does_not_shorten_the_interval() {
         let dir = tempfile::tempdir().unwrap();
         let config = skiff_store::Config::new(dir.path().join("store"));

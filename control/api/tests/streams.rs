@@ -20,6 +20,10 @@ use tokio_util::compat::{FuturesAsyncReadCompatExt, TokioAsyncReadCompatExt};
 const DEFAULT: &str = "/api/v1/namespaces/default";
 
 /// Answers as the node: with the requested path, two chunks for a followed log, or an echo after an upgrade.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn node_answer(
     request: Request<hyper::body::Incoming>,
 ) -> Result<Response<BoxBody<Bytes, Infallible>>, Infallible> {
@@ -58,6 +62,10 @@ async fn node_answer(
 }
 
 /// Dials the tunnel and serves it until the test ends.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn connect_node(client: &Client, name: &str) -> anyhow::Result<()> {
     let mut connection = dial(client, name).await?;
     tokio::spawn(async move {

@@ -146,6 +146,10 @@ fn expensive_expressions_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn a_budget_is_shared_and_costly_work_completes_off_the_worker() {
     let task = tokio::spawn(async {
         let program = Program::compile("size(lists.range(20000))", &Environment::default()).unwrap();
@@ -159,6 +163,10 @@ async fn a_budget_is_shared_and_costly_work_completes_off_the_worker() {
 }
 
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 fn nesting_is_evaluated_or_refused_within_a_small_stack() {
     let shapes: [fn(usize) -> String; 9] = [
         |n| format!("{}1{}", "(".repeat(n), ")".repeat(n)),

@@ -45,6 +45,10 @@ struct Driver<S: StateMachine, D: LogDisk, T> {
 }
 
 /// Starts the threads "raft" and "raft-log".
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the death of either thread closes the store"
+)]
 pub(crate) fn start<S: StateMachine, D: LogDisk, T: Transport>(
     config: &Config,
     log: Arc<D>,
@@ -209,6 +213,10 @@ impl<S: StateMachine, D: LogDisk, T: Transport> Driver<S, D, T> {
     }
 
     /// Runs a job on its own thread. The job fails if it panics, or if the thread cannot be spawned.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a failure of the job is reported to Raft's core"
+    )]
     fn off_thread<V: 'static>(
         &self,
         name: &str,

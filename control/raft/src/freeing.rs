@@ -34,6 +34,10 @@ impl SpaceReclaimer {
     ///
     /// # Errors
     /// The directory cannot be opened, or the thread cannot be spawned.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "without this thread, files are freed at once"
+    )]
     pub fn start(dir: &Path, health: Arc<FileHealth>) -> io::Result<Self> {
         let dir = File::open(dir)?;
         let (sender, files) = mpsc::channel::<UnlinkedFile>();

@@ -387,6 +387,10 @@ async fn a_slow_disk_of_the_leader_does_not_cost_it_the_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn a_follower_with_a_slow_disk_does_not_take_its_leader_for_unreachable() {
     let (members, [_first, second, _third]) = three_led_by_the_first().await;
     second.propose(Bytes::from_static(b"quick")).await.unwrap();
@@ -407,6 +411,10 @@ async fn a_follower_with_a_slow_disk_does_not_take_its_leader_for_unreachable() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn a_leader_whose_disk_is_full_hands_over_to_one_that_has_space() {
     let (members, [first, second, third]) = three_led_by_the_first().await;
     write(&[&first], "before").await;

@@ -263,6 +263,10 @@ impl Peers {
 
     /// Serves a stream that a member has opened. The stream ends when the member is removed; the member
     /// learns of its removal when its next connection is refused.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the other end of the connection sees the task die"
+    )]
     pub fn accept(self: &Arc<Self>, member: u64, kind: StreamKind, announced: &Announcement, io: BoxStream) {
         let mut by_id = self.by_id.lock();
         // Drop the stream of a member that has just joined and is not known here yet; the member will

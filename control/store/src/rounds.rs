@@ -74,6 +74,7 @@ impl Rounds {
     }
 
     /// Announces the changes up to `newest`, or schedules a round for them.
+    #[expect(clippy::disallowed_methods, reason = "the task is only a timer")]
     pub fn changed(self: &Arc<Self>, newest: Revision) {
         self.newest.fetch_max(newest, Ordering::Relaxed);
         match self.runtime.get() {

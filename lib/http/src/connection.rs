@@ -55,6 +55,10 @@ pub async fn send_once<B: RequestBody>(
     Ok((sender.send_request(request).await?, guard))
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the other end of the connection sees the task die"
+)]
 async fn start<B: RequestBody>(
     stream: impl Stream,
     stop: impl Future<Output = ()> + Send + 'static,
@@ -90,6 +94,10 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn a_single_request_closes_its_connection_with_its_guard() {
         let (near, far) = duplex(1024);
         let server = tokio::spawn(serve(far));
@@ -99,6 +107,10 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn a_connection_closes_when_it_is_stopped_or_no_longer_used() {
         for is_stopped in [true, false] {
             let (near, far) = duplex(1024);

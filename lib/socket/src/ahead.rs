@@ -97,6 +97,10 @@ mod tests {
     use super::{super::testing::pair, *};
 
     #[tokio::test]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn bytes_come_in_order_whatever_is_asked_for_and_an_idle_socket_holds_no_buffer() {
         let data: Vec<u8> = (0..300_000_u32).map(|index| (index % 251) as u8).collect();
         let (near, mut far) = pair().await;

@@ -90,6 +90,7 @@ impl Tasks {
     ///
     /// # Errors
     /// The thread cannot be created.
+    #[expect(clippy::disallowed_methods, reason = "this is the wrapper")]
     pub fn spawn_essential_thread(
         &self,
         name: &'static str,
@@ -208,6 +209,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn a_task_that_is_spawned_during_the_wait_is_seen() {
         for is_empty in [true, false] {
             let tasks = Tasks::default();

@@ -138,6 +138,10 @@ mod tests {
     use super::*;
 
     /// Starts work that hangs until the result is dropped.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn hang(path: PathBuf) -> (mpsc::Sender<()>, tokio::task::JoinHandle<()>) {
         let (release, released) = mpsc::channel();
         let (started, has_started) = oneshot::channel();

@@ -95,6 +95,10 @@ mod tests {
     use super::*;
 
     /// Returns the error and the pause after a server has sent `response` and kept the connection open.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn failure(response: String) -> (String, Duration) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let request = Request::get(format!("http://{}", listener.local_addr().unwrap()));

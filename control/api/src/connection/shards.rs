@@ -75,6 +75,7 @@ impl Shards {
 }
 
 /// Runs `work` as [`Shards::aside`] does, but on any runtime.
+#[expect(clippy::disallowed_methods, reason = "the caller awaits the task")]
 pub(crate) async fn run_on<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
@@ -85,6 +86,7 @@ pub(crate) async fn run_on<T: Send + 'static>(
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "the thread only hosts a runtime")]
 fn start_shard(number: usize, end: CancellationToken) -> io::Result<Handle> {
     // The runtime is built on its own thread. Otherwise a failed spawn would drop it here, inside another
     // runtime, which is not allowed.
@@ -135,6 +137,10 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn tasks_from_other_threads_get_half_the_turns_of_a_busy_shard() {
         const TASKS: usize = 100;
         let end = CancellationToken::new();

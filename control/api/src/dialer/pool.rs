@@ -28,6 +28,10 @@ impl Pool {
     }
 
     /// Keeps a connection, once its current response has been read to the end.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the other end of the connection sees the task die"
+    )]
     pub(super) fn keep(&self, key: Key, mut sender: SendRequest<Body>) {
         let idle = self.0.clone();
         tokio::spawn(async move {

@@ -40,6 +40,10 @@ impl Refusal {
 ///
 /// # Errors
 /// As [`Dialer::node_for`], and 502 when the node does not take the port-forward.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the other end of the connection sees the task die"
+)]
 pub(super) async fn dial(
     dialer: &Dialer,
     node: &str,

@@ -95,6 +95,10 @@ mod tests {
     }
 
     /// Reads from a server with a `CA:TRUE` certificate, which hangs up without `close_notify`.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn read(trusted: &Root, signer: &Root, change: Change) -> io::Result<String> {
         let key = KeyPair::generate().unwrap();
         let leaf = ca_params(change).signed_by(&key, signer).unwrap();

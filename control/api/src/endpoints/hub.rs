@@ -55,6 +55,10 @@ impl Hub {
 
     /// Adds a stream, whose first batch reflects everything that the store had applied at the call. Returns
     /// `None` if the task ends meanwhile.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the hub logs its end, and starts again on demand"
+    )]
     pub(super) async fn subscribe(&self, node: &str, subscription: Subscription) -> Option<Subscriber> {
         let start = || {
             let (sender, commands) = mpsc::unbounded_channel();

@@ -35,6 +35,10 @@ pub(crate) fn is_for_members(info: &RequestInfo) -> bool {
 }
 
 /// Answers an authorized request. `member` is the sender's ID if it is a member.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the other end of the connection sees the task die"
+)]
 pub(crate) async fn answer(
     app: &Arc<App>,
     mut call: Call,

@@ -65,6 +65,10 @@ impl Handshake {
     }
 
     /// Answers 101, and sends the messages until they end, the client leaves or the server stops.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the other end of the connection sees the task die"
+    )]
     pub(super) fn send(
         self,
         messages: impl Stream<Item = Message> + Send + 'static,

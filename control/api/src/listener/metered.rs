@@ -46,6 +46,10 @@ impl Metered {
 }
 
 /// Queues for a turn. A separate task holds it, because a connection may stop reading at any time.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the other end of the connection sees the task die"
+)]
 fn queue_for_turn() -> oneshot::Receiver<()> {
     let (begin, begun) = oneshot::channel();
     tokio::spawn(async move {

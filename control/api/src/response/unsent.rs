@@ -23,6 +23,7 @@ struct Held<T> {
 
 impl<T: Send + 'static> Unsent<T> {
     /// Needs a running tokio runtime.
+    #[expect(clippy::disallowed_methods, reason = "the task is the timer of one response")]
     pub(crate) fn new(all: T) -> Self {
         let held = Arc::new(Mutex::new(Held {
             rest: Some(all),

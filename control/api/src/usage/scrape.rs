@@ -154,6 +154,7 @@ impl<R: Report> Scraper<R> {
         history.span()
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the task is only a timer")]
     fn history(&self, node: &str) -> SharedHistory<R> {
         let mut nodes = self.nodes.lock();
         if nodes.is_empty() {

@@ -12,6 +12,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::support::{Client, Cluster, eventually};
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 pub fn start_controllers(cluster: &Cluster) -> DropGuard {
     let (ca, root_ca) = tokio::sync::watch::channel("CA".to_owned());
     let config = Config {

@@ -52,6 +52,10 @@ impl Cluster {
     }
 
     /// Starts all controllers.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     pub fn start(&mut self) {
         let (resolved, gateways) = tokio::sync::watch::channel(None);
         let config = Config {

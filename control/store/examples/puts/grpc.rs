@@ -27,6 +27,10 @@ pub struct Client {
 }
 
 impl Client {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the benchmark is not part of the server"
+    )]
     pub async fn connect(address: &str) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -68,6 +72,10 @@ impl Client {
 }
 
 /// Commits the puts of all clients that connect.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark is not part of the server"
+)]
 pub async fn serve(listener: TcpListener, store: Store) -> anyhow::Result<()> {
     loop {
         let (stream, _) = listener.accept().await?;

@@ -67,6 +67,10 @@ async fn load(address: &str, seconds: u32, rate: Option<u32>) -> anyhow::Result<
 }
 
 /// `interval`: between the puts of a client; `None`: each follows the answer to the one before.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark is not part of the server"
+)]
 async fn step(
     targets: &[grpc::Client],
     clients: usize,

@@ -63,6 +63,10 @@ impl Transport for Wires {
 }
 
 /// Connects to a member, and batches the queued messages into one write.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark is not part of the server"
+)]
 fn wire(address: SocketAddr) -> mpsc::Sender<Message> {
     let (sender, messages) = mpsc::channel::<Message>();
     std::thread::spawn(move || {
@@ -96,6 +100,10 @@ fn wire(address: SocketAddr) -> mpsc::Sender<Message> {
     sender
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the benchmark is not part of the server"
+)]
 fn serve(listener: TcpListener, store: Store) {
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {

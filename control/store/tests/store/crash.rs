@@ -35,6 +35,10 @@ fn runtime() -> tokio::runtime::Runtime {
 
 /// Not a test of its own: the writing process of the test below.
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 fn child_writes_until_it_is_killed() {
     let Some(dir) = std::env::var_os(CHILD) else {
         return;
@@ -71,6 +75,10 @@ fn child_writes_until_it_is_killed() {
 }
 
 #[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 fn everything_acknowledged_is_there_after_kill_9_at_any_moment() {
     if std::env::var_os(CHILD).is_some() {
         return;

@@ -628,6 +628,10 @@ async fn a_full_disk_refuses_writes_and_is_over_when_there_is_space() {
 }
 
 #[tokio::test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn a_slow_disk_slows_writes_and_nothing_else() {
     let dir = tempfile::tempdir().unwrap();
     let (store, log_fault) = open_with_fault_switch(dir.path()).await;

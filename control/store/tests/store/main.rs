@@ -143,6 +143,10 @@ async fn what_is_committed_can_be_read_watched_and_is_there_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn many_commits_share_one_fsync() {
     let dir = tempfile::tempdir().unwrap();
     let (store, log_fault) = open_with_fault_switch(dir.path()).await;
@@ -172,6 +176,10 @@ async fn many_commits_share_one_fsync() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn of_concurrent_writers_with_one_condition_exactly_one_wins() {
     let dir = tempfile::tempdir().unwrap();
     let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();
@@ -210,6 +218,10 @@ async fn of_concurrent_writers_with_one_condition_exactly_one_wins() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn every_watcher_sees_every_change_under_its_prefix() {
     let dir = tempfile::tempdir().unwrap();
     let store = soon(Store::open(Config::new(dir.path()))).await.unwrap();

@@ -9,6 +9,10 @@ use super::{xml::parse_page, *};
 use crate::{Error, Operation, Permits};
 
 /// Serves one answer on each connection. The thread returns the requests.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 fn bucket(answers: &[(&str, &str)]) -> (Client, Permits, JoinHandle<Vec<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/b/", listener.local_addr().unwrap());

@@ -47,6 +47,10 @@ impl Undecodable {
     ///
     /// All readers give the Event of an object the same name, so the API keeps the first and refuses the
     /// others.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the task writes one Event, which may be lost"
+    )]
     pub fn report<F>(self, component: &str, create: impl FnOnce(Value) -> F)
     where
         F: Future<Output = ()> + Send + 'static,

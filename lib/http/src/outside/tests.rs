@@ -15,6 +15,10 @@ const OPTIONS: Options = Options {
 };
 
 /// Starts a server that gives every request this response. Returns its address and the requests' heads.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn serve(response: &'static str) -> (String, mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

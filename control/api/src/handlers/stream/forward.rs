@@ -72,6 +72,10 @@ pub(super) async fn send(
 }
 
 /// Sends a request over a dedicated stream, under another path and host, and returns the response.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the other end of the connection sees the task die"
+)]
 pub(super) async fn exchange(
     app: &App,
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -198,6 +202,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn a_node_that_stops_listening_is_heard_to_its_end() {
         let (mut client, near) = duplex(16);
         let (far, node) = duplex(1024);
@@ -226,6 +234,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn a_node_that_echoes_gets_all_input_of_a_client_that_has_left() {
         let (mut client, near) = duplex(100_000);
         let (far, mut node) = duplex(16);

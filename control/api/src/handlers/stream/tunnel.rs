@@ -26,6 +26,10 @@ pub(crate) fn tunnel_node(info: &RequestInfo) -> Option<&str> {
 }
 
 /// Answers 101 and keeps the tunnel until either side ends it. The caller has authorized the request.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the other end of the connection sees the task die"
+)]
 pub(crate) fn accept_tunnel(app: &Arc<App>, mut call: Call) -> Result<Response<Body>, Status> {
     let node = tunnel_node(&call.info)
         .ok_or_else(Status::no_such_path)?

@@ -47,6 +47,10 @@ impl ExtensionServer {
         .await
     }
 
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn serve<F: Future<Output = Answer> + Send + 'static>(
         client_ca: &str,
         answer: impl Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
@@ -132,6 +136,10 @@ async fn forward(
         .body(StreamBody::new(frames).boxed_unsync())?)
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn answer(mut request: Request<Incoming>) -> Answer {
     let uri = request.uri().to_string();
     let response = Response::builder();

@@ -14,6 +14,10 @@ use super::create;
 use crate::{in_process::answers, support::Cluster};
 
 /// Registers a node. `report` returns the document for a path, or `None` for a 404.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 pub async fn start(
     cluster: &Cluster,
     name: &str,

@@ -233,6 +233,10 @@ async fn the_issuers_of_a_file_work_together_and_follow_its_changes() -> anyhow:
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn a_flood_that_waits_is_refused_and_locks_out_no_known_key() -> anyhow::Result<()> {
     let issuer = Issuer::start().await?;
     let dir = tempfile::tempdir()?;

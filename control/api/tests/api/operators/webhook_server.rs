@@ -31,6 +31,10 @@ pub struct TlsServer {
 }
 
 impl TlsServer {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     pub async fn start<F: Future<Output = Reply> + Send + 'static>(
         serve: impl Fn(http::Request<Incoming>) -> F + Clone + Send + 'static,
     ) -> anyhow::Result<Self> {

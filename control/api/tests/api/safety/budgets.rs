@@ -19,6 +19,10 @@ use crate::support::{Client, Cluster, eventually};
 struct Connection(http2::SendRequest<Empty<Bytes>>, JoinHandle<hyper::Result<()>>);
 
 impl Connection {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn open(client: &Client) -> anyhow::Result<Self> {
         let (sender, connection) = http2::Builder::new(TokioExecutor::new())
             .initial_stream_window_size(16 << 10)

@@ -98,6 +98,10 @@ async fn anonymous_connections_end_whatever_they_send() -> anyhow::Result<()> {
     Ok(())
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn connect_http2(
     client: &Client,
     window: u32,
