@@ -14,7 +14,7 @@ use k8s_openapi::{
     },
 };
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{Cached, Client, Error, Object, Outcome, replica::Replica, selector};

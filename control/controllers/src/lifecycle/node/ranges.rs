@@ -59,7 +59,7 @@ pub enum Error {
 
 /// A range from which nodes get their podCIDRs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Stored", into = "Stored")]
+#[serde(try_from = "StoredRange", into = "StoredRange")]
 pub struct PodRange {
     /// Every cluster has IPv4.
     pub v4: Ipv4Net,

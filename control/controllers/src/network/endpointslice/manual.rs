@@ -13,7 +13,7 @@ use skiff_resources::validate::names;
 
 use super::{
     backends::Port,
-    carry_out, queue_slices_of,
+    apply_plan, queue_slices_of,
     slices::{Group, arrange, common},
     trigger::LAST_CHANGE,
 };

@@ -3,7 +3,7 @@
 use skiff_protocol::volume::BACKUP_REPOSITORY;
 use skiff_volume_plan::controller::Refusal;
 
-use crate::scheduler::trial::Misfit;
+use crate::scheduler::trial::FitError;
 
 /// A reason, worded for the user.
 #[derive(Debug, thiserror::Error)]
@@ -11,7 +11,7 @@ pub enum Obstacle {
     #[error(transparent)]
     State(#[from] Refusal),
     #[error(transparent)]
-    Misfit(#[from] Misfit),
+    FitError(#[from] FitError),
     #[error("claim {0}, which shares a pod with it, cannot move: {1}")]
     Peer(String, Box<Obstacle>),
     #[error("the move of claim {0}, which shares a pod with it, was cancelled")]
