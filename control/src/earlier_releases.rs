@@ -14,7 +14,7 @@ impl Default for Version {
     }
 }
 
-/// The words by which a member of release 0.4.0 or earlier recognises its removal, so refusals must keep them.
+/// The words by which a member of release 0.4.0 or earlier recognises its removal. Refusals keep them.
 pub(crate) const REMOVED_WORDS: &str = "was removed from the cluster";
 
 /// Whether a refusal says that this member was removed. A member of release 0.4.0 or earlier sends no cause,

@@ -538,6 +538,10 @@ mod tests {
     }
 
     #[tokio::test]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a test needs no supervision of its tasks"
+    )]
     async fn busy_controllers_delay_no_list_and_a_busy_api_no_raft_message() {
         let dir = tempfile::tempdir().unwrap();
         let member = alone(dir.path()).await.unwrap();

@@ -1,5 +1,5 @@
-//! Tests that complete the ban on bare spawns in `control/clippy.toml`. The ban keeps the server from starting
-//! a task or thread whose death nothing would notice.
+//! Tests that complete the ban on bare spawns in `control/clippy.toml`. The ban keeps the server from
+//! starting a task or thread whose death nothing would notice.
 
 use std::{fs, path::Path};
 

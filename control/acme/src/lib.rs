@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! Ingresses, Gateways ─► plan ─► controller ─► issuer ◄─► authority (the CA)
-//!                                                ├─► order history: orders, failures and limits of one namespace
+//!                                                ├─► order history: orders and limits of one namespace
 //!                                                ├─► challenges, which the nodes answer
 //!                                                └─► the TLS Secret, and events
 //! ```

@@ -49,6 +49,10 @@ impl Shards {
 
     /// Runs a connection on the shard that has the fewest. Its socket must be registered by the future, not
     /// before.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the other end of the connection sees the task die"
+    )]
     pub fn serve(&self, connection: impl Future<Output = ()> + Send + 'static) {
         let least = self.shards.iter().min_by_key(|shard| Arc::strong_count(shard));
         let shard = least.expect("there is one at least");

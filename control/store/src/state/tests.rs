@@ -225,7 +225,8 @@ proptest! {
                 let at = skiff_raft::Position { index: 7, term: 3, members: vec![1, 2, 3] };
                 let mut file = Vec::new();
                 Image::of(&state, at.clone()).write(&mut file).expect("to memory");
-                let (position, read) = Image::read(&mut file.as_slice()).expect("what was written").into_state(FEW_BLOCK_EVENTS);
+                let image = Image::read(&mut file.as_slice()).expect("what was written");
+                let (position, read) = image.into_state(FEW_BLOCK_EVENTS);
                 prop_assert_eq!(position, at);
                 prop_assert_eq!(read.live_bytes, state.live_bytes);
                 prop_assert_eq!(read.history.floor, state.history.floor);

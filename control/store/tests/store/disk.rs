@@ -128,6 +128,10 @@ async fn comes_down_to(bound: u64, dir: &Path) -> u64 {
 }
 
 /// Runs the futures concurrently.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test needs no supervision of its tasks"
+)]
 async fn all_at_once<F: Future<Output: Send + 'static> + Send + 'static>(work: impl Iterator<Item = F>) {
     let tasks: Vec<_> = work.map(tokio::spawn).collect();
     for task in tasks {

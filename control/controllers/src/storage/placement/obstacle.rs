@@ -11,7 +11,7 @@ pub enum Obstacle {
     #[error(transparent)]
     State(#[from] Refusal),
     #[error(transparent)]
-    FitError(#[from] FitError),
+    Misfit(#[from] FitError),
     #[error("claim {0}, which shares a pod with it, cannot move: {1}")]
     Peer(String, Box<Obstacle>),
     #[error("the move of claim {0}, which shares a pod with it, was cancelled")]
