@@ -12,8 +12,9 @@ use k8s_openapi::api::{
 use skiff_resources::validate::names;
 
 use super::{
+    apply_plan,
     backends::Port,
-    apply_plan, queue_slices_of,
+    queue_slices_of,
     slices::{Group, arrange, common},
     trigger::LAST_CHANGE,
 };
