@@ -107,6 +107,7 @@ impl ImageStore {
         for blob in blobs {
             let key = BlobKey::pushed(&blob.digest)?;
             let _alone = self.lock(&format!("copy {}", blob.digest)).await;
+            // A blob that cannot be opened is copied again, and replaced only by verified content.
             if self.on_disk(move |store| store.touch_blob(&key)).await.ok() != Some(blob.size) {
                 holders
                     .read(&blob.digest, None, |chunks| self.save_blob(chunks, blob))
@@ -165,13 +166,16 @@ impl<'a> Holders<'a> {
         let key = self.key(digest, diff_id)?;
         let local = key.clone();
         let mut text = format!("no node delivered {digest}");
+        // A blob that cannot be opened here is read from another node.
         if let Ok(blob) = self.store.on_disk(move |store| store.open_blob(&local)).await {
             match consume(blob.chunks(0)).await {
                 Ok(done) => return Ok(done),
                 Err(error) => text += &format!("; this node: {:#}", anyhow::Error::new(error)),
             }
-            if self.repository.is_none() {
-                let _ = self.store.scrub_blob(digest).await;
+            if self.repository.is_none()
+                && let Err(error) = self.store.scrub_blob(digest).await
+            {
+                tracing::debug!(digest, %error, "failed to check a blob");
             }
         }
         let nodes = self.nodes.lock().clone();

@@ -47,7 +47,7 @@ pub struct CacheEntry {
 
 impl CacheEntry {
     /// Starts the copy of a blob of `size` bytes; blocks. It needs room for four times the blob, because the
-    /// unpacked layer needs the disk more.
+    /// unpacked layer needs the disk more. Returns `None` after any failure, because a pull needs no cache.
     pub fn create(store: &ImageStore, key: BlobKey, digest: String, size: u64) -> Option<Self> {
         let writer = store.create_blob().ok()?;
         writer
@@ -57,8 +57,9 @@ impl CacheEntry {
 
     /// Stores a whole blob in the cache; blocks.
     pub fn fill(mut self, bytes: &[u8]) {
-        if self.writer.append(bytes).is_ok() {
-            self.commit();
+        match self.writer.append(bytes) {
+            Ok(()) => self.commit(),
+            Err(error) => tracing::debug!(%error, "a blob was not cached"),
         }
     }
 

@@ -43,6 +43,7 @@ impl ImageStore {
         let unpack = |image: LocalImage| {
             let hold = self.hold(self.layer_dirs(&image.config.diff_ids));
             let missing = self.missing_layers(&image.config.diff_ids, &image.layers);
+            // The sizes are only for the progress. The loop below reports a file that cannot be opened.
             let files = missing
                 .iter()
                 .filter_map(|(_, path)| archive.files.open(path).ok());

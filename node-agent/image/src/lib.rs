@@ -176,7 +176,7 @@ pub enum Error {
     /// A mirror failed, and so did the next source.
     #[error("mirror {mirror} failed ({reason}), and so did the next source")]
     Mirror {
-        /// Its URL.
+        /// The mirror's URL.
         mirror: String,
         /// Why it failed.
         reason: String,
@@ -229,7 +229,7 @@ pub struct ImageStore {
 struct Inner {
     config: Config,
     options: Options,
-    /// Our part of `tmp/`.
+    /// This process's directory in `tmp/`.
     tmp: Scratch,
     /// Marks `tmp` as in use; held until `tmp` has been dropped.
     _tmp_lock: File,
@@ -302,7 +302,8 @@ impl ImageStore {
         let found = index
             .lookup(reference)?
             .map(|(id, record)| self.held_image(id, record));
-        // Removal checks for holders before it moves layers, so those that exist at this point stay.
+        // Removal checks for holders before it moves layers, so those that exist at this point stay. An image
+        // with a layer that cannot be inspected counts as absent, and is pulled again.
         Ok(found.filter(|image| image.layers.iter().all(|layer| layer.is_dir())))
     }
 
@@ -321,7 +322,7 @@ impl ImageStore {
     }
 
     /// Returns `localhost/REFERENCE` if that image is here. podman and buildah add this prefix to a name
-    /// without a registry.
+    /// without a registry. The result is only a hint in a message, so a failed lookup gives `None`.
     pub fn find_with_local_prefix(&self, reference: &str) -> Option<String> {
         let name = format!("localhost/{reference}");
         self.find(&name).ok().flatten().map(|_| name)
@@ -420,6 +421,7 @@ impl ImageStore {
             .collect()
     }
 
+    /// Returns whether a layer is known to be unpacked. Any other layer is fetched again.
     fn has_layer(&self, diff_id: &str) -> bool {
         self.layer_dir(diff_id).is_dir()
     }
@@ -531,7 +533,8 @@ fn full_name(reference: &Reference) -> String {
     }
 }
 
-/// Removes the leftovers of dead processes below `tmp/`. The caller has locked the store.
+/// Removes the leftovers of dead processes below `tmp/`. The caller has locked the store. A directory stays
+/// if it cannot be listed, or if its marker cannot be opened or locked.
 fn sweep(dir: &Path) -> Result<(), Error> {
     let tmp = dir.join("tmp");
     for entry in std::fs::read_dir(&tmp)
@@ -564,7 +567,8 @@ fn own_tmp(dir: &Path) -> Result<(Scratch, File), Error> {
     Ok((own, lock))
 }
 
-/// Whether our user namespace knows a single id only (no range in /etc/subuid).
+/// Returns whether this user namespace maps a single ID (no range in /etc/subuid). A kernel without user
+/// namespaces has no map. Without one, layers keep their owners as far as that is permitted.
 fn has_single_id() -> bool {
     let map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
     let ids: u64 = map
@@ -574,7 +578,8 @@ fn has_single_id() -> bool {
     ids == 1
 }
 
-/// Bytes of all files below a directory, hard links counted once each.
+/// Bytes of all files below a directory, hard links counted once each. The number is only reported and
+/// counted as freed, so files that cannot be read are left out.
 fn size_of(dir: &Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
     let Ok(entries) = std::fs::read_dir(dir) else {

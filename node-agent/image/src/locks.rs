@@ -89,8 +89,12 @@ impl Locks {
     pub fn try_exclusive(&self, layers: &[PathBuf], purpose: Purpose) -> io::Result<Option<File>> {
         let file = open(&self.path)?;
         for layer in layers {
-            if fcntl(&file, FcntlArg::F_OFD_SETLK(&byte(layer, purpose, F_WRLCK))) == Err(Errno::EAGAIN) {
-                return Ok(None);
+            match fcntl(&file, FcntlArg::F_OFD_SETLK(&byte(layer, purpose, F_WRLCK))) {
+                Ok(_) => {}
+                Err(Errno::EAGAIN | Errno::EACCES) => return Ok(None),
+                // The filesystem has no such locks, so no other process has one either.
+                Err(Errno::EINVAL | Errno::EOPNOTSUPP | Errno::ENOSYS) => {}
+                Err(errno) => return Err(errno.into()),
             }
         }
         Ok(Some(file))
@@ -121,6 +125,7 @@ impl Drop for Hold {
                 _ => {
                     holds.remove(layer);
                     let unlock = byte(layer, Purpose::Use, F_UNLCK);
+                    // A lock that stays only protects its layer until this process exits.
                     let _ = fcntl(&self.locks.file, FcntlArg::F_OFD_SETLK(&unlock));
                 }
             }

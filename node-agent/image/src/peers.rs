@@ -115,6 +115,7 @@ impl<'a> Share<'a> {
         // The blob is offered before enlisting, because peers then begin to ask for it.
         let offer = store.on_disk(move |store| {
             let mut entry = CacheEntry::create(store, offered, digest, size)?;
+            // Without a cache entry, the blob is fetched but not passed on.
             entry.writer.offer(&entry.key).ok()?;
             Some(entry)
         });

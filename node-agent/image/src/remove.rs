@@ -186,6 +186,7 @@ impl ImageStore {
         let layers = dir.join("layers");
         let all = std::fs::read_dir(&layers).map_err(|e| Error::store("read", &layers, e))?;
         let mut gone = Vec::new();
+        // A layer that cannot be listed stays.
         for layer in all.flatten().map(|entry| entry.path()) {
             let layer = std::slice::from_ref(&layer);
             if !recorded.contains(&layer[0]) && user_of(layer)?.is_none() {
@@ -222,8 +223,19 @@ impl ImageStore {
             .ok_or_else(|| in_use(nix::unistd::getpid().as_raw()))?;
         // A full disk has no room for the index before the layers are gone; until then it is locked.
         let dir = &self.inner.config.dir;
-        let still_locked = index.write(dir).is_err().then_some(lock);
-        let bytes = delete(gone)? + self.evict_blobs(Cached::Stale).unwrap_or(0);
+        let still_locked = match index.write(dir) {
+            Ok(()) => {
+                drop(lock);
+                None
+            }
+            // The second write below reports a failure that lasts.
+            Err(_) => Some(lock),
+        };
+        let mut bytes = delete(gone)?;
+        match self.evict_blobs(Cached::Stale) {
+            Ok(evicted) => bytes += evicted,
+            Err(error) => tracing::warn!(%error, "failed to remove unused blobs"),
+        }
         if still_locked.is_some() {
             index.write(dir)?;
         }

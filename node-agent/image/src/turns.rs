@@ -98,6 +98,7 @@ impl ImageStore {
                 .await
             {
                 Ok(None) if Instant::now() < deadline => sleep(PROCESS_POLL_INTERVAL).await,
+                // The lock only saves a second download, so the pull goes on after an error.
                 lock => return lock.ok().flatten(),
             }
         }

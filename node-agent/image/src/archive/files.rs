@@ -118,7 +118,7 @@ impl Files {
         })?;
         writer.flush()?;
         // The archive's padding is read too, because a process that writes it into a pipe would fail
-        // otherwise.
+        // otherwise. All entries have been read, so a failure loses nothing.
         let _ = io::copy(&mut tar.into_inner().take(MAX_PADDING_BYTES), &mut io::sink());
         Ok(files)
     }
@@ -148,6 +148,7 @@ impl Files {
         Ok(Self::Archive(members))
     }
 
+    /// Returns whether a file is known to exist. An import fails without a file that it needs.
     pub fn has(&self, path: &str) -> bool {
         match self {
             Self::Directory(dir) => dir.join(path).exists(),

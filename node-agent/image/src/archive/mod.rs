@@ -122,13 +122,15 @@ struct DockerImage {
 
 fn docker_archive(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
     let images: Vec<DockerImage> = files.json("manifest.json")?;
-    // Since Docker 25 the archive is an OCI layout too, and only that has the digests.
+    // Since Docker 25 the archive is an OCI layout too, and only that has the digests. Older archives have no
+    // layout, and their images are imported without digests.
     let layout = oci_layout(files, host).unwrap_or_default();
     let mut found = Vec::new();
     for image in images {
         let config = files.document(&image.config)?;
         let id = manifest::sha256(&config);
         let in_layout = layout.iter().find(|other| other.id == id);
+        // A tag that is not a valid name is left out, because no pod could use it.
         let mut names: Vec<_> = image.repo_tags.iter().filter_map(|tag| parse(tag).ok()).collect();
         if let Some(other) = in_layout.filter(|_| names.is_empty()) {
             names.clone_from(&other.names);

@@ -113,6 +113,7 @@ impl Archive {
         for entry in document.manifests.iter().flatten() {
             self.add_platform(upload, &entry.digest, budget)?;
         }
+        // A blob that cannot be opened is recorded as one that the archive lacks.
         for blob in document.layers.iter().chain(&document.config) {
             upload.blobs.insert(
                 blob.digest.clone(),

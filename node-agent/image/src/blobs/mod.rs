@@ -175,6 +175,7 @@ impl BlobWriter {
         Ok(())
     }
 
+    /// Returns whether the disk is known to have room for `bytes` more, beside its reserve.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         rustix::fs::fstatvfs(&self.file).is_ok_and(|disk| {
             let reserve = RESERVE_BYTES.min(disk.f_blocks / 10 * disk.f_frsize);
@@ -273,20 +274,22 @@ impl ImageStore {
         dir.join(key.id.trim_start_matches("sha256:"))
     }
 
-    /// Removes the selected blobs from the cache. Returns their bytes.
+    /// Removes the selected blobs from the cache. Returns their bytes. A blob is stale only if the index and
+    /// the layers can be read, and show that.
     pub(crate) fn evict_blobs(&self, which: Cached) -> io::Result<u64> {
-        // An unreadable index names no document, and the cache may always be dropped.
-        let documents = documents(&Index::read(&self.inner.config.dir).unwrap_or_default());
+        if which == Cached::All {
+            return self.remove_files(PULLED, |_, _| true);
+        }
+        let documents = documents(&Index::read(&self.inner.config.dir).map_err(io::Error::other)?);
         self.remove_files(PULLED, |name, _| {
-            let is_used =
-                || documents.contains(name) || self.has_layer(name.split('-').next().unwrap_or(name));
-            which == Cached::All || !is_used()
+            let layer = self.layer_dir(name.split('-').next().unwrap_or(name));
+            !documents.contains(name) && matches!(layer.try_exists(), Ok(false))
         })
     }
 
     /// Caches for `own`, the repository of a pulled image, those of its layers that the store had from other
     /// repositories. Without that, a peer would miss the image's base layers during an outage. The files are
-    /// linked, and a failure is ignored.
+    /// linked. A failure, also to read the index, is ignored: it only leaves a blob out of the cache.
     pub(crate) async fn adopt_blobs(&self, own: String, manifest: &Manifest, diff_ids: Vec<String>) {
         let digests = Vec::from_iter(manifest.layers.iter().map(|layer| layer.digest.clone()));
         let adopt = move |store: &Self| {

@@ -30,6 +30,19 @@ fn read(path: &Path) -> io::Result<PinFile> {
     serde_json::from_slice(&std::fs::read(path)?).map_err(corrupt)
 }
 
+/// Reads a pin in order to add blobs to it. A corrupt pin counts as empty, because pinning the image again is
+/// how the cluster repairs it. A file that cannot be read may be intact, and must not be replaced.
+fn read_for_update(path: &Path) -> io::Result<PinFile> {
+    let bytes = match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(PinFile::default()),
+        read => read?,
+    };
+    Ok(serde_json::from_slice(&bytes).unwrap_or_else(|error| {
+        tracing::warn!(?path, %error, "replacing a corrupt pin");
+        PinFile::default()
+    }))
+}
+
 fn is_old(time: SystemTime) -> bool {
     time.elapsed().is_ok_and(|age| age > PUSH_GRACE)
 }
@@ -50,7 +63,7 @@ impl ImageStore {
             ));
         }
         File::open(self.inner.config.dir.join(PUSHED))?.sync_all()?;
-        let mut pin = read(&path).unwrap_or_default();
+        let mut pin = read_for_update(&path)?;
         pin.blobs.extend(blobs.iter().cloned());
         AtomicFile::new(&path).private().write_with(|file| {
             io::Write::write_all(file, &serde_json::to_vec(&pin)?)?;
@@ -71,6 +84,7 @@ impl ImageStore {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 metadata => metadata?.modified()?,
             };
+            // The blobs of an unreadable pin are not known here, so they stay until their grace ends.
             for blob in read(&path).unwrap_or_default().blobs {
                 let last = last_pinned.entry(blob.digest).or_insert(pinned_at);
                 *last = pinned_at.max(*last);
@@ -80,7 +94,8 @@ impl ImageStore {
         self.remove_unpinned(|digest, used| is_old(used) || Some(&used) <= last_pinned.get(digest))
     }
 
-    /// Returns the pins whose blobs are all in the store, each with its number of blobs.
+    /// Returns the pins whose blobs are all in the store, each with its number of blobs. An unreadable pin is
+    /// left out, so that the cluster pins its image again.
     pub fn whole_pins(&self) -> io::Result<BTreeMap<String, usize>> {
         let pins = self.pins()?.filter_map(|(id, pin)| Some((id, pin.ok()?.blobs)));
         let whole = pins.filter(|(_, blobs)| blobs.iter().all(|blob| self.has_blob(blob)));
@@ -117,6 +132,7 @@ impl ImageStore {
         }))
     }
 
+    /// Returns whether a blob is known to be in the store with its size. No deletion depends on the answer.
     fn has_blob(&self, blob: &Blob) -> bool {
         let metadata = BlobKey::pushed(&blob.digest).and_then(|key| self.blob_path(&key).metadata());
         metadata.is_ok_and(|metadata| metadata.len() == blob.size)

@@ -71,3 +71,25 @@ async fn a_reader_follows_a_growing_blob_and_fails_with_its_digest() {
         );
     }
 }
+
+#[test]
+fn a_pin_that_cannot_be_read_is_not_replaced() {
+    let (_dir, store) = testing::store(Config::default());
+    let blobs = [upload(&store, "new")];
+    let pin = store.inner.config.dir.join("blobs/pins/a");
+    // Not even root can read a link to itself.
+    std::os::unix::fs::symlink("a", &pin).unwrap();
+    store.pin("a", &blobs).unwrap_err();
+    assert!(pin.is_symlink());
+}
+
+#[test]
+fn no_cached_blob_is_stale_while_the_index_cannot_be_read() {
+    let (_dir, store) = testing::store(Config::default());
+    let cached = store.blob_path(&BlobKey::pulled("r.test/a", &sha256(b"{}"), None));
+    std::fs::write(&cached, "{}").unwrap();
+    std::fs::write(store.inner.config.dir.join("index.json"), "{").unwrap();
+    store.evict_blobs(Cached::Stale).unwrap_err();
+    assert!(cached.exists());
+    assert_eq!(store.evict_blobs(Cached::All).unwrap(), 2);
+}

@@ -45,7 +45,8 @@ async fn read(
         Ok(text) if text.trim_ascii().is_empty() => return Ok(()),
         Ok(text) => parse_json(&text)?,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        // podman's directory of another user, or the home of root.
+        // A directory on the way is closed to this user, as is podman's of another user, or the home of
+        // root. Its logins are not this user's.
         Err(_) if !file.exists() => return Ok(()),
         Err(error) => return Err(error.into()),
     };
@@ -112,6 +113,7 @@ async fn ask_helper(helper: &str, server: &str, user: Option<HostUser>) -> Resul
     let output = output?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        // The protocol of credential helpers has only this text to say that there is no login.
         ensure!(
             text.contains("credentials not found"),
             "{}: {}",

@@ -158,6 +158,7 @@ impl Unpacker<'_> {
             if let Ok((parent, name)) = self.open_parent(path)
                 && matches!(existing(&parent, name), Ok(Some(stat)) if is_directory(&stat))
             {
+                // A directory that keeps the time of its unpacking is no reason to refuse the layer.
                 let _ = set_time(&parent, name, Timespec { tv_sec, tv_nsec: 0 });
             }
         })?;

@@ -21,6 +21,7 @@ pub async fn answer(
     repository: &str,
 ) -> Result<Option<HeaderValue>, RequestError> {
     let headers = refusal.headers().get_all(WWW_AUTHENTICATE).iter();
+    // A malformed challenge is skipped. If no other is left, the caller reports the 401.
     let parsed = headers.filter_map(|header| http_auth::parse_challenges(header.to_str().ok()?).ok());
     let challenges: Vec<_> = parsed.flatten().collect();
     let offered = |scheme| {
@@ -98,7 +99,9 @@ impl TokenRequest {
                 error
             });
         }
-        let body: Value = serde_json::from_slice(&http.read_body(response).await?).unwrap_or_default();
+        let body = http.read_body(response).await?;
+        let body: Value =
+            serde_json::from_slice(&body).context("the token service did not answer with JSON")?;
         let mut tokens = ["token", "access_token"]
             .into_iter()
             .filter_map(|name| body[name].as_str());

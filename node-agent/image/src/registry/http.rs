@@ -88,6 +88,7 @@ impl RequestError {
 
 /// Extracts the messages of a registry or OAuth error, or else plain text, as one short line.
 fn error_text(body: &[u8]) -> Option<String> {
+    // A body that is not JSON is shown as text.
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     let errors = json["errors"]
         .as_array()

@@ -235,11 +235,13 @@ impl Pull<'_> {
         let settings = config.registries.tls_of(&host);
         let read = move |_: &ImageStore| {
             let files = TlsFiles::find(settings, &dirs);
-            let certificate = files
-                .client
-                .as_ref()
-                .and_then(|(file, _)| std::fs::read(file).ok());
-            (files, certificate.unwrap_or_default())
+            let certificate = match &files.client {
+                // The connection reads the file again, and reports a failure. If that read succeeds, what the
+                // certificate was granted must not be recorded for the nodes that have none.
+                Some((file, _)) => std::fs::read(file).unwrap_or_else(|_| b"unreadable".to_vec()),
+                None => Vec::new(),
+            };
+            (files, certificate)
         };
         let (tls, certificate) = self.store.on_disk(read).await;
         let source = Source {

@@ -222,6 +222,15 @@ async fn a_token_is_replaced_whenever_it_is_refused() {
 }
 
 #[tokio::test]
+async fn a_token_service_that_sends_no_json_is_reported_as_such() {
+    let portal = with_tokens(|_| Response::new(200, "<html>Sign in</html>"));
+    assert_fails_with(
+        pull(&portal).await,
+        &["the token service did not answer with JSON"],
+    );
+}
+
+#[tokio::test]
 async fn errors_name_the_token_service_and_the_first_credentials() {
     let down = with_tokens(|_| refusal(503, "maintenance").header("Retry-After", 0));
     assert_fails_with(

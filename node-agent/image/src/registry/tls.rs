@@ -68,8 +68,14 @@ pub fn config(endpoint: &Endpoint, files: &TlsFiles) -> Result<ClientConfig> {
 /// Lists the files with an extension, directory by directory and by name within each.
 fn files(dirs: &[PathBuf], extension: &str) -> Vec<PathBuf> {
     let of_dir = |dir: &PathBuf| {
-        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-        let mut files: Vec<_> = entries.map(|entry| entry.path()).collect();
+        // Docker's directories are often closed to users. Without its files, a registry is trusted less.
+        let names = skiff_sys::file::names(dir).unwrap_or_else(|error| {
+            if error.kind() != std::io::ErrorKind::NotFound {
+                tracing::debug!(?dir, %error, "cannot list the certificates of a registry");
+            }
+            Vec::new()
+        });
+        let mut files: Vec<_> = names.iter().map(|name| dir.join(name)).collect();
         files.retain(|file| file.extension().is_some_and(|found| found == extension));
         files.sort();
         files
