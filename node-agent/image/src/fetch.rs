@@ -21,7 +21,6 @@ use crate::{
     BlobKey, BlobWriter, Error, Image, ImageStore, Progress,
     index::{Index, Names, Record},
     manifest::{Descriptor, ImageConfig, Manifest},
-    turns::NEIGHBOUR_TIMEOUT,
 };
 
 /// Layers fetched and unpacked at once.
@@ -137,7 +136,7 @@ impl ImageStore {
             let missing = self.on_disk(find_missing).await;
             let sizes = missing.iter().map(|(_, blob)| blob.size);
             progress.start(sizes.fold(0, u64::saturating_add));
-            let deadline = Instant::now() + NEIGHBOUR_TIMEOUT;
+            let deadline = Instant::now() + self.inner.neighbour_timeout;
             // Collected, because a stream over the closure is not `Send` in the compiler's eyes.
             let layers: Vec<_> = missing
                 .iter()

@@ -44,6 +44,7 @@ use std::{
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use oci_spec::distribution::Reference;
@@ -237,6 +238,8 @@ struct Inner {
     busy: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
     /// The slots of running pulls, by namespace.
     pulls: Limiter,
+    /// How long a pull waits for those of other namespaces.
+    neighbour_timeout: Duration,
     decoders: decoders::Decoders,
     locks: Arc<Locks>,
     /// The blobs that peers may read while they arrive.
@@ -246,6 +249,10 @@ struct Inner {
 impl ImageStore {
     /// Opens or creates the store. Half-written files of a crash are removed.
     pub fn open(config: Config) -> Result<Self, Error> {
+        Self::open_with(config, turns::NEIGHBOUR_TIMEOUT)
+    }
+
+    fn open_with(config: Config, neighbour_timeout: Duration) -> Result<Self, Error> {
         for dir in ["layers", "tmp"].into_iter().chain(blobs::DIRECTORIES) {
             let dir = &config.dir.join(dir);
             std::fs::DirBuilder::new()
@@ -267,6 +274,7 @@ impl ImageStore {
             tmp,
             busy: Mutex::default(),
             pulls: Limiter::new(turns::PULLS),
+            neighbour_timeout,
             decoders: decoders::Decoders::new(),
             growing: Mutex::default(),
         };

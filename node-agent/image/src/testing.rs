@@ -1,6 +1,6 @@
 //! Builds layers and images for tests.
 
-use std::{collections::BTreeMap, fs, path::Path, process::Command};
+use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
 use serde_json::{Value, json};
 use tar::EntryType;
@@ -121,16 +121,20 @@ impl Blobs {
     }
 }
 
+/// How long the pulls of a [`store`] wait for other namespaces.
+pub const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(50);
+
 /// Opens a store in a new directory; in memory if possible, because a store syncs its filesystem for each
 /// layer.
 pub fn store(config: Config) -> (tempfile::TempDir, ImageStore) {
     let dir = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .unwrap();
-    let store = ImageStore::open(Config {
+    let config = Config {
         dir: dir.path().join("store"),
         ..config
-    });
+    };
+    let store = ImageStore::open_with(config, NEIGHBOUR_TIMEOUT);
     (dir, store.unwrap())
 }
 

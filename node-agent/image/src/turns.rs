@@ -21,7 +21,7 @@ pub(crate) const PULLS: Limits = Limits {
     per_tenant: 16,
 };
 /// How long a pull waits for other namespaces: once for its manifest, and once for all its layers.
-pub(crate) const NEIGHBOUR_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 50 } else { 5000 });
+pub(crate) const NEIGHBOUR_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a pull waits for another process that fetches the same layer, and may be stopped.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
 const PROCESS_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -41,7 +41,7 @@ impl ImageStore {
         // This lock comes first, so that many pods with one image take one slot.
         let own = self.lock(&format!("{reference} for {}", self.namespace)).await;
         let slot = self.inner.pulls.acquire(&self.namespace).await;
-        let first = timeout(NEIGHBOUR_TIMEOUT, self.lock(reference)).await;
+        let first = timeout(self.inner.neighbour_timeout, self.lock(reference)).await;
         (own, slot, first.ok())
     }
 

@@ -14,8 +14,8 @@ use crate::{
     Config, Credentials, ImageStore,
     decoders::DECODERS,
     manifest::sha256,
-    testing::{self, Blobs, entry, layer},
-    turns::{NEIGHBOUR_TIMEOUT, PULLS},
+    testing::{self, Blobs, NEIGHBOUR_TIMEOUT, entry, layer},
+    turns::PULLS,
 };
 
 /// The time limit of a pull, which is less than the silence after which a download fails.
@@ -51,10 +51,7 @@ async fn no_pulls_from_a_stalled_registry_hold_up_another_namespace_or_outlast_t
         let stalled = Arc::new(Notify::new());
         let (dir, store) = testing::store(Config::default());
         // The agents of a local cluster share a store.
-        let other_agent = ImageStore::open(Config {
-            dir: store.inner.config.dir.clone(),
-            ..Config::default()
-        });
+        let other_agent = ImageStore::open_with(store.inner.config.clone(), NEIGHBOUR_TIMEOUT);
         let red = [store.clone(), other_agent.unwrap()][seed as usize % 2].for_namespace("red");
         let mut pulls = JoinSet::new();
         let mut registries = Vec::new();
