@@ -1,37 +1,38 @@
 //! `skiff down`: stops all pods of a node whose agent is not running and removes what they left. Idempotent,
 //! and safe at any time.
 
-use std::{collections::BTreeSet, io};
+use std::{collections::BTreeSet, io, path::Path};
 
 use anyhow::Context as _;
 use futures::future::join_all;
 use skiff_pod::{offline, saved, supervisors};
 use skiff_runtime::supervisor;
 use skiff_volume::{self as volume, entries};
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::{Config, enter, node::shutdown::is_plugin};
 
 /// How [`clean`] stops the containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stopping {
-    /// They get their stop signals and a few seconds first.
+    /// The containers get their stop signals and a few seconds first.
     Graceful,
-    /// They are killed at once.
+    /// The containers are killed at once.
     Immediate,
 }
 
 /// Stops all pods of a node whose agent is not running and removes every mount, process, cgroup and namespace
 /// they left (`skiff down`). Must be called before any thread is started.
 pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
-    if !config.run_dir.exists() && !config.data_dir.exists() {
+    let exists = |dir: &Path| dir.try_exists().with_context(|| format!("inspect {dir:?}"));
+    if !exists(&config.run_dir)? && !exists(&config.data_dir)? {
         return Ok(());
     }
-    for (dir, _) in supervisors::all(&config.run_dir) {
-        // Only the newer version knows what its pods leave behind. A corrupt file, by contrast, must not
-        // prevent this.
+    for dir in supervisors::pod_dirs(&config.run_dir)? {
+        // Only the newer version knows what its pods leave behind, and a pod whose file cannot be read may be
+        // running. A corrupt file, by contrast, must not prevent the cleanup.
         if let Err(error) = supervisor::check(&dir)
-            && error.kind() == io::ErrorKind::Unsupported
+            && error.kind() != io::ErrorKind::InvalidData
         {
             return Err(error.into());
         }
@@ -45,8 +46,8 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     }
     unpublish(config)?;
     let mut first = None;
-    for (dir, alive) in supervisors::all(&config.run_dir) {
-        if let Err(error) = supervisors::stop(&dir, alive) {
+    for dir in supervisors::pod_dirs(&config.run_dir)? {
+        if let Err(error) = supervisors::stop(&dir) {
             warn!(?dir, %error, "failed to stop a pod");
             first
                 .get_or_insert_with(|| anyhow::Error::new(error).context(format!("stop the pod in {dir:?}")));
@@ -94,7 +95,13 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
 /// Lets the containers end by themselves, except those of CSI drivers, which have yet to release volumes.
 fn terminate(config: &Config) -> io::Result<()> {
     // A corrupt file must not prevent the cleanup, which then kills all pods.
-    let pods = saved::load_all(&config.run_dir).unwrap_or_default();
+    let pods = saved::load_all(&config.run_dir).unwrap_or_else(|error| {
+        debug!(
+            error = skiff_support::chain(&error),
+            "cannot stop the pods gracefully"
+        );
+        Vec::new()
+    });
     let runtime = runtime()?;
     let dirs = config.dirs();
     let ordinary = pods.iter().filter(|one| !is_plugin(&one.pod));
@@ -108,15 +115,13 @@ fn terminate(config: &Config) -> io::Result<()> {
 /// tried again with the rest.
 fn unpublish(config: &Config) -> io::Result<()> {
     // Without a running pod no driver runs either, and the records may be a copy of another node's.
-    if supervisors::any_running(&config.run_dir).is_none() {
+    if supervisors::any_running(&config.run_dir)?.is_none() {
         return Ok(());
     }
     let mut stopped = BTreeSet::new();
     for uid in skiff_csi::offline::pods(&config.data_dir) {
         let [run, data] = [&config.run_dir, &config.data_dir].map(|dir| dir.join("pods").join(&uid));
-        if supervisors::stop(&run, supervisors::pid(&run)).is_ok()
-            && block_on(volume::remove(&config.dirs(), &[data]))?.is_ok()
-        {
+        if supervisors::stop(&run).is_ok() && block_on(volume::remove(&config.dirs(), &[data]))?.is_ok() {
             stopped.insert(uid);
         }
     }

@@ -64,7 +64,8 @@ pub(super) fn admit(context: &Context, pod: &Pod, lookup: &Lookup) -> Option<Res
     Some(fit(context, pod, current.as_deref().or(cached.as_deref())))
 }
 
-/// Reads this node's Node from the API server.
+/// Reads this node's Node from the API server. Returns `None` after a failure, and admission then goes by the
+/// watched copy.
 pub(super) async fn look_up_node(context: Arc<Context>) -> Option<Arc<Node>> {
     let nodes: Api<Node> = Api::all(context.node.client.clone());
     let current = tokio::time::timeout(NODE_TIMEOUT, nodes.get(&context.node.name)).await;

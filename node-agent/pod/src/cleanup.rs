@@ -39,6 +39,7 @@ pub(crate) async fn retry<F: Future<Output = Result<(), volume::Error>>>(
             Some(pod) => context.node.events.warn_pod(pod, FAILED_CLEANUP, message),
             None => {
                 let nodes: Api<Node> = Api::all(context.node.client.clone());
+                // The failure is in the log already, and the next one tries the event again.
                 if let Ok(node) = nodes.get(&context.node.name).await {
                     context.node.events.warn_node(&node, FAILED_CLEANUP, message);
                 }
@@ -63,7 +64,14 @@ pub(crate) struct Leftovers {
 impl Leftovers {
     pub fn list(context: &Context) -> Self {
         let dirs = &context.config.dirs;
-        let run = &dirs.run;
+        let run = match supervisors::pod_dirs(&dirs.run) {
+            Ok(run) => run,
+            // No pod's data may be removed unless its supervisor can be found and stopped first.
+            Err(error) => {
+                warn!(%error, "cannot look for the files of deleted pods");
+                return Self::default();
+            }
+        };
         let data = &dirs.data;
         let mut logs = entries(&data.join("logs"));
         // Pods that mount /var/log/pods may have directories of their own there.
@@ -77,7 +85,7 @@ impl Leftovers {
         });
         Self {
             holders: context.devices.holders(),
-            run: entries(&run.join("pods")),
+            run,
             data: [entries(&data.join("pods")), logs].concat(),
             published: context.volumes.csi().pods(),
         }
@@ -110,10 +118,7 @@ impl Leftovers {
 
     async fn remove(&self, context: &Context) -> Result<(), volume::Error> {
         let run = self.run.clone();
-        let stop = move || {
-            run.iter()
-                .try_for_each(|dir| supervisors::stop(dir, supervisors::pid(dir)))
-        };
+        let stop = move || run.iter().try_for_each(|dir| supervisors::stop(dir));
         blocking(stop).await.map_err(volume::Error::Remove)?;
         for uid in &self.holders {
             context.devices.release(uid).await;

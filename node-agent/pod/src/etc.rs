@@ -30,9 +30,15 @@ pub(crate) struct Cluster<'a> {
     pub node_name: &'a str,
 }
 
-/// Reads a configuration file of the host, in which glibc allows any encoding. A missing file is empty.
+/// Reads a configuration file of the host, in which glibc allows any encoding. A file that is missing or
+/// unreadable is empty, as it is for glibc.
 pub(crate) fn read_host_file(path: impl AsRef<Path>) -> String {
-    String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
+    let path = path.as_ref();
+    let bytes = fs::read(path).unwrap_or_else(|error| {
+        tracing::debug!(?path, %error, "cannot read a file of the host");
+        Vec::new()
+    });
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Returns a pod's hostname: its own, fully qualified with `setHostnameAsFQDN`, or the node's with
@@ -92,6 +98,7 @@ pub(crate) fn write(dir: &Path, pod: &Pod, ip: Option<PodAddress>, cluster: &Clu
 fn write_if_changed(path: &Path, text: &str) -> io::Result<()> {
     // The read is limited, because the pod can make the file any size.
     let limit = text.len() as u64 + 1;
+    // A file that cannot be read is written, because all its content is derived from the pod.
     let existing = fs::File::open(path).and_then(|file| io::read_to_string(file.take(limit)));
     if existing.is_ok_and(|existing| existing == text) {
         return Ok(());

@@ -88,6 +88,7 @@ pub(crate) async fn run(
     };
     let (guard, streams, exit) = start(handle, exec).await?;
     drop(streams.stdin);
+    // The exit code decides, so output that cannot be read is only missing from a message.
     let read = |fd: Option<std::os::fd::OwnedFd>| async move {
         let mut kept = Vec::new();
         let Some(mut fd) = fd.and_then(|fd| Fd::new(fd).ok()) else {
@@ -157,6 +158,7 @@ impl Drop for KillOnDrop {
         if let Some(handle) = self.handle.take() {
             let exec = self.exec;
             tokio::spawn(async move {
+                // The command, or its supervisor, may have exited already.
                 let _ = handle
                     .call(move |pod| pod.kill_exec(exec, nix::libc::SIGKILL))
                     .await;

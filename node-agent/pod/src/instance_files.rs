@@ -50,9 +50,9 @@ pub(crate) fn link_log(dirs: &PodDirs, pod_uid: &str, name: &str, attempt: u32) 
 pub fn discard_instance(dirs: &PodDirs, name: &str, attempt: u32) {
     let path = dirs.log(name, attempt);
     log_links::remove(&dirs.logs, &path);
-    let _ = std::fs::remove_file(&path);
+    discard(&path);
     for rotated in 1..10 {
-        let _ = std::fs::remove_file(path.with_extension(format!("log.{rotated}")));
+        discard(&path.with_extension(format!("log.{rotated}")));
     }
     discard(&dirs.instance(name, attempt));
 }

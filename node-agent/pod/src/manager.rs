@@ -335,7 +335,9 @@ fn is_new(context: &Context, pod: &Pod) -> bool {
         .is_none_or(|status| status.start_time.is_none())
         && pod::ended(pod).is_none()
         && pod.metadata.deletion_timestamp.is_none()
-        && supervisors::pid(&context.config.dirs.pod(pod).run).is_none()
+        // A pod whose supervisor cannot be read does not skip admission. It has no container yet, or it would
+        // have been saved.
+        && !matches!(supervisors::pid(&context.config.dirs.pod(pod).run), Ok(Some(_)))
 }
 
 /// Accounts for a pod that an earlier agent admitted.

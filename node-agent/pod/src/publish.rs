@@ -66,6 +66,7 @@ impl Published {
             }
             Self::Observed => Some(patch(observed, wanted)),
             Self::Accepted(sent) => {
+                // This process has serialized the text. Without it, the whole status would be sent.
                 let before: Value = serde_json::from_str(&sent.status).unwrap_or_default();
                 (before != *wanted).then(|| patch(&before, wanted))
             }
@@ -145,6 +146,7 @@ pub(crate) fn differs(observed: &Pod, status: &PodStatus) -> bool {
     ended(observed).is_none() && observed.status.as_ref().map(pod_state) != Some(pod_state(status))
 }
 
+/// Returns the resource version, or 0, which is never later than a write of this agent.
 fn version(pod: &Pod) -> u64 {
     let text = pod.metadata.resource_version.as_deref();
     text.and_then(|text| text.parse().ok()).unwrap_or_default()
@@ -307,7 +309,7 @@ async fn send(
 ) -> Result<(), kube::Error> {
     let api: Api<Pod> = Api::namespaced(context.node.client.clone(), namespace(pod));
     let wanted = serde_json::to_value(status).map_err(kube::Error::SerdeError)?;
-    let observed = serde_json::to_value(&pod.status).unwrap_or_default();
+    let observed = serde_json::to_value(&pod.status).map_err(kube::Error::SerdeError)?;
     if let Some(patch) = published.patch_to(&observed, &wanted) {
         let body = json!({ "metadata": { "uid": uid(pod) }, "status": patch });
         let request = kube::core::Request::new(api.resource_url())

@@ -76,7 +76,7 @@ pub(crate) async fn restore(dirs: &PodDirs, mut view: View, sender: &mpsc::Unbou
 }
 
 /// Returns a pod's supervisor and its containers, or `None` if there is none. Retries for as long as the
-/// supervisor is alive: if it were taken for dead, its containers would be started a second time.
+/// supervisor may be alive: if it were taken for dead, its containers would be started a second time.
 async fn adopt(
     dirs: &PodDirs,
     sender: &mpsc::UnboundedSender<Msg>,
@@ -95,7 +95,9 @@ async fn adopt(
         match taken {
             Ok(taken) => return Some(taken),
             Err(error) => {
-                supervisors::pid(&dirs.run)?;
+                if matches!(supervisors::pid(&dirs.run), Ok(None)) {
+                    return None;
+                }
                 warn!(%error, "failed to adopt a running pod");
                 tokio::time::sleep(backoff.next_delay()).await;
             }
@@ -239,7 +241,8 @@ const MESSAGE_BYTES: u64 = 4096;
 const LOG_BYTES: u64 = 2048;
 const LOG_LINES: usize = 80;
 
-/// Returns the content of a container's termination message file, or the end of its log.
+/// Returns the content of a container's termination message file, or the end of its log. A file that cannot
+/// be read gives no message, which must not keep the exit from being reported.
 pub(crate) fn termination_message(
     dirs: &PodDirs,
     container: &Container,

@@ -10,7 +10,7 @@ use skiff_support::Backoff;
 use skiff_tasks::offload::{blocking, on_path};
 use skiff_volume as volume;
 use tokio_util::sync::CancellationToken;
-use tracing::warn;
+use tracing::{debug, warn};
 
 use crate::{
     cgroup, cleanup,
@@ -115,7 +115,10 @@ pub(crate) async fn create(
     match attach(context, pod, &handle, None, leaving).await {
         Ok(ip) => Ok((handle, ip)),
         Err(error) => {
-            let _ = handle.call(supervisor::Pod::stop).await;
+            // The next attempt takes a supervisor over that is left here, and the teardown stops it.
+            if let Err(error) = handle.call(supervisor::Pod::stop).await {
+                debug!(%error, "failed to stop the supervisor of an incomplete sandbox");
+            }
             Err(error)
         }
     }
@@ -166,7 +169,7 @@ pub(crate) async fn tear_down(context: &Context, pod: &Pod, handle: Option<Arc<H
     if let Some(handle) = handle {
         while let Err(error) = handle.call(supervisor::Pod::stop).await {
             // A supervisor that is already gone counts as stopped.
-            if dirs.run.join("state.json").exists() && may_be_running(&error) {
+            if supervisors::may_have_processes(&dirs.run) && may_be_running(&error) {
                 warn!(%error, "failed to stop a supervisor");
                 let text = format!("Cannot stop the pod sandbox, will retry: {error}");
                 context.node.events.warn_pod(pod, "FailedKillPod", text);

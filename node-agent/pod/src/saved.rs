@@ -72,7 +72,7 @@ pub enum Error {
     },
     #[error("move {path:?} aside")]
     SetAside { path: PathBuf, source: io::Error },
-    /// The runtime's message names the file and the remedy.
+    /// The message names the file, and the remedy if there is one.
     #[error(transparent)]
     Supervisor(io::Error),
 }
@@ -84,7 +84,7 @@ pub enum Error {
 /// absent.
 pub fn load_all(run_dir: &Path) -> Result<Vec<Saved>, Error> {
     let mut all = Vec::new();
-    for (dir, _) in supervisors::all(run_dir) {
+    for dir in supervisors::pod_dirs(run_dir).map_err(Error::Supervisor)? {
         supervisor::check(&dir).map_err(Error::Supervisor)?;
         all.extend(load(&dir)?);
     }
@@ -152,6 +152,7 @@ pub(crate) fn is_outdated(saved: &Pod, latest: &Pod) -> bool {
 /// describes do not survive the machine either.
 pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Option<u64> {
     let version = VERSION;
+    // Serializing cannot fail, because all keys of the view and of the pod are strings.
     let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(serde_json::to_vec(view).ok()?);
     if last == Some(hash) {
         return None;

@@ -2,7 +2,8 @@
 //! agent.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::mpsc,
     thread,
@@ -26,21 +27,52 @@ const KILL_TIMEOUT: Timespec = Timespec {
     tv_nsec: 0,
 };
 
+/// The supervisor's state file in a pod's run directory.
+const STATE_FILE: &str = "state.json";
+
 /// Returns the PID of a live supervisor (one whose start time matches its state file), if any pod of this
 /// node is running.
-pub fn any_running(run_dir: &Path) -> Option<u32> {
-    all(run_dir).into_iter().find_map(|(_, pid)| pid)
+///
+/// # Errors
+/// Those of [`pod_dirs`] and [`pid`]. Pods may be running then.
+pub fn any_running(run_dir: &Path) -> io::Result<Option<u32>> {
+    for dir in pod_dirs(run_dir)? {
+        if let Some(pid) = pid(&dir)? {
+            return Ok(Some(pid));
+        }
+    }
+    Ok(None)
 }
 
-/// Returns all pod directories, each with the PID of its supervisor if that is alive.
-pub fn all(run_dir: &Path) -> Vec<(PathBuf, Option<u32>)> {
-    let Ok(entries) = fs::read_dir(run_dir.join("pods")) else {
-        return Vec::new();
-    };
-    entries
-        .flatten()
-        .map(|entry| (entry.path(), pid(&entry.path())))
-        .collect()
+/// Returns the run directories of all pods.
+///
+/// # Errors
+/// Fails if their parent exists and cannot be listed.
+pub fn pod_dirs(run_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let parent = run_dir.join("pods");
+    let names = unless_absent(&parent, skiff_sys::file::names(&parent))?;
+    Ok(names.iter().flatten().map(|name| parent.join(name)).collect())
+}
+
+/// Turns the absence of `path` into `None`, and adds the path to any other error.
+fn unless_absent<T>(path: &Path, read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(io::Error::new(error.kind(), format!("read {path:?}: {error}"))),
+    }
+}
+
+/// Returns whether the pod with this run directory has a state file, which stays until its containers are
+/// gone.
+fn has_state(pod_dir: &Path) -> io::Result<bool> {
+    let path = pod_dir.join(STATE_FILE);
+    Ok(unless_absent(&path, fs::metadata(&path))?.is_some())
+}
+
+/// Returns whether the pod with this run directory may have processes, also after a crash of its supervisor.
+pub(crate) fn may_have_processes(pod_dir: &Path) -> bool {
+    !matches!(has_state(pod_dir), Ok(false))
 }
 
 /// The fields of the supervisor's state file that identify its process. The rest is private to the
@@ -52,19 +84,35 @@ struct SupervisorState {
 }
 
 /// Returns the PID of the supervisor with this run directory, if it is alive.
-pub fn pid(pod_dir: &Path) -> Option<u32> {
-    let text = fs::read(pod_dir.join("state.json")).ok()?;
-    let state: SupervisorState = serde_json::from_slice(&text).ok()?;
-    (skiff_sys::process::alive_since(state.pid)? == state.start_time).then_some(state.pid)
+///
+/// # Errors
+/// Fails if its state file or its process cannot be read. The supervisor may be alive then.
+pub fn pid(pod_dir: &Path) -> io::Result<Option<u32>> {
+    let path = pod_dir.join(STATE_FILE);
+    let Some(text) = unless_absent(&path, fs::read(&path))? else {
+        return Ok(None);
+    };
+    // A torn or corrupt file names no process. The agent does not start with one whose supervisor still
+    // listens, and `stop` reaches that supervisor through its socket.
+    let Ok(state) = serde_json::from_slice::<SupervisorState>(&text) else {
+        return Ok(None);
+    };
+    match skiff_sys::process::life(state.pid) {
+        Ok(life) if !life.ended && life.started == state.start_time => Ok(Some(state.pid)),
+        Ok(_) => Ok(None),
+        // With the option `hidepid`, access is denied if another user's process has got the PID.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Kills the supervisor with this run directory, and so its containers, and waits for its exit. Does nothing
 /// if it has exited.
 pub(crate) fn kill(dir: &Path, supervisor: u32) -> io::Result<()> {
     let number = i32::try_from(supervisor).ok().and_then(Pid::from_raw);
-    let pidfd = pidfd_open(number.ok_or(io::ErrorKind::InvalidInput)?, PidfdFlags::empty());
+    let pidfd = pidfd_open(number.ok_or(ErrorKind::InvalidInput)?, PidfdFlags::empty());
     // Only a check after opening proves that the PID was not reused.
-    if pid(dir) != Some(supervisor) {
+    if pid(dir)? != Some(supervisor) {
         return Ok(());
     }
     let pidfd = pidfd?;
@@ -119,8 +167,8 @@ fn stop_or_kill(dir: &Path, alive: Option<u32>) -> io::Result<()> {
 pub(crate) fn clean_after_crash(dir: &Path) -> io::Result<()> {
     // A dying supervisor may close its clients' sockets before its listener, so only an answer shows that it
     // runs.
-    if dir.join("state.json").exists()
-        && supervisor::Pod::adopt(dir).is_err_and(|error| error.kind() != io::ErrorKind::Unsupported)
+    if has_state(dir)?
+        && supervisor::Pod::adopt(dir).is_err_and(|error| error.kind() != ErrorKind::Unsupported)
     {
         stop_remains(dir)?;
     }
@@ -129,25 +177,70 @@ pub(crate) fn clean_after_crash(dir: &Path) -> io::Result<()> {
 
 /// Like [`clean_after_crash`], and also stops a supervisor that runs.
 pub(crate) fn stop_remains(dir: &Path) -> io::Result<()> {
-    if dir.join("state.json").exists() {
-        stop(dir, pid(dir))?;
+    if has_state(dir)? {
+        stop(dir)?;
     }
     Ok(())
 }
 
 /// Stops a supervisor through its socket, or by PID if the socket does not answer, and removes what it left.
-pub fn stop(dir: &Path, alive: Option<u32>) -> io::Result<()> {
-    stop_or_kill(dir, alive)?;
+pub fn stop(dir: &Path) -> io::Result<()> {
+    stop_or_kill(dir, pid(dir)?)?;
     match supervisor::clean(dir) {
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
             // The supervisor has answered and is still exiting.
             thread::sleep(Duration::from_millis(50));
             supervisor::clean(dir)
         }
-        Err(error) if error.kind() == io::ErrorKind::InvalidData && !supervisor::is_listening(dir) => {
+        Err(error) if error.kind() == ErrorKind::InvalidData && !supervisor::is_listening(dir) => {
             warn!(%error, "the cgroups of this pod may be left behind");
             Ok(())
         }
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_missing_or_torn_state_file_names_no_supervisor() {
+        let run = tempfile::tempdir().unwrap();
+        assert_eq!(any_running(run.path()).unwrap(), None);
+        let dir = run.path().join("pods/uid");
+        fs::create_dir_all(&dir).unwrap();
+        fs::write(run.path().join("pods/stray"), "").unwrap();
+        assert_eq!(any_running(run.path()).unwrap(), None);
+        fs::write(dir.join(STATE_FILE), "{").unwrap();
+        assert_eq!(any_running(run.path()).unwrap(), None);
+
+        let own = std::process::id();
+        let start_time = skiff_sys::process::life(own).unwrap().started;
+        let state = serde_json::json!({"pid": own, "start_time": start_time});
+        fs::write(dir.join(STATE_FILE), state.to_string()).unwrap();
+        assert_eq!(any_running(run.path()).unwrap(), Some(own));
+    }
+
+    #[test]
+    fn a_pod_whose_state_cannot_be_read_does_not_count_as_stopped() {
+        let run = tempfile::tempdir().unwrap();
+        let dir = run.path().join("pods/uid");
+        fs::create_dir_all(&dir).unwrap();
+        // Not even root can read a link to itself.
+        symlink(STATE_FILE, dir.join(STATE_FILE)).unwrap();
+        any_running(run.path()).unwrap_err();
+        stop_remains(&dir).unwrap_err();
+        clean_after_crash(&dir).unwrap_err();
+    }
+
+    #[test]
+    fn pods_that_cannot_be_listed_do_not_count_as_absent() {
+        let run = tempfile::tempdir().unwrap();
+        symlink("pods", run.path().join("pods")).unwrap();
+        any_running(run.path()).unwrap_err();
+        crate::saved::load_all(run.path()).unwrap_err();
     }
 }

@@ -45,6 +45,7 @@ fn group_map(pod: &Pod, config: &crate::Config) -> Vec<IdRange> {
         // The pod's host IDs are contiguous, so their start does not matter.
         return parse_map(&format!("0 0 {USERS}"));
     }
+    // A kernel without user namespaces has no map. The kernel refuses a group that is not mapped.
     let everything = || format!("0 0 {}", u32::MAX);
     parse_map(&fs::read_to_string("/proc/self/gid_map").unwrap_or_else(|_| everything()))
 }

@@ -23,8 +23,8 @@ static ALLOCATION_LOCK: Mutex<()> = Mutex::new(());
 /// guard.
 pub(super) fn allocate(run_dir: &Path, sandbox: &mut Sandbox) -> io::Result<MutexGuard<'static, ()>> {
     let guard = ALLOCATION_LOCK.lock();
-    let pods = supervisors::all(run_dir).into_iter();
-    let taken = pods.map(|(dir, _)| supervisor::users(&dir));
+    let pods = supervisors::pod_dirs(run_dir)?.into_iter();
+    let taken = pods.map(|dir| supervisor::users(&dir));
     let first = free(&taken.collect::<io::Result<_>>()?);
     sandbox.users =
         Some(first.ok_or_else(|| io::Error::other("no free ID range is left for pod user namespaces"))?);

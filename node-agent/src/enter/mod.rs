@@ -52,6 +52,9 @@ pub(crate) enum Error {
          kernel.apparmor_restrict_unprivileged_userns`"
     )]
     Unshare { what: &'static str, source: nix::Error },
+    /// It is not known whether pods are running, so new namespaces could cut the agent off from them.
+    #[error("look for running pods")]
+    FindPods(#[source] io::Error),
     /// The namespaces of running pods could not be joined.
     #[error("join the {what} namespace of process {pid}, which holds running pods")]
     Join {
@@ -90,7 +93,7 @@ pub(crate) fn enter_after(
     // set their own mode.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let root = geteuid().is_root();
-    match supervisors::any_running(run_dir) {
+    match supervisors::any_running(run_dir).map_err(Error::FindPods)? {
         Some(pid) => {
             join(pid, root)?;
             info!(pid, "joined the namespaces of running pods");

@@ -167,10 +167,10 @@ fn foreign_namespace(pid: u32, kind: &str) -> Option<File> {
 /// enters the nodes' user namespace, or a new one.
 fn enter_namespaces(config: &SwitchConfig) -> Result<()> {
     if !geteuid().is_root() {
-        let pods = config
-            .agent_dirs
-            .iter()
-            .filter_map(|dir| supervisors::any_running(dir));
+        let mut pods = Vec::new();
+        for dir in &config.agent_dirs {
+            pods.extend(supervisors::any_running(dir).context("look for running pods")?);
+        }
         let mut pids = config
             .processes
             .iter()

@@ -36,6 +36,7 @@ impl Support {
         let available = skiff_runtime::cgroups_available();
         // The root cgroup has the file only in a cgroup namespace.
         let root = Path::new("/sys/fs/cgroup");
+        // A host whose cgroups cannot be listed counts as one without swap limits.
         let children = fs::read_dir(root).into_iter().flatten().flatten();
         let mut cgroups = children.map(|child| child.path()).chain([root.to_owned()]);
         Self {

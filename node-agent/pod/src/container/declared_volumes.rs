@@ -32,15 +32,13 @@ pub(super) fn add(source: &Source, instance: &Path, binds: &mut Vec<Bind>) -> Re
 }
 
 fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, CreateError> {
-    let resolve = |path: &str| image.resolve(Path::new(path)).ok();
-    let declared = image.process.volumes.iter().filter_map(|path| resolve(path));
-    let mounted = binds.iter().map(|bind| bind.target.as_str()).chain(SYSTEM);
-    let mounted: Vec<_> = mounted.filter_map(resolve).collect();
+    let declared = resolve_all(image, image.process.volumes.iter().map(String::as_str))?;
+    let mounted = resolve_all(image, binds.iter().map(|bind| bind.target.as_str()).chain(SYSTEM))?;
     // Existing files belong to an instance that never ran.
     skiff_sys::tree::remove(dir).map_err(CreateError::RemoveStale)?;
     fs::create_dir(dir).map_err(CreateError::file(dir))?;
     let mut volumes = Vec::new();
-    for (number, path) in uncovered(declared, &mounted).into_iter().enumerate() {
+    for (number, path) in uncovered(declared.into_iter(), &mounted).into_iter().enumerate() {
         let source = dir.join(number.to_string());
         match image.copy_directory(&path, &source) {
             Ok(()) => volumes.push(private_bind(source, &path.to_string_lossy(), Access::Write)),
@@ -50,6 +48,29 @@ fn create(image: &Image, dir: &Path, binds: &[Bind]) -> Result<Vec<Bind>, Create
         }
     }
     Ok(volumes)
+}
+
+/// Follows the image's symlinks in `paths`, and leaves out those at which nothing can be mounted.
+fn resolve_all<'a>(image: &Image, paths: impl Iterator<Item = &'a str>) -> Result<Vec<PathBuf>, CreateError> {
+    let mut resolved = Vec::new();
+    for path in paths.map(Path::new) {
+        match image.resolve(path) {
+            Ok(path) => resolved.push(path),
+            Err(error) if is_unusable_path(&error) => {}
+            Err(source) => {
+                let path = path.to_owned();
+                return Err(CreateError::CopyVolume { path, source });
+            }
+        }
+    }
+    Ok(resolved)
+}
+
+/// Returns whether an error comes from the path or the image's content, and not from a failed read.
+fn is_unusable_path(error: &std::io::Error) -> bool {
+    use ErrorKind::{InvalidFilename, InvalidInput, NotADirectory};
+    matches!(error.kind(), NotADirectory | InvalidFilename | InvalidInput)
+        || error.raw_os_error() == Some(libc::ELOOP)
 }
 
 /// Returns the declared paths that are not at or below a mount. containerd also mounts those below, which

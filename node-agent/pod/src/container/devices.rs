@@ -105,6 +105,7 @@ const FUSE: &str = "/dev/fuse";
 /// OCI `linux.devices` for a container on a rootless node: the [`wanted`] devices of the host, if every user
 /// may open them. Blocks.
 pub(super) fn of_rootless(security: &SecurityContext, binds: &[Bind]) -> Vec<Value> {
+    // A device that cannot be inspected is not passed on.
     let open_to_all = |path: &str| {
         let meta = fs::metadata(path)
             .ok()

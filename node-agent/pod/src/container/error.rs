@@ -49,6 +49,8 @@ pub(crate) enum CreateError {
     Id(#[from] IdError),
     #[error(transparent)]
     Bind(#[from] BindError),
+    #[error("read /{path} in the image")]
+    ReadImage { path: &'static str, source: io::Error },
     #[error("no command specified")]
     NoCommand,
     #[error("create {path:?}")]
@@ -85,6 +87,7 @@ impl CreateError {
             | Self::Id(_)
             | Self::Bind(_) => "CreateContainerConfigError",
             Self::NoCommand
+            | Self::ReadImage { .. }
             | Self::File { .. }
             | Self::RemoveStale(_)
             | Self::CopyVolume { .. }

@@ -15,6 +15,7 @@ use super::{host_groups::host_paths, user::User};
 pub(super) fn warnings(pod: &Pod, container: &Container, user: &User, binds: &[Bind]) -> Vec<String> {
     let is_denied = |(_, bind): &(&str, &Bind)| {
         let is_data = |file: &fs::Metadata| file.is_dir() || file.is_file();
+        // A path that cannot be inspected gets no warning. Mounting it reports the error.
         let file = fs::metadata(&bind.source).ok().filter(is_data);
         matches!(bind.access, Access::Write)
             && file.is_some_and(|file| is_shut_out(user, (file.uid(), file.gid()), file.mode()))

@@ -124,13 +124,15 @@ pub(super) fn host_paths<'a>(
         })
 }
 
-/// Returns the ID that files show for a group which this user namespace lacks.
+/// Returns the ID that files show for a group which this user namespace lacks. Falls back to the kernel's
+/// default.
 fn unmapped_group() -> u32 {
     let text = fs::read_to_string("/proc/sys/kernel/overflowgid").unwrap_or_default();
     text.trim().parse().unwrap_or(65_534)
 }
 
 fn need_of_volume(bind: &Bind, user: &User, unmapped: u32) -> Need {
+    // A path that cannot be inspected gains the container no group. Mounting it reports the error.
     let Ok(top) = fs::metadata(&bind.source) else {
         return Need::Nothing;
     };
@@ -183,7 +185,7 @@ fn is_device(file: &Metadata) -> bool {
 }
 
 /// Returns the device nodes in a directory. Subdirectories are searched only in `/dev`, as for
-/// `/dev/bus/usb`.
+/// `/dev/bus/usb`. Entries that cannot be read are left out, and so gain the container no group.
 fn devices_in(top: &Path) -> Vec<(PathBuf, Metadata)> {
     let mut dirs = vec![top.to_owned()];
     let mut found = Vec::new();

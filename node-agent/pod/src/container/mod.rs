@@ -331,20 +331,22 @@ fn resolve_user(
         Source::Image(image) => image.layers.clone(),
         Source::Bundle { rootfs, .. } => vec![rootfs.clone()],
     };
-    let mut user = user::resolve(
-        run_as,
-        image_user,
-        &user::read(&layers, "etc/passwd").unwrap_or_default(),
-        &user::read(&layers, "etc/group").unwrap_or_default(),
-    )
-    .map_err(|error| match error {
-        user::Error::NonRoot(violation) => CreateError::NonRoot {
-            violation,
-            pod: format!("{}_{}({})", pod::name(pod), pod::namespace(pod), pod::uid(pod)),
-            container: request.container.name.clone(),
-        },
-        error => CreateError::User(error),
-    })?;
+    let read = |path| match user::read(&layers, path) {
+        // An image need not have the file.
+        Ok(text) => Ok(text.unwrap_or_default()),
+        Err(source) => Err(CreateError::ReadImage { path, source }),
+    };
+    let mut user =
+        user::resolve(run_as, image_user, &read("etc/passwd")?, &read("etc/group")?).map_err(|error| {
+            match error {
+                user::Error::NonRoot(violation) => CreateError::NonRoot {
+                    violation,
+                    pod: format!("{}_{}({})", pod::name(pod), pod::namespace(pod), pod::uid(pod)),
+                    container: request.container.name.clone(),
+                },
+                error => CreateError::User(error),
+            }
+        })?;
 
     if context.config.single_id {
         if (user.uid, user.gid) != (0, 0) {
@@ -410,7 +412,10 @@ fn add_pod_files(
     let target = path::absolute(target.unwrap_or("/dev/termination-log"));
     let source = dirs.termination(&container.name, request.attempt);
     fs::write(&source, "").map_err(CreateError::file(&source))?;
-    let _ = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666));
+    // On a filesystem without modes, the container still starts.
+    if let Err(error) = fs::set_permissions(&source, std::os::unix::fs::PermissionsExt::from_mode(0o666)) {
+        tracing::debug!(%error, "failed to make the termination message writable for all users");
+    }
     if !(keeps_dev && target.starts_with("/dev/")) {
         binds.push(private_bind(source, &target, Access::Write));
     }

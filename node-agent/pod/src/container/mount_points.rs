@@ -46,6 +46,7 @@ impl Layer {
             }
             // The volume that admission adds is known to be a directory.
             if target == TOKEN && mount.name.starts_with("kube-api-access-") {
+                // Without a prepared mount point, the runtime creates one.
                 token = resolve(Path::new(TOKEN)).ok();
             }
         }

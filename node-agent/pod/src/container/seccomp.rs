@@ -52,7 +52,8 @@ pub(crate) fn filter(
             let name = profile.localhost_profile.as_deref().unwrap_or_default();
             let [own, kubelet] = [data_dir, &skiff_host_paths::HostPaths::new(data_dir).kubelet()]
                 .map(|dir| dir.join("seccomp"));
-            let dir = if !own.join(name).exists() && kubelet.join(name).exists() {
+            // The kubelet's profile never stands in for one that may exist here and cannot be read.
+            let dir = if matches!(own.join(name).try_exists(), Ok(false)) && kubelet.join(name).exists() {
                 kubelet
             } else {
                 own

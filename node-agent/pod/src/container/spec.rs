@@ -202,8 +202,9 @@ pub(crate) fn spec(input: &Input<'_>) -> Value {
 /// Returns the default filter for the capabilities that the container may get.
 fn seccomp(security: &SecurityContext) -> Value {
     let names = capabilities(security);
+    // All names are known ones. The default, no capabilities, gives the strictest filter.
     let set = serde_json::from_value(json!(names)).unwrap_or_default();
-    serde_json::to_value(skiff_runtime::default_seccomp_for(&set)).unwrap_or_default()
+    json!(skiff_runtime::default_seccomp_for(&set))
 }
 
 fn unmasked(security: &SecurityContext) -> bool {

@@ -4,12 +4,13 @@ use std::{
     collections::BTreeSet,
     ffi::OsStr,
     fs::File,
-    io::Read as _,
+    io::{self, Read as _},
     os::fd::OwnedFd,
     path::{Component, PathBuf},
 };
 
 use nix::{
+    errno::Errno,
     fcntl::{AtFlags, OFlag, openat, readlinkat},
     sys::stat::{Mode, SFlag, fstatat},
 };
@@ -33,17 +34,34 @@ const MAX_SYMLINKS: usize = 40;
 
 /// Reads a file of an image as overlayfs would show it: directories merge down to the first opaque one, and
 /// otherwise the topmost entry wins. Symlinks resolve inside the image.
-pub(crate) fn read(layers: &[PathBuf], path: &str) -> Option<String> {
+///
+/// Returns `None` if the image has no such file. Any failure to tell is an error, because a user whom the
+/// image does not know gets the group of root.
+pub(crate) fn read(layers: &[PathBuf], path: &str) -> io::Result<Option<String>> {
+    let file = match open(layers, path) {
+        Ok(file) => file,
+        // A file of a bundle that is closed to the agent is closed to the container too.
+        Err(Errno::ENOENT | Errno::ENOTDIR | Errno::ENAMETOOLONG | Errno::EACCES) => return Ok(None),
+        Err(errno) => return Err(errno.into()),
+    };
+    let mut bytes = Vec::new();
+    file.take(4 << 20).read_to_end(&mut bytes)?;
+    // A full name in Latin-1 must not hide the other lines.
+    Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
+}
+
+/// Opens a regular file of an image. Fails with `ENOENT` if `path` leads to anything else.
+fn open(layers: &[PathBuf], path: &str) -> nix::Result<File> {
     // The directory of a bundle may be a link itself.
-    let open = |layer: &PathBuf| nix::fcntl::open(layer, DIRECTORY, Mode::empty()).ok();
-    let root: Vec<OwnedFd> = layers.iter().rev().map(open).collect::<Option<_>>()?;
+    let open = |layer: &PathBuf| nix::fcntl::open(layer, DIRECTORY, Mode::empty());
+    let root: Vec<OwnedFd> = layers.iter().rev().map(open).collect::<Result<_, _>>()?;
     // `ancestors` holds the directories from the root to the current one.
     let mut ancestors: Vec<Vec<OwnedFd>> = Vec::new();
     let mut remaining = PathBuf::from(path);
     let mut links = 0;
     loop {
         let mut components = remaining.components();
-        let component = components.next()?;
+        let component = components.next().ok_or(Errno::ENOENT)?;
         let rest = components.as_path().to_owned();
         match component {
             Component::Normal(name) => match lookup(ancestors.last().unwrap_or(&root), name)? {
@@ -51,18 +69,13 @@ pub(crate) fn read(layers: &[PathBuf], path: &str) -> Option<String> {
                 Entry::Link(target) => {
                     links += 1;
                     if links > MAX_SYMLINKS {
-                        return None;
+                        return Err(Errno::ENOENT);
                     }
                     remaining = target.join(rest);
                     continue;
                 }
-                Entry::File(file) if rest.as_os_str().is_empty() => {
-                    let mut bytes = Vec::new();
-                    file.take(4 << 20).read_to_end(&mut bytes).ok()?;
-                    // A full name in Latin-1 must not hide the other lines.
-                    return Some(String::from_utf8_lossy(&bytes).into_owned());
-                }
-                Entry::File(_) => return None,
+                Entry::File(file) if rest.as_os_str().is_empty() => return Ok(file),
+                Entry::File(_) => return Err(Errno::ENOTDIR),
             },
             Component::RootDir => ancestors.clear(),
             Component::ParentDir => {
@@ -85,15 +98,16 @@ enum Entry {
 
 /// Looks up a name in a merged directory. Source: Linux, Documentation/filesystems/overlayfs.rst, "whiteouts
 /// and opaque directories".
-fn lookup(layers: &[OwnedFd], name: &OsStr) -> Option<Entry> {
+fn lookup(layers: &[OwnedFd], name: &OsStr) -> nix::Result<Entry> {
     let mut directories = Vec::new();
     for layer in layers {
-        let Ok(stat) = fstatat(layer, name, AtFlags::AT_SYMLINK_NOFOLLOW) else {
-            continue;
+        let stat = match fstatat(layer, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
+            Err(Errno::ENOENT) => continue,
+            stat => stat?,
         };
         match SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits()) {
             SFlag::S_IFDIR => {
-                let directory = openat(layer, name, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty()).ok()?;
+                let directory = openat(layer, name, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty())?;
                 let is_opaque = ["trusted.overlay.opaque", "user.overlay.opaque"]
                     .iter()
                     .any(|mark| fgetxattr(&directory, *mark, &mut [0_u8; 1]) == Ok(1));
@@ -103,18 +117,19 @@ fn lookup(layers: &[OwnedFd], name: &OsStr) -> Option<Entry> {
                 }
             }
             _ if !directories.is_empty() => break,
-            SFlag::S_IFLNK => return Some(Entry::Link(readlinkat(layer, name).ok()?.into())),
+            SFlag::S_IFLNK => return Ok(Entry::Link(readlinkat(layer, name)?.into())),
             SFlag::S_IFREG => {
                 let flags = OFlag::O_RDONLY | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC;
-                return Some(Entry::File(
-                    openat(layer, name, flags, Mode::empty()).ok()?.into(),
-                ));
+                return Ok(Entry::File(openat(layer, name, flags, Mode::empty())?.into()));
             }
             // A whiteout hides the lower layers.
-            _ => return None,
+            _ => return Err(Errno::ENOENT),
         }
     }
-    (!directories.is_empty()).then_some(Entry::Directory(directories))
+    if directories.is_empty() {
+        return Err(Errno::ENOENT);
+    }
+    Ok(Entry::Directory(directories))
 }
 
 /// The user and group settings of the security contexts.
@@ -276,7 +291,7 @@ mod tests {
         symlink("../../../lib", layers[2].join("usr/lib")).unwrap();
         symlink("/../outside", layers[2].join("out")).unwrap();
         symlink("loop", layers[2].join("loop")).unwrap();
-        let read = |path| read(&layers, path);
+        let read = |path| read(&layers, path).unwrap();
         assert_eq!(read("etc/passwd").as_deref(), Some("1"));
         assert_eq!(read("etc/group").as_deref(), Some("0"));
         assert_eq!(read("etc/motd").as_deref(), Some("2"));
@@ -295,6 +310,14 @@ mod tests {
         rustix::fs::setxattr(&hidden, "user.overlay.opaque", b"y", flags).unwrap();
         assert_eq!(read("hidden/file"), None);
         assert_eq!(read("hidden/other").as_deref(), Some("1"));
+    }
+
+    #[test]
+    fn a_layer_that_cannot_be_read_is_not_taken_for_one_without_users() {
+        let dir = tempfile::tempdir().unwrap();
+        let layer = dir.path().join("layer");
+        std::os::unix::fs::symlink("layer", &layer).unwrap();
+        read(&[layer], "etc/passwd").unwrap_err();
     }
 
     #[test]

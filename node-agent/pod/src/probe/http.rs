@@ -173,7 +173,8 @@ async fn exchange(
         .map_err(|error: hyper::Error| ProbeFailure::Failed(chain(&error)))
 }
 
-/// Reads the body, so that the server does not log a broken connection.
+/// Reads the body, so that the server does not log a broken connection. The status decides the probe, so a
+/// failure here does not.
 async fn drain(answer: Response<Incoming>) -> Response<()> {
     let (head, body) = answer.into_parts();
     let _ = skiff_http::read_body(body, MAX_OUTPUT_BYTES).await;

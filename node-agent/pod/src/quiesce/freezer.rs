@@ -78,8 +78,10 @@ impl Freezer {
     pub fn thaw(&self) -> Result<(), Cause> {
         let (file, _, thawed) = self.control();
         match fs::write(&file, thawed) {
-            Err(error) if file.exists() => Err(Cause::at(&file)(error)),
-            _ => Ok(()),
+            Ok(()) => Ok(()),
+            // A cgroup that is gone has nothing to thaw.
+            Err(_) if matches!(file.try_exists(), Ok(false)) => Ok(()),
+            Err(error) => Err(Cause::at(&file)(error)),
         }
     }
 }

@@ -143,6 +143,7 @@ pub(super) fn run(dir: &Path, key: &str, hook: &Exec, tick: Tick<'_>) -> Result<
         if pod.kill_exec(id, libc::SIGKILL).is_ok()
             && let Some(group) = Pid::from_raw(pid.cast_signed())
         {
+            // The group may have exited, and the error of the wait is reported either way.
             let _ = kill_process_group(group, Signal::KILL);
         }
     }

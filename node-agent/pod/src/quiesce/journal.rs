@@ -97,8 +97,15 @@ impl<'a> Journal<'a> {
     }
 }
 
+/// Returns whether the journal may have steps. If that cannot be told, opening it reports the error.
 pub(super) fn has_steps(dir: &Path) -> bool {
-    fs::metadata(dir.join(FILE)).is_ok_and(|file| file.len() > 0)
+    match fs::metadata(dir.join(FILE)) {
+        Ok(file) => file.len() > 0,
+        Err(error) => !matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+        ),
+    }
 }
 
 /// Resumes the pod with this run directory if it is paused, after waiting for a watchdog that is alive.

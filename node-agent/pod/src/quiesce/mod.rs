@@ -115,7 +115,7 @@ impl Pods {
                     dirs,
                     state,
                 });
-            } else if may_have_processes(&dirs.run.join("pods").join(uid)) {
+            } else if crate::supervisors::may_have_processes(&dirs.run.join("pods").join(uid)) {
                 return Err(Cause::Changing.of(uid));
             }
         }
@@ -179,7 +179,7 @@ impl Target {
         };
         let handle = match self.state.supervisor() {
             Some(handle) if !is_stopping(&self.state.view.read()) => handle,
-            None if !may_have_processes(&self.dirs.run) => return Ok(turn),
+            None if !crate::supervisors::may_have_processes(&self.dirs.run) => return Ok(turn),
             _ => return Err(Cause::Changing),
         };
         let (calls, mut containers) = handle.hold().await?;
@@ -267,10 +267,4 @@ pub(crate) async fn resume_abandoned(dirs: &PodDirs) {
 fn is_stopping(view: &View) -> bool {
     let mut states = view.containers.values().map(|instance| &instance.state);
     matches!(view.sandbox, Sandbox::Removing) || states.any(|state| matches!(state, State::Stopping { .. }))
-}
-
-/// Returns whether the pod with this run directory may have processes. A supervisor's state file stays until
-/// its containers are gone, also after a crash.
-fn may_have_processes(dir: &Path) -> bool {
-    dir.join("state.json").try_exists().unwrap_or(true)
 }

@@ -96,6 +96,7 @@ impl Watchdog {
             converse(self.socket, request, paused, until),
         )
         .await;
+        // The watchdog has usually exited by now.
         let _ = self.child.kill().await;
         result.unwrap_or(Err(Cause::WatchdogLost))
     }
@@ -115,6 +116,7 @@ pub(super) async fn converse(
     let mut ended = std::pin::pin!(async {
         let mut lines = BufReader::new(reader).lines();
         let mut paused = Some(paused);
+        // A failed read ends the loop like a closed socket, and the watchdog counts as lost.
         while let Ok(Some(line)) = lines.next_line().await {
             match serde_json::from_str(&line).map_err(io::Error::from)? {
                 Reply::Paused => {
@@ -152,6 +154,7 @@ pub fn serve_if_launched() {
     for signal in [libc::SIGTERM, libc::SIGINT, libc::SIGHUP] {
         skiff_sys::process::ignore_signal(signal);
     }
+    // The title is only for `ps`.
     let _ = skiff_sys::title::set(TITLE);
     let served = skiff_sys::process::close_inherited(&[])
         .and_then(|()| io::stdin().as_fd().try_clone_to_owned())
