@@ -20,6 +20,7 @@ mod cleanup;
 mod container;
 mod context;
 mod debounce;
+mod earlier_releases;
 mod env;
 mod etc;
 pub mod exec;

@@ -17,10 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use crate::{context::Context, exec, handle::Handle, probe, supervisors};
-
-/// How often a killed container that still counts as running is checked for a lost exit.
-const LOST_EXIT_INTERVAL: Duration = Duration::from_secs(2);
+use crate::{context::Context, earlier_releases, exec, handle::Handle, probe};
 
 /// The least time between the stop signal and SIGKILL, if a hook or other containers have delayed the signal.
 /// Source: the kubelet's `minimumGracePeriodInSeconds`.
@@ -136,8 +133,7 @@ fn seconds(count: i64, if_negative: u64) -> Duration {
     Duration::from_secs(u64::try_from(count.min(u32::MAX.into())).unwrap_or(if_negative))
 }
 
-/// Sends SIGKILL and waits for the exit. A supervisor that has lost the exit is killed, which the worker
-/// handles as any crash of a sandbox.
+/// Sends SIGKILL and waits for the exit.
 async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
     let container = id.to_owned();
     if let Err(error) = handle
@@ -146,23 +142,7 @@ async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
     {
         warn!(%error, "failed to kill a container");
     }
-    while tokio::time::timeout(LOST_EXIT_INTERVAL, exited.cancelled())
-        .await
-        .is_err()
-    {
-        let container = id.to_owned();
-        let checked = handle.call(move |supervisor| {
-            if !supervisors::has_lost_exit(supervisor, &container)? {
-                return Ok(());
-            }
-            warn!(container, "killing a supervisor that has lost a container's exit");
-            supervisors::kill(supervisor.dir(), supervisor.pid())
-        });
-        if let Err(error) = checked.await {
-            debug!(%error, "check for a lost exit");
-            return;
-        }
-    }
+    earlier_releases::await_exit(handle, id, exited).await;
 }
 
 /// Parses a signal such as `SIGTERM`, `TERM`, `15` or `SIGRTMIN+3`.

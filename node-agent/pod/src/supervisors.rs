@@ -13,7 +13,7 @@ use std::{
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::Errno,
-    process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, test_kill_process},
+    process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
 };
 use skiff_runtime::supervisor;
 use tracing::warn;
@@ -122,19 +122,6 @@ pub(crate) fn kill(dir: &Path, supervisor: u32) -> io::Result<()> {
     }
     poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&KILL_TIMEOUT))?;
     Ok(())
-}
-
-/// Returns whether the supervisor has reaped a container's process and still lists it as running. Supervisors
-/// of releases 0.1.0 and 0.2.0 do so if the process exits while they remove another container. They never
-/// report the exit, and hang when asked to remove the container.
-pub(crate) fn has_lost_exit(pod: &supervisor::Pod, id: &str) -> io::Result<bool> {
-    let listed = || -> io::Result<Option<Pid>> {
-        let container = pod.list()?.into_iter().find(|container| container.id == id);
-        Ok(container.and_then(|container| Pid::from_raw(i32::try_from(container.pid).ok()?)))
-    };
-    let is_reaped = listed()?.is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH));
-    // The containers are listed again, because the process may have exited in the ordinary way meanwhile.
-    Ok(is_reaped && listed()?.is_some())
 }
 
 /// Asks a supervisor to stop, and kills it if it cannot be reached or does not answer within

@@ -10,7 +10,7 @@ use tracing::info;
 
 use super::Worker;
 use crate::{
-    admit, instance_files,
+    admit, earlier_releases,
     model::{self, Image, Sandbox, State},
     quiesce, restore,
 };
@@ -55,13 +55,7 @@ impl Worker {
             };
             self.attach_sandbox(handle);
             for (name, attempt) in self.view.adopt(&self.pod) {
-                // The log is linked again, because releases up to 0.2.0 made no links.
-                let dirs = self.dirs.clone();
-                let uid = pod::uid(&self.pod).to_owned();
-                let container = name.clone();
-                let link = move || instance_files::link_log(&dirs, &uid, &container, attempt);
-                let lane = self.dirs.data.clone();
-                tokio::spawn(async move { skiff_tasks::offload::on_path(&lane, link).await });
+                earlier_releases::link_adopted_log(&self.dirs, pod::uid(&self.pod), &name, attempt);
                 self.exits.insert(name.clone(), CancellationToken::new());
                 self.unprobed.push((name, attempt));
             }
