@@ -3,14 +3,13 @@
 //! lifecycle.
 
 use std::{
-    collections::BTreeSet,
     path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_image::{Image, ImageStore};
+use skiff_image::ImageStore;
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
 use skiff_pod_spec::pod;
@@ -47,22 +46,22 @@ impl ImageCollector {
     /// Checks the disk periodically.
     pub async fn run(self) {
         loop {
-            // The first check waits too, because not all pods are known until the API has answered.
             tokio::time::sleep(PERIOD).await;
-            collect(&self, &self.pods.list(), SleepingImages::Keep, excess).await;
+            // Until the API has answered, any image may be that of a pod which is not known yet.
+            if self.pods.is_synced() {
+                collect(&self, &self.pods.list(), SleepingImages::Keep, excess).await;
+            }
         }
     }
 
     /// Returns the images of the node's pods and of sleeping Services, once the pods are known.
     pub fn in_use(&self) -> Option<Vec<String>> {
-        self.pods.is_synced().then(|| {
-            self.pods
-                .list()
-                .iter()
-                .flat_map(|pod| names(pod))
-                .chain(self.traffic.sleeping_images())
-                .collect()
-        })
+        if !self.pods.is_synced() {
+            return None;
+        }
+        let pods = self.pods.list();
+        let of_pods = pods.iter().flat_map(|pod| names(pod));
+        Some(of_pods.chain(self.traffic.sleeping_images()).collect())
     }
 
     /// Removes every image that no unfinished pod uses, to relieve disk pressure.
@@ -82,19 +81,14 @@ async fn collect(
     sleeping: SleepingImages,
     goal: fn(u64, u64) -> u64,
 ) {
-    let names = pods.iter().flat_map(|pod| names(pod)).collect();
+    let names: Vec<_> = pods.iter().flat_map(|pod| names(pod)).collect();
     let store = collector.images.clone();
     let dir = collector.pods.config().dirs.data.join("images");
     let sleeping: Vec<_> = match sleeping {
         SleepingImages::Keep => collector.traffic.sleeping_images().collect(),
         SleepingImages::Remove => Vec::new(),
     };
-    let free_space = tokio::task::spawn_blocking(move || {
-        // The images of sleeping Services are held but not noted as used, which would make them too young to
-        // remove under disk pressure.
-        let _held = store.hold_all(&sleeping);
-        free_space(&store, &dir, &names, goal)
-    });
+    let free_space = tokio::task::spawn_blocking(move || free_space(&store, &dir, &names, &sleeping, goal));
     if let Ok(Err((reason, message))) = free_space.await {
         warn!(reason, message, "image garbage collection failed");
         if let Some(node) = &*collector.node.object.borrow() {
@@ -130,19 +124,21 @@ pub fn names(pod: &Pod) -> Vec<String> {
 fn free_space(
     store: &ImageStore,
     dir: &Path,
-    names: &BTreeSet<String>,
+    of_pods: &[String],
+    of_sleeping: &[String],
     goal: fn(u64, u64) -> u64,
 ) -> Result<(), (&'static str, String)> {
-    // Holding the images protects them from removal.
-    let used: Vec<Image> = names
-        .iter()
-        .filter_map(|name| store.find(name).ok().flatten())
-        .collect();
+    let failed = |message| ("ImageGCFailed", message);
+    // Holding the images protects them from removal, so nothing is removed if they cannot be held.
+    let hold = |names| store.hold_all(names).map_err(|error| failed(chain(&error)));
+    let used = hold(of_pods)?;
+    // The images of sleeping Services are held but not noted as used, which would make them too young to
+    // remove under disk pressure.
+    let _sleeping = hold(of_sleeping)?;
     // A failure is only logged, because this write fails on a full disk, where collection matters most.
     if let Err(error) = store.note_used(&used) {
         warn!(error = chain(&error), "failed to record which images are in use");
     }
-    let failed = |message| ("ImageGCFailed", message);
     let disk = nix::sys::statvfs::statvfs(dir).map_err(|error| failed(format!("{dir:?}: {error}")))?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
     let wanted = goal(bytes(disk.blocks()), bytes(disk.blocks_available()));
@@ -205,5 +201,22 @@ mod tests {
             "r.test/c@sha256:2",
         ];
         assert_eq!(names, all);
+    }
+
+    #[test]
+    fn nothing_is_removed_if_the_images_in_use_cannot_be_looked_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(skiff_image::Config {
+            dir: dir.path().to_owned(),
+            ..Default::default()
+        })
+        .unwrap();
+        let cached = dir.path().join("blobs/pulled/0-0");
+        std::fs::write(&cached, "blob").unwrap();
+        std::fs::write(dir.path().join("index.json"), "{").unwrap();
+        let names = ["r.test/a:1".to_owned()];
+        let (reason, _) = free_space(&store, dir.path(), &names, &[], |_, _| EVERYTHING).unwrap_err();
+        assert_eq!(reason, "ImageGCFailed");
+        assert!(cached.exists());
     }
 }
