@@ -33,12 +33,15 @@ impl CommandRecord {
 
     /// Returns the saved records, including those of processes that have exited.
     pub fn all(run_dir: &Path) -> Vec<Self> {
-        let entries = fs::read_dir(run_dir.join(COMMANDS_DIR))
-            .into_iter()
-            .flatten()
-            .flatten();
-        entries
-            .filter_map(|entry| Self::parse(entry.file_name().to_str()?))
+        let names = skiff_sys::file::names(run_dir.join(COMMANDS_DIR)).unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, "cannot list the commands of `skiff exec`; they lose the pod network");
+            }
+            Vec::new()
+        });
+        names
+            .iter()
+            .filter_map(|name| Self::parse(name.to_str()?))
             .collect()
     }
 
@@ -63,6 +66,7 @@ impl CommandRecord {
         fs::write(dir.join(self.uid()), "")
     }
 
+    /// Removes the record. The next agent removes one that stays, because its process has exited by then.
     pub fn remove(self, run_dir: &Path) {
         let _ = fs::remove_file(run_dir.join(COMMANDS_DIR).join(self.uid()));
     }

@@ -27,6 +27,7 @@ pub(crate) fn raise() {
 /// Returns the metrics of the limit, the open file descriptors and the budget.
 pub(crate) fn metrics() -> Exposition {
     let limit = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
+    // The other metrics are still reported if the count cannot be read, as when no descriptor is left.
     let open = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     let usage = DESCRIPTORS.usage();
     let pools = || LABELS.into_iter().map(|pool| vec![("pool", pool.to_owned())]);

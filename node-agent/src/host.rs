@@ -3,16 +3,26 @@
 use std::{fs, path::Path};
 
 use skiff_pod_spec::{Capacity, huge_pages::Pool};
+use tracing::warn;
 
 /// Measures the CPUs, the memory, the swap, the huge pages and the filesystem of `data_dir`.
 pub(crate) fn capacity(data_dir: &Path, pods: u32) -> Capacity {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let storage = nix::sys::statvfs::statvfs(data_dir)
-        .map(|stat| stat.blocks().saturating_mul(stat.fragment_size()))
-        .unwrap_or(0);
-    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    // A node that cannot measure a resource offers none of it.
+    let storage = match nix::sys::statvfs::statvfs(data_dir) {
+        Ok(stat) => stat.blocks().saturating_mul(stat.fragment_size()),
+        Err(error) => {
+            warn!(?data_dir, %error, "cannot measure the node's storage");
+            0
+        }
+    };
+    let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_else(|error| {
+        warn!(%error, "cannot measure the node's memory");
+        String::new()
+    });
     let memory = proc_bytes(&meminfo, "MemTotal").unwrap_or(0);
     let swap = proc_bytes(&meminfo, "SwapTotal").unwrap_or(0);
+    // A kernel without huge pages lacks the directory.
     let pools = fs::read_dir("/sys/kernel/mm/hugepages")
         .into_iter()
         .flatten()

@@ -88,6 +88,7 @@ pub(crate) fn start_writer() -> io::Result<()> {
         for entry in entries {
             match entry {
                 Entry::Line(line, _charge) => {
+                    // A failure to write the log has nowhere to be reported.
                     let _ = io::stderr().write_all(&line);
                 }
                 Entry::Flush(waiter) => drop(waiter),

@@ -30,6 +30,7 @@ pub(crate) struct BesideAgent {
 impl BesideAgent {
     fn is_agent_running(&self) -> io::Result<bool> {
         match File::open(&self.lock) {
+            // A lock that fails for any reason counts as held, so that the check is made.
             Ok(file) => Ok(file.try_lock_shared().is_err()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             Err(error) => Err(error),

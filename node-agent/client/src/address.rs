@@ -65,6 +65,7 @@ impl AddressFinder {
     fn with_ipv6(&self, first: IpAddr) -> Vec<IpAddr> {
         let mut all = vec![first];
         if first.is_ipv4() && self.is_dual_stack {
+            // A host without an IPv6 route has no such address, and the lookup is repeated periodically.
             all.extend((self.lookups.default_v6)().ok().filter(|ip| !ip.is_loopback()));
         }
         all

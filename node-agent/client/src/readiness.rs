@@ -21,7 +21,9 @@ impl Readiness {
     /// Keeps the node from being Ready until the result is dropped. No two obstacles may have the same
     /// reason.
     pub(crate) fn withhold(&self, reason: String) -> Obstacle {
-        self.0.send_modify(|reasons| _ = reasons.insert(reason.clone()));
+        self.0.send_modify(|reasons| {
+            reasons.insert(reason.clone());
+        });
         Obstacle {
             readiness: self.clone(),
             reason,
@@ -50,9 +52,9 @@ pub struct Obstacle {
 
 impl Drop for Obstacle {
     fn drop(&mut self) {
-        self.readiness
-            .0
-            .send_modify(|reasons| _ = reasons.remove(&self.reason));
+        self.readiness.0.send_modify(|reasons| {
+            reasons.remove(&self.reason);
+        });
     }
 }
 

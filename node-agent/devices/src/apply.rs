@@ -187,6 +187,7 @@ fn add_node(spec: &mut Value, node: &Node, users: Users) -> Result<Option<Metada
     let path = node.on_host();
     let declared = if node.r#type == "u" { "c" } else { &node.r#type };
     let (kind, major, minor, host) = match path.metadata() {
+        // The runtime can create a node that is fully described, even if the host has none.
         host if node.is_complete() && users == Users::Host => (declared, node.major, node.minor, host.ok()),
         Err(error) => return Err(ApplyError::Find(path.to_owned(), error)),
         Ok(host) => {

@@ -121,7 +121,8 @@ impl Node {
         self.r#type == "p" || (!self.r#type.is_empty() && self.major != 0)
     }
 
-    /// Returns the node's path on the host, with symlinks resolved. Blocks.
+    /// Returns the node's path on the host, with symlinks resolved. Blocks. A path that cannot be resolved,
+    /// as that of an unplugged device, stands for itself.
     pub fn canonical_path(&self) -> PathBuf {
         self.on_host()
             .canonicalize()

@@ -173,6 +173,7 @@ impl Devices {
         let this = self.clone();
         let read = move || {
             let dirs = this.0.cdi_dirs.iter().map(|dir| this.0.paths.locate(dir));
+            // A directory that cannot be inspected offers no devices. Allocations stay as they are.
             let dirs: Vec<_> = dirs.filter(|dir| dir.exists()).collect();
             let mut watch =
                 (watching == Watching::Yes && !dirs.is_empty()).then(skiff_plugins::DirWatch::default);

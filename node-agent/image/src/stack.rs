@@ -87,8 +87,8 @@ fn copy_attributes(source: &Path, target: &Path) -> io::Result<()> {
 /// A directory of the merged view.
 #[derive(Clone)]
 struct Directory {
-    /// Its path in each layer that contributes to it, topmost first. Never empty, except for an image without
-    /// layers.
+    /// The directory's path in each layer that contributes to it, topmost first. Never empty, except for an
+    /// image without layers.
     parts: Vec<PathBuf>,
     /// The directory whose content the lowest part hides. An implied opaque directory still inherits its
     /// attributes.

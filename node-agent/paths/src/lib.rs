@@ -109,9 +109,13 @@ impl HostPaths {
     /// namespace.
     ///
     /// # Errors
-    /// Fails if the mount table cannot be read.
+    /// Fails if the data directory or the mount table cannot be read.
     pub fn mounts(&self) -> Result<Vec<PathBuf>, Error> {
-        let data = self.data.canonicalize().unwrap_or_else(|_| self.data.clone());
+        let data = match self.data.canonicalize() {
+            Ok(data) => data,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.data.clone(),
+            Err(error) => return Err(Error::io("resolve", &self.data)(error)),
+        };
         let mut mounts = redirect::mount_points()?;
         let dirs = || KUBELET_PATHS.iter().map(|(_, own)| *own).chain([REDIRECTED]);
         mounts.retain(|mount| dirs().any(|dir| mount.starts_with(data.join(dir))));
@@ -172,6 +176,7 @@ fn join(dir: &Path, rest: &Path) -> PathBuf {
         .collect()
 }
 
+/// Returns the entries of `dir` that can be read. Callers act only on those, so the others stay as they are.
 fn entries(dir: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> {
     fs::read_dir(dir).into_iter().flatten().flatten()
 }

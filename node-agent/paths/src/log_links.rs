@@ -27,6 +27,7 @@ pub fn add(pod_logs: &Path, container: &str, log: &Path, id: &str) -> io::Result
         Ok(found) if found == target => return Ok(()),
         // A link with another target is replaced, because truncated names can collide.
         Ok(_) => fs::remove_file(&link)?,
+        // If something unreadable is there, creating the link fails below.
         Err(_) => fs::create_dir_all(dir)?,
     }
     fs::File::options()
@@ -49,6 +50,7 @@ pub fn remove(pod_logs: &Path, logs: &Path) {
             .read_link()
             .is_ok_and(|found| found.starts_with(&target))
         {
+            // A link that stays dangles, and collectors skip it.
             let _ = fs::remove_file(entry.path());
         }
     }

@@ -9,7 +9,7 @@ use std::{
 
 use skiff_sys::mount_table;
 
-use crate::{Error, HostPaths, REDIRECTED, entries, join, view::HOST};
+use crate::{Error, HostPaths, REDIRECTED, join, view::HOST};
 
 /// Docker's logs, which log collectors mount. Where Docker is installed, only root can search the parent. No
 /// pod's log is there.
@@ -163,7 +163,8 @@ impl HostPaths {
         placed(&own, Some(Notice::Redirected(own.clone())))
     }
 
-    /// Returns the place of `path` in the data directory, if something is there.
+    /// Returns the place of `path` in the data directory, if something is there. A place that cannot be
+    /// inspected could not be mounted either.
     pub(crate) fn redirected(&self, path: &Path) -> Option<PathBuf> {
         Some(self.redirect(path)).filter(|place| place.exists())
     }
@@ -217,9 +218,10 @@ fn has_files(root: &Path) -> bool {
     let mut pending = vec![root.to_owned()];
     while let Some(path) = pending.pop() {
         match path.symlink_metadata().map(|meta| meta.file_type()) {
-            Ok(kind) if kind.is_dir() && fs::read_dir(&path).is_ok() => {
-                pending.extend(entries(&path).map(|entry| entry.path()));
-            }
+            Ok(kind) if kind.is_dir() => match skiff_sys::file::names(&path) {
+                Ok(names) => pending.extend(names.iter().map(|name| path.join(name))),
+                Err(_) => return true,
+            },
             Ok(kind) if kind.is_socket() || path.read_link().is_ok_and(|target| target.starts_with(HOST)) => {
             }
             Err(error) if error.kind() == ErrorKind::NotFound => {}

@@ -92,3 +92,15 @@ fn log_links_end_with_their_own_pod_only() {
         Path::new("../pods/ns_web_2/c/0.log")
     );
 }
+
+#[test]
+fn a_mirror_whose_last_use_cannot_be_read_keeps_its_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let [host, mirror, last_use] = ["host", "mirror", "last-use"].map(|name| dir.path().join(name));
+    fs::create_dir_all(host.join("new")).unwrap();
+    fs::create_dir(&mirror).unwrap();
+    view::update(&host, &mirror, view::Use::Mounted).unwrap();
+    fs::create_dir(&last_use).unwrap();
+    view::create_mirror(&host, &mirror, &[], &last_use).unwrap_err();
+    assert!(mirror.join("new").is_symlink());
+}

@@ -98,6 +98,7 @@ impl HostPaths {
         let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
         for host in PARENTS.map(Path::new) {
             let mirror = self.mirror(host);
+            // A mirror that cannot be inspected is left as it is until the next update.
             if mirror.join(HOST).exists() {
                 update(host, &mirror, Use::Mounted).map_err(Error::io("update", &mirror))?;
             }
@@ -112,7 +113,7 @@ impl HostPaths {
 
 /// Creates or updates the mirror of `host`. The file `last_use` has the ID of the boot in which a container
 /// last got the mirror.
-fn create_mirror(host: &Path, mirror: &Path, own: &[Part], last_use: &Path) -> io::Result<()> {
+pub(crate) fn create_mirror(host: &Path, mirror: &Path, own: &[Part], last_use: &Path) -> io::Result<()> {
     let _lock = UPDATE.lock().unwrap_or_else(PoisonError::into_inner);
     for name in own
         .iter()
@@ -122,8 +123,11 @@ fn create_mirror(host: &Path, mirror: &Path, own: &[Part], last_use: &Path) -> i
         fs::create_dir_all(mirror.join(name))?;
     }
     let boot = fs::read("/proc/sys/kernel/random/boot_id")?;
-
-    let is_unused = fs::read(last_use).ok().is_none_or(|last| last != boot);
+    let is_unused = match fs::read(last_use) {
+        Ok(last) => last != boot,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+        Err(error) => return Err(error),
+    };
     update(host, mirror, if is_unused { Use::Unused } else { Use::Mounted })?;
     if is_unused {
         fs::write(last_use, boot)?;

@@ -140,7 +140,11 @@ fn scan(root: PathBuf) -> (BTreeMap<PathBuf, SocketId>, DirWatch) {
     let mut budget = MAX_ENTRIES;
     while let Some(dir) = dirs.pop() {
         watch.add(&dir);
-        for entry in dir.read_dir().into_iter().flatten().flatten().take(budget) {
+        // A plugin whose socket is not found is only deregistered, until a later scan finds it.
+        let entries = dir
+            .read_dir()
+            .inspect_err(|error| tracing::debug!(?dir, %error, "cannot look for plugins"));
+        for entry in entries.into_iter().flatten().flatten().take(budget) {
             budget -= 1;
             match entry.metadata() {
                 _ if entry.file_name().as_encoded_bytes().starts_with(b".") => {}

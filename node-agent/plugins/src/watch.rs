@@ -9,6 +9,7 @@ use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A watch for one change. Add each directory before reading it, so that no change is missed.
+/// After any failure of inotify, the watch has no descriptor and waits for a fixed time instead.
 #[derive(Debug)]
 pub struct DirWatch(Option<OwnedFd>);
 

@@ -222,7 +222,7 @@ impl Hold {
 /// One container.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Instance {
-    /// Its image.
+    /// The container's image.
     #[serde(skip)]
     pub image: Image,
     /// The current instance.
@@ -320,7 +320,7 @@ pub enum State {
     Waiting,
     /// Create and start are under way.
     Creating,
-    /// Its process runs.
+    /// The instance's process runs.
     Running {
         /// The start time.
         started_at: Timestamp,

@@ -49,7 +49,7 @@ pub enum Source {
     Bundle {
         /// Root file system.
         rootfs: PathBuf,
-        /// Its `config.json`.
+        /// The bundle's `config.json`.
         spec: Box<oci_spec::runtime::Spec>,
     },
 }

@@ -67,6 +67,7 @@ pub(crate) fn maps(uid: Uid, gid: Gid) -> Result<[String; 2], String> {
 /// Returns the user's ranges in the format of subuid(5), if `nsswitch.conf` takes them from a directory
 /// service such as SSSD.
 fn from_directory_service(name: &str, groups: bool) -> Option<Vec<u8>> {
+    // After any failure here, the caller reads the files and reports a missing range.
     let nsswitch = fs::read_to_string("/etc/nsswitch.conf").ok()?;
     let sources = nsswitch.lines().find_map(|line| line.strip_prefix("subid:"))?;
     sources
@@ -91,6 +92,7 @@ fn from_getsubids(output: &str) -> String {
 /// Returns 65536 IDs that `/etc/subuid` and `/etc/subgid` grant to no user.
 #[must_use]
 pub fn free_subordinate_range() -> Range<u64> {
+    // The files may be missing. The range is only suggested, beside the error of a file that is unreadable.
     let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
     first_gap(&[read(SUBUID), read(SUBGID)].join("\n"))
 }

@@ -109,8 +109,13 @@ pub(crate) fn enter_after(
         None => new_user_namespace()?,
     }
     // Keeps /proc/<pid>/ns readable to the next agent of this user.
-    let _ = nix::sys::prctl::set_dumpable(true);
-    let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+    if let Err(error) = nix::sys::prctl::set_dumpable(true) {
+        warn!(%error, "the next agent may be unable to join this one's namespaces");
+    }
+    let map = fs::read_to_string("/proc/self/uid_map").unwrap_or_else(|error| {
+        warn!(%error, "cannot read /proc/self/uid_map; assuming a rootless node with a single user ID");
+        String::new()
+    });
     let mapped = ids::mapped(&map);
     Ok(Entered {
         user,
@@ -184,6 +189,7 @@ fn map_helper(uid: Uid, gid: Gid) -> Result<std::process::Child, String> {
 
 fn finish_map(mut child: std::process::Child) -> Result<(), String> {
     if let Some(mut stdin) = child.stdin.take() {
+        // A shell that does not get the line fails, which its status shows.
         let _ = stdin.write_all(b"go\n");
     }
     let output = child
@@ -218,8 +224,10 @@ fn single_map(uid: Uid, gid: Gid) -> Result<(), Error> {
     };
     write("/proc/self/setgroups", "deny".into())?;
     // newuidmap may have succeeded before newgidmap failed: a map is written once.
-    if fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| map.trim().is_empty()) {
-        write("/proc/self/uid_map", format!("0 {uid} 1"))?;
+    let path = "/proc/self/uid_map";
+    let map = fs::read_to_string(path).map_err(|source| Error::Map { path, source })?;
+    if map.trim().is_empty() {
+        write(path, format!("0 {uid} 1"))?;
     }
     write("/proc/self/gid_map", format!("0 {gid} 1"))
 }
@@ -234,12 +242,14 @@ fn join(pid: u32, root: bool) -> Result<(), Error> {
             source: source.into(),
         })
     };
+    // A kernel without user namespaces has neither link. If only one is unreadable, entering reports why.
     let own = fs::read_link("/proc/self/ns/user").ok();
     let theirs = fs::read_link(format!("/proc/{pid}/ns/user")).ok();
     if own != theirs {
         enter("user", CloneFlags::CLONE_NEWUSER)?;
         if !root {
-            // The mapped user 0 is this process's own user; the thread's IDs follow the map.
+            // The mapped user 0 is this process's own user; the thread's IDs follow the map. So these calls
+            // change no access, and a failure is harmless.
             let _ = nix::unistd::setresuid(Uid::from_raw(0), Uid::from_raw(0), Uid::from_raw(0));
             let _ = nix::unistd::setresgid(Gid::from_raw(0), Gid::from_raw(0), Gid::from_raw(0));
         }

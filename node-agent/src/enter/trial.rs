@@ -41,6 +41,7 @@ fn in_scratch_namespaces(work: impl FnOnce() -> Result<(), String>) -> Result<()
                 })
                 .and_then(|()| work());
             if let Err(reason) = &outcome {
+                // The exit code shows the failure even if its reason is lost.
                 let _ = writer.write_all(reason.as_bytes());
             }
             exit(i32::from(outcome.is_err()))
@@ -51,6 +52,9 @@ fn in_scratch_namespaces(work: impl FnOnce() -> Result<(), String>) -> Result<()
     let _ = reader.read_to_string(&mut reason);
     match waitpid(Pid::from_raw(child.pid.cast_signed()), None) {
         Ok(WaitStatus::Signaled(_, signal, _)) => Err(format!("the test was killed by {signal}")),
+        Ok(WaitStatus::Exited(_, code @ 1..)) if reason.is_empty() => {
+            Err(format!("the test exited with {code}"))
+        }
         _ if reason.is_empty() => Ok(()),
         _ => Err(reason),
     }

@@ -66,6 +66,7 @@ pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
 fn use_cluster_dns(grant: &Grant, namespace: &str) -> Result<()> {
     let of_node = grant.resolv_conf.read()?.unwrap_or_default();
     let mut files = vec![("resolv.conf", resolv_conf(&of_node, grant, namespace))];
+    // If this user cannot read the file, neither can the command, and libc then uses DNS.
     if let Ok(bytes) = fs::read(NSSWITCH_CONF) {
         files.push(("nsswitch.conf", nsswitch_conf(&String::from_utf8_lossy(&bytes))));
     }

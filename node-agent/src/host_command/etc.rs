@@ -34,6 +34,7 @@ pub(super) fn cover(files: &[(&str, String)]) -> Result<()> {
             .context("protect the new /etc")?;
         mount_move(&stage, ETC).context("mount over /etc")
     });
+    // The cleanup may fail: the mount ends with the command's namespace, and the directory is empty.
     if covered.is_err() {
         let _ = unmount(&stage, UnmountFlags::DETACH);
     }

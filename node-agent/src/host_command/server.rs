@@ -26,7 +26,7 @@ use tokio::{
     sync::Semaphore,
     task::JoinSet,
 };
-use tracing::warn;
+use tracing::{debug, warn};
 
 use super::{Answer, Grant, SOCKET};
 use crate::{Config, command_record::CommandRecord};
@@ -66,13 +66,18 @@ pub(crate) fn start(config: &Config, node: Arc<NodeContext>, traffic: Traffic, t
     }
     tasks.spawn_until_stop(async move {
         loop {
-            let Ok((mut stream, _)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_RETRY).await;
-                continue;
+            let mut stream = match listener.accept().await {
+                Ok((stream, _)) => stream,
+                Err(error) => {
+                    debug!(%error, "failed to accept a command of `skiff exec`");
+                    tokio::time::sleep(ACCEPT_RETRY).await;
+                    continue;
+                }
             };
             let server = Arc::clone(&server);
             tokio::spawn(async move {
                 if let Err(error) = server.serve(&mut stream).await {
+                    // A client that has gone needs no answer.
                     let _ = answer(&mut stream, Err(chain(&*error))).await;
                 }
             });
@@ -81,6 +86,7 @@ pub(crate) fn start(config: &Config, node: Arc<NodeContext>, traffic: Traffic, t
 }
 
 fn listen(path: &Path) -> io::Result<UnixListener> {
+    // If an old socket stays, binding fails.
     let _ = fs::remove_file(path);
     let listener = UnixListener::bind(path)?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
@@ -126,14 +132,18 @@ impl Server {
     /// Keeps the namespace of a command that an earlier agent has served attached, until the command exits.
     async fn adopt(self: Arc<Self>, record: CommandRecord) {
         let _permit = self.commands.try_acquire();
-        // The PID is watched first, so that the check of the record also vouches for the pidfd.
+        // The PID is watched first, so that the check of the record also vouches for the pidfd. A command
+        // that cannot be identified has exited, or must not be attached.
         if let (Ok(process), Ok(network)) = (watch_process(record.pid), record.network()) {
             let attached = async {
                 let namespace = blocking(|| Namespace::enter("exec", network.into())).await?;
                 self.attach(record, &namespace).await
             };
             match attached.await {
-                Ok(_forwarders) => _ = process.readable().await,
+                Ok(_forwarders) => {
+                    // An error means that the runtime is shutting down.
+                    let _ = process.readable().await;
+                }
                 Err(error) => warn!(
                     error = chain(&*error),
                     "a command of `skiff exec` has lost the pod network"
@@ -203,9 +213,13 @@ fn watch_process(pid: u32) -> Result<AsyncFd<OwnedFd>> {
 async fn forward(listener: TcpListener, address: SocketAddr, permits: Arc<Semaphore>) {
     let mut connections = JoinSet::new();
     loop {
-        let Ok((mut client, _)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_RETRY).await;
-            continue;
+        let mut client = match listener.accept().await {
+            Ok((client, _)) => client,
+            Err(error) => {
+                debug!(%error, "failed to accept a command's connection to the API");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+                continue;
+            }
         };
         while connections.try_join_next().is_some() {}
         let permit = Arc::clone(&permits).acquire_owned().await;

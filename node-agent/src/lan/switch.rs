@@ -105,6 +105,7 @@ pub fn run(
     enter_namespaces(&config)?;
     descriptors::raise();
     fatal::exit_on_panic();
+    // An error only means that another part of the process was first.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut handover = Handover::default();
     let predecessor = Predecessor::find(&config.dir, &mut handover, reached)?;
@@ -118,6 +119,7 @@ pub fn run(
         // The remaining namespaces belong to nodes that are being killed.
         switch.inherited.clear();
         let socket = &switch.config.socket;
+        // If an old socket stays, binding fails.
         let _ = fs::remove_file(socket);
         let listener = UnixListener::bind(socket).with_context(|| format!("listen on {socket:?}"))?;
         let publisher = Publisher {
@@ -156,7 +158,8 @@ pub fn run(
     runtimes.retire(&path, &switch.config.dir, switch.config.restart, signals, resign)
 }
 
-/// Opens a namespace of a process, unless it is ours.
+/// Opens a namespace of a process, unless it is ours. A process that has exited, or is closed to this user,
+/// has none to offer.
 fn foreign_namespace(pid: u32, kind: &str) -> Option<File> {
     let own = fs::metadata(format!("/proc/self/ns/{kind}")).ok()?;
     let theirs = File::open(format!("/proc/{pid}/ns/{kind}")).ok()?;
@@ -286,6 +289,7 @@ impl Switch {
                 let answer: Answer = applied
                     .and_then(|()| self.report())
                     .map_err(|error| chain(&*error));
+                // A client that has gone needs no answer.
                 let _ = stream.write_all(&serde_json::to_vec(&answer)?).await;
             }
         }

@@ -42,7 +42,7 @@ use skiff_protocol::{
 use skiff_tasks::Tasks;
 use skiff_traffic::NetworkStatus;
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use self::taint::Taint;
 
@@ -157,8 +157,17 @@ async fn keep_node(reporter: Arc<Reporter>, mut state: watch::Receiver<NetworkSt
         let images = reporter.images.clone();
         let storage = refusal.clone();
         let measure = move || status::Machine {
-            images: images.list().unwrap_or_default(),
-            routes: HostRoutes::read().ok(),
+            // The heartbeat must go on without these, which only inform the scheduler and the user.
+            images: images.list().unwrap_or_else(|error| {
+                debug!(
+                    error = skiff_support::chain(&error),
+                    "cannot list the node's images"
+                );
+                Vec::new()
+            }),
+            routes: HostRoutes::read()
+                .inspect_err(|error| debug!(%error, "cannot read the host's routes"))
+                .ok(),
             storage,
         };
         let machine = tokio::task::spawn_blocking(measure).await.unwrap_or_default();

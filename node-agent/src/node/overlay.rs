@@ -56,7 +56,8 @@ pub fn check_overlay(dir: &Path) -> Result<bool, OverlayError> {
     explain(errno, dir).map_or(Ok(false), Err)
 }
 
-/// The same test inside the agent's user namespace. Blocks.
+/// The same test inside the agent's user namespace. Blocks. A test that cannot be set up finds no fault, and
+/// a pod then reports its own failure to mount.
 pub(super) fn refusal(dir: &Path, rootless: bool) -> Option<OverlayError> {
     // The agent's mount namespace outlives it, and would keep the overlay of an agent that is killed here. A
     // thread's own does not.

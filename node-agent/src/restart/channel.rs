@@ -43,6 +43,7 @@ fn check_user(peer: impl AsFd) -> io::Result<()> {
 }
 
 pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {
+    // If an old socket stays, binding fails.
     let _ = fs::remove_file(dir.join(SOCKET));
     let socket = Socket::new(Domain::UNIX, Type::SEQPACKET.nonblocking(), None)?;
     socket.bind(&address(&File::open(dir)?)?)?;

@@ -140,6 +140,7 @@ impl Runtimes {
                 proxy.retire().context("prepare to pass held connections on")?;
             }
             let listener = channel::listen(dir).context("listen for a successor")?;
+            // The name is only for `ps`.
             let _ = rustix::thread::set_name(TITLE);
             let locks = resign()?;
             match fence::raise() {
@@ -181,7 +182,8 @@ async fn hand_over_and_drain(path: &DataPath, listener: UnixListener, drain_time
     }
 }
 
-/// Passes the sockets to one successor after another, until one has loaded.
+/// Passes the sockets to one successor after another, until one has loaded. Returns `None` if none can be
+/// accepted, which the caller logs.
 async fn loaded_successor(listener: UnixListener) -> Option<UnixStream> {
     loop {
         let (successor, _) = timeout(SUCCESSOR_TIMEOUT, listener.accept()).await.ok()?.ok()?;

@@ -2,6 +2,9 @@
 //!
 //! Nothing runs between requests. A request gets a recent [`Snapshot`], or has the [`Sampler`] take one on a
 //! blocking thread.
+//!
+//! Processes, cgroups and interfaces come and go during a sample, and hosts lack some files of `/proc`. So a
+//! source that cannot be read is left out of the snapshot, without an error or a log line.
 
 mod cgroup;
 mod disk;

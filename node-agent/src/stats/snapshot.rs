@@ -17,7 +17,7 @@ pub(super) struct Snapshot {
 pub(super) struct NodeUsage {
     pub name: String,
     pub cores: u64,
-    /// Its limit is the machine's memory.
+    /// The node's limit is the machine's memory.
     pub usage: Usage,
     /// The interface of the default route comes first.
     pub interfaces: Vec<Interface>,
@@ -26,7 +26,7 @@ pub(super) struct NodeUsage {
 #[derive(Clone, Debug, Default)]
 pub(super) struct PodUsage {
     pub pod: Arc<Pod>,
-    /// Its cgroup path, or the one that it would have.
+    /// The pod's cgroup path, or the one that it would have.
     pub cgroup: String,
     pub usage: Usage,
     /// Empty on the host's network.

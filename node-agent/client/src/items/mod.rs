@@ -53,6 +53,7 @@ fn resolve<K: Watched>(client: &Client, event: Event<Item<K>>) -> Option<Event<K
     match event {
         Event::Init => Some(Event::Init),
         Event::InitDone => Some(Event::InitDone),
+        // An undecodable object without a stand-in has been reported, and is left out of the list.
         Event::InitApply(item) => item.reported(client).ok().map(Event::InitApply),
         Event::Apply(item) => match item.reported(client) {
             Ok(object) => Some(Event::Apply(object)),
@@ -145,6 +146,7 @@ impl<'de, K: Watched> Deserialize<'de> for Item<K> {
     }
 }
 
+/// Returns the fields of `metadata` that decode on their own, which therefore decode together too.
 fn legible_metadata(metadata: &Value) -> ObjectMeta {
     let fields = metadata.as_object().into_iter().flatten();
     let legible: Value = fields

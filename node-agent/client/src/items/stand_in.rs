@@ -41,6 +41,7 @@ fn ingress(item: &RawItem) -> Value {
     let spec = &item.object["spec"];
     let rules = spec["rules"].as_array().into_iter().flatten();
     let rules: Vec<_> = rules.map(ingress_rule).collect();
+    // The stand-in denies every request, so it can do without TLS settings that do not decode.
     json!({"metadata": metadata, "spec": {
         "ingressClassName": spec["ingressClassName"].as_str(),
         "defaultBackend": spec.get("defaultBackend").map(ingress_backend),

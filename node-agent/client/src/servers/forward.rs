@@ -42,14 +42,16 @@ fn parse_port(file: &str) -> Option<u16> {
 /// which stays locked while the returned `File` is open, so a reader can tell whether the port is current.
 ///
 /// # Errors
-/// The requested port is in use.
+/// The requested port is in use, or the file cannot be read or written.
 pub(crate) fn listen(wanted: Option<u16>, file: &Path) -> anyhow::Result<(StdTcpListener, File)> {
     let mut held = skiff_support::open_private(file).with_context(|| format!("open {file:?}"))?;
     // A reader holds the lock only briefly.
     held.lock().with_context(|| format!("lock {file:?}"))?;
-    let mut text = String::new();
-    let _ = held.read_to_string(&mut text);
-    let before = parse_port(&text);
+    let mut bytes = Vec::new();
+    held.read_to_end(&mut bytes)
+        .with_context(|| format!("read {file:?}"))?;
+    // Content that is not a port is replaced.
+    let before = parse_port(&String::from_utf8_lossy(&bytes));
     let bind = |port| StdTcpListener::bind((Ipv4Addr::LOCALHOST, port));
     let listener = match (wanted, before) {
         (Some(port), _) => bind(port).with_context(|| {
@@ -82,6 +84,7 @@ pub(super) async fn accept(servers: Arc<Servers>, listener: TcpListener) {
         match listener.accept().await {
             Ok((socket, _)) => {
                 if let Ok(permit) = DESCRIPTORS.take(Pool::Forwarder, Holder::Process, 2) {
+                    // The option only lowers the latency.
                     let _ = socket.set_nodelay(true);
                     let forwarding = forward(Arc::clone(&servers), socket);
                     tokio::spawn(forwarding.map(|()| drop(permit)));
@@ -101,6 +104,7 @@ pub(super) async fn forward(servers: Arc<Servers>, mut near: impl Duplex) {
         return;
     };
     let mut lost = servers.subscribe_loss(&server);
+    // After any failure, the client sees its connection close and tries again.
     let Ok(mut far) = skiff_socket::settle(far, DEAD_PEER_TIMEOUT) else {
         return;
     };

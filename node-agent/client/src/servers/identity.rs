@@ -108,6 +108,7 @@ impl NodeIdentity {
     ) -> anyhow::Result<Duration> {
         let mut held = skiff_tasks::offload::in_place(|| std::fs::read_to_string(&self.kubeconfig))
             .context("read the kubeconfig")?;
+        // Pins that cannot be read are reported below.
         let is_new = announced.is_some_and(|announced| pins(&held).is_ok_and(|held| held != announced));
         let certificate = decode(field(&held, CERTIFICATE)?)?;
         if is_new || is_due(&certificate, now)? {

@@ -302,7 +302,13 @@ fn addresses(slice: &EndpointSlice) -> Vec<String> {
 }
 
 fn read(cache: &Path) -> Vec<String> {
-    let text = std::fs::read_to_string(cache).unwrap_or_default();
+    // Without the cache, the node begins with its configured server, which lists the others.
+    let text = std::fs::read_to_string(cache).unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            warn!(?cache, %error, "cannot read the cached list of servers");
+        }
+        String::new()
+    });
     text.lines()
         .map(str::to_owned)
         .filter(|line| !line.is_empty())

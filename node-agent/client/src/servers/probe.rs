@@ -168,6 +168,7 @@ async fn wait_for_failure(servers: &Servers, server: &str, probe_now: &Notify) {
     }
 }
 
+/// Connects to a server. A probe asks only whether the server answers, so every failure is `None`.
 async fn connect(server: &str, settings: &TlsSettings) -> Option<ProbeConnection> {
     let tcp = TcpStream::connect(server).await.ok()?;
     let mut config = (*settings.tls.get()).clone();
@@ -184,6 +185,7 @@ async fn probe_once(server: &str, settings: &TlsSettings) -> Option<StatusCode> 
     readiness(&mut connect(server, settings).await?).await
 }
 
+/// Returns the status of the server's `/readyz`, or `None` if it does not answer in full.
 async fn readiness(connection: &mut ProbeConnection) -> Option<StatusCode> {
     let request = Request::get("/readyz")
         .header(header::HOST, super::SERVER_NAME)

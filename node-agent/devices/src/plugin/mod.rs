@@ -148,14 +148,19 @@ pub(crate) async fn serve(devices: Devices) {
     };
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
-        let Ok((stream, _)) = listener.accept().await else {
-            sleep(backoff.next_delay()).await;
-            continue;
+        let stream = match listener.accept().await {
+            Ok((stream, _)) => stream,
+            Err(error) => {
+                tracing::debug!(%error, "failed to accept the connection of a device plugin");
+                sleep(backoff.next_delay()).await;
+                continue;
+            }
         };
         let devices = devices.clone();
         let dir = dir.clone();
         tokio::spawn(async move {
             let _permit = permit;
+            // A plugin whose registration breaks off sees the closed connection, and tries again.
             let _ = tokio::time::timeout(2 * CALL_TIMEOUT, devices.serve_connection(stream, &dir)).await;
         });
     }

@@ -46,6 +46,7 @@ pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {
         Mode::empty(),
     )?;
     let short = format!("/proc/self/fd/{}", dir.as_raw_fd());
+    // A socket that stays only keeps its plugin from registering again, or fails the bind below.
     for entry in fs::read_dir(&short)?.flatten().collect::<Vec<_>>() {
         if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
             let _ = fs::remove_file(entry.path());

@@ -25,7 +25,7 @@ pub enum RequestError {
     /// The server refused the request. kube's own text would dump the whole `Status`.
     #[error("{}", .0.message)]
     Refused(Box<kube::core::Status>),
-    /// It took too long.
+    /// The request took too long.
     #[error("no API server answered in time")]
     Timeout(#[from] tokio::time::error::Elapsed),
 }
@@ -46,7 +46,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a cluster image whose name is `reference` with a registry in front.
+    /// Returns a cluster image whose name is `reference` with a registry in front. The name is only a hint in
+    /// a message, so a failed request gives `None`.
     pub async fn similar(&self, reference: &str) -> Option<String> {
         let tag = if reference.contains(':') { "" } else { ":latest" };
         let path = format!("similar/{reference}{tag}");
@@ -61,7 +62,7 @@ impl Cluster {
     }
 
     /// Returns the image that a name led to before its registry went down, if a server knows one for these
-    /// credentials.
+    /// credentials. After a failed request, the pull fails with the registry's error.
     pub(crate) async fn recall(&self, recall: &Recall) -> Option<Recalled> {
         self.post("recall", recall, OPTIONAL_TIMEOUT).await.ok()?
     }
@@ -107,6 +108,7 @@ impl Peers for Cluster {
         let query = failed.map(|node| format!("?failed={node}")).unwrap_or_default();
         let path = format!("sources/{}{query}", blob.id());
         let turn = self.ask(Method::POST, &path, OPTIONAL_TIMEOUT).await;
+        // Without the servers' answer, the node fetches the blob itself.
         turn.unwrap_or(Turn::Alone)
     }
 

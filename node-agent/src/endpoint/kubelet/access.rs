@@ -122,7 +122,8 @@ impl Access {
     }
 }
 
-/// Returns the user of a client certificate that the handshake has verified.
+/// Returns the user of a client certificate that the handshake has verified. A name that cannot be decoded
+/// gives no user, and such a group is left out.
 pub(super) fn certificate_user(der: &[u8]) -> Option<UserInfo> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let subject = certificate.subject();

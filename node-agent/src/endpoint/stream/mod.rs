@@ -150,6 +150,7 @@ impl Node for Streams {
         let mut file = path(instance.attempt);
         let old = instance.attempt.checked_sub(1).map(path);
         let current = file.clone();
+        // A log that cannot be inspected is reported as missing.
         let check = move || (current.exists(), old.filter(|path| path.exists()));
         let (exists, old) = on_path(&dirs.logs, check).await;
         if previous {

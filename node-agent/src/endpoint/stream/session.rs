@@ -153,6 +153,7 @@ impl SessionControl for Control {
             Kind::Attach { .. } => None,
         };
         tokio::spawn(async move {
+            // The process may have exited, which `wait` reports.
             let _ = handle.call(move |pod| pod.resize(&id, exec, columns, rows)).await;
         });
     }
@@ -196,6 +197,7 @@ impl SessionControl for Control {
         if let Kind::Exec { exec, tty: true, .. } = self.kind {
             let handle = Arc::clone(&self.handle);
             tokio::spawn(async move {
+                // The command may have exited already.
                 let _ = handle
                     .call(move |pod| pod.kill_exec(exec, nix::libc::SIGHUP))
                     .await;

@@ -116,6 +116,7 @@ impl Evictor {
             pressure::observe(&thresholds, &dir, Group::Disks)
         });
         let disks = tokio::time::timeout(DISK_TIMEOUT, disks).await;
+        // A disk that does not answer gives no observation, so no pod is evicted for it.
         self.publish(disks.unwrap_or_default())
     }
 
@@ -175,6 +176,7 @@ impl Evictor {
         let sync = self
             .syncs
             .run(move || std::fs::File::open(dir).map(rustix::fs::syncfs));
+        // After a failure, the next measurement goes by the space that is free already.
         let _ = tokio::time::timeout(pressure::MAX_INTERVAL, sync).await;
     }
 
@@ -183,6 +185,7 @@ impl Evictor {
     async fn remove_dead_containers(&self, low: Observation) {
         let node_dirs = self.dirs.clone();
         let workers = self.pods.workers();
+        // Each removal logs its own failure.
         let _ = blocking(move || {
             for worker in workers {
                 let dirs = node_dirs.pod(&worker.state.pod());
@@ -213,6 +216,7 @@ impl Evictor {
         let workers = self.pods.workers();
         let signal = low.threshold.signal;
         let measured = blocking(move || Ok((candidates(&node_dirs, &workers, signal), workers))).await;
+        // Without a measurement, no pod is evicted.
         let (candidates, workers) = measured.unwrap_or_default();
         let Some(victim) = policy::victim(&candidates, low) else {
             return false;
@@ -255,10 +259,10 @@ fn amount(usage: Usage, signal: Signal) -> u64 {
 /// Measures the usage of every pod that has a sandbox and is not being evicted. Blocks.
 fn candidates(node_dirs: &NodeDirs, workers: &[PodWorker], signal: Signal) -> Vec<Candidate> {
     let device = |dir: &std::path::Path| dir.metadata().map(|found| found.dev()).ok();
-    // Pods write nothing to a separate image filesystem.
-    if matches!(signal, Signal::ImageBytes | Signal::ImageInodes)
-        && device(&node_dirs.data) != device(&node_dirs.data.join("images"))
-    {
+    let shares_filesystem =
+        || device(&node_dirs.data).is_some_and(|data| Some(data) == device(&node_dirs.data.join("images")));
+    // Pods write nothing to a separate image filesystem, so they are evicted only for one known to be theirs.
+    if matches!(signal, Signal::ImageBytes | Signal::ImageInodes) && !shares_filesystem() {
         return Vec::new();
     }
     let processes = match signal.condition() {

@@ -58,7 +58,8 @@ pub(super) fn observe(thresholds: &Thresholds, data_dir: &Path, group: Group) ->
     thresholds.iter().filter(is_wanted).filter_map(observe).collect()
 }
 
-/// Returns the available amount and the capacity.
+/// Returns the available amount and the capacity. A signal that cannot be read gives `None`, and evicts no
+/// pod.
 fn measure(signal: Signal, data_dir: &Path) -> Option<(u64, u64)> {
     let disk = |dir: &Path| {
         let disk = rustix::fs::statvfs(dir).ok()?;

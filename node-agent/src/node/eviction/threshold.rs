@@ -122,6 +122,7 @@ impl Thresholds {
 
     /// Returns the levels for the filesystem of the data directory.
     pub(crate) fn floor(&self, data_dir: &Path) -> Floor {
+        // A filesystem that cannot be measured causes no eviction either, so there is no level to keep.
         let Ok(disk) = nix::sys::statvfs::statvfs(data_dir) else {
             return Floor::default();
         };

@@ -224,6 +224,7 @@ impl Reader {
             let separator = if output.is_line_over { "" } else { "\n" };
             let text = format!("{separator}failed to read the log file: {error}\n");
             output.buffer.extend_from_slice(text.as_bytes());
+            // The client may have gone, and the error is in the log already.
             let _ = output.flush().await;
         }
     }

@@ -90,6 +90,7 @@ async fn serve(socket: Socket, protocol: Protocol, ports: &[u16], pod: &Pod) {
                 return;
             }
         }
+        // A client that has gone needs no notice.
         let _ = sink.close().await;
     };
     tokio::select! {
@@ -131,6 +132,7 @@ async fn forward(
                 break;
             }
         }
+        // A pod that has closed its end needs no notice.
         let _ = to_pod.shutdown().await;
         // The pod's answer may still be on its way.
         std::future::pending::<()>().await;

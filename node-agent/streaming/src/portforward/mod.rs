@@ -132,6 +132,7 @@ async fn serve(mut connection: Connection, pod: Pod) {
     }
 }
 
+/// Serves one forwarded connection. A final write that fails means that the client has gone, and is ignored.
 async fn forward(data: Stream, error: Stream, pod: Pod) {
     let port = data
         .header("port")
@@ -162,6 +163,7 @@ pub async fn carry(mut data: Stream, connected: impl Duplex) {
                 return;
             }
         }
+        // A pod that has closed its end needs no notice.
         let _ = to_pod.shutdown().await;
     };
     let down = async {
@@ -173,6 +175,7 @@ pub async fn carry(mut data: Stream, connected: impl Duplex) {
                 return;
             }
         }
+        // A client that has gone needs no notice.
         let _ = writer.send_last(&[]).await;
     };
     // The end of the pod's output ends the stream: kubectl before 1.28 keeps its end open until then.

@@ -7,7 +7,8 @@ use tokio_tungstenite::tungstenite::Message;
 use super::CHUNK;
 use crate::remote::websocket::Socket;
 
-/// The bytes of the binary messages, both ways, until either side ends.
+/// The bytes of the binary messages, both ways, until either side ends. An error ends the stream like a
+/// close, and the SPDY connection on top reports it.
 pub fn bytes(socket: Socket) -> DuplexStream {
     let (ours, theirs) = tokio::io::duplex(2 * CHUNK);
     let (mut sink, mut messages) = socket.split();

@@ -229,6 +229,7 @@ async fn discard(stdout: &mut Source, stderr: &mut Source, control: &dyn Session
 
 async fn close(stdin: Option<Box<dyn AsyncWrite + Send + Unpin>>) {
     if let Some(mut pipe) = stdin {
+        // Dropping the pipe closes it in any case.
         let _ = pipe.shutdown().await;
     }
 }
@@ -331,6 +332,7 @@ pub(crate) fn size(bytes: &[u8]) -> Option<Input> {
         width: u16,
         height: u16,
     }
+    // A malformed size is ignored, and the terminal keeps its own.
     let size: Size = serde_json::from_slice(bytes).ok()?;
     Some(Input::Resize(size.width, size.height))
 }

@@ -183,6 +183,7 @@ pub fn unwrap(protocol: Protocol, message: Message) -> Option<(u8, Bytes)> {
     };
     let channel = *bytes.first()?;
     if protocol.is_base64() {
+        // A message that is not Base64 is dropped like one of an unknown kind.
         let decoded = BASE64_STANDARD.decode(&bytes[1..]).ok()?;
         return Some((channel.checked_sub(b'0')?, decoded.into()));
     }

@@ -50,7 +50,7 @@ impl Connection {
         }
     }
 
-    /// The next stream that the client opens; `None` at the end of the connection. Cancel safe.
+    /// Returns the next stream that the client opens; `None` at the end of the connection. Cancel safe.
     pub async fn accept(&mut self) -> Option<Stream> {
         self.accepted.recv().await
     }
@@ -89,17 +89,17 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// A header by its lower-case name.
+    /// Returns a header by its lower-case name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).map(String::as_str)
     }
 
-    /// The next bytes; `None` once the client has closed its side. Cancel safe.
+    /// Returns the next bytes; `None` once the client has closed its side. Cancel safe.
     pub async fn receive(&mut self) -> Option<Bytes> {
         self.data.recv().await
     }
 
-    /// Our side.
+    /// Returns a handle that sends to the client on this stream.
     pub fn writer(&self) -> Writer {
         self.writer.clone()
     }
@@ -111,7 +111,7 @@ impl Stream {
     }
 }
 
-/// Our side of a stream.
+/// The half of a stream that sends to the client.
 #[derive(Clone)]
 pub struct Writer {
     id: u32,
@@ -132,7 +132,7 @@ impl Writer {
         self.send_frames(bytes, 0).await
     }
 
-    /// Sends bytes, and closes our side of the stream.
+    /// Sends bytes, and closes the server's half of the stream.
     pub async fn send_last(&self, bytes: &[u8]) -> io::Result<()> {
         self.send_frames(bytes, frame::FIN).await
     }
@@ -150,7 +150,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Sends GOAWAY and closes our side of the connection.
+    /// Sends GOAWAY and closes the server's half of the connection.
     pub async fn close_connection(&self) -> io::Result<()> {
         let mut out = self.shared.lock().await;
         out.write(&frame::goaway(self.id)).await?;
