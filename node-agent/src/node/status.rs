@@ -20,7 +20,10 @@ use skiff_traffic::NetworkStatus;
 use super::{Reporter, condition::Observed, network};
 
 /// The Kubernetes version whose API this is.
-pub(crate) const KUBERNETES: &str = "v1.37.0";
+pub(crate) const KUBERNETES: &str = {
+    // With the types of another version, this block is empty and does not compile.
+    k8s_openapi::k8s_if_1_37! { "v1.37.0" }
+};
 
 /// Facts about the machine that take blocking calls to find.
 #[derive(Default)]
@@ -328,17 +331,6 @@ pub(super) fn same(old: &NodeStatus, new: &NodeStatus) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_kubernetes_version_is_that_of_the_types() {
-        let features = include_str!("../../../Cargo.toml");
-        let line = features
-            .lines()
-            .find(|line| line.starts_with("k8s-openapi"))
-            .expect("dependency");
-        let minor = KUBERNETES.split('.').nth(1).expect("minor");
-        assert!(line.contains(&format!("v1_{minor}")), "{line}");
-    }
 
     #[test]
     fn swap_and_page_sizes_that_are_gone_are_removed() {
