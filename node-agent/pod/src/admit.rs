@@ -12,12 +12,10 @@ use crate::{
     arrivals::Lookup,
     container::apparmor::Request,
     context::Context,
+    failure::{Cause, Failure},
     model::{self, View},
     pressure,
 };
-
-/// The start of the status message of every refused pod.
-const REJECTED: &str = "Pod was rejected: ";
 
 /// How long to wait for the current Node before a refusal.
 const NODE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -129,9 +127,9 @@ fn fit(context: &Context, pod: &Pod, node: Option<&Node>) -> Result<(), Refusal>
 }
 
 /// Emits the event of a refusal and returns the pod's failure.
-pub(crate) fn reject(context: &Context, pod: &Pod, (reason, message): Refusal) -> (String, String) {
+pub(crate) fn reject(context: &Context, pod: &Pod, (reason, message): Refusal) -> Failure {
     context.node.events.warn_pod(pod, &reason, message.clone());
-    (reason, format!("{REJECTED}{message}"))
+    Failure::rejected(&reason, &message)
 }
 
 /// Returns the reason and message if this node cannot run the pod. `unsafe_sysctls` are allowed in addition
@@ -160,12 +158,19 @@ fn refusal_on(
     None
 }
 
-/// Returns whether admission refused the pod, in which case none of its containers ever existed. Reads the
-/// message, which may come from `pod.json` or the API.
+/// Returns whether admission refused the pod, in which case none of its containers ever existed.
 pub(crate) fn is_refused(pod: &Pod, view: &View) -> bool {
-    let known = view.failure.as_ref().map(|(_, message)| message);
-    let message = known.or_else(|| pod::ended(pod)?.message.as_ref());
-    message.is_some_and(|message| message.starts_with(REJECTED))
+    let cause = match &view.failure {
+        Some(failure) => Some(failure.cause),
+        // After a reboot, only the status in the API is left.
+        None => pod::ended(pod).and_then(|status| {
+            Some(Cause::of_stored(
+                status.reason.as_deref(),
+                status.message.as_ref()?,
+            ))
+        }),
+    };
+    cause == Some(Cause::Rejection)
 }
 
 fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<String> {

@@ -24,6 +24,7 @@ mod earlier_releases;
 mod env;
 mod etc;
 pub mod exec;
+mod failure;
 mod fd;
 mod handle;
 mod instance_files;

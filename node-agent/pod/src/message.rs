@@ -45,8 +45,8 @@ pub(crate) enum Msg {
     SupervisorGone(u32),
     /// A probe has a new verdict.
     Probed(String, u32, probe::Verdict),
-    /// The pod exceeds a limit of ephemeral storage, or its node is under pressure: the status message.
-    Evicted(String),
+    /// The pod exceeds a limit of ephemeral storage, or its node is under pressure.
+    Evicted(crate::failure::Failure),
     /// The host is shutting down.
     NodeShutdown,
     /// The worker has changed the view itself.

@@ -10,16 +10,10 @@ use serde::{Deserialize, Serialize};
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{Kind, containers};
 
+pub use crate::failure::{Failure, NODE_WAS_LOW};
+
 /// The status reason of an evicted pod.
 pub(crate) const EVICTED: &str = "Evicted";
-
-/// The start of the status message of a pod that was evicted for its node's sake, not for exceeding a limit
-/// of its own.
-pub const NODE_WAS_LOW: &str = "The node was low on resource: ";
-
-/// The status reason and message of a pod that a shutdown has terminated.
-pub(crate) const SHUTDOWN_REASON: &str = "Terminated";
-pub(crate) const SHUTDOWN_MESSAGE: &str = "Pod was terminated in response to imminent node shutdown.";
 
 /// The waiting reasons just after a failed pull, and during the backoff that follows.
 pub(crate) const ERR_IMAGE_PULL: &str = "ErrImagePull";
@@ -52,8 +46,8 @@ pub struct View {
     pub start_time: Option<Timestamp>,
     /// The time at which the termination of the pod's containers began.
     pub terminating_since: Option<Timestamp>,
-    /// The status reason and message, if the node has failed the pod.
-    pub failure: Option<(String, String)>,
+    /// Set if the node has failed the pod.
+    pub failure: Option<Failure>,
     /// A resize that the node has not granted: the `PodResizePending` condition.
     #[serde(skip)]
     pub resize_pending: Option<PendingResize>,
@@ -76,7 +70,9 @@ pub struct View {
 impl View {
     /// Returns whether the node has evicted the pod.
     pub fn is_evicted(&self) -> bool {
-        self.failure.as_ref().is_some_and(|(reason, _)| reason == EVICTED)
+        self.failure
+            .as_ref()
+            .is_some_and(|failure| failure.reason == EVICTED)
     }
 
     /// Applies a change of the pod's spec. A changed image is pulled at once, whatever the backoff of the

@@ -257,7 +257,7 @@ mod tests {
             &view
         ));
         let failed = View {
-            failure: Some(Default::default()),
+            failure: Some(crate::failure::Failure::deadline_exceeded()),
             ..view.clone()
         };
         assert!(is_needed(&new, &failed));

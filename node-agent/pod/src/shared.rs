@@ -74,9 +74,12 @@ pub struct PodWorker {
 }
 
 impl PodWorker {
-    /// Asks the worker to kill the pod, and to fail it with the reason `Evicted` and this status message.
+    /// Asks the worker to kill the pod for its node's sake, and to fail it with the reason `Evicted` and this
+    /// status message, which starts with [`NODE_WAS_LOW`](crate::model::NODE_WAS_LOW).
     pub fn evict(&self, message: String) {
-        let _ = self.sender.send(Msg::Evicted(message));
+        let _ = self
+            .sender
+            .send(Msg::Evicted(crate::failure::Failure::evicted_for_node(message)));
     }
 
     /// Asks the worker to terminate the pod with its grace period, and to fail it because the node shuts

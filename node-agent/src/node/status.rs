@@ -20,10 +20,10 @@ use skiff_traffic::NetworkStatus;
 use super::{Reporter, condition::Observed, network};
 
 /// The Kubernetes version whose API this is.
-pub(crate) const KUBERNETES: &str = {
-    // With the types of another version, this block is empty and does not compile.
-    k8s_openapi::k8s_if_1_37! { "v1.37.0" }
-};
+pub(crate) const KUBERNETES: &str = "v1.37.0";
+
+// The version must be that of the API types. With any other, the macro expands to nothing, which is no bool.
+const _: bool = k8s_openapi::k8s_if_1_37!(true);
 
 /// Facts about the machine that take blocking calls to find.
 #[derive(Default)]

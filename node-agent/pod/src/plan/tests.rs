@@ -457,7 +457,7 @@ fn a_deadline_wakes_and_a_failure_winds_down() {
     let pod = pod(spec);
     let mut view = view(&[("a", running()), ("b", running())]);
     assert_eq!(plan(&pod, &view, at(1)).wake, Some(at(60)));
-    view.failure = Some(("DeadlineExceeded".into(), String::new()));
+    view.failure = Some(crate::failure::Failure::deadline_exceeded());
     assert_eq!(plan(&pod, &view, at(60)).actions.len(), 2);
 }
 

@@ -19,6 +19,7 @@ use skiff_volume::Access;
 
 use crate::{
     admit,
+    failure::Cause,
     model::{self, Ended, Image, Instance, RESIZE_PENDING, Sandbox, State, Step, View},
     plan::{self, Plan},
     resize,
@@ -78,7 +79,7 @@ pub(crate) fn status(
     };
     let (reason, message) = match (&view.failure, pod::ended(pod)) {
         (None, Some(last)) => (last.reason.clone(), last.message.clone()),
-        (failure, _) => failure.clone().unzip(),
+        (failure, _) => failure.clone().map(<(String, String)>::from).unzip(),
     };
     let granted = match &view.resize_pending {
         Some(pending) => pending.allocated.get(model::POD_LEVEL),
@@ -493,13 +494,13 @@ fn conditions(
     conditions.extend(resize_condition(pod, view, containers, &old, now));
     // A pod that exceeded a limit of its own is no disruption: a Job that ignores disruptions would retry it
     // for ever.
-    if let Some((reason, message)) = &view.failure
-        && (message.starts_with(model::NODE_WAS_LOW) || reason == model::SHUTDOWN_REASON)
+    if let Some(failure) = &view.failure
+        && failure.cause == Cause::Disruption
     {
         let previous = old.get("DisruptionTarget");
         conditions.push(PodCondition {
             reason: Some("TerminationByKubelet".into()),
-            message: Some(message.clone()),
+            message: Some(failure.message.clone()),
             ..condition(pod, "DisruptionTarget", previous, now)
         });
     }

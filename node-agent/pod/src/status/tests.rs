@@ -380,7 +380,7 @@ fn durations_are_printed_as_kubernetes_does() {
 fn a_refused_pod_has_failed_and_its_containers_have_never_been() {
     let mut view = view(State::Waiting);
     view.sandbox = Sandbox::Absent;
-    view.failure = Some(("SysctlForbidden".into(), "Pod was rejected: why".into()));
+    view.failure = Some(crate::failure::Failure::rejected("SysctlForbidden", "why"));
     let status = run(&pod(one()), &view, at(1));
     assert_eq!(status.phase.as_deref(), Some("Failed"));
     assert_eq!(status.reason.as_deref(), Some("SysctlForbidden"));

@@ -32,6 +32,7 @@ use tracing::{Instrument as _, debug, info, info_span, warn};
 use crate::{
     cleanup, container,
     context::Context,
+    failure::Failure,
     handle::Handle,
     instance_files,
     message::Msg,
@@ -202,9 +203,9 @@ impl Worker {
 
     fn enforce_deadline(&mut self, now: Timestamp) {
         if plan::deadline(&self.pod, &self.view).is_some_and(|deadline| deadline <= now) {
-            let message = "Pod was active on the node longer than the specified deadline".to_owned();
-            self.event(None, Severity::Normal, "DeadlineExceeded", &message);
-            self.view.failure = Some(("DeadlineExceeded".into(), message));
+            let failure = Failure::deadline_exceeded();
+            self.event(None, Severity::Normal, &failure.reason, &failure.message);
+            self.view.failure = Some(failure);
         }
     }
 
@@ -339,7 +340,10 @@ impl Worker {
                 let shared = Arc::clone(&self.shared);
                 self.refresh = self.context.volumes.refresh(move || shared.pod());
                 if let Some(exceeded) = volume::usage::watch(&self.dirs, &self.pod) {
-                    self.usage = Some(self.spawn(exceeded.map(Msg::Evicted)).abort_handle());
+                    self.usage = Some(
+                        self.spawn(exceeded.map(Failure::evicted_for_own_limit).map(Msg::Evicted))
+                            .abort_handle(),
+                    );
                 }
             }
             Msg::Volumes(Err(failed)) => {
@@ -364,17 +368,17 @@ impl Worker {
             Msg::SupervisorGone(pid) if self.handle.as_ref().is_some_and(|handle| handle.pid() != pid) => {}
             Msg::SupervisorGone(_) => self.supervisor_gone(),
             Msg::Probed(name, attempt, verdict) => self.probed(&name, attempt, verdict),
-            Msg::Evicted(message) => {
+            Msg::Evicted(failure) => {
                 // It replaces a failure that allows a grace period, but not the outcome of a pod that has
                 // just finished.
                 if !self.view.is_evicted() && !self.leaving.is_cancelled() {
-                    self.event(None, Severity::Warning, model::EVICTED, &message);
-                    self.view.failure = Some((model::EVICTED.into(), message));
+                    self.event(None, Severity::Warning, &failure.reason, &failure.message);
+                    self.view.failure = Some(failure);
                 }
             }
             Msg::NodeShutdown => {
                 if self.view.failure.is_none() && !self.leaving.is_cancelled() {
-                    self.view.failure = Some((model::SHUTDOWN_REASON.into(), model::SHUTDOWN_MESSAGE.into()));
+                    self.view.failure = Some(Failure::node_shutdown());
                 }
             }
             Msg::Replan => {}
