@@ -10,7 +10,7 @@ use skiff_image_pull::Puller;
 use skiff_image_pull::share::{Cluster, Holder};
 use skiff_netns_proxy::Handover;
 use skiff_node_client::NodeContext;
-use skiff_pod::{Dependencies, Pods, cgroup, saved::Saved};
+use skiff_pod::{Dependencies, Pods, cgroup, saved::SavedPod};
 use skiff_runtime::spawner::Spawner;
 use skiff_tasks::Tasks;
 use skiff_traffic::{DataPath, Traffic};
@@ -26,7 +26,7 @@ use crate::{
     config::Config,
     displaced,
     endpoint::{kubelet::KubeletSocket, stream::Streams},
-    enter::Entered,
+    enter::EnteredNamespaces,
     fatal, host, host_command,
     node::{Reporter, eviction, images::ImageCollector, shutdown},
     registry_check,
@@ -34,16 +34,16 @@ use crate::{
 };
 
 /// The pods and sockets of the previous agent, and the host's mount namespace.
-pub(crate) struct Inherited {
+pub(crate) struct InheritedState {
     pub machine: Option<Arc<skiff_pod_network::MachineRoute>>,
     pub host_mounts: Option<skiff_volume::HostMounts>,
-    pub saved: Vec<Saved>,
+    pub saved: Vec<SavedPod>,
     pub handover: Handover,
     pub predecessor: Option<Predecessor>,
 }
 
 /// The parts of an agent that is to retire instead of exiting.
-pub(crate) struct Retiring {
+pub(crate) struct RetiringAgent {
     pub path: DataPath,
     pub signals: Signals,
     /// Holds the forwarder's lock.
@@ -54,13 +54,13 @@ pub(crate) struct Retiring {
 /// them.
 pub(crate) async fn run(
     config: &Config,
-    entered: Entered,
+    entered: EnteredNamespaces,
     cgroups: cgroup::Support,
     spawner: Spawner,
-    inherited: Inherited,
+    inherited: InheritedState,
     reached: &dyn Fn(Stage) -> anyhow::Result<()>,
-) -> anyhow::Result<Option<Retiring>> {
-    let Inherited {
+) -> anyhow::Result<Option<RetiringAgent>> {
+    let InheritedState {
         machine,
         host_mounts,
         saved,
@@ -101,10 +101,10 @@ pub(crate) async fn run(
         &tasks,
     );
     let owns_machine = config.lan.as_ref().is_none_or(|lan| lan.number == 1);
-    let ledger = config.data_dir.join("devices.json");
+    let allocations_file = config.data_dir.join("devices.json");
     let devices = Devices::start(
         config.devices.clone(),
-        ledger,
+        allocations_file,
         paths.clone(),
         entered.rootless,
         owns_machine,
@@ -191,7 +191,7 @@ pub(crate) async fn run(
             Some(path) => {
                 info!("node agent restarting; pods and connections go on");
                 let port_file = node.port_file().try_clone()?;
-                return Ok(Some(Retiring { path, signals, port_file }));
+                return Ok(Some(RetiringAgent { path, signals, port_file }));
             }
             None => Ok(()),
         },

@@ -10,7 +10,7 @@ use skiff_traffic::{IngressConfig, LoopbackConfig, OwnPorts};
 
 use crate::{
     endpoint::kubelet::KubeletConfig,
-    enter::Entered,
+    enter::EnteredNamespaces,
     node::{Registration, eviction::EvictionConfig, taint::Taint},
 };
 
@@ -116,7 +116,7 @@ impl Config {
         }
     }
 
-    pub(crate) fn images(&self, entered: Entered) -> skiff_image::Config {
+    pub(crate) fn images(&self, entered: EnteredNamespaces) -> skiff_image::Config {
         skiff_image::Config {
             dir: self.data_dir.join("images"),
             insecure_registries: self.insecure_registries.clone(),
@@ -139,7 +139,7 @@ impl Config {
         }
     }
 
-    pub(crate) fn traffic(&self, entered: Entered) -> skiff_traffic::Config {
+    pub(crate) fn traffic(&self, entered: EnteredNamespaces) -> skiff_traffic::Config {
         skiff_traffic::Config {
             data_dir: self.data_dir.clone(),
             disk_floor: std::sync::Arc::new(self.eviction.hard.clone()),
@@ -175,7 +175,7 @@ impl Config {
 
     pub(crate) fn volumes(
         &self,
-        entered: Entered,
+        entered: EnteredNamespaces,
         capacity: Capacity,
         paths: HostPaths,
         host_mounts: Option<skiff_volume::HostMounts>,
@@ -191,7 +191,7 @@ impl Config {
 
     pub(crate) fn pods(
         &self,
-        entered: Entered,
+        entered: EnteredNamespaces,
         capacity: Capacity,
         cgroups: cgroup::Support,
     ) -> skiff_pod::Config {

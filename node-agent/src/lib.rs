@@ -159,7 +159,7 @@ fn start(
         .max_blocking_threads(skiff_tasks::offload::MAX_THREADS);
     let runtimes = restart::Runtimes::start(control, 2).context("start the async runtime")?;
     let spawner_process = spawner.pidfd().try_clone_to_owned()?;
-    let inherited = agent::Inherited {
+    let inherited = agent::InheritedState {
         machine,
         host_mounts: (!entered.rootless).then_some(host_mounts),
         saved,

@@ -37,7 +37,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(3);
 const PROBE_INTERVAL: Duration = Duration::from_secs(120);
 /// The minimum lifetime of a stream per key and slice in its request. It bounds the load that a node's
 /// clients can cause.
-const PACE: Duration = Duration::from_micros(50);
+const MIN_LIFETIME_PER_ENTRY: Duration = Duration::from_micros(50);
 
 type Keys = Arc<BTreeSet<String>>;
 type Lines = BoxStream<'static, io::Result<String>>;
@@ -230,7 +230,8 @@ impl<S: Slice> Follower<S> {
             revision: self.revision,
             held: held.collect(),
         };
-        self.next_open = Instant::now() + PACE * (subscription.keys.len() + subscription.held.len()) as u32;
+        self.next_open = Instant::now()
+            + MIN_LIFETIME_PER_ENTRY * (subscription.keys.len() + subscription.held.len()) as u32;
         // `watch=true` makes the request urgent, so that it does not queue behind the agent's other requests.
         let request = Request::post(format!("{PATH}?watch=true")).header(CONTENT_TYPE, "application/json");
         let request = request

@@ -38,11 +38,11 @@ const WRITERS: Limits = Limits {
 pub struct Recorder {
     /// Filters events before the queue, so that one object's flood does not crowd out the events of others.
     correlator: Arc<Mutex<Correlator>>,
-    backlog: Arc<Backlog<Queued>>,
+    backlog: Arc<Backlog<QueuedEvent>>,
 }
 
 #[derive(Debug)]
-struct Queued {
+struct QueuedEvent {
     about: ObjectReference,
     severity: Severity,
     reason: String,
@@ -117,7 +117,7 @@ impl Recorder {
             return;
         };
         let namespace = about.namespace.clone().unwrap_or_default();
-        let event = Queued {
+        let event = QueuedEvent {
             about,
             severity,
             reason: reason.into(),
@@ -130,7 +130,7 @@ impl Recorder {
 }
 
 /// Updates the Event, or creates it if it is new or has expired.
-async fn write(client: &Client, node: &str, event: Queued) -> kube::Result<()> {
+async fn write(client: &Client, node: &str, event: QueuedEvent) -> kube::Result<()> {
     let Write {
         name,
         message,

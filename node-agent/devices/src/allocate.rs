@@ -11,10 +11,10 @@ use skiff_pod_spec::{
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
-    Devices, Edits, LedgerError, ResolveError, Watching,
+    AllocationFileError, Devices, Edits, ResolveError, Watching,
+    allocations::{HeldDevices, Holding, PluginAllocation},
     edits::InvalidField,
     is_resource_name,
-    ledger::{Held, Holding, Prepared},
     plugin::{CALL_TIMEOUT, Connection, response::NVIDIA_KIND},
     state::Request,
 };
@@ -51,7 +51,7 @@ pub(crate) enum Cause {
     #[error(transparent)]
     Resolve(#[from] ResolveError),
     #[error(transparent)]
-    Ledger(#[from] LedgerError),
+    Save(#[from] AllocationFileError),
 }
 
 impl Devices {
@@ -74,7 +74,7 @@ impl Devices {
             let count = quantity::value(amount)
                 .and_then(|count| count.try_into().ok())
                 .unwrap_or(usize::MAX);
-            if count > 0 && self.0.state.borrow().ledger.resources.contains_key(resource) {
+            if count > 0 && self.0.state.borrow().allocations.resources.contains_key(resource) {
                 let request = Request {
                     uid: pod::uid(pod),
                     container: &container.name,
@@ -124,7 +124,7 @@ impl Devices {
         let (held, plugin) = {
             let state = self.0.state.borrow();
             let held = state
-                .ledger
+                .allocations
                 .holdings()
                 .find(|(uid, holding)| request.owns(uid, holding));
             (
@@ -136,7 +136,7 @@ impl Devices {
             )
         };
         let (ids, edits) = match (held.map(|held| (held.devices, held.response)), &plugin) {
-            (Some((Held::Plugin { ids, .. }, Some(response))), plugin) => {
+            (Some((HeldDevices::Plugin { ids, .. }, Some(response))), plugin) => {
                 if response.needs_pre_start && !matches!(plugin, Some(Some(_))) {
                     return Err(Cause::NoPlugin);
                 }
@@ -145,7 +145,7 @@ impl Devices {
             (_, None) => return self.allocate_cdi(request),
             (held, Some(connection)) => {
                 // A container keeps the CDI devices that it got before the plugin registered.
-                if let Some((Held::Cdi(_), _)) = held
+                if let Some((HeldDevices::Cdi(_), _)) = held
                     && let Ok(edits) = self.allocate_cdi(request)
                 {
                     return Ok(edits);
@@ -204,7 +204,7 @@ impl Devices {
         &self,
         request: &Request<'_>,
         ids: Vec<String>,
-        response: Prepared,
+        response: PluginAllocation,
     ) -> Result<Edits, Cause> {
         let catalog = Arc::clone(&self.0.state.borrow().catalog);
         let paths = self.0.paths.clone();
@@ -217,9 +217,9 @@ impl Devices {
             if conflict.is_none() {
                 let holding = Holding {
                     response: Some(response),
-                    ..request.holding(Held::Plugin { ids, nodes })
+                    ..request.holding(HeldDevices::Plugin { ids, nodes })
                 };
-                state.ledger.record(request.uid, holding);
+                state.allocations.record(request.uid, holding);
             }
             false
         });

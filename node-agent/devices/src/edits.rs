@@ -8,7 +8,7 @@ use std::{
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::ledger::Nodes;
+use crate::allocations::Nodes;
 
 /// Changes to a container's OCI configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]

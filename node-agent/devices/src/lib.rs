@@ -2,16 +2,16 @@
 //! containers.
 //!
 //! `cdi` and `plugin` fill the `state`. [`Devices::allocate`] chooses from it when a container is created,
-//! records the choice in the `ledger`, and returns the [`Edits`] to the container's OCI configuration.
+//! records the choice in the `allocations`, and returns the [`Edits`] to the container's OCI configuration.
 //!
-//! The *catalog* is the content of the CDI files, the *ledger* is the allocations on disk, and a *holding* is
-//! the devices of one resource that one container has.
+//! The *catalog* is the content of the CDI files, and a *holding* is the devices of one resource that one
+//! container has.
 
 mod allocate;
+mod allocations;
 mod apply;
 mod cdi;
 mod edits;
-mod ledger;
 mod plugin;
 mod state;
 
@@ -25,16 +25,16 @@ use tracing::warn;
 
 pub use self::{
     allocate::AllocateError,
+    allocations::AllocationFileError,
     apply::{ApplyError, KEEP_GROUPS, Users},
     cdi::{ResolveError, is_resource_name},
     edits::Edits,
-    ledger::LedgerError,
     state::{Count, Report},
 };
-use self::{cdi::Catalog, ledger::Ledger, state::State};
+use self::{allocations::Allocations, cdi::Catalog, state::State};
 
 /// The wait after a change in a CDI directory, for the writer to finish.
-const SETTLE: Duration = Duration::from_millis(100);
+const SETTLE_DELAY: Duration = Duration::from_millis(100);
 
 /// The user's settings.
 #[derive(Clone, Debug, Default)]
@@ -60,12 +60,12 @@ struct Inner {
     cdi_dirs: Vec<PathBuf>,
     paths: HostPaths,
     rootless: bool,
-    ledger_file: PathBuf,
-    /// The ledger as it was last written to `ledger_file`.
-    saved: Mutex<Ledger>,
+    allocations_file: PathBuf,
+    /// The allocations as they were last written to `allocations_file`.
+    saved: Mutex<Allocations>,
     state: watch::Sender<State>,
     report: watch::Sender<Report>,
-    /// Orders the reads of CDI files and the writes of the ledger.
+    /// Orders the reads of CDI files and the writes of the allocations.
     files: Lane,
     /// Allows one allocation at a time per resource, so that a hung plugin blocks no other.
     turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
@@ -77,24 +77,24 @@ impl Devices {
     /// another node on this machine has the devices, and this one reports none.
     pub async fn start(
         config: DeviceConfig,
-        ledger_file: PathBuf,
+        allocations_file: PathBuf,
         paths: HostPaths,
         rootless: bool,
         owns_machine: bool,
         tasks: &Tasks,
-    ) -> Result<Self, LedgerError> {
+    ) -> Result<Self, AllocationFileError> {
         let DeviceConfig { mut cdi_dirs, shares } = config;
         if cdi_dirs.is_empty() {
             cdi_dirs = vec!["/etc/cdi".into(), "/var/run/cdi".into()];
         }
-        let ledger = Ledger::load(&ledger_file)?;
+        let allocations = Allocations::load(&allocations_file)?;
         let devices = Self(Arc::new(Inner {
             cdi_dirs,
             paths,
             rootless,
-            ledger_file,
-            saved: Mutex::new(ledger.clone()),
-            state: watch::Sender::new(State::new(ledger, shares, owns_machine)),
+            allocations_file,
+            saved: Mutex::new(allocations.clone()),
+            state: watch::Sender::new(State::new(allocations, shares, owns_machine)),
             report: watch::Sender::default(),
             files: Lane::default(),
             turns: Mutex::default(),
@@ -125,14 +125,14 @@ impl Devices {
 
     /// Returns the UIDs of the pods that hold devices.
     pub fn holders(&self) -> Vec<String> {
-        self.0.state.borrow().ledger.pods.keys().cloned().collect()
+        self.0.state.borrow().allocations.pods.keys().cloned().collect()
     }
 
     /// Notes that no earlier process of a pod is left, and that the machine may have rebooted.
     pub fn note_new_sandbox(&self, uid: &str) {
         self.0.state.send_if_modified(|state| {
             state.reset_pod(uid);
-            state.ledger.pods.contains_key(uid)
+            state.allocations.pods.contains_key(uid)
         });
     }
 
@@ -141,7 +141,7 @@ impl Devices {
         if self
             .0
             .state
-            .send_if_modified(|state| state.ledger.pods.remove(uid).is_some())
+            .send_if_modified(|state| state.allocations.pods.remove(uid).is_some())
         {
             self.save_or_warn().await;
         }
@@ -156,7 +156,7 @@ impl Devices {
                 Some(())
             });
             tokio::select! {
-                Some(()) = &mut changed => tokio::time::sleep(SETTLE).await,
+                Some(()) = &mut changed => tokio::time::sleep(SETTLE_DELAY).await,
                 () = self.0.recheck.notified() => {}
             }
             if is_watching {
@@ -199,23 +199,23 @@ impl Devices {
         });
     }
 
-    /// Writes the ledger if it has changed.
-    async fn save(&self) -> Result<(), LedgerError> {
+    /// Writes the allocations if they have changed.
+    async fn save(&self) -> Result<(), AllocationFileError> {
         if self
             .0
             .saved
             .try_lock()
-            .is_some_and(|saved| *saved == self.0.state.borrow().ledger)
+            .is_some_and(|saved| *saved == self.0.state.borrow().allocations)
         {
             return Ok(());
         }
         let inner = Arc::clone(&self.0);
         let write = move || {
             let mut saved = inner.saved.lock();
-            let ledger = inner.state.borrow().ledger.clone();
-            if *saved != ledger {
-                ledger.store(&inner.ledger_file)?;
-                *saved = ledger;
+            let allocations = inner.state.borrow().allocations.clone();
+            if *saved != allocations {
+                allocations.store(&inner.allocations_file)?;
+                *saved = allocations;
             }
             Ok(())
         };

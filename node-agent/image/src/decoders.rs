@@ -57,9 +57,9 @@ impl Decoders {
 }
 
 /// A reader that fails once its pull is abandoned.
-struct Abandonable<'a, R>(R, &'a CancellationToken);
+struct CancellableReader<'a, R>(R, &'a CancellationToken);
 
-impl<R: Read> Read for Abandonable<'_, R> {
+impl<R: Read> Read for CancellableReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.1.is_cancelled() {
             return Err(abandoned_error());
@@ -94,6 +94,6 @@ impl ImageStore {
         saved.rewind().map_err(failed)?;
         let slot = runtime.block_on(self.inner.decoders.acquire(&self.namespace, diff_id, abandoned));
         let _slot = slot.ok_or_else(abandoned_error).map_err(failed)?;
-        self.unpack_layer(diff_id, Abandonable(saved, abandoned))
+        self.unpack_layer(diff_id, CancellableReader(saved, abandoned))
     }
 }

@@ -31,13 +31,13 @@ impl Progress {
 
     /// Wraps a reader whose bytes count as progress.
     pub(crate) fn counting(&self, reader: impl Read) -> impl Read {
-        Counting(reader, self)
+        CountingReader(reader, self)
     }
 }
 
-struct Counting<'a, R>(R, &'a Progress);
+struct CountingReader<'a, R>(R, &'a Progress);
 
-impl<R: Read> Read for Counting<'_, R> {
+impl<R: Read> Read for CountingReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.0.read(buffer)?;
         self.1.advance(length as u64);

@@ -13,7 +13,7 @@ use skiff_sys::mount_table;
 
 use crate::{
     Error, Image, ImageStore, Origin,
-    blobs::Cached,
+    blobs::CacheSelection,
     index::{self, Index},
     locks::Purpose,
     name, size_of, sweep,
@@ -83,9 +83,13 @@ impl ImageStore {
     /// registry; blocks. Those that `keep` names stay, and so do those in use.
     pub fn prune(&self, pulled: bool, keep: &[String]) -> Result<Pruned, Error> {
         let dir = &self.inner.config.dir;
-        let cached = if pulled { Cached::All } else { Cached::Stale };
+        let cached = if pulled {
+            CacheSelection::All
+        } else {
+            CacheSelection::Stale
+        };
         let mut pruned = Pruned {
-            bytes: self.remove_blobs(cached) + self.remove_left()?,
+            bytes: self.remove_blobs(cached) + self.remove_unrecorded_layers()?,
             ..Pruned::default()
         };
         for id in Index::read(dir)?.images.keys() {
@@ -138,7 +142,7 @@ impl ImageStore {
     pub fn free(&self, bytes: u64, before: SystemTime) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let mut freed = if bytes > 0 {
-            self.remove_blobs(Cached::All) + self.remove_left()?
+            self.remove_blobs(CacheSelection::All) + self.remove_unrecorded_layers()?
         } else {
             0
         };
@@ -166,7 +170,7 @@ impl ImageStore {
 
     /// Removes abandoned uploads and the selected cached blobs, and returns their bytes. A failure must not
     /// stop the removal of images.
-    fn remove_blobs(&self, cached: Cached) -> u64 {
+    fn remove_blobs(&self, cached: CacheSelection) -> u64 {
         let warn = |error: &std::io::Error| tracing::warn!(%error, "failed to remove unused blobs");
         let results = [self.evict_blobs(cached), self.remove_abandoned(None)];
         results
@@ -176,7 +180,7 @@ impl ImageStore {
     }
 
     /// Removes layers that no image has; returns their bytes.
-    fn remove_left(&self) -> Result<u64, Error> {
+    fn remove_unrecorded_layers(&self) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let lock = index::lock(dir)?;
         sweep(dir)?;
@@ -232,7 +236,7 @@ impl ImageStore {
             Err(_) => Some(lock),
         };
         let mut bytes = delete(gone)?;
-        match self.evict_blobs(Cached::Stale) {
+        match self.evict_blobs(CacheSelection::Stale) {
             Ok(evicted) => bytes += evicted,
             Err(error) => tracing::warn!(%error, "failed to remove unused blobs"),
         }

@@ -24,7 +24,7 @@ use std::{
 use tokio_util::sync::CancellationToken;
 
 pub use self::{
-    redirect::{Create, Notice, Placed},
+    redirect::{Create, Notice, Placement},
     view::{Part, is_above_kubelet_paths},
 };
 

@@ -92,7 +92,7 @@ impl fmt::Display for Notice {
 
 /// The place of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct Placement {
     /// The path for the agent.
     pub path: PathBuf,
     /// The notice to report in an event on the pod.
@@ -111,9 +111,9 @@ impl HostPaths {
     /// # Errors
     /// Fails with `Unmounted` instead of redirecting a path on a disk that is not mounted. Every error can
     /// clear, so the caller retries.
-    pub fn place(&self, path: &Path, create: Create, rootless: bool) -> Result<Placed, Error> {
+    pub fn place(&self, path: &Path, create: Create, rootless: bool) -> Result<Placement, Error> {
         let placed = |path: &Path, notice| {
-            Ok(Placed {
+            Ok(Placement {
                 path: path.to_owned(),
                 notice,
             })

@@ -38,7 +38,7 @@ use crate::{
     model::View,
     pressure::Condition,
     probe, resize,
-    saved::Saved,
+    saved::SavedPod,
     shared::{PodState, PodWorker},
     supervisors, worker,
 };
@@ -63,7 +63,7 @@ impl Pods {
     pub fn start(
         config: Config,
         with: Dependencies,
-        saved: Vec<Saved>,
+        saved: Vec<SavedPod>,
         tasks: &Tasks,
     ) -> Result<Self, rustls::Error> {
         let context = Arc::new(Context {
@@ -88,10 +88,10 @@ impl Pods {
         let (done, finished) = mpsc::unbounded_channel();
         let leftovers = Leftovers::list(&context);
         // Before any worker runs: a deferred resize must not take what another pod holds.
-        for Saved { pod, view } in &saved {
+        for SavedPod { pod, view } in &saved {
             restore_allocation(&context, pod, view);
         }
-        for Saved { pod, view } in saved {
+        for SavedPod { pod, view } in saved {
             let uid = uid(&pod).to_owned();
             let running = worker::start(Arc::clone(&context), Arc::new(pod), view, done.clone());
             manager.pods.write().insert(uid, running);

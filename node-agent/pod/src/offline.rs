@@ -13,7 +13,7 @@ use skiff_tasks::offload::on_path;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
-use crate::{exec, handle::Handle, lifecycle::signal_number, model, saved::Saved};
+use crate::{exec, handle::Handle, lifecycle::signal_number, model, saved::SavedPod};
 
 /// The longest grace period in seconds. It is short, because a user waits, also for containers that ignore
 /// their signal.
@@ -32,7 +32,7 @@ struct Stop {
 /// Runs the preStop commands of a pod and sends its stop signals, to sidecars last. Returns when its
 /// containers have exited, or at the end of its grace period. A blocking thread may outlive the call if the
 /// supervisor hangs.
-pub async fn terminate(dirs: &NodeDirs, saved: &Saved) {
+pub async fn terminate(dirs: &NodeDirs, saved: &SavedPod) {
     let spec = saved.pod.spec.as_ref();
     let seconds = spec.and_then(|spec| spec.termination_grace_period_seconds);
     let seconds = seconds.unwrap_or(MAX_GRACE_SECONDS).min(MAX_GRACE_SECONDS);
@@ -46,7 +46,7 @@ pub async fn terminate(dirs: &NodeDirs, saved: &Saved) {
     }
 }
 
-async fn stop_all(dirs: &PodDirs, saved: &Saved) -> io::Result<()> {
+async fn stop_all(dirs: &PodDirs, saved: &SavedPod) -> io::Result<()> {
     let dir = dirs.run.clone();
     let adopt = move || {
         // A paused process handles no signal.
@@ -63,7 +63,7 @@ async fn stop_all(dirs: &PodDirs, saved: &Saved) -> io::Result<()> {
 }
 
 /// Returns the stops of the containers of these kinds that may be running.
-fn stops(saved: &Saved, kinds: &[Kind]) -> Vec<Stop> {
+fn stops(saved: &SavedPod, kinds: &[Kind]) -> Vec<Stop> {
     let mut found = Vec::new();
     for (kind, container) in containers(&saved.pod) {
         if let Some(instance) = saved.view.containers.get(&container.name)
@@ -131,7 +131,7 @@ mod tests {
             ("web".to_owned(), running(Some("SIGINT"))),
             ("waiting".to_owned(), Instance::default()),
         ];
-        let saved = Saved {
+        let saved = SavedPod {
             pod: serde_json::from_value(pod).unwrap(),
             view: View {
                 containers: instances.into(),

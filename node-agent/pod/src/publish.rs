@@ -48,16 +48,16 @@ const REMOVABLE_FIELDS: [&str; 7] = [
 ];
 
 /// The publisher's knowledge of the status in the API, from which the next patch starts.
-enum Published {
+enum PublishedStatus {
     /// The API has the status that the watch shows.
     Observed,
     /// The API has accepted this status.
-    Accepted(Sent),
+    Accepted(AcceptedStatus),
     /// A patch has failed, but the server may have applied it and lost only the response.
     Unknown,
 }
 
-impl Published {
+impl PublishedStatus {
     /// Returns the patch of the status that makes the API show `wanted`, or `None` if it does so already.
     fn patch_to(&self, observed: &Value, wanted: &Value) -> Option<Value> {
         match self {
@@ -76,14 +76,14 @@ impl Published {
 }
 
 /// The last status that the API accepted.
-struct Sent {
+struct AcceptedStatus {
     /// The status as JSON text, which takes a tenth of the memory of its tree.
     status: Box<str>,
     /// The pod's resource version with that status.
     version: u64,
 }
 
-impl Sent {
+impl AcceptedStatus {
     /// Returns whether a later write has changed the pod's state. Earlier versions are only the watch's lag.
     fn is_overwritten(&self, observed: &Pod) -> bool {
         version(observed) > self.version
@@ -237,7 +237,7 @@ impl DesiredStatus {
 pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
     let (sender, mut receiver) = watch::channel(DesiredStatus::default());
     let publisher = async move {
-        let mut published = Published::Observed;
+        let mut published = PublishedStatus::Observed;
         let mut images: Vec<String> = Vec::new();
         let mut backoff = retry::backoff(Duration::from_secs(10));
         while receiver.changed().await.is_ok() {
@@ -266,8 +266,8 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                 }
                 let wanted = receiver.borrow_and_update().clone();
                 let Some((pod, status)) = wanted.status else { break };
-                if matches!(&published, Published::Accepted(sent) if sent.is_overwritten(&pod)) {
-                    published = Published::Observed;
+                if matches!(&published, PublishedStatus::Accepted(sent) if sent.is_overwritten(&pod)) {
+                    published = PublishedStatus::Observed;
                     is_correction = true;
                 }
                 // The future is boxed, so that the task is small while it waits.
@@ -304,7 +304,7 @@ async fn send(
     context: &Context,
     pod: &Pod,
     status: &PodStatus,
-    published: &mut Published,
+    published: &mut PublishedStatus,
     finalize: bool,
 ) -> Result<(), kube::Error> {
     let api: Api<Pod> = Api::namespaced(context.node.client.clone(), namespace(pod));
@@ -320,7 +320,7 @@ async fn send(
                 &Patch::Strategic(body),
             )
             .map_err(kube::Error::BuildRequest)?;
-        *published = Published::Unknown;
+        *published = PublishedStatus::Unknown;
         let version = match context.node.client.request_text(request).await {
             Ok(response) => {
                 debug!(
@@ -335,7 +335,7 @@ async fn send(
             Err(error) => return Err(error),
         };
         let status = wanted.to_string().into();
-        *published = Published::Accepted(Sent { status, version });
+        *published = PublishedStatus::Accepted(AcceptedStatus { status, version });
     }
     if finalize {
         let parameters = DeleteParams {
@@ -504,8 +504,8 @@ mod tests {
     fn after_a_lost_response_the_next_patch_removes_whatever_the_lost_one_may_have_set() {
         let wanted = json!({"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": "True"}]});
         // The watch lags, and so still shows the wanted status.
-        assert_eq!(Published::Observed.patch_to(&wanted, &wanted), None);
-        let patch = Published::Unknown.patch_to(&wanted, &wanted).unwrap();
+        assert_eq!(PublishedStatus::Observed.patch_to(&wanted, &wanted), None);
+        let patch = PublishedStatus::Unknown.patch_to(&wanted, &wanted).unwrap();
         assert_eq!(
             patch["conditions"],
             json!([{"type": "Ready", "status": "True", "reason": null, "message": null},
@@ -529,7 +529,7 @@ mod tests {
         let mut observed = running();
         *observed.pointer_mut(field).unwrap() = value;
         let pod = json!({"metadata": {"resourceVersion": version.to_string()}, "status": observed});
-        let sent = Sent {
+        let sent = AcceptedStatus {
             status: running().to_string().into(),
             version: 9,
         };

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// The restored state of a pod.
-pub(crate) struct Restored {
+pub(crate) struct RestoredPod {
     pub view: View,
     pub handle: Option<Arc<Handle>>,
     /// The exits that happened while no agent ran.
@@ -32,7 +32,11 @@ pub(crate) struct Restored {
 }
 
 /// Finds the supervisor of a pod and compares it with the saved `view`.
-pub(crate) async fn restore(dirs: &PodDirs, mut view: View, sender: &mpsc::UnboundedSender<Msg>) -> Restored {
+pub(crate) async fn restore(
+    dirs: &PodDirs,
+    mut view: View,
+    sender: &mpsc::UnboundedSender<Msg>,
+) -> RestoredPod {
     let uid = dirs
         .run
         .file_name()
@@ -68,7 +72,7 @@ pub(crate) async fn restore(dirs: &PodDirs, mut view: View, sender: &mpsc::Unbou
             None => State::Waiting,
         };
     }
-    Restored {
+    RestoredPod {
         view,
         handle,
         messages,

@@ -32,7 +32,7 @@ const VERSION: u32 = 1;
 
 /// A pod as an earlier agent left it.
 #[derive(Debug, Deserialize)]
-pub struct Saved {
+pub struct SavedPod {
     /// The pod as the API had it.
     pub pod: Pod,
     /// The pod as the node saw it.
@@ -45,7 +45,7 @@ struct Header {
 }
 
 #[derive(Serialize)]
-struct SavedRef<'a> {
+struct SavedPodRef<'a> {
     version: u32,
     pod: &'a Pod,
     view: &'a View,
@@ -82,7 +82,7 @@ pub enum Error {
 /// # Errors
 /// For the first file that cannot be read. The agent must not start then: it would take running pods for
 /// absent.
-pub fn load_all(run_dir: &Path) -> Result<Vec<Saved>, Error> {
+pub fn load_all(run_dir: &Path) -> Result<Vec<SavedPod>, Error> {
     let mut all = Vec::new();
     for dir in supervisors::pod_dirs(run_dir).map_err(Error::Supervisor)? {
         supervisor::check(&dir).map_err(Error::Supervisor)?;
@@ -91,7 +91,7 @@ pub fn load_all(run_dir: &Path) -> Result<Vec<Saved>, Error> {
     Ok(all)
 }
 
-fn load(dir: &Path) -> Result<Option<Saved>, Error> {
+fn load(dir: &Path) -> Result<Option<SavedPod>, Error> {
     let path = dir.join(FILE);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
@@ -157,7 +157,7 @@ pub(crate) fn save(dir: &Path, pod: &Pod, view: &View, last: Option<u64>) -> Opt
     if last == Some(hash) {
         return None;
     }
-    let bytes = serde_json::to_vec(&SavedRef { version, pod, view }).ok()?;
+    let bytes = serde_json::to_vec(&SavedPodRef { version, pod, view }).ok()?;
     // An exit that the API may not know yet should reach the disk soon, or a power loss would run the
     // container again.
     let has_result = skiff_pod_spec::pod::ended(pod).is_none()

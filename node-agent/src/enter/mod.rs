@@ -33,7 +33,7 @@ use crate::command_record::CommandRecord;
 
 /// The properties of the entered namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Entered {
+pub(crate) struct EnteredNamespaces {
     /// The user who has entered, unless that is root.
     pub user: Option<HostUser>,
     /// The process is in a user namespace, without privileges on the host.
@@ -71,7 +71,7 @@ pub(crate) enum Error {
 }
 
 /// Enters the agent's namespaces. `run_dir` tells which pods still run.
-pub(crate) fn enter(run_dir: &Path) -> Result<Entered, Error> {
+pub(crate) fn enter(run_dir: &Path) -> Result<EnteredNamespaces, Error> {
     enter_after(run_dir, None, host_user())
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn enter_after(
     run_dir: &Path,
     predecessor: Option<u32>,
     user: Option<HostUser>,
-) -> Result<Entered, Error> {
+) -> Result<EnteredNamespaces, Error> {
     // Files for pods must be readable by all their users, whatever umask the agent inherited. Private files
     // set their own mode.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
@@ -117,7 +117,7 @@ pub(crate) fn enter_after(
         String::new()
     });
     let mapped = ids::mapped(&map);
-    Ok(Entered {
+    Ok(EnteredNamespaces {
         user,
         rootless: mapped < u64::from(u32::MAX),
         single_id: mapped <= 1,

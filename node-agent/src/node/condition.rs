@@ -3,7 +3,7 @@
 use skiff_pod::pressure::Condition;
 
 /// A condition without its times.
-pub(super) struct Observed {
+pub(super) struct ObservedCondition {
     pub kind: &'static str,
     /// `None` is `Unknown`.
     pub is: Option<bool>,
@@ -11,7 +11,7 @@ pub(super) struct Observed {
     pub message: String,
 }
 
-impl Observed {
+impl ObservedCondition {
     pub fn pressure(condition: Condition, is: bool) -> Self {
         let (reason, has) = match (condition, is) {
             (Condition::Memory, true) => ("KubeletHasInsufficientMemory", "insufficient memory available"),

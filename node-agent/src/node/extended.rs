@@ -20,7 +20,7 @@ use tracing::warn;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The resources that the agent measures itself.
-const MEASURED: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
+const MEASURED_RESOURCES: [&str; 4] = ["cpu", "memory", "ephemeral-storage", "pods"];
 
 /// Keeps the extended resources in `status.capacity` and `status.allocatable`, and emits an event for each
 /// new problem with a device.
@@ -99,7 +99,7 @@ fn allocatable_changes(status: &NodeStatus) -> Map<String, Value> {
     let allocatable = status.allocatable.as_ref();
     let names = capacity.into_iter().chain(allocatable).flat_map(|all| all.keys());
     names
-        .filter(|name| !MEASURED.contains(&name.as_str()))
+        .filter(|name| !MEASURED_RESOURCES.contains(&name.as_str()))
         .filter_map(|name| {
             let wanted = capacity.and_then(|all| all.get(name));
             (wanted != allocatable.and_then(|all| all.get(name))).then(|| (name.clone(), json!(wanted)))

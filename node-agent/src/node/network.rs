@@ -2,7 +2,7 @@
 
 use skiff_pod_network::{DualRange, EgressMode, EgressObstacle, EgressStatus, HostRoutes};
 
-use super::condition::Observed;
+use super::condition::ObservedCondition;
 
 /// The condition that describes how pods reach external networks.
 pub(super) const EGRESS: &str = "NodeEgress";
@@ -12,14 +12,14 @@ pub(super) const TUNNEL: &str = "NodeTunnel";
 pub(super) const OVERLAP: &str = "NetworkOverlap";
 
 /// `routes` is `None` if they could not be read.
-pub(super) fn egress(status: &EgressStatus, routes: Option<&HostRoutes>) -> Observed {
+pub(super) fn egress(status: &EgressStatus, routes: Option<&HostRoutes>) -> ObservedCondition {
     let way = status.way;
     if let (EgressMode::Masquerade, Some(obstacle)) = (way, &status.obstacle) {
         let text =
             format!("pods use {way}, but the host has {obstacle}; --egress sockets needs no forwarding");
         return match obstacle {
-            EgressObstacle::ForwardingOff => Observed::new(EGRESS, false, "ForwardingOff", &text),
-            _ => Observed::new(EGRESS, None, "ForwardingFiltered", &text),
+            EgressObstacle::ForwardingOff => ObservedCondition::new(EGRESS, false, "ForwardingOff", &text),
+            _ => ObservedCondition::new(EGRESS, None, "ForwardingFiltered", &text),
         };
     }
     let mut text = if routes.is_none_or(|routes| routes.has_default) {
@@ -30,20 +30,29 @@ pub(super) fn egress(status: &EgressStatus, routes: Option<&HostRoutes>) -> Obse
     if let Some(obstacle) = &status.obstacle {
         text.push_str(&format!(", because the agent found {obstacle}"));
     }
-    Observed::new(EGRESS, true, "EgressWorks", &text)
+    ObservedCondition::new(EGRESS, true, "EgressWorks", &text)
 }
 
-pub(super) fn tunnel(tunnel: &Result<String, String>) -> Observed {
+pub(super) fn tunnel(tunnel: &Result<String, String>) -> ObservedCondition {
     match tunnel {
-        Ok(text) => Observed::new(TUNNEL, true, "TunnelOpen", text),
-        Err(text) => Observed::new(TUNNEL, false, "TunnelFailed", text),
+        Ok(text) => ObservedCondition::new(TUNNEL, true, "TunnelOpen", text),
+        Err(text) => ObservedCondition::new(TUNNEL, false, "TunnelFailed", text),
     }
 }
 
 /// There is no condition while nothing overlaps.
-pub(super) fn overlap(routes: &HostRoutes, pods: DualRange, services: DualRange) -> Option<Observed> {
+pub(super) fn overlap(
+    routes: &HostRoutes,
+    pods: DualRange,
+    services: DualRange,
+) -> Option<ObservedCondition> {
     let text = routes.describe_overlap(pods, services)?;
-    Some(Observed::new(OVERLAP, true, "RangesOverlapHostNetwork", &text))
+    Some(ObservedCondition::new(
+        OVERLAP,
+        true,
+        "RangesOverlapHostNetwork",
+        &text,
+    ))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use skiff_pod_network::HostRoutes;
 use skiff_pod_spec::{huge_pages, quantity};
 use skiff_traffic::NetworkStatus;
 
-use super::{Reporter, condition::Observed, network};
+use super::{Reporter, condition::ObservedCondition, network};
 
 /// The Kubernetes version whose API this is.
 pub(crate) const KUBERNETES: &str = "v1.37.0";
@@ -87,11 +87,11 @@ pub(super) fn status(
     let memory = format!("{}Ki", capacity.allocatable_memory() / 1024);
     allocatable.insert("memory".to_owned(), Quantity(memory));
     let pressure = reporter.pods.pressure().borrow().clone();
-    let pressure = |condition| Observed::pressure(condition, pressure.contains(&condition));
+    let pressure = |condition| ObservedCondition::pressure(condition, pressure.contains(&condition));
     let cgroups = &reporter.pods.config().cgroups;
     let missing = cgroups.missing();
     let mut limits = if missing.is_empty() {
-        Observed::new(
+        ObservedCondition::new(
             "CgroupLimits",
             true,
             "LimitsEnforced",
@@ -101,7 +101,7 @@ pub(super) fn status(
         let reason = cgroups.reason.as_deref();
         let reason = reason.unwrap_or("the controllers are not available");
         let text = format!("limits of {} are not enforced: {reason}", missing.join(", "));
-        Observed::new("CgroupLimits", false, "LimitsNotEnforced", &text)
+        ObservedCondition::new("CgroupLimits", false, "LimitsNotEnforced", &text)
     };
     if let Some(warning) = swap::warning(cgroups, &capacity) {
         limits.message = format!("{}; {warning}", limits.message);
@@ -120,10 +120,10 @@ pub(super) fn status(
             .or(obstacles.as_ref())
         {
             _ if *reporter.pods.is_shutting_down().borrow() => {
-                Observed::new("Ready", false, "KubeletNotReady", "node is shutting down")
+                ObservedCondition::new("Ready", false, "KubeletNotReady", "node is shutting down")
             }
-            None => Observed::new("Ready", true, "KubeletReady", "kubelet is posting ready status"),
-            Some(message) => Observed::new("Ready", false, "KubeletNotReady", message),
+            None => ObservedCondition::new("Ready", true, "KubeletReady", "kubelet is posting ready status"),
+            Some(message) => ObservedCondition::new("Ready", false, "KubeletNotReady", message),
         },
     ];
     let config = &reporter.config;

@@ -28,7 +28,7 @@ const LOADED: &[u8] = b"loaded";
 /// How long a predecessor may be silent while it passes its sockets.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-type Passed = Vec<(String, OwnedFd)>;
+type PassedSockets = Vec<(String, OwnedFd)>;
 
 /// Returns an address that is short enough whatever the directory's path.
 fn address(dir: &File) -> io::Result<SockAddr> {
@@ -67,7 +67,7 @@ pub(super) async fn offer(mut successor: UnixStream) -> io::Result<UnixStream> {
 
 /// Fetches the sockets of the process that waits in `dir`, if one does. Blocks; the returned connection does
 /// not.
-pub(super) fn connect(dir: &Path) -> io::Result<Option<(net::UnixStream, Passed)>> {
+pub(super) fn connect(dir: &Path) -> io::Result<Option<(net::UnixStream, PassedSockets)>> {
     let socket = Socket::new(Domain::UNIX, Type::SEQPACKET, None)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     socket.set_write_timeout(Some(TIMEOUT))?;

@@ -7,9 +7,9 @@
 //! source that cannot be read is left out of the snapshot, without an error or a log line.
 
 mod cgroup;
+mod cpu_counter;
 mod disk;
 mod host;
-mod ledger;
 mod processes;
 mod prometheus;
 mod rates;

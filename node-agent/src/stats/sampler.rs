@@ -18,8 +18,9 @@ use skiff_pod_spec::{pod, resources::inherit_limits};
 use skiff_runtime::supervisor::{self, Inspection};
 
 use super::{
-    cgroup, host,
-    ledger::Ledger,
+    cgroup,
+    cpu_counter::CpuCounter,
+    host,
     processes::{self, Processes},
     rates::{MIN_WINDOW, Rates},
     share::NodeShare,
@@ -33,20 +34,20 @@ pub(super) struct Sampler {
     /// Set for one of several nodes on this machine.
     pub share: Option<NodeShare>,
     /// By pod UID.
-    ledgers: HashMap<String, PodLedger>,
+    cpu_counters: HashMap<String, PodCpuCounter>,
 }
 
 /// The CPU time of a pod that has no cgroup.
 #[derive(Debug, Default)]
-struct PodLedger {
+struct PodCpuCounter {
     /// Includes containers that have exited.
     total_ns: u64,
     /// By instance id.
-    containers: HashMap<String, Ledger>,
+    containers: HashMap<String, CpuCounter>,
 }
 
 /// The counters of a pod, and of its containers by instance id.
-type Measured = (Counters, HashMap<String, Counters>);
+type PodCounters = (Counters, HashMap<String, Counters>);
 
 impl Sampler {
     /// Measures the node and its pods; twice, if there is no recent sample to derive rates from. Blocks.
@@ -66,13 +67,13 @@ impl Sampler {
     fn sample(&mut self, node_name: &str, config: &Config, workers: &[PodWorker]) -> io::Result<Snapshot> {
         let time = Timestamp::now();
         let processes = LazyCell::new(|| (Instant::now(), Processes::read()));
-        let mut before = std::mem::take(&mut self.ledgers);
+        let mut before = std::mem::take(&mut self.cpu_counters);
         let mut pods = Vec::new();
         for PodWorker { state: shared, .. } in workers {
             let uid = pod::uid(&shared.pod()).to_owned();
-            let mut ledger = before.remove(&uid).unwrap_or_default();
-            pods.extend(self.pod(config, shared, &mut ledger, &|| &*processes));
-            self.ledgers.insert(uid, ledger);
+            let mut cpu_counter = before.remove(&uid).unwrap_or_default();
+            pods.extend(self.pod(config, shared, &mut cpu_counter, &|| &*processes));
+            self.cpu_counters.insert(uid, cpu_counter);
         }
         let mut usage = host::usage()?;
         if let Some(share) = &mut self.share {
@@ -93,7 +94,7 @@ impl Sampler {
         &mut self,
         config: &Config,
         shared: &PodState,
-        ledger: &mut PodLedger,
+        cpu_counter: &mut PodCpuCounter,
         processes: &dyn Fn() -> &'a (Instant, Processes),
     ) -> Option<PodUsage> {
         let supervisor = shared.supervisor()?.pid();
@@ -106,7 +107,7 @@ impl Sampler {
             None if found.cgroup.is_some() && found.containers.is_empty() => return None,
             None => {
                 let (at, processes) = processes();
-                (*at, ledger.measure(processes, supervisor, &found))
+                (*at, cpu_counter.measure(processes, supervisor, &found))
             }
         };
         let uid = pod::uid(&pod);
@@ -166,7 +167,7 @@ impl Sampler {
     }
 }
 
-fn from_cgroups(found: &Inspection) -> Option<Measured> {
+fn from_cgroups(found: &Inspection) -> Option<PodCounters> {
     let pod = cgroup::read(found.cgroup.as_ref()?)?;
     let containers = found
         .containers
@@ -175,11 +176,11 @@ fn from_cgroups(found: &Inspection) -> Option<Measured> {
     Some((pod, containers.collect()))
 }
 
-impl PodLedger {
-    fn measure(&mut self, processes: &Processes, supervisor: u32, found: &Inspection) -> Measured {
+impl PodCpuCounter {
+    fn measure(&mut self, processes: &Processes, supervisor: u32, found: &Inspection) -> PodCounters {
         let first: Vec<u32> = found.containers.iter().map(|container| container.pid).collect();
         let mut before = std::mem::take(&mut self.containers);
-        let (mut pod, mut containers) = Measured::default();
+        let (mut pod, mut containers) = PodCounters::default();
         for (container, members) in found
             .containers
             .iter()
@@ -189,16 +190,16 @@ impl PodLedger {
             if members.is_empty() {
                 continue;
             }
-            let mut ledger = before.remove(&container.id).unwrap_or_default();
-            self.total_ns += ledger.advance(&members);
+            let mut cpu_counter = before.remove(&container.id).unwrap_or_default();
+            self.total_ns += cpu_counter.advance(&members);
             let counters = Counters {
-                cpu_ns: ledger.total_ns(),
+                cpu_ns: cpu_counter.total_ns(),
                 throttling: None,
                 memory: processes::memory(&members),
             };
             pod.memory += counters.memory;
             containers.insert(container.id.clone(), counters);
-            self.containers.insert(container.id.clone(), ledger);
+            self.containers.insert(container.id.clone(), cpu_counter);
         }
         pod.cpu_ns = self.total_ns;
         (pod, containers)

@@ -14,7 +14,7 @@ use std::{
 use skiff_support::chain;
 
 pub use self::file::is_resource_name;
-pub(crate) use self::physical::Physical;
+pub(crate) use self::physical::PhysicalDevice;
 use crate::edits::Edits;
 
 /// The reason that a CDI name gives no device.
@@ -44,7 +44,7 @@ pub(crate) struct Catalog {
     entries: BTreeMap<String, Entry>,
     /// The parsed files, each with the hash of its content.
     files: BTreeMap<PathBuf, (u64, Arc<file::Spec>)>,
-    pub physical: Vec<Physical>,
+    pub physical: Vec<PhysicalDevice>,
     pub problems: BTreeSet<String>,
 }
 

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use rustix::fs::{Access, access};
 
 use super::{Entry, is_resource_name};
-use crate::ledger::Nodes;
+use crate::allocations::Nodes;
 
 /// A device that can be allocated independently of the others.
 #[derive(Clone, Debug)]
-pub(crate) struct Physical {
+pub(crate) struct PhysicalDevice {
     pub kind: String,
     /// The device's name, followed by its aliases.
     pub names: Vec<String>,
@@ -22,7 +22,7 @@ pub(crate) struct Physical {
     pub is_healthy: bool,
 }
 
-impl Physical {
+impl PhysicalDevice {
     pub fn qualified_name(&self) -> String {
         format!("{}={}", self.kind, self.names[0])
     }
@@ -110,14 +110,14 @@ pub(super) fn find(
     entries: &BTreeMap<String, Entry>,
     rootless: bool,
     problems: &mut BTreeSet<String>,
-) -> Vec<Physical> {
+) -> Vec<PhysicalDevice> {
     let mut named: Vec<_> = entries
         .iter()
         .filter_map(|(name, entry)| Some((name.split_once('=')?, entry)))
         .collect();
     named.retain(|((kind, _), _)| !is_internal(kind));
     named.sort_by_key(|((kind, name), _)| (kind.len(), *kind, *name == "all", name.len()));
-    let mut all: Vec<Physical> = Vec::new();
+    let mut all: Vec<PhysicalDevice> = Vec::new();
     for ((kind, name), entry) in named {
         if !is_resource_name(kind) {
             problems.insert(format!(
@@ -137,7 +137,7 @@ pub(super) fn find(
                     known.kind
                 ));
             }
-            None => all.push(Physical {
+            None => all.push(PhysicalDevice {
                 kind: kind.to_owned(),
                 names: vec![name.to_owned()],
                 nodes,
@@ -158,8 +158,8 @@ pub(super) fn find(
     {
         found.remove(at);
     }
-    let finish = |device: &Physical| {
-        let mut device = Physical {
+    let finish = |device: &PhysicalDevice| {
+        let mut device = PhysicalDevice {
             own: device.own_nodes(&found),
             ..device.clone()
         };

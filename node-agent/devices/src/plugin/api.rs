@@ -74,7 +74,7 @@ pub(crate) struct Responses {
     pub containers: Vec<Response>,
 }
 
-/// The response to `Allocate` for one container. Its field names are part of the ledger's format.
+/// The response to `Allocate` for one container. Its field names are part of a stored format.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Message)]
 pub(crate) struct Response {
     #[prost(btree_map = "string, string", tag = "1")]

@@ -18,8 +18,8 @@ use tracing::{info, warn};
 use crate::{
     Devices,
     allocate::Cause,
+    allocations::PluginAllocation,
     is_resource_name,
-    ledger::Prepared,
     state::{Choice, PluginState, State},
 };
 
@@ -99,12 +99,12 @@ impl Connection {
         Ok(reused.into_iter().chain(free).take(count).collect())
     }
 
-    pub async fn allocate(&self, ids: Vec<String>) -> Result<Prepared, Cause> {
+    pub async fn allocate(&self, ids: Vec<String>) -> Result<PluginAllocation, Cause> {
         let request = api::IdsByContainer {
             containers: vec![api::Ids { ids }],
         };
         let response: api::Responses = self.call("/v1beta1.DevicePlugin/Allocate", &request).await?;
-        Ok(Prepared {
+        Ok(PluginAllocation {
             message: response
                 .containers
                 .into_iter()

@@ -12,8 +12,8 @@ use std::{
 };
 
 use crate::{
-    cdi::{Catalog, Physical},
-    ledger::{Held, Holding, Ledger, Nodes},
+    allocations::{Allocations, HeldDevices, Holding, Nodes},
+    cdi::{Catalog, PhysicalDevice},
     plugin::Connection,
 };
 
@@ -50,7 +50,7 @@ pub(crate) struct State {
     pub catalog: Arc<Catalog>,
     /// The plugins by resource name.
     pub plugins: BTreeMap<String, PluginState>,
-    pub ledger: Ledger,
+    pub allocations: Allocations,
     shares: BTreeMap<String, u16>,
     owns_machine: bool,
 }
@@ -98,7 +98,7 @@ impl Request<'_> {
         uid != self.uid || !(self.owns(uid, holding) || self.sequential.contains(&holding.container))
     }
 
-    pub fn holding(&self, devices: Held) -> Holding {
+    pub fn holding(&self, devices: HeldDevices) -> Holding {
         Holding {
             container: self.container.to_owned(),
             resource: self.resource.to_owned(),
@@ -109,14 +109,14 @@ impl Request<'_> {
 }
 
 /// Returns the shares of `device` in a holding that came from the CDI files.
-fn shares_held(holding: &Holding, device: &Physical) -> Vec<u16> {
+fn shares_held(holding: &Holding, device: &PhysicalDevice) -> Vec<u16> {
     match &holding.devices {
-        Held::Cdi(all) => all
+        HeldDevices::Cdi(all) => all
             .iter()
             .filter(|(nodes, _)| device.is_among(nodes))
             .map(|(_, share)| *share)
             .collect(),
-        Held::Plugin { .. } => Vec::new(),
+        HeldDevices::Plugin { .. } => Vec::new(),
     }
 }
 
@@ -125,21 +125,21 @@ fn same_vendor(one: &str, other: &str) -> bool {
 }
 
 impl State {
-    pub fn new(ledger: Ledger, shares: BTreeMap<String, u16>, owns_machine: bool) -> Self {
-        let plugins = ledger
+    pub fn new(allocations: Allocations, shares: BTreeMap<String, u16>, owns_machine: bool) -> Self {
+        let plugins = allocations
             .resources
             .iter()
             .filter_map(|(name, capacity)| Some((name.clone(), PluginState::lost((*capacity)?))));
         Self {
             catalog: Arc::default(),
             plugins: plugins.collect(),
-            ledger,
+            allocations,
             shares,
             owns_machine,
         }
     }
 
-    /// Forgets the plugins that stayed away, notes new resources in the ledger, and counts the devices.
+    /// Forgets the plugins that stayed away, records new resources, and counts the devices.
     pub fn recount(&mut self) -> Report {
         self.plugins.retain(|_, plugin| {
             !plugin
@@ -148,7 +148,7 @@ impl State {
                 .is_err_and(|since| since.elapsed() > PLUGIN_GRACE)
         });
         let mut resources: BTreeMap<_, _> = self
-            .ledger
+            .allocations
             .resources
             .keys()
             .map(|name| (name.clone(), Count::default()))
@@ -177,7 +177,7 @@ impl State {
             resources.insert(name.clone(), offered);
         }
         let capacity = |name: &String| (name.clone(), self.plugins.get(name).map(|plugin| plugin.capacity));
-        self.ledger.resources = resources.keys().map(capacity).collect();
+        self.allocations.resources = resources.keys().map(capacity).collect();
         let mut problems = self.catalog.problems.clone();
         for (kind, _) in self.shares.iter().filter(|(_, shares)| **shares > 0) {
             if self.plugins.contains_key(kind) || self.catalog.names_of(kind).is_empty() {
@@ -199,31 +199,31 @@ impl State {
         for (kind, _) in self.shares.iter().filter(|(_, shares)| **shares == 0) {
             if reported.resources.get(kind) == Some(&Count::default())
                 && self
-                    .ledger
+                    .allocations
                     .holdings()
                     .all(|(_, holding)| holding.resource != *kind)
             {
-                self.ledger.resources.remove(kind);
+                self.allocations.resources.remove(kind);
             }
         }
     }
 
     /// Has plugins prepare a pod's devices again, and drops the nodes that a reboot may have renumbered.
     pub fn reset_pod(&mut self, uid: &str) {
-        for holding in self.ledger.pods.get_mut(uid).into_iter().flatten() {
+        for holding in self.allocations.pods.get_mut(uid).into_iter().flatten() {
             holding.response = None;
             match &mut holding.devices {
-                Held::Cdi(all) => {
+                HeldDevices::Cdi(all) => {
                     all.retain(|(nodes, _)| self.catalog.physical.iter().any(|device| device.nodes == *nodes))
                 }
-                Held::Plugin { nodes, .. } => nodes.clear(),
+                HeldDevices::Plugin { nodes, .. } => nodes.clear(),
             }
         }
     }
 
     /// Returns the number of shares in which a CDI device is offered: 0 if a plugin lists the device, perhaps
     /// under another resource such as `nvidia.com/gpu.shared`.
-    fn shares_of(&self, device: &Physical) -> usize {
+    fn shares_of(&self, device: &PhysicalDevice) -> usize {
         let has_plugin = self.plugins.iter().any(|(name, plugin)| {
             *name == device.kind
                 || (same_vendor(name, &device.kind) && plugin.devices.keys().any(|id| device.has_id(id)))
@@ -235,7 +235,7 @@ impl State {
     }
 
     fn competitors<'a>(&'a self, request: &'a Request<'_>) -> impl Iterator<Item = &'a Holding> {
-        self.ledger
+        self.allocations
             .holdings()
             .filter(|(uid, holding)| request.competes(uid, holding))
             .map(|(_, holding)| holding)
@@ -250,7 +250,7 @@ impl State {
         held: impl Fn(&Holding) -> Vec<T>,
     ) -> Option<Choice<T>> {
         let [mut own, mut of_pod, mut taken] = [const { BTreeSet::new() }; 3];
-        for (uid, holding) in self.ledger.holdings() {
+        for (uid, holding) in self.allocations.holdings() {
             match (request.owns(uid, holding), request.competes(uid, holding)) {
                 (true, _) => own.extend(held(holding)),
                 (_, true) => taken.extend(held(holding)),
@@ -269,10 +269,10 @@ impl State {
     /// Chooses CDI devices, the least used first, and records them. Returns their qualified names.
     pub fn allocate_cdi(&mut self, request: &Request<'_>) -> Option<Vec<String>> {
         let catalog = Arc::clone(&self.catalog);
-        let is_free = |device: &Physical| {
-            !self
-                .competitors(request)
-                .any(|other| matches!(&other.devices, Held::Plugin { nodes, .. } if device.is_among(nodes)))
+        let is_free = |device: &PhysicalDevice| {
+            !self.competitors(request).any(
+                |other| matches!(&other.devices, HeldDevices::Plugin { nodes, .. } if device.is_among(nodes)),
+            )
         };
         let devices: Vec<_> = catalog
             .physical
@@ -283,7 +283,7 @@ impl State {
         for (at, device) in devices.iter().enumerate() {
             // More shares may be in use than are offered, after `--device-share` was lowered.
             let used: BTreeSet<_> = self
-                .ledger
+                .allocations
                 .holdings()
                 .flat_map(|(_, holding)| shares_held(holding, device))
                 .collect();
@@ -316,8 +316,8 @@ impl State {
         let (names, shares) = chosen
             .map(|(at, share)| (devices[at].qualified_name(), (devices[at].nodes.clone(), share)))
             .unzip();
-        self.ledger
-            .record(request.uid, request.holding(Held::Cdi(shares)));
+        self.allocations
+            .record(request.uid, request.holding(HeldDevices::Cdi(shares)));
         Some(names)
     }
 
@@ -326,7 +326,7 @@ impl State {
         let plugin = self.plugins.get(request.resource).filter(|_| self.owns_machine)?;
         let from_cdi: Vec<_> = self
             .competitors(request)
-            .filter(|other| matches!(&other.devices, Held::Cdi(all) if !all.is_empty()))
+            .filter(|other| matches!(&other.devices, HeldDevices::Cdi(all) if !all.is_empty()))
             .collect();
         let is_free = |id: &str| {
             match self
@@ -349,7 +349,7 @@ impl State {
             request,
             usable.map(|(id, _)| id.clone()).collect(),
             |holding| match &holding.devices {
-                Held::Plugin { ids, .. } if holding.resource == request.resource => ids.clone(),
+                HeldDevices::Plugin { ids, .. } if holding.resource == request.resource => ids.clone(),
                 _ => Vec::new(),
             },
         )
@@ -357,7 +357,7 @@ impl State {
 
     /// Returns a device among a plugin's `nodes` that another container got from the CDI files.
     pub fn conflict(&self, request: &Request<'_>, nodes: &Nodes) -> Option<String> {
-        let is_taken = |device: &&Physical| {
+        let is_taken = |device: &&PhysicalDevice| {
             device.is_among(nodes)
                 && self
                     .competitors(request)
@@ -367,6 +367,6 @@ impl State {
             .physical
             .iter()
             .find(is_taken)
-            .map(Physical::qualified_name)
+            .map(PhysicalDevice::qualified_name)
     }
 }

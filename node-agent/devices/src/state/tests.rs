@@ -8,7 +8,7 @@ fn define(state: &mut State, devices: &[(&str, &str)]) {
 }
 
 fn two_gpus(shares: u16) -> State {
-    let mut state = State::new(Ledger::default(), [(GPU.to_owned(), shares)].into(), true);
+    let mut state = State::new(Allocations::default(), [(GPU.to_owned(), shares)].into(), true);
     define(
         &mut state,
         &[
@@ -82,7 +82,7 @@ fn a_kind_with_no_shares_is_zeroed_once_and_then_left_alone() {
 fn shares_are_spread_and_a_lower_factor_counts_the_earlier_holders() {
     let mut state = two_gpus(2);
     assert_eq!(allocate(&mut state, "abcdeb"), "0101-1");
-    state.ledger.pods.remove("a");
+    state.allocations.pods.remove("a");
     state.shares.clear();
     assert_eq!(allocate(&mut state, "ec"), "-0");
 }
@@ -111,11 +111,11 @@ fn the_files_do_not_offer_a_device_that_a_plugin_lists_or_gave_away() {
     let mut state = two_gpus(1);
     add_plugin(&mut state, "a.test/gpu.shared", &["GPU-a::0"]);
     assert_eq!(state.recount().resources[GPU].capacity, 1);
-    let held = Held::Plugin {
+    let held = HeldDevices::Plugin {
         ids: vec!["GPU-a::0".into()],
         nodes: ["/absent/a".into()].into(),
     };
-    state.ledger.record("a", request("a").holding(held));
+    state.allocations.record("a", request("a").holding(held));
     state
         .plugins
         .values_mut()

@@ -130,12 +130,12 @@ impl Files {
         let mut members = HashMap::new();
         for entry in entries {
             let mut entry = entry?;
-            let path = inside(&entry.path()?)?;
+            let path = normalize_path(&entry.path()?)?;
             let member = match entry.header().entry_type() {
                 tar::EntryType::Regular | tar::EntryType::Continuous => Member::File(locate(&mut entry)?),
                 tar::EntryType::Symlink => {
                     let target = entry.link_name()?.context("a link has no target")?;
-                    Member::Link(inside(&path.with_file_name(&*target))?)
+                    Member::Link(normalize_path(&path.with_file_name(&*target))?)
                 }
                 _ => continue,
             };
@@ -157,7 +157,7 @@ impl Files {
     }
 
     pub fn open(&self, path: &str) -> Result<Section> {
-        let mut at = &inside(path.as_ref())?;
+        let mut at = &normalize_path(path.as_ref())?;
         let members = match self {
             Self::Directory(dir) => {
                 return File::open(dir.join(at))
@@ -208,7 +208,7 @@ pub fn blob_path(digest: &str) -> Result<String> {
 }
 
 /// Normalizes a path in the archive. Fails if the path leads out of the archive.
-fn inside(path: &Path) -> Result<PathBuf> {
+fn normalize_path(path: &Path) -> Result<PathBuf> {
     let mut flat = PathBuf::new();
     for component in path.components() {
         match component {

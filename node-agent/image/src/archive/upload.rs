@@ -10,7 +10,7 @@ use skiff_protocol::image::{INDEX_TYPE, MANIFEST_TYPE, is_digest};
 use super::{Archive, LocalImage, Section, files::blob_path};
 use crate::{
     Error,
-    layer::{GZIP_MAGIC, Hashing, is_compressed},
+    layer::{GZIP_MAGIC, HashingReader, is_compressed},
     manifest::{Document, sha256},
     platform::Host,
 };
@@ -156,7 +156,7 @@ impl Archive {
             let file = self.files.open(path)?;
             let magic = file.magic()?;
             layers.push(if is_compressed(&magic) {
-                let mut hashing = Hashing::new(file.clone());
+                let mut hashing = HashingReader::new(file.clone());
                 io::copy(&mut hashing, &mut io::sink())?;
                 let kind = if magic.starts_with(GZIP_MAGIC) {
                     "layer.v1.tar+gzip"

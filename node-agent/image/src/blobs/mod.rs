@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use crate::{
     ImageStore,
     index::Index,
-    layer::Hashing,
+    layer::HashingReader,
     manifest::{Manifest, sha256},
 };
 
@@ -44,7 +44,7 @@ const RESERVE_BYTES: u64 = 2 << 30;
 
 /// Selects blobs of the cache.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Cached {
+pub(crate) enum CacheSelection {
     All,
     /// The blobs whose layers or images are gone.
     Stale,
@@ -256,7 +256,7 @@ impl ImageStore {
             let path = store.blob_path(&key);
             let _alone = alone;
             let file = File::open(&path)?;
-            let mut content = Hashing::new(&file);
+            let mut content = HashingReader::new(&file);
             io::copy(&mut content, &mut io::sink())?;
             // The link count is 0 if an upload has replaced the file meanwhile.
             if content.finish().0 != key.id && file.metadata()?.nlink() > 0 {
@@ -276,8 +276,8 @@ impl ImageStore {
 
     /// Removes the selected blobs from the cache. Returns their bytes. A blob is stale only if the index and
     /// the layers can be read, and show that.
-    pub(crate) fn evict_blobs(&self, which: Cached) -> io::Result<u64> {
-        if which == Cached::All {
+    pub(crate) fn evict_blobs(&self, which: CacheSelection) -> io::Result<u64> {
+        if which == CacheSelection::All {
             return self.remove_files(PULLED, |_, _| true);
         }
         let documents = documents(&Index::read(&self.inner.config.dir).map_err(io::Error::other)?);

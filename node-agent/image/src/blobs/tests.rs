@@ -89,7 +89,7 @@ fn no_cached_blob_is_stale_while_the_index_cannot_be_read() {
     let cached = store.blob_path(&BlobKey::pulled("r.test/a", &sha256(b"{}"), None));
     std::fs::write(&cached, "{}").unwrap();
     std::fs::write(store.inner.config.dir.join("index.json"), "{").unwrap();
-    store.evict_blobs(Cached::Stale).unwrap_err();
+    store.evict_blobs(CacheSelection::Stale).unwrap_err();
     assert!(cached.exists());
-    assert_eq!(store.evict_blobs(Cached::All).unwrap(), 2);
+    assert_eq!(store.evict_blobs(CacheSelection::All).unwrap(), 2);
 }

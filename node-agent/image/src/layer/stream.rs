@@ -26,7 +26,7 @@ pub fn read_ahead(
     let (sender, chunks) = mpsc::sync_channel(QUEUED_CHUNKS);
     let (spent, spare) = mpsc::channel::<Vec<u8>>();
     let produce = move || {
-        let mut tar = Hashing::new(decompress(compressed)?);
+        let mut tar = HashingReader::new(decompress(compressed)?);
         loop {
             let mut chunk = spare.try_recv().unwrap_or_else(|_| vec![0; CHUNK_BYTES]);
             let length = tar.read(&mut chunk)?;
@@ -107,13 +107,13 @@ pub fn decompress<'r>(mut reader: impl Read + 'r) -> io::Result<Box<dyn Read + '
 }
 
 /// A reader that hashes and counts the bytes read.
-pub struct Hashing<R> {
+pub struct HashingReader<R> {
     inner: R,
     hash: Sha256,
     length: u64,
 }
 
-impl<R: Read> Hashing<R> {
+impl<R: Read> HashingReader<R> {
     /// Wraps a reader.
     pub fn new(inner: R) -> Self {
         Self {
@@ -130,7 +130,7 @@ impl<R: Read> Hashing<R> {
     }
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.inner.read(buffer)?;
         self.hash.update(&buffer[..length]);

@@ -132,7 +132,7 @@ struct Mirror<'a> {
 }
 
 /// The tries at one mirror, or at the registry itself.
-struct Tries<'a> {
+struct SourceAttempts<'a> {
     location: &'a Location,
     source: Source,
     /// The name of the repository at this source.
@@ -250,7 +250,7 @@ impl Pull<'_> {
             certificate,
         };
         let offered = Vec::from_iter(credentials.iter().map(|one| source.fingerprint(one)));
-        let mut tries = Tries {
+        let mut tries = SourceAttempts {
             location: &location,
             source,
             repository,
@@ -273,7 +273,7 @@ impl Pull<'_> {
     }
 
     /// Tries each endpoint of a source. If all fail, the error is the most relevant one.
-    async fn try_endpoints<G: Goal>(&self, tries: &mut Tries<'_>) -> Result<G::Output, Error> {
+    async fn try_endpoints<G: Goal>(&self, tries: &mut SourceAttempts<'_>) -> Result<G::Output, Error> {
         let endpoints = tries
             .location
             .endpoints(&self.store.inner.config.insecure_registries);
@@ -299,7 +299,7 @@ impl Pull<'_> {
     async fn try_endpoint<G: Goal>(
         &self,
         endpoint: &Endpoint,
-        tries: &mut Tries<'_>,
+        tries: &mut SourceAttempts<'_>,
     ) -> Result<G::Output, Error> {
         let access = &mut tries.access;
         let listeners = self.store.listeners.clone();

@@ -358,16 +358,16 @@ mod tests {
 
     /// Returns the verdicts of the first minute, with their milliseconds since the start. `at` gives the
     /// result of an attempt at each time.
-    async fn told(
+    async fn verdicts_of(
         kind: &'static str,
         probe: Value,
         at: impl Fn(u128) -> Result<(), ProbeFailure>,
     ) -> Vec<(u128, Verdict)> {
-        told_later(kind, probe, Duration::ZERO, false, at).await
+        verdicts_after(kind, probe, Duration::ZERO, false, at).await
     }
 
-    /// Like [`told`], for a container that has already been running for `ran`.
-    async fn told_later(
+    /// Like [`verdicts_of`], for a container that has already been running for `ran`.
+    async fn verdicts_after(
         kind: &'static str,
         probe: Value,
         ran: Duration,
@@ -376,10 +376,10 @@ mod tests {
     ) -> Vec<(u128, Verdict)> {
         let probe = serde_json::from_value(probe).expect("probe");
         let start = tokio::time::Instant::now();
-        let told = parking_lot::Mutex::new(Vec::new());
+        let verdicts_of = parking_lot::Mutex::new(Vec::new());
         let attempt = || std::future::ready(at(start.elapsed().as_millis()));
         let report = |verdict| {
-            told.lock().push((start.elapsed().as_millis(), verdict));
+            verdicts_of.lock().push((start.elapsed().as_millis(), verdict));
             true
         };
         let probing = follow(
@@ -392,7 +392,7 @@ mod tests {
             |_, _| {},
         );
         let _ = tokio::time::timeout(Duration::from_secs(60), probing).await;
-        told.into_inner()
+        verdicts_of.into_inner()
     }
 
     fn up_from(ms: u128) -> impl Fn(u128) -> Result<(), ProbeFailure> {
@@ -411,10 +411,13 @@ mod tests {
     async fn a_container_has_a_period_to_come_up_before_a_failure_counts() {
         let once = json!({"periodSeconds": 5, "failureThreshold": 1});
         for kind in ["liveness", "startup"] {
-            let slow = told(kind, once.clone(), up_from(4_000)).await;
+            let slow = verdicts_of(kind, once.clone(), up_from(4_000)).await;
             assert!(!slow.iter().any(is_failing), "{kind}: {slow:?}");
-            let dead = told(kind, once.clone(), |_| Err(failed())).await;
-            let first = dead.iter().find(|told| is_failing(told)).expect("given up on");
+            let dead = verdicts_of(kind, once.clone(), |_| Err(failed())).await;
+            let first = dead
+                .iter()
+                .find(|verdicts_of| is_failing(verdicts_of))
+                .expect("given up on");
             assert_eq!(first.0, 5_000, "{kind}");
         }
     }
@@ -423,11 +426,12 @@ mod tests {
     async fn a_server_that_listens_a_moment_later_is_ready_at_once() {
         for (kind, verdict) in [("readiness", Verdict::Ready(true)), ("startup", Verdict::Started)] {
             let probe = json!({"initialDelaySeconds": 1});
-            let told = told(kind, probe.clone(), up_from(1_200)).await;
-            assert_eq!(told, [(1_350, verdict.clone())]);
+            let verdicts_of = verdicts_of(kind, probe.clone(), up_from(1_200)).await;
+            assert_eq!(verdicts_of, [(1_350, verdict.clone())]);
             // The container's startup probe took long, or the container was adopted from an earlier agent.
-            let told = told_later(kind, probe, Duration::from_secs(3600), false, up_from(200)).await;
-            assert_eq!(told, [(350, verdict)]);
+            let verdicts_of =
+                verdicts_after(kind, probe, Duration::from_secs(3600), false, up_from(200)).await;
+            assert_eq!(verdicts_of, [(350, verdict)]);
         }
     }
 
@@ -441,10 +445,11 @@ mod tests {
                 (2, 5, 2_000..2_001),
             ] {
                 let probe = json!({"initialDelaySeconds": delay});
-                let told = told_later(kind, probe, Duration::ZERO, true, up_from(up)).await;
+                let verdicts_of = verdicts_after(kind, probe, Duration::ZERO, true, up_from(up)).await;
                 assert!(
-                    told.iter()
-                        .any(|(at, told)| expected.contains(at) && *told == verdict),
+                    verdicts_of
+                        .iter()
+                        .any(|(at, verdicts_of)| expected.contains(at) && *verdicts_of == verdict),
                     "{told:?}"
                 );
             }
@@ -459,10 +464,10 @@ mod tests {
                 attempts.set(attempts.get() + 1);
                 up_from(up)(now)
             };
-            told_later("readiness", json!({"periodSeconds": 1}), Duration::ZERO, true, at).await;
+            verdicts_after("readiness", json!({"periodSeconds": 1}), Duration::ZERO, true, at).await;
             assert!(attempts.get() < most, "{attempts:?}");
         }
-        let dead = told_later("startup", json!({}), Duration::ZERO, true, |_| Err(failed())).await;
+        let dead = verdicts_after("startup", json!({}), Duration::ZERO, true, |_| Err(failed())).await;
         assert_eq!((dead.iter().position(is_failing), dead[3].0), (Some(3), 30_000));
     }
 
@@ -485,9 +490,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_probe_that_could_not_be_carried_out_is_told_and_does_not_count() {
         let errored = |_| Err(ProbeFailure::Errored("no such program".into()));
-        let told = told("liveness", json!({"failureThreshold": 1}), errored).await;
+        let verdicts_of = verdicts_of("liveness", json!({"failureThreshold": 1}), errored).await;
         let text = "Liveness probe errored and resulted in unknown state: no such program";
-        assert_eq!(told[0], (10_000, Verdict::Unhealthy(text.into())));
-        assert!(!told.iter().any(is_failing), "{told:?}");
+        assert_eq!(verdicts_of[0], (10_000, Verdict::Unhealthy(text.into())));
+        assert!(!verdicts_of.iter().any(is_failing), "{told:?}");
     }
 }

@@ -27,12 +27,12 @@ pub struct Upload {
 pub struct Uploads {
     store: ImageStore,
     /// The uploads between two requests, by ID.
-    idle: Arc<Mutex<Idle>>,
+    idle: Arc<Mutex<IdleUploads>>,
     room: Allowance,
 }
 
 #[derive(Default)]
-struct Idle {
+struct IdleUploads {
     uploads: HashMap<String, (Instant, Upload)>,
     is_expiring: bool,
 }
@@ -106,7 +106,7 @@ impl Uploads {
 }
 
 /// Deletes idle uploads, until none is left.
-async fn expire(store: ImageStore, idle: Arc<Mutex<Idle>>) {
+async fn expire(store: ImageStore, idle: Arc<Mutex<IdleUploads>>) {
     loop {
         sleep(IDLE_TIMEOUT).await;
         let expired: Vec<_> = idle

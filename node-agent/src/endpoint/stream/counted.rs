@@ -26,18 +26,18 @@ pub(super) fn admit(namespace: &str, count: usize) -> Result<Permit, NodeError> 
 }
 
 /// A connection or a session that keeps its permit, and any other guard.
-pub(super) struct Counted<T, G = Permit> {
+pub(super) struct WithPermit<T, G = Permit> {
     inner: T,
     _guard: G,
 }
 
-impl<T, G> Counted<T, G> {
+impl<T, G> WithPermit<T, G> {
     pub fn new(inner: T, guard: G) -> Self {
         Self { inner, _guard: guard }
     }
 }
 
-impl<T: AsyncRead + Unpin, G: Unpin> AsyncRead for Counted<T, G> {
+impl<T: AsyncRead + Unpin, G: Unpin> AsyncRead for WithPermit<T, G> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -47,7 +47,7 @@ impl<T: AsyncRead + Unpin, G: Unpin> AsyncRead for Counted<T, G> {
     }
 }
 
-impl<T: AsyncWrite + Unpin, G: Unpin> AsyncWrite for Counted<T, G> {
+impl<T: AsyncWrite + Unpin, G: Unpin> AsyncWrite for WithPermit<T, G> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, bytes)
     }
@@ -62,7 +62,7 @@ impl<T: AsyncWrite + Unpin, G: Unpin> AsyncWrite for Counted<T, G> {
 }
 
 #[async_trait]
-impl<T: SessionControl> SessionControl for Counted<T> {
+impl<T: SessionControl> SessionControl for WithPermit<T> {
     fn resize(&self, columns: u16, rows: u16) {
         self.inner.resize(columns, rows);
     }

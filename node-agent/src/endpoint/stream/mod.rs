@@ -28,7 +28,7 @@ use skiff_volume::Volumes;
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    counted::{Counted, PER_SESSION, admit},
+    counted::{PER_SESSION, WithPermit, admit},
     session::Control,
 };
 use crate::{Config, descriptors, node::configz, stats};
@@ -213,7 +213,7 @@ impl Node for Streams {
             }
         };
         let control = Control::exec(handle, id, exec, exit, request.tty);
-        let control = Counted::new(control, permit);
+        let control = WithPermit::new(control, permit);
         session::open(streams, &request, Box::new(control)).map_err(internal_error)
     }
 
@@ -238,7 +238,7 @@ impl Node for Streams {
             .any(|(_, spec)| spec.name == container && spec.stdin_once == Some(true));
         let detached = CancellationToken::new();
         let control = Control::attach(handle, shared, container.to_owned(), attempt, detached.clone());
-        let control = Counted::new(control, permit);
+        let control = WithPermit::new(control, permit);
         let mut session = session::open(streams, &request, Box::new(control)).map_err(internal_error)?;
         // The container's input stays open, so it will not end by itself: the end of the client's input
         // detaches, as in containerd.
@@ -261,7 +261,7 @@ impl Node for Streams {
         let permit = admit(ns, 1)?;
         let visits = self.traffic.visit_pod(ns, pod, port);
         let socket = dial::dial(&self.node, &self.traffic, &shared, to, port).await?;
-        Ok(Box::new(Counted::new(socket, (permit, visits))))
+        Ok(Box::new(WithPermit::new(socket, (permit, visits))))
     }
 
     async fn packets(&self, from: &str, stream: Box<dyn Duplex>) -> Result<(), NodeError> {

@@ -57,14 +57,14 @@ pub(super) fn refused(error: NodeError) -> Session {
         stdin: None,
         stdout: None,
         stderr: None,
-        control: Box::new(Refused(error)),
+        control: Box::new(RefusedSession(error)),
     }
 }
 
-struct Refused(NodeError);
+struct RefusedSession(NodeError);
 
 #[async_trait]
-impl SessionControl for Refused {
+impl SessionControl for RefusedSession {
     fn resize(&self, _columns: u16, _rows: u16) {}
 
     async fn wait(&self) -> Result<i32, NodeError> {

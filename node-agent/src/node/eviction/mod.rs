@@ -98,7 +98,7 @@ impl Evictor {
             let observations = self.observe().await;
             let mut delay = pressure::interval(&observations);
             if observations.iter().any(Observation::is_low) {
-                delay = match self.relieve().await {
+                delay = match self.relieve_pressure().await {
                     true => Duration::ZERO,
                     // Measuring every pod is too costly to repeat at once.
                     false => pressure::MAX_INTERVAL,
@@ -140,7 +140,7 @@ impl Evictor {
     }
 
     /// Reclaims disk space, or else evicts one pod. Returns false if neither was possible.
-    async fn relieve(&mut self) -> bool {
+    async fn relieve_pressure(&mut self) -> bool {
         let shortages = self.shortages().await;
         if let (Some(low), Some(node)) = (shortages.first(), &*self.node.object.borrow()) {
             let message = format!("Attempting to reclaim {}", low.threshold.signal.resource());

@@ -203,7 +203,7 @@ impl Reader {
             None => None,
         };
         let mut files = Files::default();
-        files.look(&path).await?;
+        files.open_newer(&path).await?;
         if let Some(lines) = options.tail {
             files.keep_last(lines).await?;
         }
@@ -242,7 +242,7 @@ impl Reader {
                 () = &mut *stopped => is_stopped = true,
                 () = output.sender.closed() => return Ok(()),
             }
-            self.files.look(&self.path).await?;
+            self.files.open_newer(&self.path).await?;
             self.files.copy(options, output).await?;
         }
         Ok(())
@@ -257,7 +257,7 @@ struct Files(VecDeque<BufReader<File>>);
 
 impl Files {
     /// Opens the files that are newer than the last open one.
-    async fn look(&mut self, path: &Path) -> io::Result<()> {
+    async fn open_newer(&mut self, path: &Path) -> io::Result<()> {
         let mut last = None;
         if let Some(file) = self.0.back() {
             last = Some(identity(file).await?);

@@ -81,7 +81,7 @@ async fn a_tail_does_not_grow_with_its_log() {
     let path = dir.path().join("0.log");
     std::fs::write(&path, log(0..2)).unwrap();
     let mut files = Files::default();
-    files.look(&path).await.unwrap();
+    files.open_newer(&path).await.unwrap();
     files.keep_last(1).await.unwrap();
     std::fs::write(&path, log(0..3)).unwrap();
     let (sender, mut receiver) = mpsc::channel(1);

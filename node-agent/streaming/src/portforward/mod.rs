@@ -148,12 +148,12 @@ async fn forward(data: Stream, error: Stream, pod: Pod) {
             return;
         }
     };
-    carry(data, connected).await;
+    relay_stream(data, connected).await;
     let _ = errors.send_last(&[]).await;
 }
 
 /// Moves bytes until the pod's output ends, or the client resets the stream.
-pub async fn carry(mut data: Stream, connected: impl Duplex) {
+pub async fn relay_stream(mut data: Stream, connected: impl Duplex) {
     let writer = data.writer();
     let broken = data.broken();
     let (mut from_pod, mut to_pod) = tokio::io::split(connected);

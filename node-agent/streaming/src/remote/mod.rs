@@ -32,7 +32,7 @@ use crate::{
 const CHUNK: usize = 16 * 1024;
 /// The silence after which the output of an exited process is abandoned. Its children may hold that output
 /// open.
-const DRAIN: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a process may take to read the input of a client that has left.
 const INPUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval of writes that detect a departed client, whose close may be queued behind input that the
@@ -135,7 +135,7 @@ pub async fn serve(request: Request<Incoming>, protocol: Protocol, wanted: ExecR
     };
     match protocol {
         Protocol::WebSocket(protocol) => {
-            websocket::serve(websocket::speak(io).await, protocol, wanted, session).await;
+            websocket::serve(websocket::from_upgraded(io).await, protocol, wanted, session).await;
         }
         Protocol::Spdy(protocol) => spdy::serve(io, protocol, wanted, session).await,
     }
@@ -260,7 +260,7 @@ async fn copy_out<T>(
             }
             read = read(stderr, &mut err) => (Channel::Stderr, read),
             read = read(stdout, &mut out) => (Channel::Stdout, read),
-            () = tokio::time::sleep(DRAIN), if ended.is_some() => break,
+            () = tokio::time::sleep(DRAIN_TIMEOUT), if ended.is_some() => break,
             () = tokio::time::sleep(PROBE_INTERVAL) => {
                 if is_input_blocked() {
                     output.probe().await?;

@@ -67,7 +67,7 @@ async fn all_output_arrives_before_the_exit_code() {
     };
     let (sender, inputs) = mpsc::channel(4);
     // A slow reader: its output takes many times the drain timeout.
-    let client = Client(Arc::default(), DRAIN * 2);
+    let client = Client(Arc::default(), DRAIN_TIMEOUT * 2);
     let running = tokio::spawn(run(session, inputs, client.clone()));
     sender
         .send(Input::Stdin(Bytes::from_static(b"in")))

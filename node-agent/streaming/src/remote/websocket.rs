@@ -110,11 +110,11 @@ pub fn accept(headers: &HeaderMap, protocol: Option<&str>) -> Result<Response<Bo
 /// The upgraded connection as a WebSocket.
 pub async fn socket(request: Request<Incoming>) -> Result<Socket, hyper::Error> {
     let io = TokioIo::new(hyper::upgrade::on(request).await?);
-    Ok(speak(io).await)
+    Ok(from_upgraded(io).await)
 }
 
-/// A WebSocket on an upgraded connection.
-pub async fn speak(io: TokioIo<Upgraded>) -> Socket {
+/// Starts a WebSocket on an upgraded connection.
+pub async fn from_upgraded(io: TokioIo<Upgraded>) -> Socket {
     WebSocketStream::from_raw_socket(io, Role::Server, None).await
 }
 

@@ -99,7 +99,7 @@ async fn a_forwarded_connection_ends_when_the_client_breaks_off_and_not_when_it_
         .unwrap();
     let (mut pod, connected) = duplex(64);
     let data = connection.accept().await.unwrap();
-    let carrying = tokio::spawn(crate::portforward::carry(data, connected));
+    let relaying = tokio::spawn(crate::portforward::relay_stream(data, connected));
     let mut question = String::new();
     pod.read_to_string(&mut question).await.unwrap();
     assert_eq!(question, "question");
@@ -107,6 +107,6 @@ async fn a_forwarded_connection_ends_when_the_client_breaks_off_and_not_when_it_
     let answer = frame::read(&mut client).await.unwrap().unwrap();
     assert!(matches!(answer, Frame::Data { fin: false, bytes, .. } if bytes == "answer"));
     client.write_all(&RESET_1).await.unwrap();
-    carrying.await.unwrap();
+    relaying.await.unwrap();
     assert!(pod.write_all(b"more").await.is_err());
 }

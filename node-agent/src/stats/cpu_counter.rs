@@ -2,7 +2,7 @@
 //!
 //! A sum over the living processes is no counter. The time of a process that exits moves to its parent only
 //! if the parent is in the container and waits for it. Otherwise it vanishes, as with an exec or a parent
-//! that ignores SIGCHLD. So the ledger adds up increases instead.
+//! that ignores SIGCHLD. So this counter adds up increases instead.
 
 use std::collections::HashMap;
 
@@ -10,7 +10,7 @@ use super::{host::NS_PER_TICK, processes::Process};
 
 /// The CPU time of one container.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct CpuCounter {
     ticks: u64,
     /// The previous sample, by pid and start time.
     seen: HashMap<(u32, u64), Process>,
@@ -19,7 +19,7 @@ pub(super) struct Ledger {
     unclaimed: u64,
 }
 
-impl Ledger {
+impl CpuCounter {
     /// Takes the container's present processes, and returns the nanoseconds used since the previous call.
     pub fn advance(&mut self, processes: &[Process]) -> u64 {
         let key = |process: &Process| (process.pid, process.start_time);
@@ -50,7 +50,7 @@ mod tests {
 
     /// Returns the total ticks after each sample of (pid, own ticks, ticks of reaped children).
     fn totals(samples: &[&[(u32, u64, u64)]]) -> Vec<u64> {
-        let mut ledger = Ledger::default();
+        let mut cpu_counter = CpuCounter::default();
         let process = |&(pid, cpu, reaped_cpu): &(u32, u64, u64)| Process {
             pid,
             cpu,
@@ -58,8 +58,8 @@ mod tests {
             ..Process::default()
         };
         let total = |sample: &&[_]| {
-            ledger.advance(&sample.iter().map(process).collect::<Vec<_>>());
-            ledger.ticks
+            cpu_counter.advance(&sample.iter().map(process).collect::<Vec<_>>());
+            cpu_counter.ticks
         };
         samples.iter().map(total).collect()
     }

@@ -15,7 +15,7 @@ const VERSION: u32 = 1;
 
 /// A failure to read or write the allocations.
 #[derive(Debug, thiserror::Error)]
-pub enum LedgerError {
+pub enum AllocationFileError {
     /// The file is unreadable or corrupt.
     #[error("read the device allocations in {0:?} (to discard them, run {down} and remove the file)", down = skiff_support::remedy!("down"))]
     Read(PathBuf, #[source] io::Error),
@@ -28,7 +28,7 @@ pub enum LedgerError {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Ledger {
+pub(crate) struct Allocations {
     version: u32,
     /// Every resource that this node has offered, with its capacity while a plugin is responsible for it.
     pub resources: BTreeMap<String, Option<usize>>,
@@ -41,13 +41,13 @@ pub(crate) struct Ledger {
 pub(crate) struct Holding {
     pub container: String,
     pub resource: String,
-    pub devices: Held,
+    pub devices: HeldDevices,
     /// The plugin's response, while the pod's sandbox lasts.
-    pub response: Option<Prepared>,
+    pub response: Option<PluginAllocation>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Prepared {
+pub(crate) struct PluginAllocation {
     pub message: Response,
     /// Whether the container can restart only while the plugin is registered.
     pub needs_pre_start: bool,
@@ -59,7 +59,7 @@ pub(crate) type Nodes = BTreeSet<PathBuf>;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Held {
+pub(crate) enum HeldDevices {
     /// The nodes of each CDI device, and the index of the share that the container holds.
     Cdi(Vec<(Nodes, u16)>),
     Plugin {
@@ -68,7 +68,7 @@ pub(crate) enum Held {
     },
 }
 
-impl Default for Ledger {
+impl Default for Allocations {
     fn default() -> Self {
         Self {
             version: VERSION,
@@ -78,9 +78,9 @@ impl Default for Ledger {
     }
 }
 
-impl Ledger {
-    pub fn load(path: &Path) -> Result<Self, LedgerError> {
-        let failed = |error| LedgerError::Read(path.to_owned(), error);
+impl Allocations {
+    pub fn load(path: &Path) -> Result<Self, AllocationFileError> {
+        let failed = |error| AllocationFileError::Read(path.to_owned(), error);
         let bytes = match std::fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
             read => read.map_err(failed)?,
@@ -88,14 +88,14 @@ impl Ledger {
         let value: serde_json::Value =
             serde_json::from_slice(&bytes).map_err(|error| failed(error.into()))?;
         if value["version"].as_u64() > Some(VERSION.into()) {
-            return Err(LedgerError::Newer(path.to_owned()));
+            return Err(AllocationFileError::Newer(path.to_owned()));
         }
         serde_json::from_value(value).map_err(|error| failed(error.into()))
     }
 
-    pub fn store(&self, path: &Path) -> Result<(), LedgerError> {
+    pub fn store(&self, path: &Path) -> Result<(), AllocationFileError> {
         let write = || AtomicFile::new(path).private().write(serde_json::to_vec(self)?);
-        write().map_err(|error| LedgerError::Write(path.to_owned(), error))
+        write().map_err(|error| AllocationFileError::Write(path.to_owned(), error))
     }
 
     /// Returns all holdings, each with its pod's UID.
