@@ -244,7 +244,7 @@ pub struct Instance {
     pub hooking: bool,
     /// Set when the liveness or startup probe has reached its failure threshold.
     #[serde(default)]
-    pub unhealthy: Option<Unhealthy>,
+    pub unhealthy: Option<FailedProbe>,
     /// Whether the current instance is being stopped for a restart.
     #[serde(default)]
     pub again: bool,
@@ -268,7 +268,7 @@ pub struct Instance {
 
 /// A probe failure that stops a container.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Unhealthy {
+pub struct FailedProbe {
     /// Event text.
     pub message: String,
     /// Grace period of the probe, if it has one of its own.

@@ -26,7 +26,7 @@ use skiff_tasks::offload::{on_host_path, on_path};
 
 use self::{
     plan::{Local, Plan, plan},
-    registry::{Failed, Pulled, RegistryPull},
+    registry::{RegistryFailure, RegistryImage, RegistryPull},
 };
 
 /// Scheme of images that are directories on this node with a `config.json` and a root file system. Pod
@@ -211,7 +211,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             policy,
         };
         match pull.run(&keyring).await {
-            Ok(Pulled { image, outage }) => {
+            Ok(RegistryImage { image, outage }) => {
                 if let Some(outage) = outage {
                     let text = format!(
                         "Using the copy of image \"{name}\" that a node pulled earlier: {}",
@@ -221,14 +221,14 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
                 }
                 image
             }
-            Err(Failed { error, hint }) if !hint.is_empty() => return Err(fail(&error, &hint)),
-            Err(Failed { error, .. }) if matches!(local, Local::Pulled | Local::Imported(_)) => {
+            Err(RegistryFailure { error, hint }) if !hint.is_empty() => return Err(fail(&error, &hint)),
+            Err(RegistryFailure { error, .. }) if matches!(local, Local::Pulled | Local::Imported(_)) => {
                 return Err(fail(
                     &error,
                     "; this node has the image, but imagePullPolicy is Always",
                 ));
             }
-            Err(Failed { error, .. }) => return Err(fail(&error, &hint(puller, &name).await)),
+            Err(RegistryFailure { error, .. }) => return Err(fail(&error, &hint(puller, &name).await)),
         }
     };
     let took = format_duration(begin.elapsed());

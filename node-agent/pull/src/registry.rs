@@ -20,14 +20,14 @@ pub(crate) struct RegistryPull<'a> {
 }
 
 /// A successful pull.
-pub(crate) struct Pulled {
+pub(crate) struct RegistryImage {
     pub image: Image,
     /// The registry's failure, if the image came from peers instead.
     pub outage: Option<skiff_image::Error>,
 }
 
 /// A failed pull.
-pub(crate) struct Failed {
+pub(crate) struct RegistryFailure {
     /// The registry's failure.
     pub error: Box<skiff_image::Error>,
     /// Why no peer stood in for the registry. It is empty, or starts with a separator.
@@ -35,7 +35,7 @@ pub(crate) struct Failed {
 }
 
 impl RegistryPull<'_> {
-    pub async fn run(&self, keyring: &Keyring) -> Result<Pulled, Failed> {
+    pub async fn run(&self, keyring: &Keyring) -> Result<RegistryImage, RegistryFailure> {
         let mut answers = Answers::default();
         let progress = Progress::default();
         let result = self
@@ -44,7 +44,7 @@ impl RegistryPull<'_> {
             .await;
         self.report(answers.access);
         let error = match result {
-            Ok(image) => return Ok(Pulled { image, outage: None }),
+            Ok(image) => return Ok(RegistryImage { image, outage: None }),
             Err(error) => Box::new(error),
         };
         let mut recalled = None;
@@ -55,7 +55,7 @@ impl RegistryPull<'_> {
         }
         let Some(recalled) = recalled else {
             let hint = String::new();
-            return Err(Failed { error, hint });
+            return Err(RegistryFailure { error, hint });
         };
         match self
             .images
@@ -68,11 +68,11 @@ impl RegistryPull<'_> {
                     ..Access::default()
                 });
                 let outage = Some(*error);
-                Ok(Pulled { image, outage })
+                Ok(RegistryImage { image, outage })
             }
             Err(cause) => {
                 let hint = format!("; other nodes could not stand in: {}", chain(&cause));
-                Err(Failed { error, hint })
+                Err(RegistryFailure { error, hint })
             }
         }
     }

@@ -1,7 +1,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::model::{Hold, Unhealthy};
+use crate::model::{FailedProbe, Hold};
 
 fn at(seconds: i64) -> Timestamp {
     Timestamp::from_second(1_000_000 + seconds).expect("time")
@@ -349,7 +349,7 @@ fn a_deleted_pod_waits_for_what_is_under_way() {
 #[test]
 fn an_unhealthy_container_is_stopped_with_the_probes_grace() {
     let mut view = view(&[("a", running()), ("b", running())]);
-    view.containers.get_mut("a").expect("a").unhealthy = Some(Unhealthy {
+    view.containers.get_mut("a").expect("a").unhealthy = Some(FailedProbe {
         message: "failed".into(),
         grace_s: Some(3),
     });

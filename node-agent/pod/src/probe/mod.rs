@@ -376,10 +376,10 @@ mod tests {
     ) -> Vec<(u128, Verdict)> {
         let probe = serde_json::from_value(probe).expect("probe");
         let start = tokio::time::Instant::now();
-        let verdicts_of = parking_lot::Mutex::new(Vec::new());
+        let verdicts = parking_lot::Mutex::new(Vec::new());
         let attempt = || std::future::ready(at(start.elapsed().as_millis()));
         let report = |verdict| {
-            verdicts_of.lock().push((start.elapsed().as_millis(), verdict));
+            verdicts.lock().push((start.elapsed().as_millis(), verdict));
             true
         };
         let probing = follow(
@@ -392,7 +392,7 @@ mod tests {
             |_, _| {},
         );
         let _ = tokio::time::timeout(Duration::from_secs(60), probing).await;
-        verdicts_of.into_inner()
+        verdicts.into_inner()
     }
 
     fn up_from(ms: u128) -> impl Fn(u128) -> Result<(), ProbeFailure> {
@@ -416,7 +416,7 @@ mod tests {
             let dead = verdicts_of(kind, once.clone(), |_| Err(failed())).await;
             let first = dead
                 .iter()
-                .find(|verdicts_of| is_failing(verdicts_of))
+                .find(|report| is_failing(report))
                 .expect("given up on");
             assert_eq!(first.0, 5_000, "{kind}");
         }
@@ -426,12 +426,11 @@ mod tests {
     async fn a_server_that_listens_a_moment_later_is_ready_at_once() {
         for (kind, verdict) in [("readiness", Verdict::Ready(true)), ("startup", Verdict::Started)] {
             let probe = json!({"initialDelaySeconds": 1});
-            let verdicts_of = verdicts_of(kind, probe.clone(), up_from(1_200)).await;
-            assert_eq!(verdicts_of, [(1_350, verdict.clone())]);
+            let verdicts = verdicts_of(kind, probe.clone(), up_from(1_200)).await;
+            assert_eq!(verdicts, [(1_350, verdict.clone())]);
             // The container's startup probe took long, or the container was adopted from an earlier agent.
-            let verdicts_of =
-                verdicts_after(kind, probe, Duration::from_secs(3600), false, up_from(200)).await;
-            assert_eq!(verdicts_of, [(350, verdict)]);
+            let verdicts = verdicts_after(kind, probe, Duration::from_secs(3600), false, up_from(200)).await;
+            assert_eq!(verdicts, [(350, verdict)]);
         }
     }
 
@@ -445,12 +444,12 @@ mod tests {
                 (2, 5, 2_000..2_001),
             ] {
                 let probe = json!({"initialDelaySeconds": delay});
-                let verdicts_of = verdicts_after(kind, probe, Duration::ZERO, true, up_from(up)).await;
+                let verdicts = verdicts_after(kind, probe, Duration::ZERO, true, up_from(up)).await;
                 assert!(
-                    verdicts_of
+                    verdicts
                         .iter()
-                        .any(|(at, verdicts_of)| expected.contains(at) && *verdicts_of == verdict),
-                    "{told:?}"
+                        .any(|(at, reported)| expected.contains(at) && *reported == verdict),
+                    "{verdicts:?}"
                 );
             }
         }
@@ -490,9 +489,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_probe_that_could_not_be_carried_out_is_told_and_does_not_count() {
         let errored = |_| Err(ProbeFailure::Errored("no such program".into()));
-        let verdicts_of = verdicts_of("liveness", json!({"failureThreshold": 1}), errored).await;
+        let verdicts = verdicts_of("liveness", json!({"failureThreshold": 1}), errored).await;
         let text = "Liveness probe errored and resulted in unknown state: no such program";
-        assert_eq!(verdicts_of[0], (10_000, Verdict::Unhealthy(text.into())));
-        assert!(!verdicts_of.iter().any(is_failing), "{told:?}");
+        assert_eq!(verdicts[0], (10_000, Verdict::Unhealthy(text.into())));
+        assert!(!verdicts.iter().any(is_failing), "{verdicts:?}");
     }
 }

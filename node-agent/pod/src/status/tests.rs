@@ -391,7 +391,7 @@ fn a_refused_pod_has_failed_and_its_containers_have_never_been() {
 fn only_an_eviction_under_node_pressure_is_a_disruption() {
     let is_disruption = |message: &str| {
         let evicted = View {
-            failure: Some((model::EVICTED.into(), message.into())),
+            failure: Some((model::EVICTED.to_owned(), message.to_owned()).into()),
             ..view(State::Waiting)
         };
         let conditions = json!(run(&pod(one()), &evicted, at(5)).conditions).to_string();

@@ -16,7 +16,7 @@ use super::{Worker, container_name, hold};
 use crate::{
     cgroup_update, container, lifecycle,
     message::Msg,
-    model::{self, Ended, Image, Sandbox, State, Step, Unhealthy},
+    model::{self, Ended, FailedProbe, Image, Sandbox, State, Step},
     plan, probe, restore, status,
 };
 
@@ -382,7 +382,7 @@ impl Worker {
                     .filter(|i| i.attempt == attempt)
                 {
                     instance.hooking = false;
-                    instance.unhealthy = Some(Unhealthy {
+                    instance.unhealthy = Some(FailedProbe {
                         message: "FailedPostStartHook".into(),
                         grace_s: None,
                     });
@@ -450,7 +450,7 @@ impl Worker {
             probe::Verdict::Ready(ready) => instance.ready = ready,
             probe::Verdict::Started => instance.started = true,
             probe::Verdict::Failing { kind, grace_s } => {
-                instance.unhealthy = Some(Unhealthy {
+                instance.unhealthy = Some(FailedProbe {
                     message: format!("Container {name} failed {kind} probe, will be restarted"),
                     grace_s,
                 });

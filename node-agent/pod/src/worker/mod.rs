@@ -36,7 +36,7 @@ use crate::{
     handle::Handle,
     instance_files,
     message::Msg,
-    model::{self, Hold, Sandbox, Step, View},
+    model::{Hold, Sandbox, Step, View},
     plan::{self, Action, Plan},
     publish::{self, DesiredStatus},
     resize, restore, saved,
