@@ -10,8 +10,8 @@
 # prerequisites, and use neither apt nor target/debug.
 background_builds=(old_releases build_arm64 rustdoc cargo_install)
 # The other checks run one at a time. The short ones come first.
-checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats guest_images virtualbox build_amd64 manual
-    volumes runc_suite nfs nested resources kernels programs differential conformance quickstart readme vagrant_default
+checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats guest_images virtualbox build_amd64
+    doc_commands volumes runc_suite nfs nested resources kernels programs differential conformance quickstart readme vagrant_default
     vagrant_lifecycle vagrant_servers scenario packages upgrades arm64)
 
 # ./test has the same default. A plain `cargo build` has the other, and would compile skiff's crates again.
@@ -99,7 +99,7 @@ check_cargo_install() {
 
 ## Checks of the release's binaries and packages
 
-check_manual() { tests/release-checks/manual; }
+check_doc_commands() { tests/release-checks/doc-commands; }
 check_packages() { tests/ci/packages "$out/packages"; }
 check_conformance() { tests/release-checks/conformance/run --out "$out/conformance"; }
 check_upgrades() { with_ci_build tests/release-checks/upgrade; }

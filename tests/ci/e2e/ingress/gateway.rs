@@ -1,4 +1,5 @@
-//! The Gateway API, with CRDs that have no schema. `tests/manual/gateway/run` covers the matches and filters.
+//! The Gateway API, with CRDs that have no schema. `tests/by-hand/gateway/run` covers the matches and
+//! filters.
 
 use std::{net::UdpSocket, time::Duration};
 

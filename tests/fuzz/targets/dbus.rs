@@ -1,9 +1,9 @@
 //! D-Bus: the input as systemd's messages, and as a string in a well-formed reply.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
-#[path = "../../../../runtime/src/cgroup/bus.rs"]
+#[path = "../../../runtime/src/cgroup/bus.rs"]
 mod bus;
-#[path = "../../../../runtime/src/error.rs"]
+#[path = "../../../runtime/src/error.rs"]
 mod error;
 
 use std::{io::Write as _, net::Shutdown, os::unix::net::UnixStream};

@@ -1,7 +1,7 @@
 //! Frames between agents: the input as the other agent's bytes, and as data that must arrive.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
-#[path = "../../../../node-agent/traffic/src/relay/wire/mod.rs"]
+#[path = "../../../node-agent/traffic/src/relay/wire/mod.rs"]
 mod wire;
 /// `wire` names this type only as the default transport.
 type Connection = tokio::io::DuplexStream;

@@ -2,12 +2,12 @@
 //! arrive.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
-#[path = "../../../../node-agent/streaming/src"]
+#[path = "../../../node-agent/streaming/src"]
 mod streaming {
     pub mod spdy;
 }
 // Again, for the client's side: they are private to `spdy`.
-#[path = "../../../../node-agent/streaming/src/spdy"]
+#[path = "../../../node-agent/streaming/src/spdy"]
 mod client {
     pub mod frame;
     pub mod headers;

@@ -2,7 +2,7 @@
 //! inside one.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
-#[path = "../../../../control/api/src/request/protobuf/mod.rs"]
+#[path = "../../../control/api/src/request/protobuf/mod.rs"]
 mod protobuf;
 
 /// Together they have every kind of field.
