@@ -4,8 +4,7 @@
     .ci/links.py [ROOT]
 
 In Markdown it checks relative links, images and their anchors. In every text file it checks paths of the form docs/….md,
-which are relative to the root. It does not follow URLs. The paths that earlier releases name must still exist, as forwarding
-pages, to which nothing current may link.
+which are relative to the root. It does not follow URLs.
 """
 
 import functools
@@ -20,13 +19,6 @@ from urllib.parse import unquote
 SKIPPED_DIRS = {".git", ".vagrant", "node_modules", "target"}
 # Pages of other projects that our text names by their path.
 FOREIGN_PAGES = {"KubeConformance-1.37.md"}
-# Pages that were directly in docs/ when a release named them to its users, with the places that did.
-RELEASED_LINKS = {
-    "install.md#build-packages": "./package of 0.3.0",
-    "profiling.md": "./build of 0.1.0",
-    "requirements.md": "./build of 0.3.0",
-    "vagrant.md": "the Vagrant files of 0.2.0 and 0.3.0",
-}
 
 FENCE = re.compile(r"\s*(`{3,}|~{3,})(.*)")
 HEADING = re.compile(r" {0,3}#{1,6}\s+(.*?)(?:\s+#+)?\s*$")
@@ -51,10 +43,6 @@ def prose_lines(markdown: str) -> Iterator[tuple[int, str]]:
                 yield number, line
         elif match and match[1].startswith(fence) and not match[2].strip():
             fence = ""
-
-
-def forwarding_pages(root: Path) -> set[Path]:
-    return {root / "docs" / link.partition("#")[0] for link in RELEASED_LINKS}
 
 
 def next_anchor(title: str, seen: Counter[str]) -> str:
@@ -102,8 +90,6 @@ def problem(root: Path, source: Path, target: str) -> str | None:
     path = (base / unquote(name).lstrip("/")).resolve() if name else source
     if not path.is_relative_to(root):
         return "outside the repository"
-    if path in forwarding_pages(root):
-        return "the page has moved"
     return missing(path, anchor)
 
 
@@ -140,11 +126,6 @@ def main() -> int:
             if reason := problem(root, source, target):
                 broken += 1
                 print(f"{source.relative_to(root)}:{number}: {written}: {reason}", file=sys.stderr)
-    for link, origin in RELEASED_LINKS.items():
-        name, _, anchor = link.partition("#")
-        if reason := missing(root / "docs" / name, anchor):
-            broken += 1
-            print(f"docs/{link}, named by {origin}: {reason}", file=sys.stderr)
     print(f"links: {checked} checked, {broken} broken")
     return 1 if broken or not checked else 0
 

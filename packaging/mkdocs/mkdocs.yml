@@ -5,7 +5,7 @@ site_description: Rootless Kubernetes in one binary
 site_url: !ENV SKIFF_SITE_URL
 docs_dir: assets
 use_directory_urls: false
-hooks: [pages.py, github_markdown.py]
+hooks: [pages.py, github_markdown.py, redirects.py]
 extra_css: [site.css]
 extra_javascript: [questions.js]
 

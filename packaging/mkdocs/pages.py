@@ -59,7 +59,7 @@ def listing(folder: Path) -> str:
 def sources() -> set[Path]:
     """Returns the pages of docs/, and every file or folder of the repository that can be reached from them."""
     found = set()
-    pending = [LOGO, *(set(DOCS.rglob("*.md")) - links.forwarding_pages(ROOT))]
+    pending = [LOGO, *DOCS.rglob("*.md")]
     while pending:
         path = pending.pop().resolve()
         if (path / "README.md").exists():
