@@ -10,6 +10,9 @@ permissions:
   contents: read
 
 jobs:
+  advisories:
+    uses: ./.github/workflows/advisories.yml
+
   build:
     strategy:
       matrix:
@@ -53,7 +56,7 @@ jobs:
           path: target/site
 
   publish:
-    needs: build
+    needs: [advisories, build]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
