@@ -10,7 +10,9 @@ use std::{io::Write as _, net::Shutdown, os::unix::net::UnixStream};
 
 use bus::Manager;
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
+
+fn check(data: &[u8]) {
     with_peer(data, drop);
     with_peer(&[b"OK\r\n", data].concat(), |mut manager| {
         let _ = manager.control_group();
@@ -21,7 +23,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         manager.control_group()
     });
     assert_eq!(read.unwrap().unwrap(), text);
-});
+}
 
 /// Calls `talk` with a manager whose peer sends `input` and then nothing more, unless the handshake fails.
 fn with_peer<T>(input: &[u8], talk: impl FnOnce(Manager) -> T) -> Option<T> {
@@ -52,4 +54,6 @@ fn reply(text: &str) -> Vec<u8> {
 }
 
 #[cfg(not(feature = "libfuzzer"))]
-fn main() {}
+fn main() {
+    skiff_fuzz::replay(check);
+}

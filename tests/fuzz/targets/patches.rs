@@ -7,7 +7,9 @@ use skiff_schema::{
     strategic_merge_patch, verify,
 };
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
+
+fn check(data: &[u8]) {
     let mut lines = data.split(|byte| *byte == b'\n');
     let (Some(first), Some(second)) = (lines.next(), lines.next()) else {
         return;
@@ -37,7 +39,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
     if let (Ok((first, _)), Ok((second, _))) = (decode(first, Some(pod)), decode(second, Some(pod))) {
         check_apply(&first, &second, pod);
     }
-});
+}
 
 /// Applies as two managers. The second one forces its apply, and then repeats it without a conflict or a
 /// change.
@@ -64,4 +66,6 @@ fn check_apply(first: &Value, second: &Value, pod: Type) {
 }
 
 #[cfg(not(feature = "libfuzzer"))]
-fn main() {}
+fn main() {
+    skiff_fuzz::replay(check);
+}

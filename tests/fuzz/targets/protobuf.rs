@@ -17,7 +17,9 @@ const KINDS: [(&str, &str); 8] = [
     ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
 ];
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
+
+fn check(data: &[u8]) {
     let [choice, rest @ ..] = data else { return };
     let (api_version, kind) = KINDS[usize::from(*choice) % KINDS.len()];
     // Field 2, with a varint length of two bytes.
@@ -27,7 +29,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
             check_round_trip(&object);
         }
     }
-});
+}
 
 /// An object that the server would store must reach a protobuf client unchanged.
 fn check_round_trip(object: &serde_json::Value) {
@@ -48,4 +50,6 @@ fn check_round_trip(object: &serde_json::Value) {
 }
 
 #[cfg(not(feature = "libfuzzer"))]
-fn main() {}
+fn main() {
+    skiff_fuzz::replay(check);
+}

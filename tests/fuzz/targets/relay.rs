@@ -17,7 +17,9 @@ impl Wire for Connection {}
 
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire for Join<R, W> {}
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
+
+fn check(data: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         let mut dialler = join(data, sink());
@@ -52,7 +54,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         }
         check_round_trip(data).await;
     });
-});
+}
 
 fn stream<C: Wire>(connection: C) -> Stream<C> {
     Stream::new(connection, mpsc::unbounded_channel().0.downgrade())
@@ -88,4 +90,6 @@ async fn check_round_trip(data: &[u8]) {
 }
 
 #[cfg(not(feature = "libfuzzer"))]
-fn main() {}
+fn main() {
+    skiff_fuzz::replay(check);
+}

@@ -21,7 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for T {}
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+libfuzzer_sys::fuzz_target!(|data: &[u8]| check(data));
+
+fn check(data: &[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         serve(data.to_vec()).await;
@@ -37,7 +39,7 @@ libfuzzer_sys::fuzz_target!(|data: &[u8]| {
         serve(syn_stream(1, &block)).await;
         check_round_trip(data).await;
     });
-});
+}
 
 /// Accepts every stream that `input` opens, and returns each with its data.
 async fn serve(input: Vec<u8>) -> Vec<(Stream, Vec<u8>)> {
@@ -89,4 +91,6 @@ fn syn_stream(id: u32, block: &[u8]) -> Vec<u8> {
 }
 
 #[cfg(not(feature = "libfuzzer"))]
-fn main() {}
+fn main() {
+    skiff_fuzz::replay(check);
+}
