@@ -1,5 +1,8 @@
 //! Checks the dependencies between the workspace's crates, and between the modules of `src/`, against
 //! `docs/architecture.md`. Those of the crates' tests are exempt.
+//!
+//! The crates' dependencies come from Cargo. Those of the modules are read from the source text: visibility
+//! cannot order sibling modules, and Clippy's bans apply to a whole crate.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -126,6 +126,8 @@ fn run_on_named_thread(run: Run) -> Result<Completion, Failed> {
 
 #[cfg(test)]
 mod tests {
+    /// This test searches the source text. Without libtest's harness, the compiler drops a `#[test]` function
+    /// while it expands macros, so no lint or type ever sees it.
     #[test]
     fn no_end_to_end_test_is_declared_with_an_attribute_that_this_harness_ignores() {
         let mut grep = std::process::Command::new("grep");
