@@ -9,10 +9,12 @@
 # These checks mostly compile, and get the CPU time that the others leave over. They must have no
 # prerequisites, and use neither apt nor target/debug.
 background_builds=(old_releases build_arm64 rustdoc cargo_install)
+# These checks judge real time, so they wait until those builds have ended.
+timed_checks=(latencies)
 # The other checks run one at a time. The short ones come first.
-checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats guest_images virtualbox build_amd64
-    doc_commands volumes runc_suite nfs nested resources kernels programs differential conformance quickstart readme vagrant_default
-    vagrant_lifecycle vagrant_servers scenario packages upgrades arm64)
+checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats latencies fuzz guest_images virtualbox
+    build_amd64 doc_commands volumes runc_suite nfs nested resources kernels programs differential conformance quickstart readme
+    vagrant_default vagrant_lifecycle vagrant_servers scenario packages upgrades arm64)
 
 # ./test has the same default. A plain `cargo build` has the other, and would compile skiff's crates again.
 export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
@@ -27,8 +29,8 @@ product_commit=$(git log -1 --format=%H -- . ':!tests' ':!*/tests/*' ':!docs' ':
 # prerequisites CHECK
 prerequisites() {
     case $1 in
-        build_* | old_releases | guest_images | site | rustdoc | cargo_install | virtualbox) ;;
-        simulation | root_repeats | allocations | quickstart | readme) echo build_tests ;;
+        build_* | old_releases | guest_images | site | rustdoc | cargo_install | virtualbox | fuzz) ;;
+        simulation | root_repeats | latencies | allocations | quickstart | readme) echo build_tests ;;
         programs | differential | kernels) echo build_tests build_amd64 ;;
         upgrades) echo build_tests build_amd64 old_releases ;;
         packages | arm64) echo build_amd64 build_arm64 ;;
@@ -77,6 +79,11 @@ check_site() { packaging/site; }
 check_rustdoc() { CARGO_INCREMENTAL=0 RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --target-dir "$target/rustdoc"; }
 check_simulation() { with_ci_build -u SKIFF_BIN SKIFF_SIM_SEEDS=3000 ./test simulation::; }
 check_root_repeats() { with_ci_build -u SKIFF_BIN CI=true ./test --repeats; }
+check_latencies() { with_ci_build -u SKIFF_BIN tests/bench/latencies; }
+check_fuzz() {
+    provide_packages g++
+    tests/fuzz/run 30
+}
 check_allocations() {
     with_ci_build ./build --quick
     tests/bench/allocations --skiff "$target/quick/skiff"

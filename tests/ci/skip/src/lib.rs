@@ -41,8 +41,9 @@ pub fn report(test: &str, reason: impl Display) {
 }
 
 /// Records how long something took, beside its goal. It never fails the test, because tests share the cores:
-/// `tests/bench/latencies` runs them one at a time, and judges the lines that this appends to the file
-/// `SKIFF_TIME_LOG`.
+/// in the release check, `tests/bench/latencies` runs them one at a time, and judges the lines that this
+/// appends to the file `SKIFF_TIME_LOG`. `name` must be a literal, so that the script can tell which times
+/// were not measured.
 ///
 /// # Panics
 /// If the line cannot be written.
