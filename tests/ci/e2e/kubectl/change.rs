@@ -47,11 +47,17 @@ fn apply_creates_configures_and_leaves_unchanged(cluster: &Cluster) -> Result<()
         ns.kubectl("get configmap c -o jsonpath={.data}").ok()?.as_str(),
         "{\"other\":\"x\"}",
     )?;
+    // The wording of the default output depends on kubectl's version.
     same(
-        ns.kubectl_with_input("delete -f -", map("1")).ok()?.trim_end(),
-        &format!("configmap \"c\" deleted from {} namespace", ns.name()),
+        ns.kubectl_with_input("delete -o name -f -", map("1"))
+            .ok()?
+            .trim_end(),
+        "configmap/c",
+    )?;
+    has(
+        &ns.kubectl("get configmap c").fails(1)?,
+        &["(NotFound): configmaps \"c\" not found"],
     )
-    .or_else(|_| ns.kubectl("get configmap c").fails(1).map(drop))
 }
 
 fn diff_shows_what_apply_would_change(cluster: &Cluster) -> Result<()> {
@@ -129,11 +135,17 @@ fn patch_takes_json_merge_and_strategic(cluster: &Cluster) -> Result<()> {
     .ok()?;
     same(get("{.spec.template.metadata.labels.x}")?.as_str(), "y")?;
     same(get("{.metadata.labels.app}")?.as_str(), "")?;
-    patch("json", r#"[{"op":"test","path":"/spec/replicas","value":0},{"op":"replace","path":"/spec/paused","value":true}]"#)
-        .ok()
-        .or_else(|_| patch("json", r#"[{"op":"add","path":"/spec/paused","value":true}]"#).ok())?;
+    let pause_if_replicas_are = |replicas: u32| {
+        let operations = json!([
+            {"op": "test", "path": "/spec/replicas", "value": replicas},
+            {"op": "replace", "path": "/spec/paused", "value": true},
+        ]);
+        patch("json", &operations.to_string())
+    };
+    pause_if_replicas_are(7).fails(1)?;
+    same(get("{.spec.paused}")?.as_str(), "")?;
+    pause_if_replicas_are(0).ok()?;
     same(get("{.spec.paused}")?.as_str(), "true")?;
-    patch("json", r#"[{"op":"test","path":"/spec/replicas","value":7}]"#).fails(1)?;
     let refused = patch(
         "merge",
         r#"{"spec":{"selector":{"matchLabels":{"app":"other"}}}}"#,

@@ -66,10 +66,7 @@ fn get_prints_the_columns_of_kubernetes(cluster: &Cluster) -> Result<()> {
         "NAME,ADDRESSTYPE,PORTS,ENDPOINTS,AGE",
     )?;
     has_columns(&ns.kubectl("get configmaps").ok()?, "NAME,DATA,AGE")?;
-    has_columns(&ns.kubectl("get serviceaccounts").ok()?, "NAME,AGE").or_else(|_| {
-        // Older releases of Kubernetes count secrets.
-        has_columns(&ns.kubectl("get serviceaccounts").ok()?, "NAME,SECRETS,AGE")
-    })?;
+    has_columns(&ns.kubectl("get serviceaccounts").ok()?, "NAME,AGE")?;
     has_columns(
         &ns.kubectl("get events").ok()?,
         "LAST SEEN,TYPE,REASON,OBJECT,MESSAGE",

@@ -67,8 +67,9 @@ fn a_cordoned_node_takes_no_pods_and_a_drained_one_has_none(user: User) -> Resul
             "--timeout=60s",
         ])
         .ok()?;
-    has(&drained, &["evicting pod", &format!("node/{node} drained")])
-        .or_else(|_| has(&drained, &["drained"]))?;
+    let is_eviction = |line: &&str| line.starts_with("pod/web-") && line.ends_with(" evicted");
+    same(drained.lines().filter(is_eviction).count(), 2)?;
+    has(&drained, &[&format!("node/{node} drained")])?;
     same(
         ns.kubectl("get pods -l app=web --field-selector=status.phase=Running -o name")
             .ok()?

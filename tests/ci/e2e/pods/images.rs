@@ -36,8 +36,10 @@ fn an_image_that_does_not_exist_is_tried_again_and_said_so(cluster: &Cluster) ->
         waits_for("ErrImagePull")(pod) || waits_for("ImagePullBackOff")(pod)
     })?;
     ns.wait_pod("p", "to back off", waits_for("ImagePullBackOff"))?;
-    has(&ns.kubectl("get pods").ok()?, &["ImagePullBackOff", "0/1"])
-        .or_else(|_| has(&ns.kubectl("get pods").ok()?, &["ErrImagePull"]))?;
+    // The column shows ErrImagePull for a moment after each attempt.
+    eventually("the status column", || {
+        has(&ns.kubectl("get pods").ok()?, &["ImagePullBackOff", "0/1"])
+    })?;
     eventually("the events", || {
         let events = ns.kubectl("get events").ok()?;
         has(

@@ -130,8 +130,10 @@ fn a_failing_container_is_restarted_with_back_off(cluster: &Cluster) -> Result<(
         .and_then(|state| state.terminated.as_ref())
         .context("last state")?;
     same((last.exit_code, last.reason.as_deref()), (3, Some("Error")))?;
-    has(&ns.kubectl("get pod p").ok()?, &["0/1", "CrashLoopBackOff"])
-        .or_else(|_| has(&ns.kubectl("get pod p").ok()?, &["Error"]))?;
+    // The column shows Running or Error for a moment at each restart.
+    eventually("the status column", || {
+        has(&ns.kubectl("get pod p").ok()?, &["0/1", "CrashLoopBackOff"])
+    })?;
     eventually("the event", || {
         has(
             &ns.kubectl("get events").ok()?,

@@ -195,8 +195,10 @@ fn a_pod_past_its_deadline_fails(cluster: &Cluster) -> Result<()> {
     eventually("the event", || {
         has(&ns.kubectl("get events").ok()?, &["DeadlineExceeded"])
     })?;
-    has(&ns.kubectl("get pods").ok()?, &["0/1", "DeadlineExceeded"])
-        .or_else(|_| has(&ns.kubectl("get pods").ok()?, &["0/1", "Error"]))
+    // In the status column, the reason of the killed container takes precedence over the pod's.
+    eventually("the status column", || {
+        has(&ns.kubectl("get pods").ok()?, &["0/1", "Error"])
+    })
 }
 
 /// Processes of the cluster with this in their command line.
