@@ -27,8 +27,8 @@ fn backups(dir: &Path) -> Result<Vec<PathBuf>> {
 fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Result<()> {
     let old = Cluster::start(user)?;
     old.kubectl("create secret generic db --from-literal=password=hunter2")
-        .ok()?;
-    old.down().ok()?;
+        .succeeds()?;
+    old.down().succeeds()?;
     let dir = old.home().join("backups");
     let config = old.home().join("config.yaml");
     fs::write(
@@ -41,13 +41,13 @@ fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Resul
         &up().to_string(),
         &["scheduled backups will fail", "must be a writable directory"],
     )?;
-    old.kubectl("get secret db").ok()?;
-    old.down().ok()?;
+    old.kubectl("get secret db").succeeds()?;
+    old.down().succeeds()?;
     fs::create_dir(&dir)?;
     user.own(&dir)?;
     let foreign = dir.join("skiff-20000101T000000Z-00000000.backup");
     fs::write(&foreign, "another server's")?;
-    up().ok()?;
+    up().succeeds()?;
     let first = eventually("a backup", || {
         backups(&dir)?.get(1).cloned().context("there is none")
     })?;
@@ -58,11 +58,11 @@ fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Resul
     let away = old.home().join("away");
     fs::rename(&dir, &away)?;
     eventually("a failure", || {
-        has(&old.skiff("status").ok()?, &["the last attempt failed"])?;
+        has(&old.skiff("status").succeeds()?, &["the last attempt failed"])?;
         has(&old.skiff("why").stdout, &["Control plane: BackupFailed"])
     })?;
     fs::rename(&away, &dir)?;
-    old.skiff("down --purge --yes").ok()?;
+    old.skiff("down --purge --yes").succeeds()?;
     ensure!(foreign.exists());
 
     let new = Cluster::new(user)?;
@@ -71,22 +71,27 @@ fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Resul
         &["must be a writable directory"],
     )?;
     let newest = backups(&dir)?.pop().context("a backup")?;
-    new.skiff(format!("restore {}", newest.display())).ok()?;
-    new.up("").ok()?;
-    has(&new.kubectl("get secret db -o yaml").ok()?, &["aHVudGVyMg=="])
+    new.skiff(format!("restore {}", newest.display())).succeeds()?;
+    new.up("").succeeds()?;
+    has(
+        &new.kubectl("get secret db -o yaml").succeeds()?,
+        &["aHVudGVyMg=="],
+    )
 }
 
 /// Checks the default destination. Dropping the cluster checks that the purge leaves nothing.
 fn backups_in_the_data_directory_are_reported_and_purged(user: User) -> Result<()> {
     let cluster = Cluster::start_with(user, "--backup-interval 1s")?;
-    eventually("a backup", || has(&cluster.skiff("status").ok()?, &[" ago, in "]))?;
-    cluster.down().ok()?;
+    eventually("a backup", || {
+        has(&cluster.skiff("status").succeeds()?, &[" ago, in "])
+    })?;
+    cluster.down().succeeds()?;
     let dir = cluster.data_dir().join("scheduled-backups");
     let before = backups(&dir)?;
-    cluster.up("").ok()?;
+    cluster.up("").succeeds()?;
 
     eventually("the metric", || {
-        let metrics = cluster.kubectl("get --raw /metrics").ok()?;
+        let metrics = cluster.kubectl("get --raw /metrics").succeeds()?;
         let value = metrics
             .lines()
             .find_map(|line| line.strip_prefix("skiff_backup_last_success_timestamp_seconds "));

@@ -37,9 +37,9 @@ skiff_tests::cases! {
 
 fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
     let cluster = Cluster::new(user)?;
-    let said = cluster.up("").ok()?;
+    let said = cluster.up("").succeeds()?;
     has(&said, &["ready after", "export KUBECONFIG="])?;
-    let nodes = cluster.kubectl("get nodes").ok()?;
+    let nodes = cluster.kubectl("get nodes").succeeds()?;
     ensure!(
         nodes.lines().nth(1).is_some_and(|line| line.contains(" Ready ")),
         "{nodes}"
@@ -48,7 +48,7 @@ fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
         let found = cluster.processes_with(role);
         ensure!(found.len() == 1, "{role:?}: {:?}", cluster.processes());
     }
-    has(&cluster.up("").ok()?, &["skiff is already running"])?;
+    has(&cluster.up("").succeeds()?, &["skiff is already running"])?;
     has(
         &cluster.up("--max-pods 7").fails(1)?,
         &["without --max-pods=7", "skiff down"],
@@ -59,7 +59,7 @@ fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
         has(&status.stderr, &["this binary is not optimised"])?;
     }
     has(
-        &status.ok()?,
+        &status.succeeds()?,
         &[
             "monitor  running",
             "server   running",
@@ -69,12 +69,12 @@ fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
     )?;
     // An HTTP proxy is for external traffic, not for the cluster.
     let mut status = cluster.skiff_command("status -o json")?;
-    let status = run(status.env("HTTPS_PROXY", "http://127.0.0.1:9"))?.ok()?;
+    let status = run(status.env("HTTPS_PROXY", "http://127.0.0.1:9"))?.succeeds()?;
     let status: serde_json::Value = serde_json::from_str(&status)?;
     same(&status["cluster"]["nodes"][0]["ready"], &json!(true))?;
     same(status["processes"].as_array().map(Vec::len), Some(3))?;
     same(
-        cluster.skiff("kubeconfig --path").ok()?.trim(),
+        cluster.skiff("kubeconfig --path").succeeds()?.trim(),
         &cluster.kubeconfig().display().to_string(),
     )?;
     let ns = cluster.namespace()?;
@@ -84,35 +84,37 @@ fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
     drop(ns);
     let left = cluster.left_after_down();
     ensure!(left.is_empty(), "{left:#?}");
-    has(&cluster.skiff("down --purge").ok()?, &["skiff is down"])?;
+    has(&cluster.skiff("down --purge").succeeds()?, &["skiff is down"])?;
     has(&cluster.skiff("status").fails(1)?, &["no cluster runs here"])
 }
 
 fn down_without_purge_keeps_the_objects_and_a_snapshot_brings_them_back(user: User) -> Result<()> {
     let cluster = Cluster::start_with(user, "--node-name=named")?;
-    has(&cluster.up("").ok()?, &["node named ready"])?;
-    cluster.kubectl("create configmap kept --from-literal=k=v").ok()?;
-    let node = cluster.kubectl("get nodes -o name").ok()?;
-    has(&cluster.down().ok()?, &["its data stays in"])?;
+    has(&cluster.up("").succeeds()?, &["node named ready"])?;
+    cluster
+        .kubectl("create configmap kept --from-literal=k=v")
+        .succeeds()?;
+    let node = cluster.kubectl("get nodes -o name").succeeds()?;
+    has(&cluster.down().succeeds()?, &["its data stays in"])?;
     ensure!(cluster.processes().is_empty(), "{:?}", cluster.processes());
-    cluster.up("").ok()?;
+    cluster.up("").succeeds()?;
     same(
         cluster
             .kubectl("get configmap kept -o jsonpath={.data.k}")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "v",
     )?;
-    same(cluster.kubectl("get nodes -o name").ok()?, node)?;
+    same(cluster.kubectl("get nodes -o name").succeeds()?, node)?;
 
     // One snapshot comes from the running server and one from its data directory; both hold the same object.
     let [live, stopped] = ["live", "stopped"].map(|name| cluster.home().join(name).display().to_string());
-    let saved = cluster.skiff(format!("snapshot save {live}")).ok()?;
+    let saved = cluster.skiff(format!("snapshot save {live}")).succeeds()?;
     has(&saved, &["core/configmaps", "saved"])?;
-    cluster.down().ok()?;
-    cluster.skiff(format!("snapshot save {stopped}")).ok()?;
+    cluster.down().succeeds()?;
+    cluster.skiff(format!("snapshot save {stopped}")).succeeds()?;
     has(
-        &cluster.skiff(format!("snapshot inspect {stopped}")).ok()?,
+        &cluster.skiff(format!("snapshot inspect {stopped}")).succeeds()?,
         &["core/configmaps"],
     )?;
     has(
@@ -120,8 +122,8 @@ fn down_without_purge_keeps_the_objects_and_a_snapshot_brings_them_back(user: Us
         &["is not empty"],
     )?;
     skiff_sys::tree::remove(cluster.data_dir().join("store"))?;
-    cluster.skiff(format!("snapshot restore {live}")).ok()?;
-    cluster.up("").ok()?;
+    cluster.skiff(format!("snapshot restore {live}")).succeeds()?;
+    cluster.up("").succeeds()?;
     let restored: ConfigMap = cluster.block_on(async {
         let api = kube::Api::<ConfigMap>::default_namespaced(cluster.client());
         anyhow::Ok(api.get("kept").await?)
@@ -162,10 +164,10 @@ fn a_snapshot_of_the_first_format_is_restored_and_one_of_an_unknown_format_refus
         "a refused snapshot has made a store"
     );
     has(
-        &skiff("inspect", &first).ok()?,
+        &skiff("inspect", &first).succeeds()?,
         &["revision 42, 41 objects", "40 core/configmaps"],
     )?;
-    let restored = skiff("restore", &first).ok()?;
+    let restored = skiff("restore", &first).succeeds()?;
     has(&restored, &[", 41 objects", "restored"])?;
     let revision = restored
         .split([' ', ','])
@@ -204,7 +206,7 @@ fn a_server_obeys_a_signal_that_comes_just_before_it_is_ready(user: User) -> Res
     server.line(|line| line.contains("serving") && line.contains("advertise"))?;
     server.interrupt();
     // The event loop that answers this has also dispatched the signal.
-    cluster.kubectl("get --raw /version").ok()?;
+    cluster.kubectl("get --raw /version").succeeds()?;
     supervisor.set_nonblocking(true)?;
     while supervisor.recv(&mut [0]).is_ok() {}
     same(server.end()?.0, 0)
@@ -229,10 +231,10 @@ fn a_killed_server_has_lost_nothing(user: User) -> Result<()> {
         server.kill();
         eventually("the server to be back", || {
             ensure!(!server.is_alive(), "it lives");
-            same(cluster.kubectl("get --raw /readyz").ok()?.as_str(), "ok")
+            same(cluster.kubectl("get --raw /readyz").succeeds()?.as_str(), "ok")
         })?;
     }
-    let there = ns.kubectl("get configmaps -o name").ok()?;
+    let there = ns.kubectl("get configmaps -o name").succeeds()?;
     for name in acknowledged {
         ensure!(
             there.lines().any(|line| line == format!("configmap/{name}")),
@@ -264,7 +266,7 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
             "none yet"
         );
         same(
-            ns.kubectl("exec p -- echo still there").ok()?.as_str(),
+            ns.kubectl("exec p -- echo still there").succeeds()?.as_str(),
             "still there\n",
         )
     })?;
@@ -280,19 +282,19 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     let program = cluster.home().join("skiff");
     // In a child, so that no fork of this process holds the copy open for writing (ETXTBSY).
     let running = format!("/proc/{}/exe", monitor.pid);
-    run(Command::new("install").arg(running).arg(&program))?.ok()?;
+    run(Command::new("install").arg(running).arg(&program))?.succeeds()?;
     let up = || -> Result<String> {
         let mut up = user.command(&program)?;
         up.arg("up")
             .env("SKIFF_DATA_DIR", cluster.data_dir())
             .env("SKIFF_RUN_DIR", cluster.run_dir());
-        run(&mut up)?.ok()
+        run(&mut up)?.succeeds()
     };
     has(&up()?, &["is already running", "a different binary"])?;
     monitor.kill();
     up()?;
     let new = program.with_extension("new");
-    run(Command::new("install").arg(&program).arg(&new))?.ok()?;
+    run(Command::new("install").arg(&program).arg(&new))?.succeeds()?;
     fs::rename(&new, &program)?;
     has(&up()?, &["restarted the server and agent with this binary"])?;
     let [monitor] = &cluster.processes_with(Role::Monitor)[..] else {
@@ -300,7 +302,7 @@ fn a_killed_agent_finds_its_pods_again(user: User) -> Result<()> {
     };
     same(fs::read_link(format!("/proc/{}/exe", monitor.pid))?, program)?;
     eventually("the pod by the new agent", || {
-        same(ns.kubectl("exec p -- echo here").ok()?.as_str(), "here\n")
+        same(ns.kubectl("exec p -- echo here").succeeds()?.as_str(), "here\n")
     })?;
     same(&containers(), &containers_before)?;
     same(id(&ns.get::<Pod>("p")?), id(&before))
@@ -318,9 +320,9 @@ fn a_data_directory_cut_short_is_healed_or_refused(user: User) -> Result<()> {
     let cut = cluster.data_dir().join("cluster.77.tmp");
     fs::write(&cut, "{\"clus")?;
     user.own(&cut)?;
-    cluster.up("").ok()?;
-    cluster.kubectl("create configmap kept").ok()?;
-    cluster.down().ok()?;
+    cluster.up("").succeeds()?;
+    cluster.kubectl("create configmap kept").succeeds()?;
+    cluster.down().succeeds()?;
     // A lost key must not be regenerated: that would invalidate everything signed with it.
     fs::write(pki.join("ca.crt"), "nonsense")?;
     let refused = cluster.up("");
@@ -338,7 +340,7 @@ fn a_monitor_that_is_being_killed_is_followed_by_another(user: User) -> Result<(
         let monitor = cluster.processes_with(Role::Monitor).pop().context("a monitor")?;
         let server = cluster.processes_with(Role::Server);
         monitor.kill();
-        let said = cluster.up("").ok()?;
+        let said = cluster.up("").succeeds()?;
         ensure!(!said.contains("is already running"), "{said}");
         same(cluster.processes_with(Role::Monitor).len(), 1)?;
         same(cluster.processes_with(Role::Server), server)?;
@@ -349,7 +351,7 @@ fn a_monitor_that_is_being_killed_is_followed_by_another(user: User) -> Result<(
 fn without_a_range_of_ids_pods_have_one_user(user: User) -> Result<()> {
     let cluster = Cluster::new(user)?.without_id_range()?;
     has(&cluster.skiff("check").stdout, &["no range for"])?;
-    cluster.up("").ok()?;
+    cluster.up("").succeeds()?;
     let ns = cluster.namespace()?;
     let image = cluster.image("v1")?;
     let mut other = shell_pod("other", &image, "id");
@@ -359,10 +361,13 @@ fn without_a_range_of_ids_pods_have_one_user(user: User) -> Result<()> {
     let target = ns.node_address("web")?;
     eventually("an answer", || has(&http_get(target)?, &["Hello from web-"]))?;
     let pod = ns.pods("app=web")?.pop().context("a pod")?;
-    has(&ns.kubectl(["exec", &pod, "--", "id"]).ok()?, &["uid=0(root)"])?;
+    has(
+        &ns.kubectl(["exec", &pod, "--", "id"]).succeeds()?,
+        &["uid=0(root)"],
+    )?;
     eventually("the reason", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &["container can't run as user 1000", "/etc/subuid"],
         )
     })
@@ -411,9 +416,9 @@ fn what_can_not_work_is_refused_with_the_reason(user: User) -> Result<()> {
     )?;
     fails("--cluster-cidr=10.96.0.0/15", 1, &["overlap"])?;
     fails("--node-name=Not_A_Name", 1, &["is not a valid node name"])?;
-    has(&cluster.down().ok()?, &["skiff is down"])?;
-    cluster.up("--cluster-domain=first.test").ok()?;
-    cluster.down().ok()?;
+    has(&cluster.down().succeeds()?, &["skiff is down"])?;
+    cluster.up("--cluster-domain=first.test").succeeds()?;
+    cluster.down().succeeds()?;
     fails(
         "--cluster-domain=second.test",
         1,
@@ -426,7 +431,7 @@ fn the_command_line_teaches() -> Result<()> {
         .map_or_else(|| skiff_tests::target_dir().join("debug/skiff"), Into::into);
     let skiff = |word: &str| -> Result<Output> { run(Command::new(&program).args(word.split(' '))) };
     has(
-        &skiff("up --help")?.ok()?,
+        &skiff("up --help")?.succeeds()?,
         &["--port", "[default: 6443]", "--cluster-cidr"],
     )?;
     let checked = skiff("check")?;
@@ -439,9 +444,9 @@ fn the_command_line_teaches() -> Result<()> {
         has(&checked.stdout, &["MISSING  namespaces", "--privileged"])?;
         checked.fails(1)?;
     }
-    let script = skiff("completion bash")?.ok()?;
+    let script = skiff("completion bash")?.succeeds()?;
     let bash = need("bash")?;
-    skiff_tests::run_with_input(Command::new(bash).arg("-n"), script.as_bytes())?.ok()?;
+    skiff_tests::run_with_input(Command::new(bash).arg("-n"), script.as_bytes())?.succeeds()?;
     // A write error is a failure; a closed pipe is not.
     let (reader, gone) = std::io::pipe()?;
     drop(reader);

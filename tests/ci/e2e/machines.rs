@@ -56,19 +56,19 @@ fn a_node_joins_with_a_created_token_until_it_is_revoked(user: User) -> Result<(
             server.url()
         )
     };
-    let revoked = server.skiff("token create --ttl 0").ok()?;
-    let brief = server.skiff("token create --ttl 1s").ok()?;
+    let revoked = server.skiff("token create --ttl 0").succeeds()?;
+    let brief = server.skiff("token create --ttl 1s").succeeds()?;
     let command = server
         .skiff("token create --description rack-2 --print-join-command")
-        .ok()?;
+        .succeeds()?;
     let prefix = format!("skiff install agent --join {} --token ", server.url());
     let valid = command
         .trim()
         .strip_prefix(&prefix)
         .with_context(|| command.clone())?;
-    server.skiff(format!("token revoke {revoked}")).ok()?;
+    server.skiff(format!("token revoke {revoked}")).succeeds()?;
     eventually("the short token to expire", || {
-        let listed: Vec<Value> = serde_json::from_str(&server.skiff("token list -o json").ok()?)?;
+        let listed: Vec<Value> = serde_json::from_str(&server.skiff("token list -o json").succeeds()?)?;
         same(
             listed.iter().map(|token| &token["description"]).collect(),
             vec![&json!("rack-2")],
@@ -84,14 +84,14 @@ fn a_node_joins_with_a_created_token_until_it_is_revoked(user: User) -> Result<(
     has(&worker.skiff(as_server).fails(1)?, &["the token is not valid"])?;
     worker.start(join(valid))?;
     server.wait_nodes_ready(&[&worker])?;
-    let nodes = server.kubectl("get nodes --no-headers").ok()?;
+    let nodes = server.kubectl("get nodes --no-headers").succeeds()?;
     same(nodes.matches("control-plane").count(), 1)
 }
 
 fn a_backup_rebuilds_the_cluster_with_its_secrets_and_ranges(user: User) -> Result<()> {
     let old = Cluster::start_with(user, "--service-cidr 10.111.0.0/16")?;
     old.kubectl("create secret generic db --from-literal=password=hunter2")
-        .ok()?;
+        .succeeds()?;
     let new = Cluster::new(user)?;
     let file = |name: &str| new.home().join(name).display().to_string();
     let key = run(user.command(need("age-keygen")?)?.args(["-o", &file("key")]))?;
@@ -99,15 +99,18 @@ fn a_backup_rebuilds_the_cluster_with_its_secrets_and_ranges(user: User) -> Resu
     let plain = file("plain");
     let encrypted = file("encrypted");
     old.skiff(format!("backup {encrypted} --recipient {recipient}"))
-        .ok()?;
+        .succeeds()?;
     // The advice is for this user, although the command ends inside a user namespace.
-    has(&old.down().ok()?, &["`skiff down --purge`"])?;
-    has(&old.skiff(format!("backup {plain}")).ok()?, &["not encrypted"])?;
+    has(&old.down().succeeds()?, &["`skiff down --purge`"])?;
+    has(
+        &old.skiff(format!("backup {plain}")).succeeds()?,
+        &["not encrypted"],
+    )?;
     let opened =
         run(user
             .command(need("age")?)?
             .args(["-d", "-i", &file("key"), "-o", "/dev/null", &encrypted]))?;
-    opened.ok()?;
+    opened.succeeds()?;
 
     let bytes = fs::read(&plain)?;
     fs::write(file("cut"), &bytes[..bytes.len() / 2])?;
@@ -124,20 +127,20 @@ fn a_backup_rebuilds_the_cluster_with_its_secrets_and_ranges(user: User) -> Resu
         &["holds a cluster"],
     )?;
     new.skiff(format!("restore {encrypted} --identity {}", file("key")))
-        .ok()?;
-    new.up("").ok()?;
+        .succeeds()?;
+    new.up("").succeeds()?;
     same(
         new.kubectl("get secret db -o jsonpath={.data.password}")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "aHVudGVyMg==",
     )?;
     has(
         &new.kubectl("create service clusterip web --tcp 80 -o yaml")
-            .ok()?,
+            .succeeds()?,
         &["clusterIP: 10.111."],
     )?;
-    same(new.skiff("token").ok()?, old.skiff("token").ok()?)
+    same(new.skiff("token").succeeds()?, old.skiff("token").succeeds()?)
 }
 
 /// Answers one request for each body, in order. Returns the URL, and a thread that returns the request lines.
@@ -166,7 +169,7 @@ fn kubectl_is_downloaded_once_and_a_kubeconfig_is_merged(user: User) -> Result<(
     let release = "#!/bin/sh\necho \"$KUBECONFIG $*\"\nexit 3\n";
     let summed =
         skiff_tests::run_with_input(&mut std::process::Command::new("sha256sum"), release.as_bytes())?
-            .ok()?;
+            .succeeds()?;
     let bodies = [&summed, "damaged", &summed[..64], release];
     let (url, requests) = mirror(bodies.map(str::to_owned).into())?;
     // A PATH whose only kubectl is too old.
@@ -211,7 +214,7 @@ fn kubectl_is_downloaded_once_and_a_kubeconfig_is_merged(user: User) -> Result<(
         let said = run(cluster
             .skiff_command("kubeconfig --merge")?
             .env("KUBECONFIG", &path))?
-        .ok()?;
+        .succeeds()?;
         has(&said, &["kubectl config use-context skiff"])?;
     }
     has(
@@ -221,7 +224,7 @@ fn kubectl_is_downloaded_once_and_a_kubeconfig_is_merged(user: User) -> Result<(
             "  context: {cluster: work, user: me}\ncurrent-context: work\n",
         ],
     )?;
-    let merged = |words: &str| cluster.kubectl(format!("--kubeconfig {path} {words}")).ok();
+    let merged = |words: &str| cluster.kubectl(format!("--kubeconfig {path} {words}")).succeeds();
     same(merged("config get-contexts -o name")?.as_str(), "skiff\nwork\n")?;
     has(&merged("--context skiff get nodes")?, &["Ready", "control-plane"])
 }
@@ -242,7 +245,7 @@ fn pods_get_their_grace_period_when_the_host_shuts_down(user: User) -> Result<()
     container["readinessProbe"] = json!({"exec": {"command": ["test", "-e", "/tmp/up"]}, "periodSeconds": 1});
     ns.apply(&[pod])?;
     ns.wait_ready("slow")?;
-    host.skiff("stop-pods").ok()?;
+    host.skiff("stop-pods").succeeds()?;
     let pod = ns.wait_pod("slow", "its end", |pod| json!(pod.status)["phase"] == "Failed")?;
     same(&json!(pod.status)["reason"], &json!("Terminated"))?;
     same(
@@ -250,7 +253,10 @@ fn pods_get_their_grace_period_when_the_host_shuts_down(user: User) -> Result<()
         &json!(7),
     )?;
     ensure!(has_condition(&pod, "DisruptionTarget"));
-    has(&host.kubectl("describe nodes").ok()?, &["node is shutting down"])
+    has(
+        &host.kubectl("describe nodes").succeeds()?,
+        &["node is shutting down"],
+    )
 }
 
 fn a_dry_run_prints_the_units_and_writes_nothing(user: User) -> Result<()> {
@@ -266,7 +272,7 @@ fn a_dry_run_prints_the_units_and_writes_nothing(user: User) -> Result<()> {
     if skiff_tests::skiff_binary().ends_with("debug/skiff") {
         has(&said.stderr, &["this binary is not optimised"])?;
     }
-    let said = said.ok()?;
+    let said = said.succeeds()?;
     let flags = format!("--config={config} server --port=7443\n");
     has(
         &said,

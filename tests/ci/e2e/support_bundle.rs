@@ -17,15 +17,17 @@ skiff_tests::cases! {
 /// Returns the content of all files of a new bundle.
 fn bundle(cluster: &Cluster) -> Result<String> {
     let file = cluster.home().join("support.tar.gz");
-    cluster.skiff(format!("support-bundle {}", file.display())).ok()?;
-    run(Command::new("tar").arg("-xzOf").arg(file))?.ok()
+    cluster
+        .skiff(format!("support-bundle {}", file.display()))
+        .succeeds()?;
+    run(Command::new("tar").arg("-xzOf").arg(file))?.succeeds()
 }
 
 fn a_bundle_has_no_secret_and_needs_no_server(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
     cluster
         .kubectl("create secret generic db --from-literal=password=hunter2")
-        .ok()?;
+        .succeeds()?;
     let leak = json!({"exec": {"command": ["sh", "-c", "echo hunter2; echo hunter2; exit 1"]}});
     let image = cluster.image("v1")?;
     let [mut probed, mut hooked] =
@@ -35,7 +37,7 @@ fn a_bundle_has_no_secret_and_needs_no_server(user: User) -> Result<()> {
     let ns = cluster.namespace()?;
     ns.apply(&[probed, hooked])?;
     eventually("the secret in an event and in the log", || {
-        has(&cluster.kubectl("get events -A").ok()?, &["hunter2"])?;
+        has(&cluster.kubectl("get events -A").succeeds()?, &["hunter2"])?;
         has(
             &fs::read_to_string(cluster.data_dir().join("logs/agent.log"))?,
             &["hunter2"],
@@ -52,12 +54,12 @@ fn a_bundle_has_no_secret_and_needs_no_server(user: User) -> Result<()> {
             "postStart hook failed",
         ],
     )?;
-    let token = cluster.skiff("token").ok()?;
+    let token = cluster.skiff("token").succeeds()?;
     for secret in ["hunter2", "aHVudGVyMg", "PRIVATE KEY", "LS0tLS1", token.trim()] {
         ensure!(!text.contains(secret), "{secret} is in\n{text}");
     }
     drop(ns);
-    cluster.down().ok()?;
+    cluster.down().succeeds()?;
     has(&bundle(&cluster)?, &["\"kernel\"", "serving", "API objects: "])
 }
 

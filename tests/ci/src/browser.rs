@@ -184,7 +184,7 @@ fn call(method: &str, url: &str, body: &Value) -> Result<Value> {
         &body.to_string(),
         url,
     ]);
-    let mut answer: Value = serde_json::from_str(&run(&mut curl)?.ok()?)?;
+    let mut answer: Value = serde_json::from_str(&run(&mut curl)?.succeeds()?)?;
     let value = answer["value"].take();
     ensure!(value["error"].is_null(), "WebDriver: {}", value["message"]);
     Ok(value)

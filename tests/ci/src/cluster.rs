@@ -85,7 +85,7 @@ impl Cluster {
     /// As [`Self::start`], with further options of `skiff up`.
     pub fn start_with(user: User, options: impl Words) -> Result<Self> {
         let cluster = Self::new(user)?;
-        cluster.up(options).ok()?;
+        cluster.up(options).succeeds()?;
         Ok(cluster)
     }
 
@@ -188,7 +188,7 @@ impl Cluster {
         let staged = self.dir.path().join("skiff.new");
         // A child makes the copy: a program cannot be executed while another thread's fork still has it open
         // for writing.
-        crate::run(Command::new("cp").arg(self.program.path()).arg(&staged))?.ok()?;
+        crate::run(Command::new("cp").arg(self.program.path()).arg(&staged))?.succeeds()?;
         Ok(fs::rename(staged, self.dir.path().join(INSTALLED))?)
     }
 

@@ -36,7 +36,7 @@ impl Output {
     ///
     /// # Errors
     /// With all its output, if the exit code is not 0.
-    pub fn ok(self) -> Result<String> {
+    pub fn succeeds(self) -> Result<String> {
         if self.code != 0 {
             bail!("{self}");
         }

@@ -40,7 +40,7 @@ impl Disk {
             DiskKind::Memory => {
                 let size = format!("size={mebibytes}m,mode=755");
                 let words = ["-t", "tmpfs", "-o", &size, "tmpfs"];
-                run(Command::new("mount").args(words).arg(path))?.ok()?;
+                run(Command::new("mount").args(words).arg(path))?.succeeds()?;
                 None
             }
             DiskKind::Device => {
@@ -49,7 +49,7 @@ impl Disk {
                 }
                 let image = path.with_extension("image");
                 File::create(&image)?.set_len(u64::from(mebibytes) << 20)?;
-                run(Command::new(need("mkfs.ext4")?).arg("-q").arg(&image))?.ok()?;
+                run(Command::new(need("mkfs.ext4")?).arg("-q").arg(&image))?.succeeds()?;
                 Some(image)
             }
         };
@@ -64,7 +64,7 @@ impl Disk {
     fn attach(&self) -> Result<()> {
         if let Some(image) = &self.image {
             let words = ["-o", "loop,errors=remount-ro"];
-            run(Command::new("mount").args(words).arg(image).arg(&self.path))?.ok()?;
+            run(Command::new("mount").args(words).arg(image).arg(&self.path))?.succeeds()?;
         }
         Ok(())
     }
@@ -78,7 +78,7 @@ impl Disk {
         run(Command::new("mount")
             .args(["-o", "remount,abort"])
             .arg(&self.path))?
-        .ok()?;
+        .succeeds()?;
         Ok(())
     }
 
@@ -87,7 +87,7 @@ impl Disk {
     /// # Errors
     /// Those of mount(8).
     pub fn mend(&self) -> Result<()> {
-        run(Command::new("umount").arg(&self.path))?.ok()?;
+        run(Command::new("umount").arg(&self.path))?.succeeds()?;
         // Mount namespaces that other tests created meanwhile may still hold the failed device, which would
         // be reused. So attach another device with the same content.
         if let Some(image) = &self.image {
@@ -140,7 +140,7 @@ impl Disk {
     /// Those of mount(8).
     pub fn set_read_only(&self, is_read_only: bool) -> Result<()> {
         let options = if is_read_only { "remount,ro" } else { "remount,rw" };
-        run(Command::new(need("mount")?).args(["-o", options]).arg(&self.path))?.ok()?;
+        run(Command::new(need("mount")?).args(["-o", options]).arg(&self.path))?.succeeds()?;
         Ok(())
     }
 }

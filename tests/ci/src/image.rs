@@ -49,6 +49,6 @@ impl ImageArchive {
         fs::copy(&self.0, &copy)?;
         cluster.user().own(&copy)?;
         let imported = cluster.skiff(format!("image import --name {name} {}", copy.display()));
-        imported.ok().map(drop)
+        imported.succeeds().map(drop)
     }
 }

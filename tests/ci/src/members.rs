@@ -161,7 +161,7 @@ impl Members {
     /// # Errors
     /// When there is no token.
     pub fn joining(&self, through: usize) -> Result<Vec<String>> {
-        let token = self.skiff(through, "token --server").ok()?;
+        let token = self.skiff(through, "token --server").succeeds()?;
         let words = ["--join", &self.url(through), "--token", token.trim()].map(str::to_owned);
         Ok(words.into())
     }

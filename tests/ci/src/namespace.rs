@@ -138,7 +138,7 @@ impl<'c> Namespace<'c> {
 
     fn apply_with_kubectl(&self, objects: &[Value]) -> Result<String> {
         let list = serde_json::json!({"apiVersion": "v1", "kind": "List", "items": objects});
-        self.kubectl_with_input("apply -f -", list.to_string()).ok()
+        self.kubectl_with_input("apply -f -", list.to_string()).succeeds()
     }
 
     /// A kube-rs handle of a kind in this namespace.
@@ -215,7 +215,7 @@ impl<'c> Namespace<'c> {
             matches!(phase, Some("Succeeded" | "Failed"))
         };
         let pod = self.wait_pod(name, "to end", ended)?;
-        let logs = self.kubectl(["logs", name]).ok()?;
+        let logs = self.kubectl(["logs", name]).succeeds()?;
         if pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Failed") {
             bail!("{name} failed: {}\n{logs}", serde_json::to_string(&pod.status)?);
         }

@@ -87,7 +87,7 @@ impl Netns {
 
     /// Runs `ip` in this namespace and returns what it prints.
     pub fn ip(&self, words: &str) -> Result<String> {
-        crate::run(self.command("ip").args(words.split_whitespace()))?.ok()
+        crate::run(self.command("ip").args(words.split_whitespace()))?.succeeds()
     }
 
     /// Connects this namespace with `other` by a veth pair: `name` here, `peer` there; both are up.

@@ -128,7 +128,7 @@ impl Registry {
                 .arg(work.path())
                 .arg(self.reference(tag))
                 .arg(text);
-            crate::run(&mut command)?.ok().context("make the image")?;
+            crate::run(&mut command)?.succeeds().context("make the image")?;
         }
         fs::write(done, "")?;
         Ok(())

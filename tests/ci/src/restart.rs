@@ -24,7 +24,7 @@ impl Cluster {
         self.install_current()?;
         match self.processes_with(Role::Server).is_empty() {
             true => self.restart_agents(),
-            false => self.replace_agents(|| self.up("").ok().map(drop)),
+            false => self.replace_agents(|| self.up("").succeeds().map(drop)),
         }
     }
 

@@ -25,7 +25,7 @@ fn https_load_scales_a_deployment_out_and_in_and_a_rollout_fails_no_request(user
     let lan = Lan::new()?;
     let server = lan.host(user)?;
     let far = lan.host(user)?;
-    server.up(server.node_options()).ok()?;
+    server.up(server.node_options()).succeeds()?;
     far.join(&server, "")?;
     server.wait_nodes_ready(&[&server, &far])?;
     let ns = server.namespace()?;
@@ -37,7 +37,7 @@ fn https_load_scales_a_deployment_out_and_in_and_a_rollout_fails_no_request(user
     ns.apply(&[json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "hello-tls"}, "type": "kubernetes.io/tls",
         "stringData": {"tls.crt": tls.cert.pem(), "tls.key": tls.signing_key.serialize_pem()}})])?;
     let manifest = MANIFEST.replace("127.0.0.1:5000/hello:v1", &image);
-    ns.kubectl_with_input("apply -f -", manifest).ok()?;
+    ns.kubectl_with_input("apply -f -", manifest).succeeds()?;
     start_cpu_load(&ns, &image)?;
     let hosts = [&server, &far];
     for host in hosts {
@@ -66,7 +66,8 @@ fn https_load_scales_a_deployment_out_and_in_and_a_rollout_fails_no_request(user
     has(&answers, &["Hello from hello-", "Bye from hello-"])?;
 
     let at_once = r#"{"spec":{"behavior":{"scaleDown":{"stabilizationWindowSeconds":0}}}}"#;
-    ns.kubectl(["patch", "hpa", "hello", "--patch", at_once]).ok()?;
+    ns.kubectl(["patch", "hpa", "hello", "--patch", at_once])
+        .succeeds()?;
     wait_replicas(&ns, "hello", |replicas| replicas == 1)?;
     wait_replicas(&ns, "busy", |replicas| replicas == 2)?;
     let reasons = [
@@ -74,7 +75,9 @@ fn https_load_scales_a_deployment_out_and_in_and_a_rollout_fails_no_request(user
         "New size: 1; reason: All metrics below target",
         "New size: 2; reason: cpu resource utilization",
     ];
-    eventually("the events", || has(&ns.kubectl("describe hpa").ok()?, &reasons))
+    eventually("the events", || {
+        has(&ns.kubectl("describe hpa").succeeds()?, &reasons)
+    })
 }
 
 /// Starts a Deployment that uses a few times the CPU that it requests, with an `autoscaling/v1` autoscaler.
@@ -90,21 +93,23 @@ fn start_cpu_load(ns: &Namespace<'_>, image: &str) -> Result<()> {
 fn scale_out_and_roll(ns: &Namespace<'_>, hosts: [&Host; 2]) -> Result<()> {
     wait_replicas(ns, "hello", |replicas| replicas > 1)?;
     let image = format!("web={}", ns.cluster().image("v2")?);
-    ns.kubectl(["set", "image", "deployment/hello", &image]).ok()?;
-    ns.kubectl("rollout status deployment/hello --timeout=60s").ok()?;
+    ns.kubectl(["set", "image", "deployment/hello", &image])
+        .succeeds()?;
+    ns.kubectl("rollout status deployment/hello --timeout=60s")
+        .succeeds()?;
     // The load goes on until the old pods have stopped.
     eventually("the old pods are gone", || {
         let images = ns
             .kubectl("get pods -l app=hello -o jsonpath={..spec.containers[0].image}")
-            .ok()?;
+            .succeeds()?;
         ensure!(!images.contains(":v1"), "{images}");
         Ok(())
     })?;
-    let nodes = ns.kubectl("top nodes").ok()?;
+    let nodes = ns.kubectl("top nodes").succeeds()?;
     ensure!(!nodes.contains("unknown"), "{nodes}");
     has(&nodes, &hosts.map(Host::name))?;
     has(
-        &ns.kubectl("top pods --containers").ok()?,
+        &ns.kubectl("top pods --containers").succeeds()?,
         &["hello-", "web", "busy-", "Mi"],
     )
 }
@@ -132,7 +137,7 @@ fn send(host: &Host, certificate: &Path, count: usize) -> Result<String> {
         certificate.display(),
         host.address()
     );
-    host.run("curl", options.as_str())?.ok()
+    host.run("curl", options.as_str())?.succeeds()
 }
 
 /// Waits until a Deployment has a wanted number of replicas, all ready.

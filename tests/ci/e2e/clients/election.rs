@@ -32,15 +32,15 @@ leaderelection.LeaderElection(election).run()
 fn a_killed_leader_is_followed_by_the_other_replica(cluster: &Cluster) -> Result<()> {
     let python = super::python::python()?;
     let ns = cluster.namespace()?;
-    ns.kubectl("create serviceaccount app").ok()?;
+    ns.kubectl("create serviceaccount app").succeeds()?;
     ns.kubectl("create role app --verb=get,create,update,patch --resource=leases.coordination.k8s.io")
-        .ok()?;
+        .succeeds()?;
     ns.kubectl(format!(
         "create rolebinding app --role=app --serviceaccount={}:app",
         ns.name()
     ))
-    .ok()?;
-    let token = ns.kubectl("create token app").ok()?;
+    .succeeds()?;
+    let token = ns.kubectl("create token app").succeeds()?;
     let script = cluster.home().join(format!("{}.py", ns.name()));
     fs::write(&script, SCRIPT)?;
     let ca = cluster.data_dir().join("pki/ca.crt");

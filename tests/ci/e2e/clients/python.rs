@@ -75,7 +75,7 @@ pub fn python() -> Result<PathBuf> {
         };
         if !has_client() {
             let python = skiff_tests::need("python3")?;
-            skiff_tests::run(Command::new(python).args(["-m", "venv"]).arg(&venv))?.ok()?;
+            skiff_tests::run(Command::new(python).args(["-m", "venv"]).arg(&venv))?.succeeds()?;
             // The timeout of `run` is bypassed, because pip downloads packages. Compiling all of their
             // modules would take most of the time.
             let install = ["-m", "pip", "install", "--quiet", "--no-compile", "kubernetes"];
@@ -105,7 +105,7 @@ fn the_python_client_lists_watches_patches_and_executes(cluster: &Cluster) -> Re
         .arg(script)
         .arg(ns.name())
         .env("KUBECONFIG", cluster.kubeconfig());
-    let text = skiff_tests::run(&mut command)?.ok()?;
+    let text = skiff_tests::run(&mut command)?.succeeds()?;
     has(
         &text,
         &[
@@ -128,10 +128,10 @@ fn input_arrives_although_the_client_closes_at_once(cluster: &Cluster) -> Result
     command
         .args(["-c", COPY_SCRIPT, ns.name()])
         .env("KUBECONFIG", cluster.kubeconfig());
-    skiff_tests::run(&mut command)?.ok()?;
+    skiff_tests::run(&mut command)?.succeeds()?;
     eventually("all input", || {
         same(
-            ns.kubectl("exec p -- wc -c /dev/shm/copied").ok()?.trim(),
+            ns.kubectl("exec p -- wc -c /dev/shm/copied").succeeds()?.trim(),
             "1000005 /dev/shm/copied",
         )
     })

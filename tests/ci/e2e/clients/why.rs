@@ -27,7 +27,7 @@ const OVERFLOWING: &str = "[...document.querySelectorAll('header *, main *')]
 fn the_command_and_the_dashboard_explain_broken_applications(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     deploy(&host, &ns)?;
     command(&host, &ns)?;
@@ -83,13 +83,13 @@ fn deploy(host: &Host, ns: &Namespace) -> Result<()> {
         "expose deployment web --name balancer --type LoadBalancer --port 8001 --target-port 8080",
         &format!("create cronjob yearly --schedule @yearly --image {image}"),
     ] {
-        ns.kubectl(words).ok()?;
+        ns.kubectl(words).succeeds()?;
     }
     Ok(())
 }
 
 fn get(host: &Host, url: &str) -> Result<String> {
-    host.run("curl", ["-sS", "--noproxy", "*", url])?.ok()
+    host.run("curl", ["-sS", "--noproxy", "*", url])?.succeeds()
 }
 
 fn command(host: &Host, ns: &Namespace) -> Result<()> {
@@ -141,21 +141,24 @@ fn command(host: &Host, ns: &Namespace) -> Result<()> {
 fn a_warning_lasts_as_long_as_its_fault(host: &Host, ns: &Namespace) -> Result<()> {
     let why = || host.skiff(format!("why -n {} svc/low", ns.name()));
     ns.kubectl("expose deployment web --name low --type LoadBalancer --port 81 --target-port 8080")
-        .ok()?;
+        .succeeds()?;
     eventually("the warning", || {
         has(&why().stdout, &["Service low", "1024", "Try: "])
     })?;
     ns.kubectl(
         r#"patch service low --type json -p [{"op":"replace","path":"/spec/ports/0/port","value":8081}]"#,
     )
-    .ok()?;
-    eventually("the warning to end", || why().ok()).map(drop)
+    .succeeds()?;
+    eventually("the warning to end", || why().succeeds()).map(drop)
 }
 
 fn tenant(host: &Host, ns: &Namespace) -> Result<()> {
     ns.kubectl("create rolebinding viewer --clusterrole=view --user=viewer")
-        .ok()?;
-    let mut config: Value = host.kubectl("config view --raw --minify -o json").ok()?.parse()?;
+        .succeeds()?;
+    let mut config: Value = host
+        .kubectl("config view --raw --minify -o json")
+        .succeeds()?
+        .parse()?;
     config["users"][0]["user"]["as"] = "viewer".into();
     config["contexts"][0]["context"]["namespace"] = ns.name().into();
     let file = host.home().join("viewer.json");
@@ -240,7 +243,7 @@ fn releases(
             .current_dir(&chart)
             .env("KUBECONFIG", host.kubeconfig())
             .env("HOME", chart.path()))?
-        .ok()?;
+        .succeeds()?;
     }
     show("/search?ns=NS&q=login", &["Secret"])?;
     show(&format!("/search?ns=NS&q={PASSWORD}"), &["No objects"])?;

@@ -13,8 +13,8 @@ use skiff_tests::Host;
 fn save_image(host: &Host) -> Result<()> {
     let dir = host.home().join("web").display().to_string();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/hello-image.sh");
-    host.run("bash", [script, &dir, "-"])?.ok()?;
+    host.run("bash", [script, &dir, "-"])?.succeeds()?;
     host.run("tar", format!("-cf {dir}.tar -C {dir}/layout ."))?
-        .ok()?;
+        .succeeds()?;
     host.user().own(&host.home().join("web.tar"))
 }

@@ -34,7 +34,7 @@ fn protections_outlast_restarts_and_a_restore(user: User) -> Result<()> {
         .skiff(
             "up --node-name laptop --local-only --audit-policy-file policy.yaml --audit-log-path audit.log",
         )?
-        .ok()?;
+        .succeeds()?;
     check_protected()?;
     check_settings_as_json(&host)?;
     for words in [
@@ -50,30 +50,30 @@ fn protections_outlast_restarts_and_a_restore(user: User) -> Result<()> {
         "backup cluster.backup",
         "down",
     ] {
-        shell.skiff(words)?.ok()?;
+        shell.skiff(words)?.succeeds()?;
     }
 
     fs::remove_file(&audit_log)?;
-    shell.skiff("up")?.ok()?;
+    shell.skiff("up")?.succeeds()?;
     check_protected()?;
-    shell.skiff("down")?.ok()?;
+    shell.skiff("down")?.succeeds()?;
     shell.skiff("up --service-cidr 10.100.0.0/16")?;
     shell.skiff("install server --dry-run")?;
 
     shell.note("The user removes policy.yaml.");
     fs::remove_file(host.home().join("policy.yaml"))?;
     shell.skiff("up")?;
-    shell.skiff("up --forget-flags")?.ok()?;
+    shell.skiff("up --forget-flags")?.succeeds()?;
     ensure!(
         is_api_open(&lan, &host)?,
         "the API is still closed to the network"
     );
-    shell.skiff("down --purge")?.ok()?;
+    shell.skiff("down --purge")?.succeeds()?;
 
     fs::remove_file(&audit_log)?;
     shell.write("policy.yaml", POLICY)?;
-    shell.skiff("restore cluster.backup")?.ok()?;
-    shell.skiff("up --node-name laptop")?.ok()?;
+    shell.skiff("restore cluster.backup")?.succeeds()?;
+    shell.skiff("up --node-name laptop")?.succeeds()?;
     check_protected()?;
     shell.check("one_cluster")
 }
@@ -92,7 +92,7 @@ fn is_api_open(lan: &Lan, host: &Host) -> Result<bool> {
 
 /// Checks one setting of each source in `skiff config -o json`. The snapshot has all settings as a table.
 fn check_settings_as_json(host: &Host) -> Result<()> {
-    let config: Value = serde_json::from_str(&host.skiff("config -o json").ok()?)?;
+    let config: Value = serde_json::from_str(&host.skiff("config -o json").succeeds()?)?;
     same(&config["running"], &json!(true))?;
     same(&config["dataDir"], &json!(host.data_dir()))?;
     let settings = config["settings"].as_array().context("the settings")?;

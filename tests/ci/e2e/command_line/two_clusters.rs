@@ -42,14 +42,14 @@ fn commands_follow_kubeconfig_and_a_purge_refuses_to(user: User) -> Result<()> {
     save_image(&host)?;
     let mut shell = Transcript::new(&host)?;
 
-    shell.skiff("up --node-name laptop")?.ok()?;
-    let started = shell.skiff("up --name shop --node-name till")?.ok()?;
+    shell.skiff("up --node-name laptop")?.succeeds()?;
+    let started = shell.skiff("up --name shop --node-name till")?.succeeds()?;
     let kubeconfig = started
         .lines()
         .find_map(|line| line.strip_prefix("  export KUBECONFIG="));
     let kubeconfig = Path::new(kubeconfig.context("the next steps")?);
     shell.export_kubeconfig(kubeconfig.into());
-    shell.skiff("image import web.tar --name web:v1")?.ok()?;
+    shell.skiff("image import web.tar --name web:v1")?.succeeds()?;
     shell.note("The user runs the imported image in shop, as the pod web with a Service and a volume.");
     run_web(&host, kubeconfig)?;
     for words in [
@@ -105,9 +105,9 @@ fn run_web(host: &Host, kubeconfig: &Path) -> Result<()> {
     ]});
     let mut create = host.kubectl_command("create -f -");
     create.env("KUBECONFIG", kubeconfig);
-    run_with_input(&mut create, objects.to_string().as_bytes())?.ok()?;
+    run_with_input(&mut create, objects.to_string().as_bytes())?.succeeds()?;
     eventually("the Service of shop", || {
-        host.skiff(format!("--name shop {REQUEST}")).ok()
+        host.skiff(format!("--name shop {REQUEST}")).succeeds()
     })?;
     Ok(())
 }

@@ -24,11 +24,11 @@ fn the_classes_of_kind_and_k3s_work_once_asked_for_and_until_they_exist(user: Us
             flags.iter().map(ToString::to_string).collect(),
         ]
         .concat())
-            .ok()
+            .succeeds()
     };
     // The cluster is like one of an earlier release, whose first start after the upgrade names no such flag.
     up(&["--class-aliases=false"])?;
-    host.down().ok()?;
+    host.down().succeeds()?;
     up(&[])?;
     let ns = host.namespace()?;
     let image = host.image("v1")?;
@@ -38,7 +38,7 @@ fn the_classes_of_kind_and_k3s_work_once_asked_for_and_until_they_exist(user: Us
             "create ingress {class} --class {class} --rule {class}.test/*=web:80"
         ));
         same(created.stderr.contains("--class-aliases"), class != "skiff")?;
-        created.ok()?;
+        created.succeeds()?;
     }
     has(
         &ns.kubectl_with_input("create -f -", claim("standard").to_string())
@@ -49,13 +49,13 @@ fn the_classes_of_kind_and_k3s_work_once_asked_for_and_until_they_exist(user: Us
         eventually(class, || {
             let request =
                 format!("-s -m 5 -o /dev/null -w %{{http_code}} -H Host:{class}.test http://127.0.0.1:8080");
-            same(&*host.run("curl", request)?.ok()?, status)
+            same(&*host.run("curl", request)?.succeeds()?, status)
         })
     };
     answers("skiff", "200")?;
     answers("nginx", "404")?;
 
-    host.down().ok()?;
+    host.down().succeeds()?;
     up(&["--class-aliases"])?;
     answers("nginx", "200")?;
     answers("traefik", "200")?;
@@ -70,12 +70,14 @@ fn the_classes_of_kind_and_k3s_work_once_asked_for_and_until_they_exist(user: Us
     eventually("the user's volume", || {
         same(
             &*ns.kubectl("get pvc local-path -o jsonpath={.spec.volumeName}")
-                .ok()?,
+                .succeeds()?,
             "own",
         )
     })?;
     eventually("the events", || {
-        let events = ns.kubectl("get events --field-selector reason=ClassAlias").ok()?;
+        let events = ns
+            .kubectl("get events --field-selector reason=ClassAlias")
+            .succeeds()?;
         has(
             &events,
             &[
@@ -101,7 +103,7 @@ fn the_classes_of_kind_and_k3s_work_once_asked_for_and_until_they_exist(user: Us
     eventually("the addresses to go", || {
         let addresses = ns
             .kubectl("get ingress nginx traefik -o jsonpath={.items[*].status.loadBalancer.ingress}")
-            .ok()?;
+            .succeeds()?;
         ensure!(addresses.trim().is_empty(), "{addresses}");
         Ok(())
     })

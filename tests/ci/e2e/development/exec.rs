@@ -16,18 +16,18 @@ fn a_host_command_reaches_services_and_the_api_as_its_own_user(user: User) -> Re
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     has(&host.skiff("exec -- true").fails(1)?, &["no node runs here"])?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     ns.apply(&[web_deployment("web", &host.image("v1")?, 1), web_service("web")])?;
     let exec = |script: &str| host.skiff(["exec", "-n", ns.name(), "--", "sh", "-c", script]);
     let resolver = fs::read("/etc/resolv.conf")?;
     let request = "curl -sSf -m 3 --noproxy '*' http://web";
-    eventually("the Service", || has(&exec(request).ok()?, &["web-"]))?;
-    has(&exec("kubectl get nodes").ok()?, &[host.name()])?;
+    eventually("the Service", || has(&exec(request).succeeds()?, &["web-"]))?;
+    has(&exec("kubectl get nodes").succeeds()?, &[host.name()])?;
     let identity = "id -u; id -g; grep CapEff /proc/self/status";
     same(
-        exec(identity).ok()?,
-        run(user.command("/bin/sh")?.args(["-c", identity]))?.ok()?,
+        exec(identity).succeeds()?,
+        run(user.command("/bin/sh")?.args(["-c", identity]))?.succeeds()?,
     )?;
     exec("exit 7").fails(7)?;
     host.skiff("exec -- /nowhere").fails(127)?;
@@ -45,7 +45,7 @@ fn a_host_command_reaches_services_and_the_api_as_its_own_user(user: User) -> Re
     lasting.line(|line| line == "started")?;
     let agents = host.processes_with(Role::Agent);
     agents.iter().for_each(|agent| agent.kill());
-    eventually("a new agent", || exec("true").ok())?;
+    eventually("a new agent", || exec("true").succeeds())?;
     fs::write(go, "")?;
     has(&lasting.end()?.1, &["web-"])?;
 
@@ -85,7 +85,7 @@ fn keeps_cluster_dns_when_the_host_replaces_files(host: &Host, namespace: &str) 
         .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
         .envs(exec.get_envs().filter_map(|(name, value)| Some((name, value?))));
     has(
-        &run(&mut command)?.ok()?,
+        &run(&mut command)?.succeeds()?,
         &[".svc.cluster.local\nreplaced\nreplaced"],
     )
 }

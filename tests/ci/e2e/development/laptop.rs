@@ -23,7 +23,7 @@ fn a_load_balancer_answers_on_localhost_and_leaves_a_programs_port_alone(user: U
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     let program = host.inside(|| TcpListener::bind("127.0.0.1:8002"))?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     ns.apply(&[web_deployment("web", &host.image("v1")?, 1)])?;
     let answers_on = |ports: &[u16]| {
@@ -34,7 +34,7 @@ fn a_load_balancer_answers_on_localhost_and_leaves_a_programs_port_alone(user: U
         ns.apply(&[service])?;
         eventually("an answer", || {
             host.run("curl", format!("-sSf -m 1 http://localhost:{}", ports[0]))?
-                .ok()
+                .succeeds()
         })
     };
     answers_on(&[8001, 8002])?;
@@ -71,7 +71,7 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
     ];
     let flags = format!("{} --ingress-http-port 8080", registry_flag(&host)?);
     host.up(format!("--local-only --host-loopback-port {chosen} {flags} {nodes}").trim())
-        .ok()?;
+        .succeeds()?;
 
     let ns = host.namespace()?;
     let mut web = web_deployment("web", &host.image("v1")?, 1);
@@ -81,9 +81,9 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
     service["spec"]["externalIPs"] = json!([host.address()]);
     service["spec"]["ports"] = json!([{"port": 8001, "targetPort": "http", "nodePort": 30080}]);
     ns.apply(&[web, service])?;
-    ns.kubectl("create ingress web --rule /*=web:8001").ok()?;
+    ns.kubectl("create ingress web --rule /*=web:8001").succeeds()?;
     ns.kubectl("create service nodeport empty --tcp 80 --node-port 30081")
-        .ok()?;
+        .succeeds()?;
 
     let fetch = |url: String| ns.kubectl(format!("exec deploy/web -- wget -qO- http://{url}"));
     let from_pod = |port: &str| fetch(format!("host.skiff.internal:{port}"));
@@ -91,18 +91,18 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
         for port in [8001, 8080, 30080] {
             eventually("an answer on localhost", || {
                 host.run("curl", format!("-sSf -m 1 http://localhost:{port}"))?
-                    .ok()
+                    .succeeds()
             })?;
         }
         eventually("a refusal", || {
             host.run("curl", "-sS -m 1 http://localhost:30081")?.fails(7)
         })?;
-        eventually("the machine", || from_pod(public).ok())?;
+        eventually("the machine", || from_pod(public).succeeds())?;
         has(&from_pod(private).fails(1)?, &["refused"])?;
         let node = ns
             .kubectl("get pods -o jsonpath={.items[0].status.hostIP}")
-            .ok()?;
-        eventually("the host port", || fetch(format!("{node}:8090")).ok())?;
+            .succeeds()?;
+        eventually("the host port", || fetch(format!("{node}:8090")).succeeds())?;
         listens_only_on_loopback(&host, public)
     };
     is_served_locally()?;
@@ -116,20 +116,20 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
     ns.apply(&[thief])?;
     eventually("the Service", || {
         host.run("curl", format!("-sSf -m 1 http://127.0.0.1:{public}"))?
-            .ok()
+            .succeeds()
     })?;
-    has(&from_pod(public).ok()?, &["the machine"])?;
-    ns.kubectl("delete service/thief").ok()?;
-    has(&from_pod(chosen).ok()?, &["the machine"])?;
+    has(&from_pod(public).succeeds()?, &["the machine"])?;
+    ns.kubectl("delete service/thief").succeeds()?;
+    has(&from_pod(chosen).succeeds()?, &["the machine"])?;
 
-    host.down().ok()?;
+    host.down().succeeds()?;
     has(
         &host.up("--listen 0.0.0.0").fails(1)?,
         &["--listen", "--local-only"],
     )?;
     let restarted = host.up(flags);
     has(&restarted.stderr, &["keeping", "--local-only"])?;
-    restarted.ok()?;
+    restarted.succeeds()?;
     is_served_locally()?;
     // A flag that opens something is not remembered.
     has(&from_pod(chosen).fails(1)?, &["refused"])
@@ -137,7 +137,7 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
 
 /// Fails if a TCP or UDP socket of the host listens beyond loopback, except on the port `other`.
 pub fn listens_only_on_loopback(host: &Host, other: &str) -> Result<()> {
-    for line in host.run("ss", "-Hlntup")?.ok()?.lines() {
+    for line in host.run("ss", "-Hlntup")?.succeeds()?.lines() {
         let local = line.split_whitespace().nth(4).context("an address")?;
         let (address, port) = local.rsplit_once(':').context("a port")?;
         let address = address.trim_matches(['[', ']']).parse::<IpAddr>();

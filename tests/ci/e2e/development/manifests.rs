@@ -26,9 +26,9 @@ fn an_object_waits_for_its_definition_and_follows_its_file(user: User) -> Result
     let widget = |field: &str, size: u32| json!({"apiVersion": "a.test/v1", "kind": "Widget", "metadata": {"name": "w", "namespace": "shop"}, field: size});
     let dir = write_manifest(&host, "a.yaml", &[widget("size", 1)])?;
     write_manifest(&host, "b.yaml", &[object("Namespace", "shop")])?;
-    host.up(["--manifests", &dir]).ok()?;
+    host.up(["--manifests", &dir]).succeeds()?;
     has(
-        &host.skiff("status").ok()?,
+        &host.skiff("status").succeeds()?,
         &[
             "1 objects applied",
             "a.yaml: Widget w",
@@ -42,12 +42,12 @@ fn an_object_waits_for_its_definition_and_follows_its_file(user: User) -> Result
         "spec": {"group": "a.test", "scope": "Namespaced", "names": {"plural": "widgets", "kind": "Widget"},
             "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]}});
     host.kubectl_with_input("create -f -", definition.to_string())
-        .ok()?;
+        .succeeds()?;
     let has_size = |size| {
         has(
             &host
                 .kubectl("get --raw /apis/a.test/v1/namespaces/shop/widgets/w")
-                .ok()?,
+                .succeeds()?,
             &[&format!("\"size\":{size}")],
         )
     };
@@ -56,7 +56,7 @@ fn an_object_waits_for_its_definition_and_follows_its_file(user: User) -> Result
     eventually("the change", || has_size(2))?;
     write_manifest(&host, "a.yaml", &[widget("sise", 3)])?;
     eventually("the error", || {
-        has(&host.skiff("status -o json").ok()?, &["sise"])
+        has(&host.skiff("status -o json").succeeds()?, &["sise"])
     })?;
     has(&host.skiff("why -A").stdout, &["ManifestsFailed"])?;
     has_size(2)?;
@@ -64,9 +64,9 @@ fn an_object_waits_for_its_definition_and_follows_its_file(user: User) -> Result
     // `kubectl apply` takes a repeated variable and an exported object, which server-side apply refuses.
     let mut exported: Value = host
         .kubectl("create deployment twice --image absent.test/a --replicas 0 -o json")
-        .ok()?
+        .succeeds()?
         .parse()?;
-    host.kubectl("delete deployment twice").ok()?;
+    host.kubectl("delete deployment twice").succeeds()?;
     exported["spec"]["template"]["spec"]["containers"][0]["env"] =
         json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]);
     let mut plain = exported.clone();
@@ -78,12 +78,12 @@ fn an_object_waits_for_its_definition_and_follows_its_file(user: User) -> Result
             same(
                 &*host
                     .kubectl("get deployment twice -o jsonpath={.spec.paused}")
-                    .ok()?,
+                    .succeeds()?,
                 paused,
             )
         })?;
     }
-    eventually("the problem to end", || host.skiff("why -A").ok()).map(drop)
+    eventually("the problem to end", || host.skiff("why -A").succeeds()).map(drop)
 }
 
 fn a_folder_that_a_stranger_made_in_tmp_is_refused(user: User) -> Result<()> {
@@ -98,26 +98,30 @@ fn pruning_deletes_only_what_the_folder_created(user: User) -> Result<()> {
     let host = lan.host(user)?;
     let secrets = ["removed", "moved", "recreated", "owner"].map(|name| object("Secret", name));
     let dir = write_manifest(&host, "a.yaml", &secrets)?;
-    host.up("").ok()?;
-    host.kubectl("create secret generic adopted").ok()?;
-    host.down().ok()?;
+    host.up("").succeeds()?;
+    host.kubectl("create secret generic adopted").succeeds()?;
+    host.down().succeeds()?;
     write_manifest(
         &host,
         "b.yaml",
         &[object("Secret", "adopted"), object("Namespace", "shop")],
     )?;
-    has(&host.up(["--manifests", &dir]).ok()?, &["applied 6 objects"])?;
-    host.kubectl("delete secret recreated").ok()?;
-    host.kubectl("create secret generic recreated").ok()?;
+    has(
+        &host.up(["--manifests", &dir]).succeeds()?,
+        &["applied 6 objects"],
+    )?;
+    host.kubectl("delete secret recreated").succeeds()?;
+    host.kubectl("create secret generic recreated").succeeds()?;
 
     let mut claim = object("PersistentVolumeClaim", "data");
     let uid = host
         .kubectl("get secret owner -o jsonpath={.metadata.uid}")
-        .ok()?;
+        .succeeds()?;
     claim["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "v1", "kind": "Secret", "name": "owner", "uid": uid}]);
     claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
-    host.kubectl_with_input("create -f -", claim.to_string()).ok()?;
+    host.kubectl_with_input("create -f -", claim.to_string())
+        .succeeds()?;
 
     fs::rename(&dir, host.home().join("elsewhere"))?;
     has(
@@ -132,14 +136,14 @@ fn pruning_deletes_only_what_the_folder_created(user: User) -> Result<()> {
     write_manifest(&host, "broken.yaml", &[])?;
     has(&host.skiff("manifests prune").fails(1)?, &["--yes"])?;
 
-    host.down().ok()?;
-    host.up(["--manifests", &dir]).ok()?;
+    host.down().succeeds()?;
+    host.up(["--manifests", &dir]).succeeds()?;
     has(
-        &host.skiff("manifests prune --yes").ok()?,
+        &host.skiff("manifests prune --yes").succeeds()?,
         &["keeping Namespace shop", "deleted Secret default/removed"],
     )?;
     same(
-        host.kubectl("get secrets -o name").ok()?.as_str(),
+        host.kubectl("get secrets -o name").succeeds()?.as_str(),
         "secret/adopted\nsecret/moved\nsecret/owner\nsecret/recreated\n",
     )
 }

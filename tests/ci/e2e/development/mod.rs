@@ -19,7 +19,7 @@ struct Named<'h>(&'h Host);
 
 impl Named<'_> {
     fn list(&self) -> Result<Vec<Value>> {
-        let mut all: Vec<Value> = serde_json::from_str(&self.0.skiff("clusters -o json").ok()?)?;
+        let mut all: Vec<Value> = serde_json::from_str(&self.0.skiff("clusters -o json").succeeds()?)?;
         all.retain(|cluster| cluster["name"].is_string());
         Ok(all)
     }

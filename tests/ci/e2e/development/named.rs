@@ -29,7 +29,7 @@ fn clusters_that_start_together_serve_the_same_node_port(user: User) -> Result<(
     let dir = write_manifest(host, "web.yaml", &[web, service])?;
     let up = &format!("up --manifests {dir} {}", registry_flag(host)?);
     let started: Vec<_> = thread::scope(|scope| {
-        let start = |number| scope.spawn(move || host.skiff(format!("{up} --name c{number}")).ok());
+        let start = |number| scope.spawn(move || host.skiff(format!("{up} --name c{number}")).succeeds());
         let threads: Vec<_> = (0..count).map(start).collect();
         threads
             .into_iter()
@@ -46,7 +46,7 @@ fn clusters_that_start_together_serve_the_same_node_port(user: User) -> Result<(
         for port in [30080, 8001, 8090] {
             let request = format!("-sSf -m 5 http://{}:{port}", address.context("an address")?);
             answers.insert(eventually("an answer", || {
-                host.run("curl", request.as_str())?.ok()
+                host.run("curl", request.as_str())?.succeeds()
             })?);
         }
     }
@@ -59,37 +59,37 @@ fn a_named_cluster_remembers_its_flags_and_outlives_the_unnamed_one(user: User) 
     let named = Named(&host);
     let config = host.home().join("config.yaml");
     fs::write(&config, "port: 6443\ninsecure-registry: r.test\n")?;
-    host.up("").ok()?;
+    host.up("").succeeds()?;
     run(host
         .skiff_command("up --name a --max-pods 7 --tls-san a.test")?
         .env("SKIFF_CONFIG", config))?
-    .ok()?;
-    host.skiff("--name a kubectl create configmap kept").ok()?;
+    .succeeds()?;
+    host.skiff("--name a kubectl create configmap kept").succeeds()?;
     host.kubectl("get configmap kept").fails(1)?;
     for command in ["kubectl get configmap kept", "why configmap/kept"] {
         run(host
             .skiff_command(format!("--name a {command}"))?
             .env("KUBECONFIG", host.kubeconfig()))?
-        .ok()?;
+        .succeeds()?;
     }
     let complete = |words: &str| {
         let mut command = host.skiff_command(format!("-- skiff {words}"))?;
-        run(command.env("SKIFF_COMPLETE", "fish"))?.ok()
+        run(command.env("SKIFF_COMPLETE", "fish"))?.succeeds()
     };
     same(complete("down --name=")?.trim(), "--name=a")?;
-    host.skiff("up --name a").ok()?;
-    host.skiff("down --purge --yes").ok()?;
+    host.skiff("up --name a").succeeds()?;
+    host.skiff("down --purge --yes").succeeds()?;
 
     let restart = |flags: &str| -> Result<String> {
-        host.skiff("down --name a").ok()?;
-        host.skiff(format!("up --name a {flags}")).ok()?;
+        host.skiff("down --name a").succeeds()?;
+        host.skiff(format!("up --name a {flags}")).succeeds()?;
         let processes = host.processes().into_iter().map(|process| process.command);
         Ok(processes
             .filter(|command| command.contains("/clusters/a "))
             .collect())
     };
-    host.skiff("down --name a").ok()?;
-    host.skiff("up --name b").ok()?;
+    host.skiff("down --name a").succeeds()?;
+    host.skiff("up --name b").succeeds()?;
     has(
         &restart("--max-pods 250")?,
         &["--port=16000", "--tls-san=a.test", "--max-pods=250"],
@@ -97,14 +97,14 @@ fn a_named_cluster_remembers_its_flags_and_outlives_the_unnamed_one(user: User) 
     ensure!(!restart("")?.contains("r.test"));
     ensure!(!restart("--forget-flags")?.contains("--tls-san"));
 
-    host.skiff("down --name a").ok()?;
+    host.skiff("down --name a").succeeds()?;
     same(named.list()?[0]["running"].as_bool(), Some(false))?;
     let _taken = host.inside(|| TcpListener::bind("127.0.0.1:16000"))?;
     has(&restart("")?, &["--port=16020"])?;
     run(host
         .skiff_command("kubectl get configmap kept")?
         .env("SKIFF_CLUSTER", "a"))?
-    .ok()
+    .succeeds()
     .map(drop)
 }
 
@@ -120,15 +120,15 @@ fn a_node_leaves_the_host_interface_of_another_alone(user: User) -> Result<()> {
             .map(|line| line[..9].to_owned())
             .collect())
     };
-    host.up("").ok()?;
+    host.up("").succeeds()?;
     let name = interfaces()?.pop_first().context("an interface")?;
-    host.down().ok()?;
+    host.down().succeeds()?;
     netns.ip(&format!("link add {name} group 5 type bridge"))?;
-    host.up("").ok()?;
+    host.up("").succeeds()?;
     same(interfaces()?.len(), 2)?;
     eventually("the API's Service", || {
-        host.run("curl", "-ksS -m 5 https://10.96.0.1/livez")?.ok()
+        host.run("curl", "-ksS -m 5 https://10.96.0.1/livez")?.succeeds()
     })?;
-    host.down().ok()?;
+    host.down().succeeds()?;
     netns.ip(&format!("link delete {name}")).map(drop)
 }

@@ -34,7 +34,7 @@ fn web_pod(node: &str, image: &str) -> Value {
 }
 
 fn states(host: &Host) -> Result<String> {
-    let nodes: Vec<Value> = serde_json::from_str(&host.skiff("node list -o json").ok()?)?;
+    let nodes: Vec<Value> = serde_json::from_str(&host.skiff("node list -o json").succeeds()?)?;
     let states: Vec<_> = nodes.iter().filter_map(|node| node["state"].as_str()).collect();
     Ok(states.join(" "))
 }
@@ -46,22 +46,23 @@ fn a_cluster_outlives_its_first_server_and_its_switch(user: User) -> Result<()> 
         "--servers 3 --ingress-http-port 8080 {}",
         registry_flag(&host)?
     ))
-    .ok()?;
+    .succeeds()?;
     let ns = host.namespace()?;
     ns.apply(&[web_pod("node-3", &host.image("v1")?), web_service("web")])?;
-    ns.kubectl("create ingress web --rule /*=web:80").ok()?;
+    ns.kubectl("create ingress web --rule /*=web:80").succeeds()?;
     let node_port = ns.node_address("web")?;
     let is_served = || {
         eventually("the API, Service, NodePort and Ingress", || {
-            ns.kubectl("exec node-3 -- true").ok()?;
-            ns.kubectl("logs node-3").ok()?;
+            ns.kubectl("exec node-3 -- true").succeeds()?;
+            ns.kubectl("logs node-3").succeeds()?;
             host.skiff(format!(
                 "exec -n {} -- curl -sSf -m 1 --noproxy * http://web",
                 ns.name()
             ))
-            .ok()?;
-            host.run("curl", format!("-sSf -m 1 http://{node_port}"))?.ok()?;
-            host.run("curl", "-sSf -m 1 http://127.0.0.1:8080")?.ok()
+            .succeeds()?;
+            host.run("curl", format!("-sSf -m 1 http://{node_port}"))?
+                .succeeds()?;
+            host.run("curl", "-sSf -m 1 http://127.0.0.1:8080")?.succeeds()
         })
     };
     let first_to_second = || {
@@ -69,29 +70,29 @@ fn a_cluster_outlives_its_first_server_and_its_switch(user: User) -> Result<()> 
     };
     is_served()?;
 
-    host.skiff("node kill 1").ok()?;
+    host.skiff("node kill 1").succeeds()?;
     same(&*states(&host)?, "stopped running running")?;
     same(host.processes_with(Role::Server).len(), 2)?;
     is_served()?;
-    has(&host.skiff("clusters").ok()?, &["running"])?;
-    host.skiff("node start node-1").ok()?;
+    has(&host.skiff("clusters").succeeds()?, &["running"])?;
+    host.skiff("node start node-1").succeeds()?;
 
-    host.skiff("node partition 1").ok()?;
+    host.skiff("node partition 1").succeeds()?;
     let agents = host.processes_with(Role::Agent);
     let switch = host.processes_with(Role::Switch).pop().context("a switch")?;
     switch.kill();
     is_served()?;
     first_to_second().fails(28)?;
-    host.skiff("node heal").ok()?;
-    eventually("the partition to end", || first_to_second().ok())?;
+    host.skiff("node heal").succeeds()?;
+    eventually("the partition to end", || first_to_second().succeeds())?;
     same(host.processes_with(Role::Agent), agents)?;
 
-    host.down().ok()?;
+    host.down().succeeds()?;
     same(host.processes(), Vec::new())?;
-    host.skiff("up --port 7443").ok()?;
-    host.skiff("node remove 2").ok()?;
-    ensure!(!host.skiff("status").ok()?.contains("node-2"));
-    host.skiff("exec -- kubectl get node node-3").ok().map(drop)
+    host.skiff("up --port 7443").succeeds()?;
+    host.skiff("node remove 2").succeeds()?;
+    ensure!(!host.skiff("status").succeeds()?.contains("node-2"));
+    host.skiff("exec -- kubectl get node node-3").succeeds().map(drop)
 }
 
 fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
@@ -104,8 +105,8 @@ fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
         "--servers 3 --backup-interval 1s --backup-dir {dir} {}",
         registry_flag(&host)?
     ))
-    .ok()?;
-    host.kubectl("cordon node-2 node-3").ok()?;
+    .succeeds()?;
+    host.kubectl("cordon node-2 node-3").succeeds()?;
     for (version, kind) in [
         ("apps/v1", "StatefulSet"),
         ("apps/v1", "DaemonSet"),
@@ -119,29 +120,30 @@ fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
             _ => spec["selector"] = json!({"matchLabels": labels}),
         }
         let object = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "web"}, "spec": spec});
-        host.kubectl_with_input("apply -f -", object.to_string()).ok()?;
+        host.kubectl_with_input("apply -f -", object.to_string())
+            .succeeds()?;
     }
     let running_on = |node: &str, count: usize| {
         eventually("the pods", || {
             let pods = host.kubectl(format!(
                 "get pods -o name --field-selector status.phase=Running,spec.nodeName={node}"
             ));
-            same(pods.ok()?.lines().count(), count)
+            same(pods.succeeds()?.lines().count(), count)
         })
     };
     running_on("node-1", 3)?;
-    host.kubectl("uncordon node-2").ok()?;
+    host.kubectl("uncordon node-2").succeeds()?;
 
     has(&host.skiff("node kill 1 2 --evict").fails(1)?, &["quorum"])?;
     same(&*states(&host)?, "running running running")?;
-    host.skiff("node kill 1 --evict").ok()?;
+    host.skiff("node kill 1 --evict").succeeds()?;
     has(&host.skiff("status").fails(1)?, &["not ready: node-1"])?;
     running_on("node-2", 3)?;
     running_on("node-1", 1)?;
 
-    host.kubectl("create quota late").ok()?;
+    host.kubectl("create quota late").succeeds()?;
     has(
-        &host.skiff(format!("backup {dir}/manual")).ok()?,
+        &host.skiff(format!("backup {dir}/manual")).succeeds()?,
         &["resourcequotas"],
     )?;
     has(
@@ -153,10 +155,12 @@ fn the_work_of_a_killed_server_moves_to_the_others(user: User) -> Result<()> {
         has(&fs::read_to_string(&log)?, &["saved a backup"])
     })?;
 
-    host.skiff("node start 1").ok()?;
+    host.skiff("node start 1").succeeds()?;
     eventually("the taints to go", || {
         same(
-            &*host.kubectl("get node node-1 -o jsonpath={.spec.taints}").ok()?,
+            &*host
+                .kubectl("get node node-1 -o jsonpath={.spec.taints}")
+                .succeeds()?,
             "",
         )
     })
@@ -222,7 +226,7 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
     covered
         .env_clear()
         .envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-    run(covered.envs(up.get_envs().filter_map(|(name, value)| Some((name, value?)))))?.ok()?;
+    run(covered.envs(up.get_envs().filter_map(|(name, value)| Some((name, value?)))))?.succeeds()?;
 
     let ns = host.namespace()?;
     let image = at(registry.reference("v1"), "r.test");
@@ -230,22 +234,23 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
     ns.wait_ready("node-2")?;
     stop_resolver(resolver, "127.0.0.53:53")?;
     has(
-        &ns.kubectl("exec node-2 -- cat /etc/resolv.conf").ok()?,
+        &ns.kubectl("exec node-2 -- cat /etc/resolv.conf").succeeds()?,
         &["cluster.local pods.test"],
     )?;
     let resolver = start_resolver("127.0.0.55:53")?;
-    ns.kubectl("exec node-2 -- nslookup -type=a own.test.").ok()?;
+    ns.kubectl("exec node-2 -- nslookup -type=a own.test.")
+        .succeeds()?;
     stop_resolver(resolver, "127.0.0.55:53")?;
     // The pods' name server is now in the machine's file too, so their queries follow that file.
     let resolver = start_resolver("127.0.0.54:53")?;
     fs::write(&resolv_conf, "nameserver 127.0.0.54\nnameserver 127.0.0.55\n")?;
     eventually("the new resolver", || {
         ns.kubectl("exec node-2 -- nslookup -type=a -timeout=1 new.test.")
-            .ok()
+            .succeeds()
     })?;
     stop_resolver(resolver, "127.0.0.54:53")?;
     let fetch = |address: String| ns.kubectl(format!("exec node-2 -- wget -qO- http://{address}/v2/"));
-    fetch(host.registry()?.address()).ok()?;
+    fetch(host.registry()?.address()).succeeds()?;
     for address in ["127.0.0.1", "10.243.0.1", "10.243.0.102"] {
         has(&fetch(at(registry.address(), address)).fails(1)?, &["refused"])?;
     }
@@ -257,7 +262,7 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
         pod
     }))?;
     eventually("the refusal", || {
-        has(&ns.kubectl("describe pod closed").ok()?, &["refused"])
+        has(&ns.kubectl("describe pod closed").succeeds()?, &["refused"])
     })?;
 
     // The first node has not pulled the image.
@@ -267,13 +272,14 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
     ns.apply(&[on_host])?;
     ns.wait_ready("node-1")?;
     eventually("the node's own loopback", || {
-        ns.kubectl("exec node-1 -- wget -qO- http://127.0.0.1:8080").ok()
+        ns.kubectl("exec node-1 -- wget -qO- http://127.0.0.1:8080")
+            .succeeds()
     })?;
     host.run("curl", "-sS http://127.0.0.1:8080")?.fails(7)?;
 
     let summary = host
         .kubectl("get --raw /api/v1/nodes/node-2/proxy/stats/summary")
-        .ok()?;
+        .succeeds()?;
     let used = serde_json::from_str::<Value>(&summary)?["node"]["memory"]["workingSetBytes"].as_u64();
     ensure!(
         used.is_some_and(|bytes| (1..128 << 20).contains(&bytes)),
@@ -285,8 +291,9 @@ fn nodes_reach_the_hosts_loopback_and_pods_do_not(user: User) -> Result<()> {
 fn volumes_go_with_their_node_only_by_consent(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    host.up(format!("--nodes 2 {}", registry_flag(&host)?)).ok()?;
-    has(&host.skiff("node add").ok()?, &["node-3 ready"])?;
+    host.up(format!("--nodes 2 {}", registry_flag(&host)?))
+        .succeeds()?;
+    has(&host.skiff("node add").succeeds()?, &["node-3 ready"])?;
     for node in ["node-2", "node-3"] {
         let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": node},
             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
@@ -294,11 +301,11 @@ fn volumes_go_with_their_node_only_by_consent(user: User) -> Result<()> {
         pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": node}}]);
         pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
         host.kubectl_with_input("apply -f -", format!("{claim}\n{pod}"))
-            .ok()?;
+            .succeeds()?;
     }
     host.kubectl("wait pod --all --for condition=Ready --timeout 60s")
-        .ok()?;
-    host.kubectl("exec node-2 -- touch /v/kept").ok()?;
+        .succeeds()?;
+    host.kubectl("exec node-2 -- touch /v/kept").succeeds()?;
 
     has(&host.skiff("node remove 1").fails(1)?, &["not removed"])?;
     has(&host.skiff("node kill 2 9").fails(1)?, &["no node-9"])?;
@@ -307,25 +314,31 @@ fn volumes_go_with_their_node_only_by_consent(user: User) -> Result<()> {
         &["default/node-3", "--yes"],
     )?;
     same(&*states(&host)?, "running running running")?;
-    host.skiff("node remove 3 --yes").ok()?;
+    host.skiff("node remove 3 --yes").succeeds()?;
     ensure!(!host.data_dir().join("nodes/node-3").exists());
-    same(host.kubectl("get pods -o name").ok()?.trim(), "pod/node-2")?;
+    same(host.kubectl("get pods -o name").succeeds()?.trim(), "pod/node-2")?;
 
-    host.skiff("node kill 2").ok()?;
+    host.skiff("node kill 2").succeeds()?;
     same(host.processes_with(Role::Container), Vec::new())?;
-    host.skiff("node start 2").ok()?;
-    eventually("the file", || host.kubectl("exec node-2 -- ls /v/kept").ok())?;
-    host.skiff("node stop 2").ok()?;
+    host.skiff("node start 2").succeeds()?;
+    eventually("the file", || {
+        host.kubectl("exec node-2 -- ls /v/kept").succeeds()
+    })?;
+    host.skiff("node stop 2").succeeds()?;
     has(&host.skiff("status").fails(1)?, &["not ready: node-2"])?;
-    has(&host.skiff("volume list --node 2").ok()?, &["default/node-2"])?;
+    has(
+        &host.skiff("volume list --node 2").succeeds()?,
+        &["default/node-2"],
+    )?;
 
     let volume = host
         .kubectl("get pvc node-2 -o jsonpath={.spec.volumeName}")
-        .ok()?;
+        .succeeds()?;
     let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-    host.kubectl(format!("patch pv {volume} -p {retain}")).ok()?;
+    host.kubectl(format!("patch pv {volume} -p {retain}"))
+        .succeeds()?;
     has(
-        &host.skiff("down --purge").ok()?,
+        &host.skiff("down --purge").succeeds()?,
         &["policy is Retain", "except for those volumes"],
     )?;
     ensure!(
@@ -334,7 +347,7 @@ fn volumes_go_with_their_node_only_by_consent(user: User) -> Result<()> {
             .join(volume)
             .exists()
     );
-    host.skiff("down --purge --yes").ok()?;
+    host.skiff("down --purge --yes").succeeds()?;
     ensure!(!host.data_dir().exists());
     Ok(())
 }
@@ -345,10 +358,10 @@ fn a_later_node_gets_the_remembered_volume_dir(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.up(format!("--nodes 2 --volume-dir {}", disk.path().display()))
-        .ok()?;
-    host.down().ok()?;
-    host.up("").ok()?;
-    host.skiff("node add").ok()?;
+        .succeeds()?;
+    host.down().succeeds()?;
+    host.up("").succeeds()?;
+    host.skiff("node add").succeeds()?;
     ensure!(disk.path().join("node-3/skiff-volumes.json").exists());
     Ok(())
 }
@@ -380,14 +393,14 @@ fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
     first.kill()?;
     first.wait()?;
     begun?;
-    host.up("").ok()?;
+    host.up("").succeeds()?;
     host.processes_with(Role::Monitor)
         .iter()
         .for_each(|monitor| monitor.kill());
     host.processes_with(Role::Switch)
         .iter()
         .for_each(|switch| switch.kill());
-    host.up("--nodes 3").ok()?;
+    host.up("--nodes 3").succeeds()?;
     same(host.processes_with(Role::Monitor).len(), 4)?;
     has(&host.up("--nodes 2").fails(1)?, &["node remove"])?;
     has(&host.up("--max-pods 9").fails(1)?, &["already running"])?;
@@ -402,6 +415,7 @@ fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
     );
     has(&host.skiff(purge).fails(1)?, &["several nodes"])?;
 
-    host.skiff("with --nodes 2 -- kubectl get node node-2").ok()?;
+    host.skiff("with --nodes 2 -- kubectl get node node-2")
+        .succeeds()?;
     same(named.list()?.len(), 0)
 }

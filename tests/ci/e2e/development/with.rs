@@ -17,7 +17,7 @@ fn a_failed_command_gets_diagnostics_and_other_clusters_stay(user: User) -> Resu
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     let named = Named(&host);
-    host.up("").ok()?;
+    host.up("").succeeds()?;
     let mut pod = shell_pod("p", &host.image("v1")?, "echo out of $((6 * 7)); exit 3");
     pod["spec"]["restartPolicy"] = "Never".into();
     let dir = write_manifest(&host, "pod.yaml", &[pod])?;
@@ -62,7 +62,7 @@ fn the_cluster_is_removed_on_any_exit(user: User) -> Result<()> {
     };
     let with = |script| host.skiff(["with", "--", "sh", "-c", script]);
     has(
-        &with("/proc/$PPID/exe exec -- kubectl get services").ok()?,
+        &with("/proc/$PPID/exe exec -- kubectl get services").succeeds()?,
         &["kubernetes"],
     )?;
     nothing_is_left()?;

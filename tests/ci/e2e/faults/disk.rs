@@ -92,7 +92,7 @@ fn a_full_disk_refuses_writes_and_loses_nothing(user: User) -> Result<()> {
     need_root()?;
     let cluster = Cluster::new(user)?;
     let small = SmallDisk::mount(&cluster, user)?;
-    cluster.up("").ok()?;
+    cluster.up("").succeeds()?;
     let maps: Api<ConfigMap> = Api::namespaced(cluster.client_that_asks_once()?, "default");
     let mut acknowledged = Vec::new();
     let mut write = |number: usize| -> Result<()> {
@@ -129,8 +129,10 @@ fn a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted(user: User) -> Result<
     run(Command::new("mount")
         .args(["-o", "remount,nr_inodes=4000"])
         .arg(disk))?
-    .ok()?;
-    cluster.up("--eviction-pressure-transition-period=0s").ok()?;
+    .succeeds()?;
+    cluster
+        .up("--eviction-pressure-transition-period=0s")
+        .succeeds()?;
     let ns = cluster.namespace()?;
     let image = cluster.image("v1")?;
     let pod = |name: &str, work: &str| {
@@ -147,7 +149,7 @@ fn a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted(user: User) -> Result<
             same(
                 cluster
                     .kubectl(["get", "nodes", "-o", &format!("jsonpath={pressure}")])
-                    .ok()?
+                    .succeeds()?
                     .as_str(),
                 "False",
             )
@@ -184,11 +186,13 @@ fn a_pod_that_fills_the_disk_is_evicted_or_can_be_deleted(user: User) -> Result<
     for role in [Role::Server, Role::Agent] {
         cluster.processes_with(role).iter().for_each(Process::kill);
     }
-    eventually("the restarted server", || ns.kubectl("get pod critical").ok())?;
-    ns.kubectl("delete pod critical --wait=false").ok()?;
+    eventually("the restarted server", || {
+        ns.kubectl("get pod critical").succeeds()
+    })?;
+    ns.kubectl("delete pod critical --wait=false").succeeds()?;
     ns.wait_gone::<Pod>("critical")?;
     wait_for_relief()?;
-    ns.kubectl("create configmap afterwards").ok()?;
+    ns.kubectl("create configmap afterwards").succeeds()?;
     ensure!(
         is_ready(&ns.get("bystander")?),
         "a pod that uses no disk was evicted"
@@ -207,11 +211,12 @@ fn backups_to_another_disk_outlast_a_full_disk_and_a_chown(user: User) -> Result
             "--backup-interval 1s --backup-keep 1 --backup-dir {}",
             dir.path().display()
         ))
-        .ok()?;
+        .succeeds()?;
     let next_backup = || {
         let since = jiff::Timestamp::now();
         eventually("a backup that replaces the last", || {
-            let status: serde_json::Value = serde_json::from_str(&cluster.skiff("status -o json").ok()?)?;
+            let status: serde_json::Value =
+                serde_json::from_str(&cluster.skiff("status -o json").succeeds()?)?;
             let last: jiff::Timestamp = status["backup"]["lastSuccess"]
                 .as_str()
                 .context("no backup")?
@@ -227,8 +232,8 @@ fn backups_to_another_disk_outlast_a_full_disk_and_a_chown(user: User) -> Result
     run(Command::new("chown")
         .args(["--reference=.", "FORMAT"])
         .current_dir(cluster.data_dir().join("store")))?
-    .ok()?;
+    .succeeds()?;
     next_backup()?;
-    cluster.down().ok()?;
+    cluster.down().succeeds()?;
     Ok(())
 }

@@ -30,7 +30,7 @@ fn a_taken_node_port_is_an_event_and_harms_no_other_service(cluster: &Cluster) -
     eventually("an event", || {
         let events = space
             .kubectl("get events --field-selector involvedObject.name=taken")
-            .ok()?;
+            .succeeds()?;
         ensure!(events.contains(&port.to_string()), "{events}");
         Ok(())
     })?;

@@ -65,7 +65,7 @@ fn every_acknowledged_write_and_every_pod_survives_kills_of_any_process(user: Us
             Ok(())
         })?;
         if victim.role == Role::Monitor {
-            cluster.up("").ok()?;
+            cluster.up("").succeeds()?;
         }
         let acknowledged = writer.count();
         converged(&cluster, &space)

@@ -95,7 +95,9 @@ fn roll(space: &Namespace<'_>) -> Result<()> {
     eventually("the node port", || Ok(std::net::TcpStream::connect(target)?))?;
     let load = load::start(target, THREADS, u64::MAX);
     let image = format!("web={}", cluster.image("v2")?);
-    space.kubectl(["set", "image", "deployment/web", &image]).ok()?;
+    space
+        .kubectl(["set", "image", "deployment/web", &image])
+        .succeeds()?;
     space.wait_rolled_out("web")?;
     // Pods of the old template are still draining.
     eventually("three pods", || {
@@ -274,7 +276,7 @@ fn a_killed_container_runs_again_without_a_back_off(user: User) -> Result<()> {
         killed.elapsed(),
         Duration::from_secs(1),
     );
-    let events = space.kubectl("get events").ok()?;
+    let events = space.kubectl("get events").succeeds()?;
     ensure!(!events.contains("BackOff"), "{events}");
     Ok(())
 }
@@ -292,7 +294,7 @@ fn a_pods_connection_to_a_service_outlives_the_agent(user: User) -> Result<()> {
     let script = "i=0; while true; do i=$((i+1)); echo $i; sleep 0.1; done | nc echo 7 >/tmp/answers; echo over >>/tmp/answers; sleep 1000";
     space.apply(&[shell_pod("client", &image, script)])?;
     let answers = || -> Result<Vec<String>> {
-        let text = space.kubectl("exec client -- cat /tmp/answers").ok()?;
+        let text = space.kubectl("exec client -- cat /tmp/answers").succeeds()?;
         Ok(text.lines().map(str::to_owned).collect())
     };
     let more_than = |count: usize| {
@@ -352,7 +354,7 @@ fn a_node_port_takes_connections_while_no_agent_runs(user: User) -> Result<()> {
     only_failed_at_a_kill(&outcome, &kills)?;
 
     // The port of a deleted Service refuses connections, whichever process stored its listener.
-    space.kubectl("delete service web").ok()?;
+    space.kubectl("delete service web").succeeds()?;
     eventually("the end of the node port", || {
         ensure!(std::net::TcpStream::connect(target).is_err());
         Ok(())

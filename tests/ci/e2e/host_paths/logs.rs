@@ -62,7 +62,7 @@ fn syslog_ng_ships_every_line_of_two_nodes_across_rotation(user: User) -> Result
         let ns = host.namespace()?;
         let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "config"}, "data": {"conf": CONFIG}});
         ns.apply(&[config, collector()])?;
-        ns.kubectl("rollout status daemonset/collector").ok()?;
+        ns.kubectl("rollout status daemonset/collector").succeeds()?;
         for node in 1..=2 {
             let name = format!("app-{node}");
             let mut pod = shell_pod(
@@ -110,7 +110,7 @@ fn syslog_ng_ships_every_line_of_two_nodes_across_rotation(user: User) -> Result
             ))
         };
         same(&*count("0.log.2")?, "2\n")?;
-        ns.kubectl("delete pod app-1 app-2").ok()?;
+        ns.kubectl("delete pod app-1 app-2").succeeds()?;
         eventually("the removal of the links", || same(&*count("app-*.log")?, "0\n"))
     })
 }

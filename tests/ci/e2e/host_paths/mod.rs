@@ -31,9 +31,9 @@ fn on_own_machine(user: User, options: &str, test: impl FnOnce(&Host) -> Result<
              mount --make-rshared /",
         )?;
         host.up(format!("--insecure-registry {registry} {options}"))
-            .ok()?;
+            .succeeds()?;
         let outcome = test(&host);
-        let purged = host.skiff("down --purge --yes").ok();
+        let purged = host.skiff("down --purge --yes").succeeds();
         outcome.and(purged.map(drop))
     };
     std::thread::scope(|scope| scope.spawn(inside).join().expect("the test panicked"))
@@ -41,7 +41,7 @@ fn on_own_machine(user: User, options: &str, test: impl FnOnce(&Host) -> Result<
 
 /// Runs a script as the machine's root.
 fn on_host(script: &str) -> Result<String> {
-    run(Command::new("sh").args(["-ec", script]))?.ok()
+    run(Command::new("sh").args(["-ec", script]))?.succeeds()
 }
 
 fn in_pod(ns: &Namespace<'_>, pod: &str, script: &str) -> Result<String> {
@@ -79,5 +79,5 @@ fn start(ns: &Namespace<'_>, name: &str, mounts: &[(&str, &str, &str)]) -> Resul
 
 fn has_event(ns: &Namespace<'_>, pod: &str, parts: &[&str]) -> Result<()> {
     let events = || ns.kubectl(format!("get events --field-selector involvedObject.name={pod}"));
-    eventually("the event", || has(&events().ok()?, parts))
+    eventually("the event", || has(&events().succeeds()?, parts))
 }

@@ -82,7 +82,7 @@ fn mounts_propagate_and_leave_the_hosts_kubelet_and_disks_alone(user: User) -> R
         on_host("mount -t tmpfs late /var/lib/mnt/late; touch /var/lib/mnt/late/x")?;
         in_pod(&ns, "driver", "ls /m/late/x /m/disk/data")?;
 
-        ns.kubectl("delete pod driver sidecar").ok()?;
+        ns.kubectl("delete pod driver sidecar").succeeds()?;
         in_pod(
             &ns,
             "watcher",

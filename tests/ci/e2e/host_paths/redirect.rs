@@ -62,7 +62,10 @@ fn a_redirected_path_persists_and_hides_nothing(user: User) -> Result<()> {
         has_event(&ns, "later", &["HostPathNoLongerRedirected", &said])?;
 
         drop(ns);
-        has(&host.skiff("down --purge").ok()?, &["kept the hostPath volumes"])?;
+        has(
+            &host.skiff("down --purge").succeeds()?,
+            &["kept the hostPath volumes"],
+        )?;
         same(&*fs::read_to_string(place.join("db/file"))?, "data\n")
     })
 }

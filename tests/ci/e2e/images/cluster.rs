@@ -36,14 +36,16 @@ fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
     let kubeconfig = laptop.home().join("kubeconfig");
     fs::write(
         &kubeconfig,
-        server.skiff(["kubeconfig", "--server", &server.url()]).ok()?,
+        server
+            .skiff(["kubeconfig", "--server", &server.url()])
+            .succeeds()?,
     )?;
     let from_laptop = |words: &str| run(laptop.skiff_command(words)?.env("KUBECONFIG", &kubeconfig));
     let second = import("two")?;
     let third = import("three")?;
     let sent = from_laptop(&second)?;
     same(
-        (sent.stderr.contains(" MB"), sent.ok()?),
+        (sent.stderr.contains(" MB"), sent.succeeds()?),
         (false, format!("imported {APP}\n")),
     )?;
     same(laptop.data_dir().join("agent").exists(), false)?;
@@ -61,10 +63,10 @@ fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
     runs(&ns, &nodes[2], APP, "three")?;
     runs(&ns, &nodes[0], APP, "two")?;
     has(
-        &nodes[2].skiff("image list").ok()?,
+        &nodes[2].skiff("image list").succeeds()?,
         &["host-2,host-3", "(replaced)", "<local>"],
     )?;
-    run(nodes[0].skiff_command(&*second)?.env("KUBECONFIG", &kubeconfig))?.ok()?;
+    run(nodes[0].skiff_command(&*second)?.env("KUBECONFIG", &kubeconfig))?.succeeds()?;
     runs(&ns, &nodes[2], APP, "two")?;
 
     let delete = |words: &str| from_laptop(&format!("image {words} --kubeconfig {}", kubeconfig.display()));
@@ -74,27 +76,28 @@ fn a_tag_means_one_digest_on_every_node(user: User) -> Result<()> {
             .map(|node| Ok(stored(node, "layers")?.len()))
             .sum::<Result<usize>>()
     };
-    has(&delete("prune")?.ok()?, &["images: 2"])?;
+    has(&delete("prune")?.succeeds()?, &["images: 2"])?;
     same((layers()?, stored(&nodes[1], "blobs/pushed")?.len()), (6, 4))?;
     has(
         &from_laptop(&format!("image remove {APP}"))?.fails(1)?,
         &["--kubeconfig"],
     )?;
     let users = name_digests(&ns, &fs::read_to_string(server.home().join("two/index.json"))?)?;
-    delete(&format!("remove {APP}"))?.ok()?;
+    delete(&format!("remove {APP}"))?.succeeds()?;
     fails_to_pull(&ns, &nodes[0], APP, "example.test")?;
     // Each of these users alone keeps the image from being pruned.
     for (user, next) in [(&users[0], Some(&users[1])), (&users[1], None)] {
-        delete("prune")?.ok()?;
+        delete("prune")?.succeeds()?;
         same(stored(&nodes[1], "blobs/pushed")?.len(), 4)?;
         next.into_iter().try_for_each(|next| {
             ns.kubectl_with_input("create -f -", next.to_string())
-                .ok()
+                .succeeds()
                 .map(drop)
         })?;
-        ns.kubectl_with_input("delete -f -", user.to_string()).ok()?;
+        ns.kubectl_with_input("delete -f -", user.to_string())
+            .succeeds()?;
     }
-    delete("prune")?.ok()?;
+    delete("prune")?.succeeds()?;
     same((layers()?, stored(&nodes[1], "blobs/pushed")?.len()), (0, 0))
 }
 
@@ -109,9 +112,10 @@ fn name_digests(ns: &Namespace<'_>, text: &str) -> Result<[Value; 2]> {
     let template = json!({"apiVersion": "v1", "kind": "PodTemplate", "metadata": metadata,
         "template": {"spec": {"containers": [{"name": "c", "image": "i"}]}}});
     ns.kubectl_with_input("create -f -", definition.to_string())
-        .ok()?;
+        .succeeds()?;
     eventually("the kind", || {
-        ns.kubectl_with_input("create -f -", custom.to_string()).ok()
+        ns.kubectl_with_input("create -f -", custom.to_string())
+            .succeeds()
     })?;
     Ok([custom, template])
 }
@@ -123,8 +127,12 @@ fn an_image_outlives_its_holders(user: User) -> Result<()> {
     let ns = server.namespace()?;
     let image = "example.test/app";
     let import = ["image", "import", "--name", image, &build(&server, "one")?];
-    server.skiff(import).ok()?;
-    let listed = |nodes| eventually("the copies", || has(&server.skiff("image list").ok()?, &[nodes]));
+    server.skiff(import).succeeds()?;
+    let listed = |nodes| {
+        eventually("the copies", || {
+            has(&server.skiff("image list").succeeds()?, &[nodes])
+        })
+    };
     let second = join(&lan, &server, &[])?;
     listed("host-2,host-3\n")?;
 
@@ -132,7 +140,7 @@ fn an_image_outlives_its_holders(user: User) -> Result<()> {
     let lost = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
     server
         .kubectl(["patch", "node", first.name(), "--subresource=status", "-p", lost])
-        .ok()?;
+        .succeeds()?;
     has(
         &server.skiff("status").stdout,
         &["is at risk: the only copy is on host-3"],
@@ -146,7 +154,7 @@ fn an_image_outlives_its_holders(user: User) -> Result<()> {
     corrupt(&second, "blobs/pushed")?;
     runs(&ns, &second, image, "one")?;
     same(stored(&second, "blobs/pushed")?.len(), 0)?;
-    server.skiff(import).ok()?;
+    server.skiff(import).succeeds()?;
     same(stored(&second, "blobs/pushed")?.len(), 4)
 }
 
@@ -159,7 +167,7 @@ fn containers_restart_without_the_tag_and_without_a_server(user: User) -> Result
         let image = format!("example.test/{name}");
         server
             .skiff(["image", "import", "--name", &image, &layout])
-            .ok()?;
+            .succeeds()?;
         let script = format!("echo >>/home/{name}; until rm /home/{name}.exit 2>&-; do sleep 0.1; done");
         let mut pod = shell_pod(name, &image, &script);
         pod["spec"]["restartPolicy"] = "Always".into();
@@ -172,8 +180,8 @@ fn containers_restart_without_the_tag_and_without_a_server(user: User) -> Result
         fs::write(node.home().join(format!("{name}.exit")), "")?;
         eventually("the restart", || same(fs::read(node.home().join(name))?.len(), 2))
     };
-    server.skiff("image remove example.test/removed").ok()?;
-    server.skiff("image prune --all").ok()?;
+    server.skiff("image remove example.test/removed").succeeds()?;
+    server.skiff("image prune --all").succeeds()?;
     restarts("removed")?;
     server.signal("server", Signal::STOP)?;
     restarts("offline").and(server.signal("server", Signal::CONT))

@@ -36,18 +36,19 @@ fn build(host: &Host, version: &str) -> Result<String> {
     if !host.home().join("base").exists() {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/hello-image.sh");
         host.run("bash", [script, &format!("{home}/base"), "-", &home])?
-            .ok()?;
+            .succeeds()?;
     }
     // The file includes the path, because containers of other tests would count as users of an equal layer.
     fs::write(host.home().join("version"), format!("{version}\n{home}"))?;
     let layout = format!("{home}/{version}");
-    host.run("cp", format!("-r {home}/base/layout {layout}"))?.ok()?;
+    host.run("cp", format!("-r {home}/base/layout {layout}"))?
+        .succeeds()?;
     host.run(
         "umoci",
         format!("insert --image {layout}:v1 {home}/version /version"),
     )?
-    .ok()?;
-    host.run("chmod", format!("-R a+rX {layout}"))?.ok()?;
+    .succeeds()?;
+    host.run("chmod", format!("-R a+rX {layout}"))?.succeeds()?;
     Ok(layout)
 }
 
@@ -64,18 +65,18 @@ fn create_pod(ns: &Namespace, node: &Host, image: &str) -> Result<String> {
 fn runs(ns: &Namespace, node: &Host, image: &str, version: &str) -> Result<()> {
     let pod = create_pod(ns, node, image)?;
     crate::same(ns.wait_succeeded(&pod)?.trim(), version)?;
-    ns.kubectl(["delete", "pod", &pod]).ok().map(drop)
+    ns.kubectl(["delete", "pod", &pod]).succeeds().map(drop)
 }
 
 fn fails_to_pull(ns: &Namespace, node: &Host, image: &str, reason: &str) -> Result<()> {
     let pod = create_pod(ns, node, image)?;
     eventually("the failure", || {
         has(
-            &ns.kubectl(["describe", "pod", &pod]).ok()?,
+            &ns.kubectl(["describe", "pod", &pod]).succeeds()?,
             &["ErrImagePull", reason],
         )
     })?;
-    ns.kubectl(["delete", "pod", &pod]).ok().map(drop)
+    ns.kubectl(["delete", "pod", &pod]).succeeds().map(drop)
 }
 
 /// Returns the entries of a directory in a node's image store.

@@ -37,10 +37,10 @@ fn an_engine_pushes_after_a_login(user: User) -> Result<()> {
     run(login
         .env("PATH", &home)
         .env("REGISTRY_AUTH_FILE", home.join("auth.json")))?
-    .ok()?;
+    .succeeds()?;
     let advertised = server.kubectl("get -n kube-public configmap local-registry-hosting -o yaml");
     has(
-        &advertised.ok()?,
+        &advertised.succeeds()?,
         &["localRegistryHosting.v1", r#"host: "127.0.0.1:6443""#],
     )?;
 
@@ -52,19 +52,19 @@ fn an_engine_pushes_after_a_login(user: User) -> Result<()> {
                 build(&server, version)?
             ),
         )?
-        .ok()?;
+        .succeeds()?;
         runs(&ns, &node, APP, version)?;
     }
     fails_to_pull(&ns, &node, "team/app:v1", &format!("the cluster has \"{APP}\""))?;
     has(
-        &skopeo(&server, "list-tags docker://127.0.0.1:6443/team/app")?.ok()?,
+        &skopeo(&server, "list-tags docker://127.0.0.1:6443/team/app")?.succeeds()?,
         &["\"v1\""],
     )?;
     skopeo(
         &server,
         &format!("copy docker://{APP} dir:{}/back", home.display()),
     )?
-    .ok()?;
+    .succeeds()?;
     has(
         &skopeo(&server, &format!("delete docker://{APP}"))?.stderr,
         &["cannot delete"],
@@ -76,7 +76,7 @@ fn a_push_needs_a_token_a_role_and_loopback(user: User) -> Result<()> {
     let (server, [node]) = start(&lan, user, &[])?;
     let ns = server.namespace()?;
     let layout = build(&server, "one")?;
-    let token = ns.kubectl("create token default").ok()?;
+    let token = ns.kubectl("create token default").succeeds()?;
     let login = format!("--dest-creds any:{}", token.trim());
     let push = |host, login: &str, name: &str| {
         skopeo(
@@ -103,13 +103,13 @@ fn a_push_needs_a_token_a_role_and_loopback(user: User) -> Result<()> {
             "create clusterrolebinding app --clusterrole app --serviceaccount {}:default",
             ns.name()
         ))
-        .ok()?;
-    eventually("the role", || push(&server, &login, APP)?.ok())?;
+        .succeeds()?;
+    eventually("the role", || push(&server, &login, APP)?.succeeds())?;
     has(
         &push(&server, &login, "127.0.0.1:6443/team/other:v1")?.stderr,
         &["403"],
     )?;
-    same(push(&node, &login, &remote)?.ok().is_ok(), false)?;
+    same(push(&node, &login, &remote)?.succeeds().is_ok(), false)?;
 
     // Neither a manifest without its blobs nor a blob with another's digest changes anything.
     let root = "/v2/team/app";
@@ -120,7 +120,7 @@ fn a_push_needs_a_token_a_role_and_loopback(user: User) -> Result<()> {
         let url = format!("https://127.0.0.1:6443{root}/{path}");
         server
             .run("curl", ["-sk", "-u", &user, "-X", method, "-d", &manifest, &url])?
-            .ok()
+            .succeeds()
     };
     has(
         &send("POST", format!("blobs/uploads/?digest={digest}"))?,
@@ -137,5 +137,5 @@ fn a_push_needs_a_token_a_role_and_loopback(user: User) -> Result<()> {
 
     server.end("server", rustix::process::Signal::TERM)?;
     server.serve("--expose-registry")?;
-    push(&node, &login, &remote)?.ok().map(drop)
+    push(&node, &login, &remote)?.succeeds().map(drop)
 }

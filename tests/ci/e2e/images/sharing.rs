@@ -81,7 +81,7 @@ fn a_peer_delivers_neither_a_private_nor_a_corrupt_layer(user: User) -> Result<(
         .kubectl(format!(
             "create secret docker-registry login --docker-server {address} {login}"
         ))
-        .ok()?;
+        .succeeds()?;
     let private = format!("{address}/private:v1");
     runs(&owner, &first, &private, "one")?;
     same(stored(&first, "blobs/pulled")?.len(), 4)?;
@@ -104,7 +104,7 @@ fn a_peer_stands_in_for_a_registry_that_is_down(user: User) -> Result<()> {
     let server = lan.host(user)?;
     let mut options = server.node_options();
     options.push(INSECURE[0].to_owned());
-    server.up(options).ok()?;
+    server.up(options).succeeds()?;
     let worker = join(&lan, &server, INSECURE)?;
     server.wait_nodes_ready(&[&server])?;
     let owner = server.namespace()?;
@@ -131,10 +131,10 @@ fn a_peer_stands_in_for_a_registry_that_is_down(user: User) -> Result<()> {
     let fails = |ns: &Namespace, name: &str, image: &str, policy: &str| {
         create(ns, name, image, policy)?;
         eventually("the failure", || {
-            let pod = ns.kubectl(["describe", "pod", name]).ok()?;
+            let pod = ns.kubectl(["describe", "pod", name]).succeeds()?;
             crate::has(&pod, &["ErrImagePull", "refused"])
         })?;
-        ns.kubectl(["delete", "pod", name]).ok().map(drop)
+        ns.kubectl(["delete", "pod", name]).succeeds().map(drop)
     };
     fails(&stranger, "tag", &tag, "IfNotPresent")?;
     fails(&stranger, "digest", &digest, "IfNotPresent")?;

@@ -20,18 +20,20 @@ fn ask(server: &Host, namespace: &str, name: &str) -> Result<()> {
     let words = format!(
         "-n {namespace} create ingress {name} --rule {name}.test/*=web:80,tls={name} --annotation skiff.dev/acme=true"
     );
-    server.kubectl(words).ok().map(drop)
+    server.kubectl(words).succeeds().map(drop)
 }
 
 fn wait_event(server: &Host, namespace: &str, name: &str, parts: &[&str]) -> Result<()> {
     let words = format!("-n {namespace} get events --field-selector involvedObject.name={name}");
-    eventually("an event", || has(&server.kubectl(words.as_str()).ok()?, parts))
+    eventually("an event", || {
+        has(&server.kubectl(words.as_str()).succeeds()?, parts)
+    })
 }
 
 fn secret(server: &Host, name: &str) -> Result<String> {
     server
         .kubectl(format!("get secret {name} -o jsonpath={{.data}}"))
-        .ok()
+        .succeeds()
 }
 
 /// Stops the CA, and returns the number of orders that it got.
@@ -58,7 +60,7 @@ fn only_the_owner_of_a_host_gets_a_certificate_within_its_limits(user: User) -> 
         .map(str::to_owned),
     );
     options.push(format!("--acme-eab-key-file={}", key_file.display()));
-    host.up(options).ok()?;
+    host.up(options).succeeds()?;
     let dns = |action: &str| {
         let body = json!({"host": "lost.test", "addresses": [Lan::GATEWAY]}).to_string();
         let url = format!("http://127.0.0.1:8055/{action}");
@@ -67,13 +69,13 @@ fn only_the_owner_of_a_host_gets_a_certificate_within_its_limits(user: User) -> 
                 .command("curl")
                 .args(["-fsS", "--noproxy", "*", "-d", &body, &url]),
         )?
-        .ok()
+        .succeeds()
     };
     dns("add-a")?;
 
-    host.kubectl("create namespace guest").ok()?;
+    host.kubectl("create namespace guest").succeeds()?;
     host.kubectl("create secret generic mine --from-literal a=b")
-        .ok()?;
+        .succeeds()?;
     for (namespace, name) in [
         ("default", "shop"),
         ("default", "mine"),
@@ -100,9 +102,9 @@ fn only_the_owner_of_a_host_gets_a_certificate_within_its_limits(user: User) -> 
         curl(&host, &host, "https://shop.test/", &["--cacert", &pebble.root])
     })?;
 
-    host.kubectl("delete secret shop --wait=false").ok()?;
+    host.kubectl("delete secret shop --wait=false").succeeds()?;
     eventually("a second certificate", || secret(&host, "shop"))?;
-    host.kubectl("delete secret shop --wait=false").ok()?;
+    host.kubectl("delete secret shop --wait=false").succeeds()?;
     wait_event(
         &host,
         "default",
@@ -111,7 +113,7 @@ fn only_the_owner_of_a_host_gets_a_certificate_within_its_limits(user: User) -> 
     )?;
     dns("clear-a")?;
     host.kubectl("-n guest annotate ingress lost skiff.dev/acme-retry=1")
-        .ok()?;
+        .succeeds()?;
     wait_event(&host, "guest", "lost", &["CertificateIssued"])?;
     a_gateway_gets_a_free_host(&host, &pebble)?;
     same(secret(&host, "mine")?.as_str(), r#"{"a":"Yg=="}"#)?;
@@ -121,7 +123,7 @@ fn only_the_owner_of_a_host_gets_a_certificate_within_its_limits(user: User) -> 
 fn a_gateway_gets_a_free_host(host: &Host, pebble: &Pebble) -> Result<()> {
     let ns = host.namespace()?;
     ns.apply(&gateway::crds())?;
-    eventually("the class", || ns.kubectl("get gatewayclass skiff").ok())?;
+    eventually("the class", || ns.kubectl("get gatewayclass skiff").succeeds())?;
     let https = |name: &str| json!({"name": name, "protocol": "HTTPS", "port": 9443, "hostname": format!("{name}.test"), "tls": {"certificateRefs": [{"name": name}]}});
     let listeners = [
         https("edge"),
@@ -145,7 +147,7 @@ fn a_gateway_gets_a_free_host(host: &Host, pebble: &Pebble) -> Result<()> {
         host.address()
     );
     eventually("the Gateway's certificate", || {
-        host.run("curl", words.as_str())?.ok()
+        host.run("curl", words.as_str())?.succeeds()
     })
     .map(drop)
 }
@@ -156,7 +158,7 @@ fn a_new_leader_completes_a_pending_renewal(user: User) -> Result<()> {
         &[lan.host(user)?, lan.host(user)?, lan.host(user)?, lan.host(user)?];
     let mut pebble = Pebble::start(&lan, node, r#""certificateValidityPeriod": 6"#)?;
     founder.serve(pebble.options.clone())?;
-    let token = founder.skiff("token --server").ok()?;
+    let token = founder.skiff("token --server").succeeds()?;
     let joining = vec![
         format!("--join={}", founder.url()),
         format!("--token={}", token.trim()),
@@ -175,7 +177,7 @@ fn a_new_leader_completes_a_pending_renewal(user: User) -> Result<()> {
         .line(|line| line.contains("Attempting to validate"))?;
     let placed = pebble.process.text().matches("Added order").count();
     let first = secret(second, "shop")?;
-    let members: Value = serde_json::from_str(&second.kubectl("get --raw /skiff/v1/members").ok()?)?;
+    let members: Value = serde_json::from_str(&second.kubectl("get --raw /skiff/v1/members").succeeds()?)?;
     let leading = members["members"]
         .as_array()
         .into_iter()

@@ -21,7 +21,7 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
         "{} --ingress-access-log --ingress-response-timeout 5m",
         host.node_options().join(" ")
     ))
-    .ok()?;
+    .succeeds()?;
     let ns = host.namespace()?;
     let sso = host.namespace()?;
     sso.apply(&[
@@ -72,7 +72,7 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
     expect("http://grpc.test/", &[], &["HTTP/1.1 502"])?;
     eventually("the reason for the 502", || {
         has(
-            &ns.kubectl("describe ingress grpc").ok()?,
+            &ns.kubectl("describe ingress grpc").succeeds()?,
             &["BackendStreamFailed"],
         )
     })?;
@@ -93,12 +93,13 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
         sign_in(password, "Hello from web-")?;
         sign_in(other, "HTTP/1.1 401")?;
     }
-    ns.kubectl("delete secret users").ok()?;
+    ns.kubectl("delete secret users").succeeds()?;
     sign_in("new", "HTTP/1.1 503")?;
 
     // Naming another namespace's Service does not lift its NetworkPolicy, even if that has opened it for its
     // own Ingress.
-    sso.kubectl("create ingress sso --rule sso.test/*=sso:80").ok()?;
+    sso.kubectl("create ingress sso --rule sso.test/*=sso:80")
+        .succeeds()?;
     expect("http://sso.test/", &[], &["Hello from sso-"])?;
     eventually("the event", || {
         has(&events(&ns, "rewrite")?.concat(), &["InvalidAnnotation"])
@@ -107,7 +108,7 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
         &curl(&host, &host, "http://external.test/", &[])?,
         &["HTTP/1.1 500"],
     )?;
-    sso.kubectl("delete networkpolicy deny").ok()?;
+    sso.kubectl("delete networkpolicy deny").succeeds()?;
     expect("http://external.test/", &[], &["Hello from web-"])?;
     expect("http://alias.test/", &[], &["Hello from sso-"])?;
 
@@ -121,9 +122,9 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
         &["403", "traefik-middleware-crds.yaml"],
     )?;
     expect("http://sso.test/", &[], &["HTTP/1.1 403"])?;
-    ns.kubectl_with_input("create -f -", MIDDLEWARE_CRDS).ok()?;
+    ns.kubectl_with_input("create -f -", MIDDLEWARE_CRDS).succeeds()?;
     ns.kubectl("wait --for condition=Established crd/middlewares.traefik.io")
-        .ok()?;
+        .succeeds()?;
     let middleware = |spec| {
         ns.apply(&[json!({"apiVersion": "traefik.io/v1alpha1", "kind": "Middleware", "metadata": {"name": "https"}, "spec": spec})])
     };

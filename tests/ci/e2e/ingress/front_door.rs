@@ -33,12 +33,12 @@ fn deploy(server: &Host) -> Result<()> {
                 &archive,
             ],
         )?
-        .ok()?;
-    server.skiff(["image", "import", &archive]).ok()?;
-    server.kubectl(["apply", "-f", EXAMPLE]).ok()?;
+        .succeeds()?;
+    server.skiff(["image", "import", &archive]).succeeds()?;
+    server.kubectl(["apply", "-f", EXAMPLE]).succeeds()?;
     server
         .kubectl("-n front-door wait deployment --all --for=condition=Available --timeout=60s")
-        .ok()
+        .succeeds()
         .map(drop)
 }
 
@@ -50,7 +50,7 @@ fn the_example_fails_no_request_while_both_nodes_are_upgraded(user: User) -> Res
     let pebble = Pebble::start(&lan, &far, "")?;
     nodes.iter().try_for_each(|node| node.install_current())?;
     near.up([near.node_options(), pebble.options.clone()].concat())
-        .ok()?;
+        .succeeds()?;
     far.join_monitored(&near, "")?;
     near.wait_nodes_ready(&nodes)?;
     deploy(&near)?;
@@ -61,7 +61,7 @@ fn the_example_fails_no_request_while_both_nodes_are_upgraded(user: User) -> Res
             pebble.root,
             node.address()
         );
-        run(lan.switch().command("curl").args(options.split(' ')))?.ok()
+        run(lan.switch().command("curl").args(options.split(' ')))?.succeeds()
     };
     let batch = format!("-b session=demo -H X-User:mallory https://shop.test:8443/?[1-{BATCH}]");
     for node in nodes {

@@ -53,7 +53,7 @@ pub fn route(version: &str, kind: &str, service: &str) -> Value {
 pub fn prepare(ns: &Namespace<'_>, server: &Host, node: &Host) -> Result<()> {
     ns.apply(&[&crds()[..], &web(server, "web", node)?].concat())?;
     ns.kubectl("create ingress old --rule old.test/*=absent:80")
-        .ok()?;
+        .succeeds()?;
     wait_status(ns, "gatewayclass/skiff", &["Accepted"])?;
     ns.apply(&[route("v1", "HTTPRoute", "web")]).map(drop)
 }
@@ -61,7 +61,8 @@ pub fn prepare(ns: &Namespace<'_>, server: &Host, node: &Host) -> Result<()> {
 fn wait_status(ns: &Namespace<'_>, object: &str, texts: &[&str]) -> Result<()> {
     eventually(object, || {
         has(
-            &ns.kubectl(["get", object, "-o", "jsonpath={.status}"]).ok()?,
+            &ns.kubectl(["get", object, "-o", "jsonpath={.status}"])
+                .succeeds()?,
             texts,
         )
     })
@@ -69,7 +70,7 @@ fn wait_status(ns: &Namespace<'_>, object: &str, texts: &[&str]) -> Result<()> {
 
 pub fn reaches_web(from: &Host, address: &str) -> Result<()> {
     let words = ["-sS", "--noproxy", "*", "--max-time", "10", address];
-    has(&from.run("curl", words)?.ok()?, &["Hello from web-"])
+    has(&from.run("curl", words)?.succeeds()?, &["Hello from web-"])
 }
 
 fn reaches_ingress(node: &Host) -> Result<()> {
@@ -89,7 +90,7 @@ fn gateways_share_the_nodes_ports_while_their_crds_exist(user: User) -> Result<(
     let lan = Lan::new()?;
     let near = lan.host(user)?;
     let far = lan.host(user)?;
-    near.up(near.node_options()).ok()?;
+    near.up(near.node_options()).succeeds()?;
     far.join(&near, "")?;
     near.wait_nodes_ready(&[&near, &far])?;
     let ns = near.namespace()?;
@@ -133,13 +134,13 @@ fn gateways_share_the_nodes_ports_while_their_crds_exist(user: User) -> Result<(
     reaches_web(&near, &shared)?;
     reaches_ingress(&near)?;
 
-    ns.kubectl("delete ingress old").ok()?;
+    ns.kubectl("delete ingress old").succeeds()?;
     eventually("the Ingress's port", || {
         reaches_web(&near, &format!("{}:8443", near.address()))
     })?;
     reaches_web(&near, &shared)?;
 
-    ns.kubectl("delete crd --all").ok()?;
+    ns.kubectl("delete crd --all").succeeds()?;
     eventually("everything to be gone", || {
         ensure!(
             [HTTP, 9000]
@@ -149,7 +150,7 @@ fn gateways_share_the_nodes_ports_while_their_crds_exist(user: User) -> Result<(
         ensure!(
             !near
                 .kubectl("get services,nodes -A -o yaml")
-                .ok()?
+                .succeeds()?
                 .contains("skiff.dev/gateway")
         );
         Ok(())
@@ -183,7 +184,7 @@ fn a_gateway_keeps_its_pool_address_beside_the_ingress(user: User) -> Result<()>
         vec![format!("--load-balancer-pool={ADDRESS}")],
     ]
     .concat())
-        .ok()?;
+        .succeeds()?;
     node.link()
         .netns()
         .ip(&format!("address add {ADDRESS}/32 dev lo"))?;
@@ -211,9 +212,11 @@ fn a_gateway_keeps_its_pool_address_beside_the_ingress(user: User) -> Result<()>
     kill_agent(&node)?;
     reaches_web(&node, &own)?;
 
-    ns.kubectl("delete gateway edge").ok()?;
+    ns.kubectl("delete gateway edge").succeeds()?;
     eventually("the address to be free", || {
-        ensure!(!ns.kubectl("get services").ok()?.contains(ADDRESS) && reaches_web(&node, &own).is_err());
+        ensure!(
+            !ns.kubectl("get services").succeeds()?.contains(ADDRESS) && reaches_web(&node, &own).is_err()
+        );
         Ok(())
     })?;
     reaches_ingress(&node)

@@ -56,7 +56,8 @@ fn curl(from: &Host, node: &Host, url: &str, options: &[&str]) -> Result<String>
         &to,
         url,
     ];
-    from.run("curl", [&words, options].concat().as_slice())?.ok()
+    from.run("curl", [&words, options].concat().as_slice())?
+        .succeeds()
 }
 
 fn listens(host: &Host, port: u16) -> bool {
@@ -67,7 +68,7 @@ fn listens(host: &Host, port: u16) -> bool {
 /// The `ADDRESS:PORT,PORT,` of each entry in the status of an Ingress.
 fn addresses(ns: &Namespace<'_>, name: &str) -> Result<String> {
     let path = "jsonpath={range .status.loadBalancer.ingress[*]}{.ip}:{range .ports[*]}{.port},{end}{end}";
-    ns.kubectl(["get", "ingress", name, "-o", path]).ok()
+    ns.kubectl(["get", "ingress", name, "-o", path]).succeeds()
 }
 
 /// The reason and count of each event of an Ingress, sorted.
@@ -77,7 +78,7 @@ fn events(ns: &Namespace<'_>, name: &str) -> Result<Vec<String>> {
         .kubectl(format!(
             "get events --no-headers --field-selector involvedObject.name={name} -o {columns}"
         ))
-        .ok()?;
+        .succeeds()?;
     let mut lines: Vec<String> = table
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
@@ -90,7 +91,7 @@ fn two_nodes_serve_ingresses_while_any_exists(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let near = lan.host(user)?;
     let far = lan.host(user)?;
-    near.up(near.node_options()).ok()?;
+    near.up(near.node_options()).succeeds()?;
     far.join(&near, "")?;
     let nodes = [&near, &far];
     near.wait_nodes_ready(&nodes)?;
@@ -113,10 +114,10 @@ fn two_nodes_serve_ingresses_while_any_exists(user: User) -> Result<()> {
         .link()
         .netns()
         .inside(|| TcpListener::bind(("0.0.0.0", HTTPS)))?;
-    ns.kubectl("create ingress shop --rule shop.test/*=near:http,tls=shop --rule shop.test/index.html=far:80 --rule *.wild.test/*=far:80").ok()?;
+    ns.kubectl("create ingress shop --rule shop.test/*=near:http,tls=shop --rule shop.test/index.html=far:80 --rule *.wild.test/*=far:80").succeeds()?;
     eventually("the port in use to be reported", || {
         has(
-            &near.skiff("status").ok()?,
+            &near.skiff("status").succeeds()?,
             &["Ingress: cannot listen on port 8443"],
         )?;
         has(
@@ -130,7 +131,7 @@ fn two_nodes_serve_ingresses_while_any_exists(user: User) -> Result<()> {
         .concat();
     eventually("the addresses", || same(&addresses(&ns, "shop")?, &expected))?;
     has(
-        &near.skiff("status").ok()?,
+        &near.skiff("status").succeeds()?,
         &[&format!(
             "Ingress: http://{0}:8080, https://{0}:8443",
             far.address()
@@ -138,7 +139,7 @@ fn two_nodes_serve_ingresses_while_any_exists(user: User) -> Result<()> {
     )?;
 
     ns.kubectl("create ingress broken --rule broken.test/*=absent:80 --rule shop.test/*=far:80")
-        .ok()?;
+        .succeeds()?;
     let expected = ["Warning RouteConflict 1", "Warning ServiceNotFound 1"].map(str::to_owned);
     eventually("one event for each fault", || {
         same(&events(&ns, "broken")?[..], &expected)
@@ -156,7 +157,7 @@ fn two_nodes_serve_ingresses_while_any_exists(user: User) -> Result<()> {
     }
     let report = near
         .kubectl(format!("get --raw /api/v1/nodes/{}/proxy/ingress", far.name()))
-        .ok()?;
+        .succeeds()?;
     has(
         &report,
         &[":8443\"", &format!("\"{}/shop\"", ns.name()), "\"requests\":"],
@@ -167,14 +168,14 @@ fn two_nodes_serve_ingresses_while_any_exists(user: User) -> Result<()> {
     a_rolling_update_fails_no_request(&ns, &near, &far)?;
     same(&events(&ns, "broken")?[..], &expected)?;
 
-    ns.kubectl("delete ingress --all").ok()?;
+    ns.kubectl("delete ingress --all").succeeds()?;
     eventually("the listeners to close", || {
         ensure!(
             nodes
                 .iter()
                 .all(|node| !listens(node, HTTP) && !listens(node, HTTPS))
         );
-        ensure!(!near.skiff("status").ok()?.contains("Ingress"));
+        ensure!(!near.skiff("status").succeeds()?.contains("Ingress"));
         Ok(())
     })
 }
@@ -230,9 +231,9 @@ fn nodes_read_no_other_secrets(ns: &Namespace<'_>, node: &Host) -> Result<()> {
         secret("foreign", "kubernetes.io/tls", "", ""),
     ])?;
     ns.kubectl("create ingress opaque --rule opaque.test/*=near:80,tls=password")
-        .ok()?;
+        .succeeds()?;
     ns.kubectl("create ingress foreign --class other --rule foreign.test/*=near:80,tls=foreign")
-        .ok()?;
+        .succeeds()?;
     let get = |what: String| {
         ns.kubectl(format!(
             "get secrets -o name --as system:node:{} --as-group system:nodes {what}",
@@ -244,10 +245,10 @@ fn nodes_read_no_other_secrets(ns: &Namespace<'_>, node: &Host) -> Result<()> {
             "--field-selector metadata.name={name},type=kubernetes.io/tls"
         ))
     };
-    same(typed("shop").ok()?.trim(), "secret/shop")?;
-    same(typed("password").ok()?.trim(), "")?;
+    same(typed("shop").succeeds()?.trim(), "secret/shop")?;
+    same(typed("password").succeeds()?.trim(), "")?;
     let opaque = get("--field-selector metadata.name=password,type=Opaque".into());
-    same(opaque.ok()?.trim(), "secret/password")?;
+    same(opaque.succeeds()?.trim(), "secret/password")?;
     let untyped = get("--field-selector metadata.name=password".into());
     for denied in [
         typed("unnamed"),
@@ -275,7 +276,7 @@ fn a_rolling_update_fails_no_request(ns: &Namespace<'_>, near: &Host, far: &Host
     let update = || {
         let old = ns.pods("app=far")?;
         ns.kubectl(format!("set image deployment/far web={}", near.image("v2")?))
-            .ok()?;
+            .succeeds()?;
         old.iter()
             .try_for_each(|pod| ns.wait_gone::<k8s_openapi::api::core::v1::Pod>(pod))
     };
@@ -298,7 +299,7 @@ fn the_built_in_class_yields_to_other_controllers_and_can_be_disabled(user: User
     node.join(&server, "--ingress-https-port 9443")?;
     let ns = server.namespace()?;
     let create = |name: &str, options: &str| {
-        ns.kubectl(format!("create ingress {name} --rule {name}.test/*=web:80 {options} -o jsonpath={{.spec.ingressClassName}}")).ok()
+        ns.kubectl(format!("create ingress {name} --rule {name}.test/*=web:80 {options} -o jsonpath={{.spec.ingressClassName}}")).succeeds()
     };
     let restart = |options: &str| {
         server
@@ -314,7 +315,10 @@ fn the_built_in_class_yields_to_other_controllers_and_can_be_disabled(user: User
 
     restart("--disable ingress")?;
     eventually("the Ingress to be off", || {
-        same(server.kubectl("get ingressclasses -o name").ok()?.as_str(), "")?;
+        same(
+            server.kubectl("get ingressclasses -o name").succeeds()?.as_str(),
+            "",
+        )?;
         same(
             (listens(&node, 80), addresses(&ns, "first")?.as_str()),
             (false, ""),
@@ -328,7 +332,7 @@ fn the_built_in_class_yields_to_other_controllers_and_can_be_disabled(user: User
     let routes = || {
         server
             .kubectl(format!("get --raw /api/v1/nodes/{}/proxy/ingress", node.name()))
-            .ok()
+            .succeeds()
     };
     let report = eventually("the report", routes)?;
     ensure!(
@@ -341,7 +345,7 @@ fn the_built_in_class_yields_to_other_controllers_and_can_be_disabled(user: User
     const DEFAULT: &str = "ingressclass.kubernetes.io/is-default-class";
     server
         .kubectl(format!("annotate --overwrite ingressclass skiff {DEFAULT}=true"))
-        .ok()?;
+        .succeeds()?;
     eventually("the default class to serve it", || {
         has(&routes()?, &["classless.test"])
     })?;

@@ -35,7 +35,7 @@ impl Pebble {
         let root = format!("{dir}/root.pem");
         let fetch =
             format!("-fsS --noproxy * --cacert {dir}/server.pem -o {root} https://{address}:15000/roots/0");
-        eventually("pebble's root", || node.run("curl", fetch.as_str())?.ok())?;
+        eventually("pebble's root", || node.run("curl", fetch.as_str())?.succeeds())?;
         let options = vec![
             format!("--acme-directory=https://{address}:14000/dir"),
             format!("--acme-ca-file={dir}/server.pem"),

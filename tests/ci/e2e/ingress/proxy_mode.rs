@@ -35,7 +35,7 @@ fn kernel_rules(node: &Host) -> Result<String> {
     let agent = node.processes_with(Role::Agent).pop().context("the agent")?;
     let netns = node.run_dir().join("agent/network/node-netns");
     let enter = format!("--net=/proc/{}/root{}", agent.pid, netns.display());
-    run(Command::new("nsenter").args([&enter, "nft", "list", "table", "ip", "skiff-services"]))?.ok()
+    run(Command::new("nsenter").args([&enter, "nft", "list", "table", "ip", "skiff-services"]))?.succeeds()
 }
 
 fn services_work_in_both_modes_and_a_switch_leaves_nothing_in_the_kernel(user: User) -> Result<()> {
@@ -70,7 +70,7 @@ fn services_work_in_both_modes_and_a_switch_leaves_nothing_in_the_kernel(user: U
         })?;
         eventually("the Service", || {
             has(
-                &ns.kubectl("exec client -- wget -q -O - http://web/").ok()?,
+                &ns.kubectl("exec client -- wget -q -O - http://web/").succeeds()?,
                 &["Hello from web-"],
             )
         })?;

@@ -25,32 +25,37 @@ fn map(value: &str) -> String {
 
 fn apply_creates_configures_and_leaves_unchanged(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    let apply = |value: &str| ns.kubectl_with_input("apply -f -", map(value)).ok();
+    let apply = |value: &str| ns.kubectl_with_input("apply -f -", map(value)).succeeds();
     same(apply("1")?.trim(), "configmap/c created")?;
     same(apply("1")?.trim(), "configmap/c unchanged")?;
     same(apply("2")?.trim(), "configmap/c configured")?;
     same(
         ns.kubectl_with_input("apply --dry-run=server -f -", map("3"))
-            .ok()?
+            .succeeds()?
             .trim(),
         "configmap/c configured (server dry run)",
     )?;
     same(
-        ns.kubectl("get configmap c -o jsonpath={.data.k}").ok()?.as_str(),
+        ns.kubectl("get configmap c -o jsonpath={.data.k}")
+            .succeeds()?
+            .as_str(),
         "2",
     )?;
     // Fields that an earlier apply set and this one omits are removed.
     let without =
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {"other": "x"}});
-    ns.kubectl_with_input("apply -f -", without.to_string()).ok()?;
+    ns.kubectl_with_input("apply -f -", without.to_string())
+        .succeeds()?;
     same(
-        ns.kubectl("get configmap c -o jsonpath={.data}").ok()?.as_str(),
+        ns.kubectl("get configmap c -o jsonpath={.data}")
+            .succeeds()?
+            .as_str(),
         "{\"other\":\"x\"}",
     )?;
     // The wording of the default output depends on kubectl's version.
     same(
         ns.kubectl_with_input("delete -o name -f -", map("1"))
-            .ok()?
+            .succeeds()?
             .trim_end(),
         "configmap/c",
     )?;
@@ -62,7 +67,7 @@ fn apply_creates_configures_and_leaves_unchanged(cluster: &Cluster) -> Result<()
 
 fn diff_shows_what_apply_would_change(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    ns.kubectl_with_input("apply -f -", map("1")).ok()?;
+    ns.kubectl_with_input("apply -f -", map("1")).succeeds()?;
     same(ns.kubectl_with_input("diff -f -", map("1")).code, 0)?;
     let diff = ns.kubectl_with_input("diff -f -", map("2"));
     same(diff.code, 1)?;
@@ -75,7 +80,7 @@ fn apply_on_the_server_finds_conflicts_and_can_be_forced(cluster: &Cluster) -> R
         ns.kubectl_with_input(format!("apply --server-side {options} -f -"), map(value))
     };
     same(
-        apply("--field-manager=one", "1").ok()?.trim(),
+        apply("--field-manager=one", "1").succeeds()?.trim(),
         "configmap/c serverside-applied",
     )?;
     let conflict = apply("--field-manager=two", "2").fails(1)?;
@@ -83,15 +88,17 @@ fn apply_on_the_server_finds_conflicts_and_can_be_forced(cluster: &Cluster) -> R
         &conflict,
         &["Apply failed with 1 conflict: conflict with \"one\"", ".data.k"],
     )?;
-    apply("--field-manager=two", "1").ok()?;
-    apply("--field-manager=two --force-conflicts", "2").ok()?;
+    apply("--field-manager=two", "1").succeeds()?;
+    apply("--field-manager=two --force-conflicts", "2").succeeds()?;
     same(
-        ns.kubectl("get configmap c -o jsonpath={.data.k}").ok()?.as_str(),
+        ns.kubectl("get configmap c -o jsonpath={.data.k}")
+            .succeeds()?
+            .as_str(),
         "2",
     )?;
     let managers = ns
         .kubectl("get configmap c --show-managed-fields -o jsonpath={.metadata.managedFields[*].manager}")
-        .ok()?;
+        .succeeds()?;
     same(managers.as_str(), "two")
 }
 
@@ -102,26 +109,29 @@ fn patch_takes_json_merge_and_strategic(cluster: &Cluster) -> Result<()> {
     ns.apply(&[deployment])?;
     let patch =
         |kind: &str, text: &str| ns.kubectl(["patch", "deployment", "web", "--type", kind, "-p", text]);
-    let get = |path: &str| ns.kubectl(format!("get deployment web -o jsonpath={path}")).ok();
+    let get = |path: &str| {
+        ns.kubectl(format!("get deployment web -o jsonpath={path}"))
+            .succeeds()
+    };
     let containers = "{.spec.template.spec.containers[*].name}";
     let sidecar = r#"{"spec":{"template":{"spec":{"containers":[{"name":"side","image":"x"}]}}}}"#;
     same(
-        patch("strategic", sidecar).ok()?.trim(),
+        patch("strategic", sidecar).succeeds()?.trim(),
         "deployment.apps/web patched",
     )?;
     let mut names: Vec<String> = get(containers)?.split(' ').map(str::to_owned).collect();
     names.sort();
     same(names, vec!["side".to_owned(), "web".into()])?;
     same(
-        patch("strategic", sidecar).ok()?.trim(),
+        patch("strategic", sidecar).succeeds()?.trim(),
         "deployment.apps/web patched (no change)",
     )?;
     let delete = r#"{"spec":{"template":{"spec":{"containers":[{"name":"side","$patch":"delete"}]}}}}"#;
-    patch("strategic", delete).ok()?;
+    patch("strategic", delete).succeeds()?;
     same(get(containers)?.as_str(), "web")?;
     let env =
         r#"{"spec":{"template":{"spec":{"containers":[{"name":"web","env":[{"name":"B","value":"2"}]}]}}}}"#;
-    patch("strategic", env).ok()?;
+    patch("strategic", env).succeeds()?;
     same(
         get("{.spec.template.spec.containers[0].env[*].name}")?
             .split(' ')
@@ -132,7 +142,7 @@ fn patch_takes_json_merge_and_strategic(cluster: &Cluster) -> Result<()> {
         "merge",
         r#"{"spec":{"template":{"metadata":{"labels":{"x":"y"}}}},"metadata":{"labels":{"app":null}}}"#,
     )
-    .ok()?;
+    .succeeds()?;
     same(get("{.spec.template.metadata.labels.x}")?.as_str(), "y")?;
     same(get("{.metadata.labels.app}")?.as_str(), "")?;
     let pause_if_replicas_are = |replicas: u32| {
@@ -144,7 +154,7 @@ fn patch_takes_json_merge_and_strategic(cluster: &Cluster) -> Result<()> {
     };
     pause_if_replicas_are(7).fails(1)?;
     same(get("{.spec.paused}")?.as_str(), "")?;
-    pause_if_replicas_are(0).ok()?;
+    pause_if_replicas_are(0).succeeds()?;
     same(get("{.spec.paused}")?.as_str(), "true")?;
     let refused = patch(
         "merge",
@@ -159,30 +169,33 @@ fn patch_takes_json_merge_and_strategic(cluster: &Cluster) -> Result<()> {
 
 fn label_annotate_and_edit_change_objects(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    ns.kubectl_with_input("apply -f -", map("1")).ok()?;
+    ns.kubectl_with_input("apply -f -", map("1")).succeeds()?;
     same(
-        ns.kubectl("label configmap c tier=x").ok()?.trim(),
+        ns.kubectl("label configmap c tier=x").succeeds()?.trim(),
         "configmap/c labeled",
     )?;
     has(
         &ns.kubectl("label configmap c tier=y").fails(1)?,
         &["'tier' already has a value (x), and --overwrite is false"],
     )?;
-    ns.kubectl("label configmap c tier=y --overwrite").ok()?;
+    ns.kubectl("label configmap c tier=y --overwrite").succeeds()?;
     same(
-        ns.kubectl("label configmap c tier-").ok()?.trim(),
+        ns.kubectl("label configmap c tier-").succeeds()?.trim(),
         "configmap/c unlabeled",
     )?;
     same(
-        ns.kubectl("annotate configmap c note=hello").ok()?.trim(),
+        ns.kubectl("annotate configmap c note=hello").succeeds()?.trim(),
         "configmap/c annotated",
     )?;
     let mut edit = ns.kubectl_command("edit configmap c");
     edit.env("EDITOR", "sed -i s/hello/edited/");
-    same(skiff_tests::run(&mut edit)?.ok()?.trim(), "configmap/c edited")?;
+    same(
+        skiff_tests::run(&mut edit)?.succeeds()?.trim(),
+        "configmap/c edited",
+    )?;
     same(
         ns.kubectl("get configmap c -o jsonpath={.metadata.annotations.note}")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "edited",
     )?;
@@ -199,18 +212,20 @@ fn create_run_and_expose_make_objects(cluster: &Cluster) -> Result<()> {
     let image = cluster.image("v1")?;
     same(
         ns.kubectl("create configmap m --from-literal=a=1 --from-literal=b=2")
-            .ok()?
+            .succeeds()?
             .trim(),
         "configmap/m created",
     )?;
     same(
         ns.kubectl("create secret generic s --from-literal=p=w")
-            .ok()?
+            .succeeds()?
             .trim(),
         "secret/s created",
     )?;
     same(
-        ns.kubectl("get secret s -o jsonpath={.data.p}").ok()?.as_str(),
+        ns.kubectl("get secret s -o jsonpath={.data.p}")
+            .succeeds()?
+            .as_str(),
         "dw==",
     )?;
     has(
@@ -224,19 +239,19 @@ fn create_run_and_expose_make_objects(cluster: &Cluster) -> Result<()> {
         ns.kubectl(format!(
             "create deployment d --image={image} --replicas=1 --port=8080"
         ))
-        .ok()?
+        .succeeds()?
         .trim(),
         "deployment.apps/d created",
     )?;
     same(
         ns.kubectl("expose deployment d --port=80 --target-port=8080")
-            .ok()?
+            .succeeds()?
             .trim(),
         "service/d exposed",
     )?;
     same(
         ns.kubectl("wait deployment/d --for=condition=Available --timeout=60s")
-            .ok()?
+            .succeeds()?
             .trim(),
         "deployment.apps/d condition met",
     )?;
@@ -249,10 +264,10 @@ fn create_run_and_expose_make_objects(cluster: &Cluster) -> Result<()> {
             .as_slice(),
         "hello\n",
     );
-    has(&out.ok()?, &["said hello", "pod \"once\" deleted"])?;
+    has(&out.succeeds()?, &["said hello", "pod \"once\" deleted"])?;
     same(
         ns.kubectl(format!("run web --image={image} --port=8080 --expose"))
-            .ok()?
+            .succeeds()?
             .lines()
             .count(),
         2,
@@ -260,7 +275,7 @@ fn create_run_and_expose_make_objects(cluster: &Cluster) -> Result<()> {
     ns.wait_ready("web")?;
     same(
         ns.kubectl("create job j --image=x --dry-run=client -o name")
-            .ok()?
+            .succeeds()?
             .trim(),
         "job.batch/j",
     )?;
@@ -280,7 +295,7 @@ fn delete_keeps_the_grace_and_cascades_as_asked(cluster: &Cluster) -> Result<()>
     ns.wait_ready("stubborn")?;
     let begin = std::time::Instant::now();
     has(
-        &ns.kubectl("delete pod stubborn --grace-period=2").ok()?,
+        &ns.kubectl("delete pod stubborn --grace-period=2").succeeds()?,
         &["pod \"stubborn\" deleted"],
     )?;
     let took = begin.elapsed();
@@ -292,27 +307,28 @@ fn delete_keeps_the_grace_and_cascades_as_asked(cluster: &Cluster) -> Result<()>
     );
     ns.wait_gone::<Pod>("stubborn")?;
     ns.wait_rolled_out("kept")?;
-    ns.kubectl("delete deployment kept --cascade=orphan").ok()?;
+    ns.kubectl("delete deployment kept --cascade=orphan").succeeds()?;
     same(
         ns.kubectl("get replicasets -l app=kept -o name")
-            .ok()?
+            .succeeds()?
             .lines()
             .count(),
         1,
     )?;
     same(ns.pods("app=kept")?.len(), 1)?;
     ns.wait_rolled_out("gone")?;
-    ns.kubectl("delete deployment gone --cascade=foreground").ok()?;
+    ns.kubectl("delete deployment gone --cascade=foreground")
+        .succeeds()?;
     same(
         ns.kubectl("get replicasets -l app=gone -o name")
-            .ok()?
+            .succeeds()?
             .lines()
             .count(),
         0,
     )?;
     same(ns.pods("app=gone")?.len(), 0)?;
-    ns.kubectl("create configmap x").ok()?;
-    ns.kubectl("delete configmap x --wait=true --now").ok()?;
+    ns.kubectl("create configmap x").succeeds()?;
+    ns.kubectl("delete configmap x --wait=true --now").succeeds()?;
     ns.wait_gone::<ConfigMap>("x")?;
-    has(&ns.kubectl("delete pods --all").ok()?, &["pod \"kept-"])
+    has(&ns.kubectl("delete pods --all").succeeds()?, &["pod \"kept-"])
 }

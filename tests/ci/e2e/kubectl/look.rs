@@ -27,7 +27,7 @@ fn get_prints_the_columns_of_kubernetes(cluster: &Cluster) -> Result<()> {
     ])?;
     ns.wait_rolled_out("web")?;
 
-    let pods = ns.kubectl("get pods").ok()?;
+    let pods = ns.kubectl("get pods").succeeds()?;
     has_columns(&pods, "NAME,READY,STATUS,RESTARTS,AGE")?;
     same(
         pods.lines()
@@ -35,13 +35,13 @@ fn get_prints_the_columns_of_kubernetes(cluster: &Cluster) -> Result<()> {
             .count(),
         2,
     )?;
-    let wide = ns.kubectl("get pods -o wide").ok()?;
+    let wide = ns.kubectl("get pods -o wide").succeeds()?;
     has_columns(
         &wide,
         "NAME,READY,STATUS,RESTARTS,AGE,IP,NODE,NOMINATED NODE,READINESS GATES",
     )?;
     has(&wide, &["10.244.", "<none>"])?;
-    let deployments = ns.kubectl("get deployments").ok()?;
+    let deployments = ns.kubectl("get deployments").succeeds()?;
     has_columns(&deployments, "NAME,READY,UP-TO-DATE,AVAILABLE,AGE")?;
     let cells: Vec<&str> = deployments
         .lines()
@@ -51,32 +51,32 @@ fn get_prints_the_columns_of_kubernetes(cluster: &Cluster) -> Result<()> {
         .collect();
     same(&cells[..4], &["web", "2/2", "2", "2"])?;
     has_columns(
-        &ns.kubectl("get deployments -o wide").ok()?,
+        &ns.kubectl("get deployments -o wide").succeeds()?,
         "NAME,READY,UP-TO-DATE,AVAILABLE,AGE,CONTAINERS,IMAGES,SELECTOR",
     )?;
     has_columns(
-        &ns.kubectl("get replicasets").ok()?,
+        &ns.kubectl("get replicasets").succeeds()?,
         "NAME,DESIRED,CURRENT,READY,AGE",
     )?;
-    let services = ns.kubectl("get services -o wide").ok()?;
+    let services = ns.kubectl("get services -o wide").succeeds()?;
     has_columns(&services, "NAME,TYPE,CLUSTER-IP,EXTERNAL-IP,PORT(S),AGE,SELECTOR")?;
     has(&services, &["NodePort", "10.96.", "80:3", "/TCP", "app=web"])?;
     has_columns(
-        &ns.kubectl("get endpointslices").ok()?,
+        &ns.kubectl("get endpointslices").succeeds()?,
         "NAME,ADDRESSTYPE,PORTS,ENDPOINTS,AGE",
     )?;
-    has_columns(&ns.kubectl("get configmaps").ok()?, "NAME,DATA,AGE")?;
-    has_columns(&ns.kubectl("get serviceaccounts").ok()?, "NAME,AGE")?;
+    has_columns(&ns.kubectl("get configmaps").succeeds()?, "NAME,DATA,AGE")?;
+    has_columns(&ns.kubectl("get serviceaccounts").succeeds()?, "NAME,AGE")?;
     has_columns(
-        &ns.kubectl("get events").ok()?,
+        &ns.kubectl("get events").succeeds()?,
         "LAST SEEN,TYPE,REASON,OBJECT,MESSAGE",
     )?;
     has_columns(
-        &ns.kubectl("events").ok()?,
+        &ns.kubectl("events").succeeds()?,
         "LAST SEEN,TYPE,REASON,OBJECT,MESSAGE",
     )?;
     has(
-        &ns.kubectl("get all").ok()?,
+        &ns.kubectl("get all").succeeds()?,
         &[
             "pod/web-",
             "service/web",
@@ -84,15 +84,15 @@ fn get_prints_the_columns_of_kubernetes(cluster: &Cluster) -> Result<()> {
             "replicaset.apps/web-",
         ],
     )?;
-    let nodes = cluster.kubectl("get nodes -o wide").ok()?;
+    let nodes = cluster.kubectl("get nodes -o wide").succeeds()?;
     has_columns(
         &nodes,
         "NAME,STATUS,ROLES,AGE,VERSION,INTERNAL-IP,EXTERNAL-IP,OS-IMAGE,KERNEL-VERSION,CONTAINER-RUNTIME",
     )?;
     has(&nodes, &["Ready", "skiff://"])?;
-    has_columns(&cluster.kubectl("get namespaces").ok()?, "NAME,STATUS,AGE")?;
+    has_columns(&cluster.kubectl("get namespaces").succeeds()?, "NAME,STATUS,AGE")?;
     has_columns(
-        &cluster.kubectl("get leases -A").ok()?,
+        &cluster.kubectl("get leases -A").succeeds()?,
         "NAMESPACE,NAME,HOLDER,AGE",
     )?;
     Ok(())
@@ -103,7 +103,7 @@ fn get_prints_the_object_in_every_format(cluster: &Cluster) -> Result<()> {
     ns.apply(&[
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c"}, "data": {"k": "v"}}),
     ])?;
-    let yaml = ns.kubectl("get configmap c -o yaml").ok()?;
+    let yaml = ns.kubectl("get configmap c -o yaml").succeeds()?;
     has(
         &yaml,
         &[
@@ -116,25 +116,31 @@ fn get_prints_the_object_in_every_format(cluster: &Cluster) -> Result<()> {
     )?;
     ensure!(!yaml.contains("managedFields"), "{yaml}");
     has(
-        &ns.kubectl("get configmap c -o yaml --show-managed-fields").ok()?,
+        &ns.kubectl("get configmap c -o yaml --show-managed-fields")
+            .succeeds()?,
         &["f:data:", "kubectl-client-side-apply"],
     )?;
-    let value: serde_json::Value = serde_json::from_str(&ns.kubectl("get configmap c -o json").ok()?)?;
+    let value: serde_json::Value = serde_json::from_str(&ns.kubectl("get configmap c -o json").succeeds()?)?;
     same(&value["data"], &json!({"k": "v"}))?;
-    same(ns.kubectl("get configmap c -o name").ok()?.trim(), "configmap/c")?;
     same(
-        ns.kubectl("get configmap c -o jsonpath={.data.k}").ok()?.as_str(),
+        ns.kubectl("get configmap c -o name").succeeds()?.trim(),
+        "configmap/c",
+    )?;
+    same(
+        ns.kubectl("get configmap c -o jsonpath={.data.k}")
+            .succeeds()?
+            .as_str(),
         "v",
     )?;
     same(
         ns.kubectl("get configmap c -o go-template={{.data.k}}")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "v",
     )?;
     let custom = ns
         .kubectl("get configmap c -o custom-columns=N:.metadata.name,K:.data.k")
-        .ok()?;
+        .succeeds()?;
     same(
         custom.split_whitespace().collect::<Vec<_>>(),
         vec!["N", "K", "c", "v"],
@@ -156,7 +162,7 @@ fn get_watches(cluster: &Cluster) -> Result<()> {
     watch.line(is_row("Pending"))?;
     watch.line(is_row("Completed"))?;
     events.line(|line| line.starts_with("ADDED ") && line.contains(" p "))?;
-    ns.kubectl("delete pod p").ok()?;
+    ns.kubectl("delete pod p").succeeds()?;
     events.line(|line| line.starts_with("DELETED ") && line.contains(" p "))?;
     Ok(())
 }
@@ -166,7 +172,9 @@ fn get_selects_and_sorts(cluster: &Cluster) -> Result<()> {
     let map = |name: &str, tier: &str| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "labels": {"tier": tier}}});
     ns.apply(&[map("b", "back"), map("a", "front"), map("c", "back")])?;
     let names = |options: &str| -> Result<Vec<String>> {
-        let out = ns.kubectl(format!("get configmaps -o name {options}")).ok()?;
+        let out = ns
+            .kubectl(format!("get configmaps -o name {options}"))
+            .succeeds()?;
         Ok(out
             .lines()
             .map(|line| line.trim_start_matches("configmap/").to_owned())
@@ -191,7 +199,7 @@ fn get_selects_and_sorts(cluster: &Cluster) -> Result<()> {
             "-L",
             "tier",
         ])
-        .ok()?;
+        .succeeds()?;
     has_columns(&sorted, "NAME,DATA,AGE,TIER")?;
     has(sorted.lines().last().unwrap_or_default(), &["front"])?;
     same(
@@ -212,12 +220,12 @@ fn describe_tells_what_an_operator_asks(cluster: &Cluster) -> Result<()> {
     let generations = "jsonpath={.metadata.generation} {.status.observedGeneration}";
     same(
         ns.kubectl(["get", "deployment", "web", "-o", generations])
-            .ok()?
+            .succeeds()?
             .trim(),
         "1 1",
     )?;
     let pod = ns.pods("app=web")?.remove(0);
-    let text = ns.kubectl(["describe", "pod", &pod]).ok()?;
+    let text = ns.kubectl(["describe", "pod", &pod]).succeeds()?;
     has(
         &text,
         &[
@@ -237,7 +245,7 @@ fn describe_tells_what_an_operator_asks(cluster: &Cluster) -> Result<()> {
             "Started",
         ],
     )?;
-    let text = ns.kubectl("describe deployment web").ok()?;
+    let text = ns.kubectl("describe deployment web").succeeds()?;
     has(
         &text,
         &[
@@ -249,7 +257,7 @@ fn describe_tells_what_an_operator_asks(cluster: &Cluster) -> Result<()> {
             "ScalingReplicaSet",
         ],
     )?;
-    let text = ns.kubectl("describe service web").ok()?;
+    let text = ns.kubectl("describe service web").succeeds()?;
     has(
         &text,
         &[
@@ -259,7 +267,7 @@ fn describe_tells_what_an_operator_asks(cluster: &Cluster) -> Result<()> {
             "Session Affinity:         None",
         ],
     )?;
-    let text = cluster.kubectl("describe nodes").ok()?;
+    let text = cluster.kubectl("describe nodes").succeeds()?;
     has(
         &text,
         &[
@@ -278,14 +286,14 @@ fn describe_tells_what_an_operator_asks(cluster: &Cluster) -> Result<()> {
 }
 
 fn explain_knows_types_and_fields(cluster: &Cluster) -> Result<()> {
-    let pods = cluster.kubectl("explain pods").ok()?;
+    let pods = cluster.kubectl("explain pods").succeeds()?;
     has(&pods, &["KIND:       Pod", "VERSION:    v1", "spec\t<PodSpec>"])?;
     let field = cluster
         .kubectl("explain deployment.spec.strategy.rollingUpdate.maxSurge")
-        .ok()?;
+        .succeeds()?;
     has(&field, &["GROUP:      apps", "FIELD: maxSurge", "DESCRIPTION:"])?;
     has(
-        &cluster.kubectl("explain service.spec --recursive").ok()?,
+        &cluster.kubectl("explain service.spec --recursive").succeeds()?,
         &["sessionAffinityConfig", "nodePort"],
     )?;
     let refused = cluster.kubectl("explain pods.spec.nonsense").fails(1)?;
@@ -293,7 +301,7 @@ fn explain_knows_types_and_fields(cluster: &Cluster) -> Result<()> {
 }
 
 fn discovery_lists_resources_and_versions(cluster: &Cluster) -> Result<()> {
-    let resources = cluster.kubectl("api-resources").ok()?;
+    let resources = cluster.kubectl("api-resources").succeeds()?;
     has_columns(&resources, "NAME,SHORTNAMES,APIVERSION,NAMESPACED,KIND")?;
     let row = |name: &str| {
         resources
@@ -308,7 +316,7 @@ fn discovery_lists_resources_and_versions(cluster: &Cluster) -> Result<()> {
         vec!["deployments", "deploy", "apps/v1", "true", "Deployment"],
     )?;
     same(cells("nodes "), vec!["nodes", "no", "v1", "false", "Node"])?;
-    let versions = cluster.kubectl("api-versions").ok()?;
+    let versions = cluster.kubectl("api-versions").succeeds()?;
     for version in [
         "v1",
         "apps/v1",
@@ -322,12 +330,12 @@ fn discovery_lists_resources_and_versions(cluster: &Cluster) -> Result<()> {
         );
     }
     has(
-        &cluster.kubectl("cluster-info").ok()?,
+        &cluster.kubectl("cluster-info").succeeds()?,
         &["Kubernetes control plane", "is running at"],
     )?;
-    has(&cluster.kubectl("version").ok()?, &["Server Version: v1."])?;
-    same(cluster.kubectl("get --raw /readyz").ok()?.as_str(), "ok")?;
-    has(&cluster.kubectl("get --raw /metrics").ok()?, &["# TYPE "])
+    has(&cluster.kubectl("version").succeeds()?, &["Server Version: v1."])?;
+    same(cluster.kubectl("get --raw /readyz").succeeds()?.as_str(), "ok")?;
+    has(&cluster.kubectl("get --raw /metrics").succeeds()?, &["# TYPE "])
 }
 
 fn what_does_not_exist_is_said_as_kubernetes_says_it(cluster: &Cluster) -> Result<()> {
@@ -366,9 +374,9 @@ fn what_does_not_exist_is_said_as_kubernetes_says_it(cluster: &Cluster) -> Resul
 
 fn rights_are_asked_for_and_tokens_given(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
-    same(ns.kubectl("auth can-i create pods").ok()?.trim(), "yes")?;
+    same(ns.kubectl("auth can-i create pods").succeeds()?.trim(), "yes")?;
     let account = format!("system:serviceaccount:{}:reader", ns.name());
-    ns.kubectl("create serviceaccount reader").ok()?;
+    ns.kubectl("create serviceaccount reader").succeeds()?;
     same(
         ns.kubectl(format!("auth can-i list pods --as {account}"))
             .stdout
@@ -379,7 +387,7 @@ fn rights_are_asked_for_and_tokens_given(cluster: &Cluster) -> Result<()> {
         "create rolebinding reads --clusterrole=view --serviceaccount={}:reader",
         ns.name()
     ))
-    .ok()?;
+    .succeeds()?;
     skiff_tests::eventually("the role binding to be known", || {
         same(
             ns.kubectl(format!("auth can-i list pods --as {account}"))
@@ -395,10 +403,11 @@ fn rights_are_asked_for_and_tokens_given(cluster: &Cluster) -> Result<()> {
         "no",
     )?;
     has(
-        &ns.kubectl(format!("auth can-i --list --as {account}")).ok()?,
+        &ns.kubectl(format!("auth can-i --list --as {account}"))
+            .succeeds()?,
         &["configmaps"],
     )?;
-    let token = ns.kubectl("create token reader --duration=10m").ok()?;
+    let token = ns.kubectl("create token reader --duration=10m").succeeds()?;
     let server = format!("https://127.0.0.1:{}", cluster.port());
     let as_reader = |words: &str| {
         let mut all = vec![
@@ -413,10 +422,10 @@ fn rights_are_asked_for_and_tokens_given(cluster: &Cluster) -> Result<()> {
         ns.kubectl(all.as_slice())
     };
     has(
-        &as_reader("auth whoami").ok()?,
+        &as_reader("auth whoami").succeeds()?,
         &[&account, "system:serviceaccounts"],
     )?;
-    as_reader("get pods").ok()?;
+    as_reader("get pods").succeeds()?;
     let refused = as_reader("delete pod x").fails(1)?;
     has(
         &refused,

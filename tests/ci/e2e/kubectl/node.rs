@@ -16,14 +16,17 @@ fn a_cordoned_node_takes_no_pods_and_a_drained_one_has_none(user: User) -> Resul
     let image = cluster.image("v1")?;
     let node = cluster
         .kubectl("get nodes -o jsonpath={.items[0].metadata.name}")
-        .ok()?;
+        .succeeds()?;
     ns.apply(&[web_deployment("web", &image, 2)])?;
     ns.wait_rolled_out("web")?;
     same(
-        cluster.kubectl(["cordon", &node]).ok()?.trim(),
+        cluster.kubectl(["cordon", &node]).succeeds()?.trim(),
         &format!("node/{node} cordoned"),
     )?;
-    has(&cluster.kubectl("get nodes").ok()?, &["Ready,SchedulingDisabled"])?;
+    has(
+        &cluster.kubectl("get nodes").succeeds()?,
+        &["Ready,SchedulingDisabled"],
+    )?;
     ns.apply(&[shell_pod("waits", &image, "exit 0")])?;
     let unschedulable = |pod: &k8s_openapi::api::core::v1::Pod| {
         let conditions = pod
@@ -47,7 +50,7 @@ fn a_cordoned_node_takes_no_pods_and_a_drained_one_has_none(user: User) -> Resul
     ])?;
     eventually("the budget's status", || {
         let seen = "get pdb web -o jsonpath={.status.currentHealthy}/{.status.disruptionsAllowed}";
-        same(ns.kubectl(seen).ok()?.as_str(), "2/0")
+        same(ns.kubectl(seen).succeeds()?.as_str(), "2/0")
     })?;
     let held = cluster
         .kubectl(["drain", &node, "--force", "--timeout=1s"])
@@ -56,7 +59,7 @@ fn a_cordoned_node_takes_no_pods_and_a_drained_one_has_none(user: User) -> Resul
         &held,
         &["Cannot evict pod as it would violate the pod's disruption budget."],
     )?;
-    ns.kubectl("delete pdb web").ok()?;
+    ns.kubectl("delete pdb web").succeeds()?;
     let drained = cluster
         .kubectl([
             "drain",
@@ -66,18 +69,18 @@ fn a_cordoned_node_takes_no_pods_and_a_drained_one_has_none(user: User) -> Resul
             "--force",
             "--timeout=60s",
         ])
-        .ok()?;
+        .succeeds()?;
     let is_eviction = |line: &&str| line.starts_with("pod/web-") && line.ends_with(" evicted");
     same(drained.lines().filter(is_eviction).count(), 2)?;
     has(&drained, &[&format!("node/{node} drained")])?;
     same(
         ns.kubectl("get pods -l app=web --field-selector=status.phase=Running -o name")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "",
     )?;
     same(
-        cluster.kubectl(["uncordon", &node]).ok()?.trim(),
+        cluster.kubectl(["uncordon", &node]).succeeds()?.trim(),
         &format!("node/{node} uncordoned"),
     )?;
     ns.wait_rolled_out("web")?;
@@ -86,7 +89,7 @@ fn a_cordoned_node_takes_no_pods_and_a_drained_one_has_none(user: User) -> Resul
         "get events -A --field-selector involvedObject.kind=Node -o custom-columns=M:.message --no-headers";
     let is_now = |reason: &str| format!("Node {node} status is now: {reason}");
     eventually("the events", || {
-        let events = cluster.kubectl(about).ok()?;
+        let events = cluster.kubectl(about).succeeds()?;
         for reason in [
             "NodeReady",
             "NodeHasSufficientMemory",
@@ -102,7 +105,7 @@ fn a_cordoned_node_takes_no_pods_and_a_drained_one_has_none(user: User) -> Resul
         let owner = "-o jsonpath={.metadata.ownerReferences[*].kind}/{.metadata.ownerReferences[*].name}";
         let lease = cluster
             .kubectl(format!("get lease -n kube-node-lease {node} {owner}"))
-            .ok()?;
+            .succeeds()?;
         same(lease.as_str(), &format!("Node/{node}"))
     })
 }

@@ -20,7 +20,7 @@ fn scale_changes_the_number_of_pods(cluster: &Cluster) -> Result<()> {
     ns.apply(&[web_deployment("web", &cluster.image("v1")?, 1)])?;
     ns.wait_rolled_out("web")?;
     same(
-        ns.kubectl("scale deployment web --replicas=3").ok()?.trim(),
+        ns.kubectl("scale deployment web --replicas=3").succeeds()?.trim(),
         "deployment.apps/web scaled",
     )?;
     ns.wait_rolled_out("web")?;
@@ -30,7 +30,7 @@ fn scale_changes_the_number_of_pods(cluster: &Cluster) -> Result<()> {
             .fails(1)?,
         &["Expected replicas to be 7, was 3"],
     )?;
-    ns.kubectl("scale deployment web --replicas=0").ok()?;
+    ns.kubectl("scale deployment web --replicas=0").succeeds()?;
     let is_empty = |deployment: Option<&Deployment>| {
         deployment.is_some_and(|d| d.status.as_ref().is_some_and(|s| s.replicas.unwrap_or(0) == 0))
     };
@@ -44,15 +44,21 @@ fn a_new_image_rolls_out_and_can_be_undone(cluster: &Cluster) -> Result<()> {
         web_deployment("web", &cluster.image("v1")?, 2),
         web_service("web"),
     ])?;
-    let status = ns.kubectl("rollout status deployment/web --timeout=60s").ok()?;
+    let status = ns
+        .kubectl("rollout status deployment/web --timeout=60s")
+        .succeeds()?;
     has(&status, &["deployment \"web\" successfully rolled out"])?;
     let new = format!("set image deployment/web web={}", cluster.image("v2")?);
-    same(ns.kubectl(new).ok()?.trim(), "deployment.apps/web image updated")?;
+    same(
+        ns.kubectl(new).succeeds()?.trim(),
+        "deployment.apps/web image updated",
+    )?;
     has(
-        &ns.kubectl("rollout status deployment/web --timeout=60s").ok()?,
+        &ns.kubectl("rollout status deployment/web --timeout=60s")
+            .succeeds()?,
         &["successfully rolled out"],
     )?;
-    let history = ns.kubectl("rollout history deployment/web").ok()?;
+    let history = ns.kubectl("rollout history deployment/web").succeeds()?;
     has(
         &history,
         &[
@@ -63,27 +69,30 @@ fn a_new_image_rolls_out_and_can_be_undone(cluster: &Cluster) -> Result<()> {
         ],
     )?;
     has(
-        &ns.kubectl("rollout history deployment/web --revision=1").ok()?,
+        &ns.kubectl("rollout history deployment/web --revision=1")
+            .succeeds()?,
         &["hello:v1", "pod-template-hash="],
     )?;
     same(
-        ns.kubectl("rollout undo deployment/web").ok()?.trim(),
+        ns.kubectl("rollout undo deployment/web").succeeds()?.trim(),
         "deployment.apps/web rolled back",
     )?;
     ns.wait_rolled_out("web")?;
     has(
-        &ns.kubectl("get pods -l app=web -o jsonpath={..image}").ok()?,
+        &ns.kubectl("get pods -l app=web -o jsonpath={..image}")
+            .succeeds()?,
         &["hello:v1"],
     )?;
     let before = ns.pods("app=web")?;
     same(
-        ns.kubectl("rollout restart deployment/web").ok()?.trim(),
+        ns.kubectl("rollout restart deployment/web").succeeds()?.trim(),
         "deployment.apps/web restarted",
     )?;
-    ns.kubectl("rollout status deployment/web --timeout=60s").ok()?;
+    ns.kubectl("rollout status deployment/web --timeout=60s")
+        .succeeds()?;
     // Old pods may still be terminating: count only the others, once the last old one is marked for deletion.
     eventually("two new pods to stay", || {
-        let table = ns.kubectl("get pods -l app=web --no-headers").ok()?;
+        let table = ns.kubectl("get pods -l app=web --no-headers").succeeds()?;
         let staying = table.lines().filter(|row| !row.contains(" Terminating "));
         let staying: Vec<&str> = staying.filter_map(|row| row.split(' ').next()).collect();
         same(staying.len(), 2)?;
@@ -96,11 +105,11 @@ fn a_new_image_rolls_out_and_can_be_undone(cluster: &Cluster) -> Result<()> {
         )
     })?;
     same(
-        ns.kubectl("rollout pause deployment/web").ok()?.trim(),
+        ns.kubectl("rollout pause deployment/web").succeeds()?.trim(),
         "deployment.apps/web paused",
     )?;
     same(
-        ns.kubectl("rollout resume deployment/web").ok()?.trim(),
+        ns.kubectl("rollout resume deployment/web").succeeds()?.trim(),
         "deployment.apps/web resumed",
     )
 }
@@ -115,7 +124,7 @@ fn a_pod_keeps_its_status_for_a_second_after_its_image_changes(cluster: &Cluster
     let is_restarted =
         |pod: &Pod| container_status(pod, "main").is_some_and(|status| status.restart_count == 1);
     let start = Instant::now();
-    ns.kubectl(change).ok()?;
+    ns.kubectl(change).succeeds()?;
     ns.wait_pod("p", "to show the change", |pod| {
         !is_ready(pod) || is_restarted(pod)
     })?;

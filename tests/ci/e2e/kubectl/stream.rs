@@ -34,28 +34,28 @@ fn logs_follow_limit_and_stamp(cluster: &Cluster) -> Result<()> {
     ns.wait_ready("p")?;
     eventually("the lines", || {
         has(
-            &ns.kubectl("logs p").ok()?,
+            &ns.kubectl("logs p").succeeds()?,
             &["line 1\nline 2\nline 3\nline 4\nline 5\n", "oops"],
         )
     })?;
-    same(ns.kubectl("logs p --tail=1").ok()?.lines().count(), 1)?;
-    same(ns.kubectl("logs p --tail=0").ok()?.as_str(), "")?;
-    let stamped = ns.kubectl("logs p --timestamps --tail=1").ok()?;
+    same(ns.kubectl("logs p --tail=1").succeeds()?.lines().count(), 1)?;
+    same(ns.kubectl("logs p --tail=0").succeeds()?.as_str(), "")?;
+    let stamped = ns.kubectl("logs p --timestamps --tail=1").succeeds()?;
     let stamp = stamped.split(' ').next().context("a stamp")?;
     ensure!(
         stamp.ends_with('Z') && stamp.len() == "2026-01-02T03:04:05.123456789Z".len(),
         "{stamped}"
     );
-    has(&ns.kubectl("logs p --since=1h").ok()?, &["line 1"])?;
+    has(&ns.kubectl("logs p --since=1h").succeeds()?, &["line 1"])?;
     same(
         ns.kubectl("logs p --since-time=2100-01-01T00:00:00Z")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "",
     )?;
-    same(ns.kubectl("logs p --limit-bytes=4").ok()?.as_str(), "line")?;
+    same(ns.kubectl("logs p --limit-bytes=4").succeeds()?.as_str(), "line")?;
     has(
-        &ns.kubectl("logs -l app=p --prefix").ok()?,
+        &ns.kubectl("logs -l app=p --prefix").succeeds()?,
         &["[pod/p/main] line 1"],
     )?;
     has(
@@ -88,9 +88,9 @@ fn logs_of_the_run_before_are_kept(cluster: &Cluster) -> Result<()> {
         container_status(pod, "main").is_some_and(|status| status.restart_count == 1 && status.ready)
     })?;
     eventually("the second run's line", || {
-        same(ns.kubectl("logs p").ok()?.trim(), "second")
+        same(ns.kubectl("logs p").succeeds()?.trim(), "second")
     })?;
-    same(ns.kubectl("logs p --previous").ok()?.trim(), "first")
+    same(ns.kubectl("logs p --previous").succeeds()?.trim(), "first")
 }
 
 fn exec_passes_input_output_and_exit_codes(cluster: &Cluster) -> Result<()> {
@@ -107,11 +107,13 @@ fn exec_passes_input_output_and_exit_codes(cluster: &Cluster) -> Result<()> {
     has(&failed.stderr, &["command terminated with exit code 7"])?;
     let large = "0123456789abcdef".repeat(64 * 1024);
     same(
-        ns.kubectl_with_input("exec -i p -- cat", &large).ok()? == large,
+        ns.kubectl_with_input("exec -i p -- cat", &large).succeeds()? == large,
         true,
     )?;
     same(
-        ns.kubectl_with_input("exec -i p -- wc -c", "four").ok()?.trim(),
+        ns.kubectl_with_input("exec -i p -- wc -c", "four")
+            .succeeds()?
+            .trim(),
         "4",
     )?;
     let missing = ns.kubectl("exec p -- nonsense");
@@ -178,7 +180,7 @@ fn attach_joins_the_output(cluster: &Cluster) -> Result<()> {
     ns.apply(&[cat])?;
     ns.wait_ready("cat")?;
     has(
-        &ns.kubectl_with_input("attach -i cat", "through\n").ok()?,
+        &ns.kubectl_with_input("attach -i cat", "through\n").succeeds()?,
         &["through"],
     )
 }
@@ -192,10 +194,10 @@ fn attach_ends_with_its_input_when_the_containers_stays_open(cluster: &Cluster) 
     )])?;
     ns.wait_ready("cat")?;
     for line in ["first\n", "second\n"] {
-        ns.kubectl_with_input("attach -i cat", line).ok()?;
+        ns.kubectl_with_input("attach -i cat", line).succeeds()?;
     }
     eventually("both lines", || {
-        has(&ns.kubectl("logs cat").ok()?, &["first\nsecond"])
+        has(&ns.kubectl("logs cat").succeeds()?, &["first\nsecond"])
     })
 }
 
@@ -228,13 +230,15 @@ fn cp_copies_both_ways(cluster: &Cluster) -> Result<()> {
     fs::create_dir_all(folder.join("there/below"))?;
     fs::write(folder.join("there/below/file"), "content")?;
     let from = folder.join("there").display().to_string();
-    ns.kubectl(["cp", &from, "p:/tmp/copied"]).ok()?;
+    ns.kubectl(["cp", &from, "p:/tmp/copied"]).succeeds()?;
     same(
-        ns.kubectl("exec p -- cat /tmp/copied/below/file").ok()?.as_str(),
+        ns.kubectl("exec p -- cat /tmp/copied/below/file")
+            .succeeds()?
+            .as_str(),
         "content",
     )?;
     let back = folder.join("back").display().to_string();
-    ns.kubectl(["cp", "p:/tmp/copied", &back]).ok()?;
+    ns.kubectl(["cp", "p:/tmp/copied", &back]).succeeds()?;
     same(
         fs::read_to_string(folder.join("back/below/file"))?.as_str(),
         "content",
@@ -270,7 +274,7 @@ fn port_forward_reaches_the_pod(cluster: &Cluster) -> Result<()> {
         "-c",
         "httpd -p [::1]:8081 -h /etc >/dev/null 2>&1",
     ])
-    .ok()?;
+    .succeeds()?;
     let answer = cluster.block_on(async {
         use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
         let pods = ns.api::<k8s_openapi::api::core::v1::Pod>();
@@ -303,12 +307,12 @@ fn the_proxies_of_pods_and_services_pass_requests_on(cluster: &Cluster) -> Resul
     let base = format!("/api/v1/namespaces/{}", ns.name());
     let get = |path: String| cluster.kubectl(["get", "--raw", &format!("{base}/{path}")]);
     let hello = format!("Hello from {pod}");
-    has(&get(format!("pods/{pod}/proxy/")).ok()?, &[&hello])?;
-    has(&get(format!("pods/{pod}:8080/proxy/")).ok()?, &[&hello])?;
+    has(&get(format!("pods/{pod}/proxy/")).succeeds()?, &[&hello])?;
+    has(&get(format!("pods/{pod}:8080/proxy/")).succeeds()?, &[&hello])?;
     for service in ["web", "web:80", "web:http", "http:web:http"] {
         // The rollout finishes before the endpoints have propagated.
         eventually("the service's endpoints", || {
-            has(&get(format!("services/{service}/proxy/")).ok()?, &[&hello])
+            has(&get(format!("services/{service}/proxy/")).succeeds()?, &[&hello])
         })?;
     }
     has(

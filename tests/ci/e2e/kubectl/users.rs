@@ -27,21 +27,21 @@ fn an_approved_request_yields_a_certificate_that_rbac_knows(cluster: &Cluster) -
             "signerName": "kubernetes.io/kube-apiserver-client", "expirationSeconds": 3600}});
     cluster
         .kubectl_with_input("create -f -", request.to_string())
-        .ok()?;
-    let table = cluster.kubectl("get csr jane").ok()?;
+        .succeeds()?;
+    let table = cluster.kubectl("get csr jane").succeeds()?;
     has_columns(
         &table,
         "NAME,AGE,SIGNERNAME,REQUESTOR,REQUESTEDDURATION,CONDITION",
     )?;
     has(&table, &["60m", "Pending"])?;
 
-    cluster.kubectl("certificate approve jane").ok()?;
+    cluster.kubectl("certificate approve jane").succeeds()?;
     eventually("it is issued", || {
-        has(&cluster.kubectl("get csr jane").ok()?, &["Approved,Issued"])
+        has(&cluster.kubectl("get csr jane").succeeds()?, &["Approved,Issued"])
     })?;
     let certificate = cluster
         .kubectl("get csr jane -o jsonpath={.status.certificate}")
-        .ok()?;
+        .succeeds()?;
     let kubeconfig = dir.path().join("kubeconfig");
     fs::copy(cluster.kubeconfig(), &kubeconfig)?;
     let as_jane = |line: &str| cluster.kubectl(format!("--kubeconfig {} {line}", kubeconfig.display()));
@@ -49,15 +49,15 @@ fn an_approved_request_yields_a_certificate_that_rbac_knows(cluster: &Cluster) -
         ("certificate", certificate.trim()),
         ("key", &STANDARD.encode(key.serialize_pem())),
     ] {
-        as_jane(&format!("config set users.jane.client-{field}-data {data}")).ok()?;
+        as_jane(&format!("config set users.jane.client-{field}-data {data}")).succeeds()?;
     }
-    as_jane("config set-context --current --user jane").ok()?;
+    as_jane("config set-context --current --user jane").succeeds()?;
 
     cluster
         .kubectl("create rolebinding csr-viewers -n default --clusterrole view --group csr-viewers")
-        .ok()?;
+        .succeeds()?;
     eventually("the binding applies", || {
-        has(&as_jane("get services -n default").ok()?, &["kubernetes"])
+        has(&as_jane("get services -n default").succeeds()?, &["kubernetes"])
     })?;
     let refusal = as_jane("get secrets -n default").fails(1)?;
     ensure!(refusal.contains("User \"jane\" cannot list"), "{refusal}");

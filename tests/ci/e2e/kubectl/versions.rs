@@ -41,37 +41,46 @@ fn one(cluster: &Cluster, program: std::path::PathBuf) -> Result<()> {
     let web = json!({"terminationGracePeriodSeconds": 0, "containers": [{"name": "web", "image": cluster.image("v1")?}]});
     let web = pod("web", web);
     same(
-        ns.kubectl_with_input("apply -f -", web.to_string()).ok()?.trim(),
+        ns.kubectl_with_input("apply -f -", web.to_string())
+            .succeeds()?
+            .trim(),
         "pod/web created",
     )?;
     same(
-        ns.kubectl_with_input("apply -f -", web.to_string()).ok()?.trim(),
+        ns.kubectl_with_input("apply -f -", web.to_string())
+            .succeeds()?
+            .trim(),
         "pod/web unchanged",
     )?;
     ns.wait_ready("web")?;
     has(
-        &ns.kubectl("get pods").ok()?,
+        &ns.kubectl("get pods").succeeds()?,
         &["NAME", "READY", "1/1", "Running"],
     )?;
     has(
-        &ns.kubectl("explain pods.spec.restartPolicy").ok()?,
+        &ns.kubectl("explain pods.spec.restartPolicy").succeeds()?,
         &["restartPolicy", "string"],
     )?;
     same(
         ns.kubectl_with_input("exec -i web -- cat", "hello")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "hello",
     )?;
     same(ns.kubectl(["exec", "web", "--", "sh", "-c", "exit 9"]).code, 9)?;
     ns.kubectl(["exec", "web", "--", "sh", "-c", "echo logged >/proc/1/fd/1"])
-        .ok()?;
-    eventually("the log", || has(&ns.kubectl("logs web").ok()?, &["logged"]))?;
+        .succeeds()?;
+    eventually("the log", || {
+        has(&ns.kubectl("logs web").succeeds()?, &["logged"])
+    })?;
     let file = cluster.home().join(ns.name());
     fs::write(&file, "copied")?;
     ns.kubectl(["cp", &file.display().to_string(), "web:/tmp/file"])
-        .ok()?;
-    same(ns.kubectl("exec web -- cat /tmp/file").ok()?.as_str(), "copied")?;
+        .succeeds()?;
+    same(
+        ns.kubectl("exec web -- cat /tmp/file").succeeds()?.as_str(),
+        "copied",
+    )?;
     let mut forward = ns.kubectl_in_background("port-forward web :8080")?;
     let line = forward.line(|line| line.starts_with("Forwarding from 127.0.0.1:"))?;
     let port: u16 = line.split([':', ' ']).nth(3).context("a port")?.parse()?;

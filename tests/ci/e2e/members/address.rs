@@ -18,7 +18,7 @@ fn endpoints_and_certificates_follow_a_servers_address(user: User) -> Result<()>
     let second = lan.host(user)?;
     first.serve("")?;
     move_to(&first, 97, &[&first])?;
-    let token = first.skiff("token --server").ok()?;
+    let token = first.skiff("token --server").succeeds()?;
     second.serve(["--join", &first.url(), "--token", token.trim()])?;
     // Two servers have no quorum until they have found each other again.
     move_to(&first, 98, &[&first, &second])?;
@@ -35,7 +35,7 @@ fn kubeconfigs_work_or_say_why_not(first: &Host, joined: &Host) -> Result<()> {
     let export = |server: &Host, host: &str| -> Result<String> {
         let output = server.skiff(format!("kubeconfig --server https://{host}"));
         let warnings = output.stderr.clone();
-        std::fs::write(&file, output.ok()?)?;
+        std::fs::write(&file, output.succeeds()?)?;
         Ok(warnings)
     };
     let ask = |flags: &str| {
@@ -47,13 +47,13 @@ fn kubeconfigs_work_or_say_why_not(first: &Host, joined: &Host) -> Result<()> {
     // The other server knows of the address once the first command has returned.
     for server in [joined, first] {
         same(export(server, "10.8.0.2:6443")?.as_str(), "")?;
-        ask("").ok()?;
+        ask("").succeeds()?;
     }
     let host_name = std::fs::read_to_string("/proc/sys/kernel/hostname")?;
     let host_name = host_name.trim();
     // The kernel's default and a container's numeric ID are no DNS names.
     if host_name.starts_with(|first: char| first.is_ascii_alphabetic()) {
-        ask(&format!("--tls-server-name {host_name}")).ok()?;
+        ask(&format!("--tls-server-name {host_name}")).succeeds()?;
     }
     has(&export(joined, "169.254.7.7:6443")?, &["--tls-san 169.254.7.7"])?;
     has(&ask("").fails(1)?, &["not 169.254.7.7"])?;
@@ -70,9 +70,12 @@ fn move_to(server: &Host, last_byte: u8, all: &[&Host]) -> Result<()> {
     eventually("the new endpoints", || {
         let get = "-n default get endpointslice kubernetes -o jsonpath={.endpoints[*].addresses[0]}";
         same(
-            server.kubectl(format!("--server {url} {get}")).ok()?,
+            server.kubectl(format!("--server {url} {get}")).succeeds()?,
             addresses.join(" "),
         )
     })?;
-    has(&server.skiff("token create --print-join-command").ok()?, &[&url])
+    has(
+        &server.skiff("token create --print-join-command").succeeds()?,
+        &[&url],
+    )
 }

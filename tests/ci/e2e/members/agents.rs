@@ -19,7 +19,7 @@ skiff_tests::cases! {
 pub fn members(lan: &Lan, user: User) -> Result<[Host; 3]> {
     let hosts = [lan.host(user)?, lan.host(user)?, lan.host(user)?];
     hosts[0].serve("")?;
-    let token = hosts[0].skiff("token --server").ok()?;
+    let token = hosts[0].skiff("token --server").succeeds()?;
     for host in &hosts[1..] {
         host.serve(["--join", &hosts[0].url(), "--token", token.trim()].as_slice())?;
     }
@@ -34,7 +34,7 @@ fn a_follower_reaches_a_node_that_is_connected_to_another_follower(user: User) -
     leader.wait_nodes_ready(&[&node])?;
     let health = format!("/api/v1/nodes/{}/proxy/healthz", node.name());
     eventually("the node's answer", || {
-        third.kubectl(["get", "--raw", &health]).ok()
+        third.kubectl(["get", "--raw", &health]).succeeds()
     })
     .map(drop)
 }
@@ -54,7 +54,7 @@ fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: Use
     let log = |through: &Host| through.kubectl(["-n", namespace.name(), "logs", "talker"].as_slice());
     // The node is connected to one member; its streams are reached through each.
     for through in [&first, &second, &third] {
-        eventually("the pod's log", || has(&log(through).ok()?, &["hello"]))?;
+        eventually("the pod's log", || has(&log(through).succeeds()?, &["hello"]))?;
     }
     first.end("server", Signal::KILL)?;
     let killed = Instant::now();
@@ -67,7 +67,7 @@ fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: Use
     );
     for through in [&second, &third] {
         eventually("the pod's log through another server", || {
-            has(&log(through).ok()?, &["hello"])
+            has(&log(through).succeeds()?, &["hello"])
         })?;
     }
     // The node gets its work from the other members.
@@ -79,7 +79,10 @@ fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: Use
         "web",
         json!({"hostNetwork": true, "containers": [container]}),
     )])?;
-    let asks = || node.run("curl", "-sS --max-time 5 http://127.0.0.1:8080/")?.ok();
+    let asks = || {
+        node.run("curl", "-sS --max-time 5 http://127.0.0.1:8080/")?
+            .succeeds()
+    };
     eventually("the pod's answer", asks)?;
     second.end("server", Signal::KILL)?;
     eventually("writes to be refused", || {
@@ -91,7 +94,7 @@ fn nodes_and_their_streams_go_on_when_the_server_they_joined_is_killed(user: Use
     // Once the node is revoked, its connections are closed and new ones are refused.
     third
         .skiff(["server", "revoke-node", node.name()].as_slice())
-        .ok()?;
+        .succeeds()?;
     eventually("the node's tunnel to end", || {
         has(&log(&second).fails(1)?, &["is not connected"])
     })

@@ -120,7 +120,7 @@ fn secrets_are_sealed_with_a_new_key_on_all_members() -> Result<()> {
     write(0, "before")?;
     for round in ["first", "second"] {
         has(
-            &members.skiff(1, "server rotate-secrets-key").ok()?,
+            &members.skiff(1, "server rotate-secrets-key").succeeds()?,
             &["re-encrypted"],
         )?;
         write(1, round)?;
@@ -149,7 +149,7 @@ fn old_tls_is_spoken_only_when_asked() -> Result<()> {
     // The request is authorized only a moment after the start.
     let answers = |members: &Members, version: &str| {
         eventually("an answer", || {
-            same(ask(members, version)?.ok()?, "ok".to_owned())
+            same(ask(members, version)?.succeeds()?, "ok".to_owned())
         })
     };
     let members = Members::start(1)?;

@@ -73,7 +73,7 @@ fn certificates_are_renewed_before_they_end_without_a_restart(user: User) -> Res
     server.serve("")?;
     node.join(&server, "")?;
     // The client uses the same clock: both it and the server need a certificate that is valid at that time.
-    let answers = || has(&server.skiff("server list").ok()?, &["leader"]);
+    let answers = || has(&server.skiff("server list").succeeds()?, &["leader"]);
     let said = |what: &str| -> Result<usize> {
         let log = std::fs::read_to_string(node.home().join("agent.log"))?;
         Ok(log.matches(what).count())

@@ -101,7 +101,7 @@ fn members_whose_disks_are_full_read_only_or_damaged_cost_nobody_a_write() -> Re
     }
     members
         .skiff(other, ["server", "remove", &id.to_string()].as_slice())
-        .ok()?;
+        .succeeds()?;
     let new = members.join(other)?;
     members.serves(new)?;
     writers.more(20)?;

@@ -25,8 +25,8 @@ const MAX_OUTAGE: Duration = Duration::from_secs(5);
 
 /// Returns the current context of a host's kubeconfig, and its server's URL.
 fn current(host: &Host) -> Result<(String, String)> {
-    host.skiff("kubeconfig --path").ok()?;
-    let show = |words: &str| host.kubectl(words).ok();
+    host.skiff("kubeconfig --path").succeeds()?;
+    let show = |words: &str| host.kubectl(words).succeeds();
     Ok((
         show("config current-context")?.trim().to_owned(),
         show("config view --minify -o jsonpath={.clusters[0].cluster.server}")?,
@@ -58,7 +58,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     let (_, url) = current(&second)?;
     same(url.as_str(), "https://127.0.0.1:6443")?;
     let contexts = eventually("a context for each server", || {
-        let contexts = second.kubectl("config get-contexts -o name").ok()?;
+        let contexts = second.kubectl("config get-contexts -o name").succeeds()?;
         same(contexts.lines().count(), 3)?;
         Ok(contexts)
     })?;
@@ -67,7 +67,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     // Pods reach all servers through the Service.
     let addresses = [&first, &second, &third].map(|host| format!("{}:6443", host.address()));
     eventually("an endpoint for each server", || {
-        let endpoints = first.kubectl("get endpoints kubernetes").ok()?;
+        let endpoints = first.kubectl("get endpoints kubernetes").succeeds()?;
         has(&endpoints, &addresses.each_ref().map(String::as_str))
     })?;
 
@@ -78,14 +78,16 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
         forwarder,
         ("skiff".to_owned(), "https://127.0.0.1:6440".to_owned()),
     )?;
-    let elsewhere = second.skiff("kubeconfig --server https://10.9.8.7:1").ok()?;
+    let elsewhere = second
+        .skiff("kubeconfig --server https://10.9.8.7:1")
+        .succeeds()?;
     has(
         &elsewhere,
         &["server: https://10.9.8.7:1", "current-context: skiff"],
     )?;
 
     // The first server is the leader, so the others can do without the server that dies.
-    let leader = first.skiff("server list").ok()?;
+    let leader = first.skiff("server list").succeeds()?;
     let leads = leader.lines().find(|line| line.contains("leader"));
     ensure!(
         leads.is_some_and(|line| !line.contains(&second.address().to_string())),
@@ -137,7 +139,9 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
             has(&second.last_words(), &["using another API server"])
         })?;
         eventually("an answer through the forwarder", || {
-            second.kubectl("get --raw /readyz --request-timeout=2s").ok()
+            second
+                .kubectl("get --raw /readyz --request-timeout=2s")
+                .succeeds()
         })?;
         drop(stop);
         asking.join().ok().context("the thread that asks has panicked")
@@ -150,7 +154,7 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     eventually("the server of this machine to be used again", || {
         has(&second.last_words(), &[&home])
     })?;
-    same(second.kubectl("get --raw /readyz").ok()?.as_str(), "ok")?;
+    same(second.kubectl("get --raw /readyz").succeeds()?.as_str(), "ok")?;
     write("back")?;
     same(next()?.as_str(), "back")?;
     watching.abort();
@@ -159,5 +163,5 @@ fn clients_of_the_forwarder_go_on_when_the_server_of_their_machine_is_killed() -
     second.end("server", Signal::KILL)?;
     let (_, url) = current(&second)?;
     ensure!([first.url(), third.url()].contains(&url), "{url}");
-    has(&second.skiff("server list").ok()?, &["leader"])
+    has(&second.skiff("server list").succeeds()?, &["leader"])
 }

@@ -59,7 +59,7 @@ fn keys_are_made_anew_under_load_while_members_die() -> Result<()> {
     // One member is down during the rotation. It returns with the old keys, and catches up.
     let away = members.id(2, 0)?;
     members.kill(2);
-    members.skiff(1, "server rotate-keys").ok()?;
+    members.skiff(1, "server rotate-keys").succeeds()?;
     write_secret(&members, 1, "between")?;
     writers.more(20)?;
     has(&members.skiff(0, "server rotate-keys").fails(1)?, &["--finish"])?;
@@ -91,10 +91,12 @@ fn keys_are_made_anew_under_load_while_members_die() -> Result<()> {
         "the old kubeconfig is refused too early"
     );
     for (words, old) in ["token", "token --server"].iter().zip(&tokens) {
-        ensure!(members.skiff(0, *words).ok()? != old.stdout, "{words}");
+        ensure!(members.skiff(0, *words).succeeds()? != old.stdout, "{words}");
     }
     writers.finish(&[0, 1, 2])?;
-    members.skiff(2, "server rotate-keys --finish --force").ok()?;
+    members
+        .skiff(2, "server rotate-keys --finish --force")
+        .succeeds()?;
     eventually("the old kubeconfig to be refused", || {
         ensure!(!is_served(&members, &old)?);
         Ok(())
@@ -138,7 +140,7 @@ fn nodes_and_pods_follow_the_keys_of_the_cluster(user: User) -> Result<()> {
         pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running")
     })?;
     away.end("agent", Signal::TERM)?;
-    server.skiff("server rotate-keys").ok()?;
+    server.skiff("server rotate-keys").succeeds()?;
     let finish = || server.skiff("server rotate-keys --finish").fails(1);
     eventually("the node that is there to have the new keys", || {
         let refusal = finish()?;
@@ -157,19 +159,23 @@ fn nodes_and_pods_follow_the_keys_of_the_cluster(user: User) -> Result<()> {
         Ok(())
     })?;
     eventually("the CAs in the pod's namespace", || {
-        let map = server.kubectl("get configmap kube-root-ca.crt -o yaml").ok()?;
+        let map = server
+            .kubectl("get configmap kube-root-ca.crt -o yaml")
+            .succeeds()?;
         same(map.matches("BEGIN CERTIFICATE").count(), 2)
     })?;
-    server.skiff("server rotate-keys --finish --force").ok()?;
+    server.skiff("server rotate-keys --finish --force").succeeds()?;
     eventually("one CA in the pod's namespace", || {
-        let map = server.kubectl("get configmap kube-root-ca.crt -o yaml").ok()?;
+        let map = server
+            .kubectl("get configmap kube-root-ca.crt -o yaml")
+            .succeeds()?;
         same(map.matches("BEGIN CERTIFICATE").count(), 1)
     })?;
     // Streams to the nodes use connections with their new certificates, and the nodes still get their work.
     let kubectl = |words: &[&str]| {
         server
             .kubectl([&["-n", namespace.name()], words].concat().as_slice())
-            .ok()
+            .succeeds()
     };
     eventually("the pod's log", || {
         has(&kubectl(&["logs", "talker"])?, &["hello"])

@@ -45,7 +45,7 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
     has(&refusal, &["only 1 of 2", "not a quorum"])?;
     members
         .skiff(1, ["server", "remove", &id.to_string()].as_slice())
-        .ok()?;
+        .succeeds()?;
     // The removed member's certificate is refused: it reports the reason and exits.
     members.launch(dead, "")?;
     ensure!(!members.ended(dead)?, "a removed member must not end well");
@@ -68,7 +68,7 @@ fn a_dead_member_is_replaced_and_a_needed_one_is_not_removed() -> Result<()> {
     let writers = Writers::start(&members, &[0, new], "after")?;
     writers.more(10)?;
     writers.finish(&[0, new])?;
-    let table = members.skiff(0, "server list").ok()?;
+    let table = members.skiff(0, "server list").succeeds()?;
     has(&table, &["ID", "ROLE", "voter", "leader"])
 }
 
@@ -97,7 +97,9 @@ fn members_that_are_removed_while_they_run_end() -> Result<()> {
         let gone = left.iter().copied().find(goes).context("one that goes")?;
         left.retain(|number| *number != gone);
         let id = members.id(gone, leader)?.to_string();
-        let said = members.skiff(leader, ["server", "remove", &id].as_slice()).ok()?;
+        let said = members
+            .skiff(leader, ["server", "remove", &id].as_slice())
+            .succeeds()?;
         has(&said, &["removed member"])?;
         ensure!(!members.ended(gone)?, "a removed member must not end well");
         has(&members.log_of(gone), &["was removed from the cluster"])?;
@@ -148,8 +150,8 @@ fn a_member_that_comes_back_under_another_address_goes_on() -> Result<()> {
 fn joining_needs_the_servers_token_and_the_clusters_settings() -> Result<()> {
     let members = Members::start(1)?;
     let url = members.url(0);
-    let nodes = members.skiff(0, "token").ok()?;
-    let servers = members.skiff(0, "token --server").ok()?;
+    let nodes = members.skiff(0, "token").succeeds()?;
+    let servers = members.skiff(0, "token --server").succeeds()?;
     ensure!(nodes != servers);
     let try_with = |token: &str, more: &[&str]| {
         let mut words = vec![

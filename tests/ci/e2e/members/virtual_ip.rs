@@ -31,7 +31,7 @@ fn moves(former: &Host, holder: &Host, client: &Host) -> Result<()> {
     eventually("the new holder", || same(holds(holder)?, true))?;
     ensure!(!holds(former)?, "{} still has the address", former.name());
     let get = format!("--server {} --request-timeout 2s get namespace default", url());
-    eventually("an answer", || client.kubectl(get.as_str()).ok().map(drop))
+    eventually("an answer", || client.kubectl(get.as_str()).succeeds().map(drop))
 }
 
 fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user: User) -> Result<()> {
@@ -41,7 +41,7 @@ fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user
     let two = lan.host(user)?;
     // The leader lacks the flag.
     leader.serve("")?;
-    let token = leader.skiff("token --server").ok()?;
+    let token = leader.skiff("token --server").succeeds()?;
     one.serve([
         "--virtual-ip",
         ADDRESS,
@@ -62,7 +62,7 @@ fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user
     moves(&two, &one, &leader)?;
     two.link().rejoin()?;
     eventually("the server's return", || {
-        two.kubectl("get namespace default").ok()
+        two.kubectl("get namespace default").succeeds()
     })?;
 
     one.signal("server", Signal::STOP)?;
@@ -70,14 +70,17 @@ fn the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped(user
     one.signal("server", Signal::CONT)?;
     moved?;
     eventually("the server's return", || {
-        one.kubectl("get namespace default").ok()
+        one.kubectl("get namespace default").succeeds()
     })?;
     ensure!(!holds(&one)?, "a resumed server took the address back");
 
     two.end("server", Signal::TERM)?;
     ensure!(!holds(&two)?, "a stopped server left the address behind");
     moves(&two, &one, &leader)?;
-    has(&leader.skiff("status").ok()?, &[ADDRESS, "held by server 2"])
+    has(
+        &leader.skiff("status").succeeds()?,
+        &[ADDRESS, "held by server 2"],
+    )
 }
 
 fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
@@ -96,7 +99,9 @@ fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
 
     let flag = format!("--virtual-ip={ADDRESS}");
     has(
-        &server.skiff(["install", "server", "--dry-run", &flag]).ok()?,
+        &server
+            .skiff(["install", "server", "--dry-run", &flag])
+            .succeeds()?,
         &[&flag],
     )?;
     ensure!(!holds(&server)?, "a dry run added the address");
@@ -105,14 +110,14 @@ fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
     std::fs::write(&config, format!("virtual-ip: {ADDRESS}\n"))?;
     server.serve(format!("--config {}", config.display()))?;
     moves(&worker, &server, &server)?;
-    has(&server.skiff("kubeconfig").ok()?, &[&url()])?;
+    has(&server.skiff("kubeconfig").succeeds()?, &[&url()])?;
     has(
-        &server.skiff("token create --print-join-command").ok()?,
+        &server.skiff("token create --print-join-command").succeeds()?,
         &[&url()],
     )?;
 
     // On the holder, the route to the virtual IP has that address as its source.
-    let token = server.skiff("token").ok()?;
+    let token = server.skiff("token").succeeds()?;
     for host in [&server, &worker] {
         let options = host.node_options().join(" ");
         host.start(format!(
@@ -124,7 +129,7 @@ fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
     server.wait_nodes_ready(&[&server, &worker])?;
     let addresses = server
         .kubectl("get nodes -o jsonpath={.items[*].status.addresses}")
-        .ok()?;
+        .succeeds()?;
     has(&addresses, &[&server.address().to_string()])?;
     ensure!(!addresses.contains(ADDRESS), "{addresses}");
 

@@ -82,7 +82,7 @@ fn usage(ns: &Namespace<'_>) -> Result<()> {
         );
         number(&now, idle_cpu)
     });
-    ns.kubectl("exec load -c idle -- touch /tmp/stop").ok()?;
+    ns.kubectl("exec load -c idle -- touch /tmp/stop").succeeds()?;
     same(exec.end()?.0, 0)?;
     let ended = Timestamp::now();
     let after = eventually("a later sample", || {
@@ -101,13 +101,13 @@ fn usage(ns: &Namespace<'_>) -> Result<()> {
         ],
     )?;
     let condition = r#"jsonpath={.status.conditions[?(@.type=="CgroupLimits")].status}"#;
-    if ns.kubectl(["get", "node", "n1", "-o", condition]).ok()? == "True" {
+    if ns.kubectl(["get", "node", "n1", "-o", condition]).succeeds()? == "True" {
         has(
             &cadvisor,
             &[r#"container_cpu_cfs_throttled_periods_total{container="busy""#],
         )?;
     }
-    ns.kubectl("delete pod load --wait=false").ok().map(drop)
+    ns.kubectl("delete pod load --wait=false").succeeds().map(drop)
 }
 
 fn access(ns: &Namespace<'_>) -> Result<()> {
@@ -115,22 +115,22 @@ fn access(ns: &Namespace<'_>) -> Result<()> {
     let mut bearers = Vec::new();
     for name in ["metrics", "stats", "proxy"] {
         let account = format!("{}:{name}", ns.name());
-        ns.kubectl(["create", "serviceaccount", name]).ok()?;
+        ns.kubectl(["create", "serviceaccount", name]).succeeds()?;
         let rule = format!("--verb=get --resource=nodes/{name}");
         ns.kubectl(format!("create clusterrole {name} {rule} {nodes}"))
-            .ok()?;
+            .succeeds()?;
         ns.kubectl(format!(
             "create clusterrolebinding {name} --clusterrole={name} --serviceaccount={account}"
         ))
-        .ok()?;
+        .succeeds()?;
         bearers.push(format!(
             "--oauth2-bearer {}",
-            ns.kubectl(["create", "token", name]).ok()?
+            ns.kubectl(["create", "token", name]).succeeds()?
         ));
     }
     let for_others = format!(
         "--oauth2-bearer {}",
-        ns.kubectl("create token metrics --audience=vault").ok()?
+        ns.kubectl("create token metrics --audience=vault").succeeds()?
     );
     let home = ns.cluster().home();
     let certificate = |name: &str, pem: &[u8]| {
@@ -141,7 +141,7 @@ fn access(ns: &Namespace<'_>) -> Result<()> {
         let data = ns.kubectl(format!(
             "config view --raw -o jsonpath={{.users[0].user.client-{part}-data}}"
         ));
-        pem.extend(BASE64_STANDARD.decode(data.ok()?)?);
+        pem.extend(BASE64_STANDARD.decode(data.succeeds()?)?);
     }
     let admin = certificate("admin.pem", &pem)?;
     let key = rcgen::KeyPair::generate()?;
@@ -157,7 +157,7 @@ fn access(ns: &Namespace<'_>) -> Result<()> {
     let curl = need("curl")?;
     let port = ns
         .kubectl("get node n1 -o jsonpath={.status.daemonEndpoints.kubeletEndpoint.Port}")
-        .ok()?;
+        .succeeds()?;
     let metrics = &*bearers[0];
     let stats = &*bearers[1];
     for (options, path, expected) in [
@@ -200,7 +200,7 @@ fn access(ns: &Namespace<'_>) -> Result<()> {
         ("https:n1:1", "metrics/cadvisor", "machine_memory_bytes"),
     ] {
         let url = format!("/api/v1/nodes/{node}/proxy/{path}");
-        has(&ns.kubectl(["get", "--raw", &url, &reader]).ok()?, &[text])?;
+        has(&ns.kubectl(["get", "--raw", &url, &reader]).succeeds()?, &[text])?;
     }
     Ok(())
 }

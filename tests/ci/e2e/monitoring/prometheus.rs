@@ -29,13 +29,13 @@ fn prometheus_scrapes_both_nodes_directly_and_through_the_api(user: User) -> Res
     let lan = Lan::new()?;
     let first = lan.host(user)?;
     let second = lan.host(user)?;
-    first.up(first.node_options()).ok()?;
+    first.up(first.node_options()).succeeds()?;
     second.join(&first, "--kubelet-port=10999")?;
     first.wait_nodes_ready(&[&first, &second])?;
     archive.import(&first, image.context("the manifest has no image")?)?;
-    first.kubectl(["cordon", second.name()]).ok()?;
+    first.kubectl(["cordon", second.name()]).succeeds()?;
     let manifest = MANIFEST.replace("scrape_interval: 15s", "scrape_interval: 3s");
-    first.kubectl_with_input("apply -f -", manifest).ok()?;
+    first.kubectl_with_input("apply -f -", manifest).succeeds()?;
 
     let series = |jobs: &[&str], nodes: &[&Host]| -> BTreeSet<String> {
         let of = |job| nodes.iter().map(move |node| format!("{job} {}", node.name()));
@@ -79,5 +79,5 @@ fn query(host: &Host, expression: &str) -> Result<BTreeSet<String>> {
 
 fn ask(host: &Host, path: &str) -> Result<String> {
     let url = format!("/api/v1/namespaces/monitoring/services/prometheus:http/proxy/api/v1/{path}");
-    host.kubectl(["get", "--raw", &url]).ok()
+    host.kubectl(["get", "--raw", &url]).succeeds()
 }

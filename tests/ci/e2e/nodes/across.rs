@@ -227,7 +227,7 @@ fn policies_reach_another_node_soon(
                 "another node's host gets around the policy"
             );
         }
-        ns.kubectl(["delete", "networkpolicy", &name]).ok()?;
+        ns.kubectl(["delete", "networkpolicy", &name]).succeeds()?;
         eventually("an answer", || {
             has(
                 &inside(ns, "here", &format!("timeout 2 wget -q -O - {url}"))?,

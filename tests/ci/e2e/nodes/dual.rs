@@ -144,7 +144,7 @@ fn services_answer(ns: &Namespace<'_>, there: &[String]) -> Result<()> {
     })?;
     let slices = ns
         .kubectl(["get", "endpointslices", "-l", "kubernetes.io/service-name=both"])
-        .ok()?;
+        .succeeds()?;
     has(&slices, &["IPv4", "IPv6", &there[0], &there[1]])
 }
 

@@ -27,7 +27,7 @@ fn a_rootless_node_fits_itself_to_its_host(user: User) -> Result<()> {
     lan.switch().ip(&format!("address add {NEIGHBOUR}/24 dev lan0"))?;
     netns.ip("address add 10.244.0.2/24 dev eth0")?;
     has(
-        &host.up(host.node_options()).ok()?,
+        &host.up(host.node_options()).succeeds()?,
         &["using --cluster-cidr 10.42.0.0/16"],
     )?;
     {
@@ -47,17 +47,17 @@ fn a_rootless_node_fits_itself_to_its_host(user: User) -> Result<()> {
     // The cluster keeps its ranges when the host's networks change, and says so while they overlap.
     netns.ip("address add 10.42.9.2/24 dev eth0")?;
     let overlap = "--cluster-cidr 10.42.0.0/16 overlaps the host's network 10.42.9.0/24 on eth0";
-    host.down().ok()?;
+    host.down().succeeds()?;
     has(&host.skiff("check").stdout, &[overlap])?;
     has(&host.up(host.node_options()).stderr, &[overlap])?;
     eventually("the condition", || {
-        has(&host.skiff("status").ok()?, &["NetworkOverlap", overlap])
+        has(&host.skiff("status").succeeds()?, &["NetworkOverlap", overlap])
     })?;
     netns.ip("address delete 10.42.9.2/24 dev eth0")?;
-    host.down().ok()?;
-    host.up(host.node_options()).ok()?;
+    host.down().succeeds()?;
+    host.up(host.node_options()).succeeds()?;
     eventually("the end of the condition", || {
-        let status = host.skiff("status").ok()?;
+        let status = host.skiff("status").succeeds()?;
         ensure!(!status.contains("NetworkOverlap"), "{status}");
         Ok(())
     })
@@ -76,7 +76,7 @@ fn load_balancers_show_only_addresses_that_listen(host: &Host, ns: &Namespace<'_
             name,
             "-o=jsonpath={.status.loadBalancer.ingress[*].ip}",
         ])
-        .ok()
+        .succeeds()
     };
     let answers = |name: &str, port: u16| {
         eventually(&format!("the address of {name}"), || {
@@ -98,7 +98,7 @@ fn load_balancers_show_only_addresses_that_listen(host: &Host, ns: &Namespace<'_
     eventually("the reasons", || {
         let events = ns
             .kubectl("get events --field-selector reason=FailedToListen")
-            .ok()?;
+            .succeeds()?;
         has(
             &events,
             &[
@@ -112,7 +112,7 @@ fn load_balancers_show_only_addresses_that_listen(host: &Host, ns: &Namespace<'_
         same(shown(name)?.as_str(), "")?;
     }
     drop(holder);
-    ns.kubectl("delete service first").ok()?;
+    ns.kubectl("delete service first").succeeds()?;
     answers("taken", 8001)?;
     answers("second", 8000)
 }
@@ -131,7 +131,9 @@ fn a_pod_on_the_hosts_network_finds_the_api_and_names(host: &Host, ns: &Namespac
     )?;
     // The pod's network is the host's, so kubectl there verifies the same certificate at the same address.
     has(
-        &host.kubectl(["--server", &api, "get", "--raw", "/readyz"]).ok()?,
+        &host
+            .kubectl(["--server", &api, "get", "--raw", "/readyz"])
+            .succeeds()?,
         &["ok"],
     )?;
     let asked = inside(
@@ -150,7 +152,7 @@ fn a_pod_on_the_hosts_network_finds_the_api_and_names(host: &Host, ns: &Namespac
     eventually("the warning", || {
         let events = ns
             .kubectl("get events --field-selector reason=HostNetworkLimited")
-            .ok()?;
+            .succeeds()?;
         has(
             &events,
             &["Warning", "pod/monitor", "cannot connect to cluster IPs"],

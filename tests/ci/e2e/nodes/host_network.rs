@@ -96,7 +96,7 @@ fn host_network_pods_reach_the_cluster_as_their_node(user: User) -> Result<()> {
     }
     same(
         ns.kubectl("get events -o name --field-selector reason=HostNetworkLimited")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "",
     )?;
@@ -128,7 +128,7 @@ fn failures_heal(pair: &Pair, ns: &Namespace<'_>) -> Result<()> {
     node.join(&pair.server, "")?;
     eventually("the next agent", || reach(ns, "plain", "local"))?;
 
-    ns.kubectl("delete pod privileged --now").ok()?;
+    ns.kubectl("delete pod privileged --now").succeeds()?;
     let redirector = eventually("one redirector to exit", || {
         let mut all = node.processes_with(Role::Redirector);
         ensure!(all.len() == 1, "{all:?}");

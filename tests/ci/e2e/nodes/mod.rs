@@ -47,7 +47,7 @@ fn agents_join_by_token_and_clashes_are_refused(user: User) -> Result<()> {
         &["is another server running there?"],
     )?;
     has(
-        &server.skiff("status").ok()?,
+        &server.skiff("status").succeeds()?,
         &[
             "server   running",
             "agent    not running",
@@ -56,7 +56,7 @@ fn agents_join_by_token_and_clashes_are_refused(user: User) -> Result<()> {
         ],
     )?;
     has(
-        &one.skiff("status").ok()?,
+        &one.skiff("status").succeeds()?,
         &["server   not running", "agent    running", "this is a node"],
     )?;
     let mut ranges = Vec::new();
@@ -79,7 +79,7 @@ fn agents_join_by_token_and_clashes_are_refused(user: User) -> Result<()> {
     one.end("agent", Signal::TERM)?;
     one.join(&server, "")?;
     server.wait_nodes_ready(&[&one])?;
-    let token = server.skiff("token").ok()?;
+    let token = server.skiff("token").succeeds()?;
     let url = server.url();
     let words = ["agent", "--join", &url, "--token", token.trim()];
     let refused = |more: &[&str]| server.skiff([&words[..], more].concat().as_slice()).fails(1);
@@ -126,7 +126,7 @@ impl Pair {
     fn start_on(lan: Lan, server: Host, far: Host, options: &str) -> Result<Self> {
         let mut words = server.node_options();
         words.extend(options.split_whitespace().map(str::to_owned));
-        server.up(words).ok()?;
+        server.up(words).succeeds()?;
         far.join(&server, "")?;
         server.wait_nodes_ready(&[&server, &far])?;
         Ok(Self { server, far, lan })
@@ -245,7 +245,7 @@ fn everybody_reaches(pair: &Pair, ns: &Namespace<'_>, here: &str, there: &str) -
         let text = serde_json::to_string(&node.status.and_then(|status| status.conditions))?;
         has(&text, &["NodeTunnel", "WireGuard tunnel to other nodes by"])?;
     }
-    let status = server.skiff("status").ok()?;
+    let status = server.skiff("status").succeeds()?;
     has(&status, &["NodeTunnel: WireGuard tunnel to other nodes by"])?;
 
     // A client that connects while the agent restarts waits, even for a backend on the other node.
@@ -309,11 +309,11 @@ fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> 
     expect("here", "refused")?;
     eventually("the reason", || {
         let reason = format!("TCP does not get through to {}", far.name());
-        has(&server.skiff("status").ok()?, &[&reason])
+        has(&server.skiff("status").succeeds()?, &[&reason])
     })?;
     far.link().rejoin()?;
     // A label admits the pod, and the node's own probes are always allowed.
-    ns.kubectl("label pod beside app=friend --overwrite").ok()?;
+    ns.kubectl("label pod beside app=friend --overwrite").succeeds()?;
     expect("beside", "Hello from there")?;
     ensure!(
         skiff_tests::is_ready(&ns.get("there")?),
@@ -336,7 +336,7 @@ fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> 
     }))])?;
     expect("here", "refused")?;
     eventually("no way to the world", || has(&reach_world()?, &["refused"]))?;
-    ns.kubectl("delete networkpolicy p").ok()?;
+    ns.kubectl("delete networkpolicy p").succeeds()?;
     expect("here", "Hello from there")?;
     eventually("the world", || has(&reach_world()?, &["reached"]))
 }
@@ -371,7 +371,7 @@ fn a_node_behind_a_router_and_a_narrow_wire_stays_within_reach(user: User) -> Re
     // The router expires flows that are idle for this long.
     std::thread::sleep(Lan::NAT_UDP_TIMEOUT + Duration::from_secs(1));
     ping("here", &there)?;
-    let status = server.skiff("status").ok()?;
+    let status = server.skiff("status").succeeds()?;
     ensure!(!status.contains("UDP does not get through"), "{status}");
     Ok(())
 }
@@ -413,7 +413,7 @@ fn packets_go_through_the_server_while_udp_is_blocked(user: User) -> Result<()> 
     for host in [server, far] {
         says(host, "to say that its packets are relayed", true)?;
     }
-    let status = server.skiff("status").ok()?;
+    let status = server.skiff("status").succeeds()?;
     has(&status, &[&format!("UDP does not get through to {}", far.name())])?;
 
     // As soon as UDP works it is used again.

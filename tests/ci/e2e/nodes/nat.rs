@@ -25,7 +25,8 @@ fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()>
     let ns = rented.namespace()?;
     let addresses = "jsonpath={range .status.addresses[*]}{.type}={.address} {end}";
     has(
-        &ns.kubectl(["get", "node", rented.name(), "-o", addresses]).ok()?,
+        &ns.kubectl(["get", "node", rented.name(), "-o", addresses])
+            .succeeds()?,
         &[&format!("InternalIP={private} ExternalIP={public} ")],
     )?;
 
@@ -53,7 +54,7 @@ fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()>
         eventually(&format!("{from} to reach the API"), || {
             inside(&ns, from, "timeout 3 nc $KUBERNETES_SERVICE_HOST 443 </dev/null")
         })?;
-        ns.kubectl(["logs", from]).ok()?;
+        ns.kubectl(["logs", from]).succeeds()?;
     }
     // The worker reaches the server's tunnel and relay directly.
     rented.wait_node(home.name(), "to need no fallback", |node| {
@@ -77,14 +78,14 @@ fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()>
             "-o",
             "jsonpath={.metadata.annotations}",
         ])
-        .ok()?;
+        .succeeds()?;
     let [tunnel, relay] = ["tunnel", "relay"].map(|kind| format!(r#"{kind}-endpoint":"{public}:"#));
     has(&endpoints, &[&tunnel, &relay])?;
 
-    ns.kubectl("create ingress home --rule /*=home:80").ok()?;
+    ns.kubectl("create ingress home --rule /*=home:80").succeeds()?;
     eventually("the Ingress at the public address", || {
         let shown = ns.kubectl("get ingress home -o jsonpath={.status.loadBalancer.ingress[*].ip}");
-        has(&shown.ok()?, &[&public.to_string()])?;
+        has(&shown.succeeds()?, &[&public.to_string()])?;
         has(
             &get(pair.lan.switch(), &format!("{public}:8080"))?,
             &["Hello from home"],
@@ -92,15 +93,15 @@ fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()>
     })?;
 
     has(
-        &rented.skiff("status").ok()?,
+        &rented.skiff("status").succeeds()?,
         &[&format!("Ingress: http://{public}:8080")],
     )?;
 
     ns.kubectl("expose service home --name outside --type LoadBalancer --port 9100 --target-port 8080")
-        .ok()?;
+        .succeeds()?;
     eventually("the load balancer at the public address", || {
         let shown = ns.kubectl("get service outside -o jsonpath={.status.loadBalancer.ingress[*].ip}");
-        has(&shown.ok()?, &[&public.to_string()])?;
+        has(&shown.succeeds()?, &[&public.to_string()])?;
         has(
             &get(pair.lan.switch(), &format!("{public}:9100"))?,
             &["Hello from home"],
@@ -110,9 +111,9 @@ fn a_rented_server_and_a_worker_at_home_form_a_cluster(user: User) -> Result<()>
     let exported = rented.skiff(["kubeconfig", "--server", &rented.url()]);
     same(exported.stderr.as_str(), "")?;
     let file = home.home().join("exported");
-    std::fs::write(&file, exported.ok()?)?;
+    std::fs::write(&file, exported.succeeds()?)?;
     let nodes = home.kubectl(format!("--kubeconfig {} get nodes", file.display()));
-    has(&nodes.ok()?, &[rented.name(), home.name()])
+    has(&nodes.succeeds()?, &[rented.name(), home.name()])
 }
 
 fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) -> Result<()> {
@@ -150,7 +151,7 @@ fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) ->
             }
         }
         for name in names {
-            ns.kubectl(["logs", name]).ok()?;
+            ns.kubectl(["logs", name]).succeeds()?;
         }
         Ok(())
     };
@@ -166,7 +167,7 @@ fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) ->
     two.link().lose_nat_mappings()?;
     // This request leaves unacknowledged data in the dead tunnel, which stops keepalive. The request itself
     // may fail.
-    let _ = ns.kubectl("logs two --request-timeout=5s").ok();
+    let _ = ns.kubectl("logs two --request-timeout=5s").succeeds();
     eventually(
         "the worker to reconnect, and the server to close the dead tunnel",
         || {
@@ -177,5 +178,8 @@ fn workers_with_one_address_behind_two_nats_survive_lost_mappings(user: User) ->
     )?;
     all_paths_work()?;
     let restarts = "jsonpath={.items[*].status.containerStatuses[*].restartCount}";
-    same(ns.kubectl(["get", "pods", "-o", restarts]).ok()?.trim(), "0 0 0")
+    same(
+        ns.kubectl(["get", "pods", "-o", restarts]).succeeds()?.trim(),
+        "0 0 0",
+    )
 }

@@ -72,17 +72,17 @@ fn first_clients_wait_for_endpoints_which_then_outlast_a_restart_and_the_server(
     services.extend(["routed", "tcp", "udp", "unused"].map(|name| service(name, "there", json!({}))));
     ns.apply(&services)?;
     ns.kubectl("create ingress web --rule web.test/*=routed:tcp")
-        .ok()?;
+        .succeeds()?;
     let there = Site::start(&ns, "there", &far, far.name(), 30_002)?;
     path("the other node", Kind::Http, &here.place, there.pod).wait()?;
     eventually("the slices, the Services and the Ingress", || {
         let ready = ns
             .kubectl("get endpointslices -o jsonpath={..conditions.ready}")
-            .ok()?;
+            .succeeds()?;
         same(ready.matches("true").count(), 8)?;
         same(&*proxied(&ns, &near, false)?, "empty routed tcp there udp unused")?;
         has(
-            &ns.kubectl("get ingress web -o jsonpath={..ip}").ok()?,
+            &ns.kubectl("get ingress web -o jsonpath={..ip}").succeeds()?,
             &[&near.address().to_string()],
         )
     })?;
@@ -108,7 +108,7 @@ fn first_clients_wait_for_endpoints_which_then_outlast_a_restart_and_the_server(
         .err()
         .context("a connection without endpoints")?;
     has(&format!("{refusal:#}"), &["Connection refused"])?;
-    let look_up = |what: String| ns.kubectl(format!("exec here -- nslookup {what}")).ok();
+    let look_up = |what: String| ns.kubectl(format!("exec here -- nslookup {what}")).succeeds();
     let srv = format!("-type=srv _tcp._tcp.names.{}.svc.cluster.local", ns.name());
     has(
         &look_up(srv)?,
@@ -129,8 +129,8 @@ fn first_clients_wait_for_endpoints_which_then_outlast_a_restart_and_the_server(
         same(&*proxied(&ns, &near, false)?, "empty unused")
     })?;
     paths[3].once()?;
-    ns.kubectl("delete networkpolicy deny").ok()?;
-    ns.kubectl("set selector service empty app=there").ok()?;
+    ns.kubectl("delete networkpolicy deny").succeeds()?;
+    ns.kubectl("set selector service empty app=there").succeeds()?;
     from_pod("empty", Kind::Http)?.wait()?;
 
     let stranger = ns.kubectl_with_input("create --raw /skiff/v1/endpoints -f -", "{}");

@@ -134,7 +134,7 @@ fn an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies(user:
         "strange",
         "address 10.1.2.3, which spec.loadBalancerIP asks for, is not in the pool",
     )?;
-    ns.kubectl("delete service any").ok()?;
+    ns.kubectl("delete service any").succeeds()?;
     same(given(&ns, "late")?, FIRST.to_owned())
 }
 
@@ -145,7 +145,7 @@ fn an_address_that_is_led_to_a_node_is_answered_there(user: User) -> Result<()> 
     let far = lan.host(user)?;
     let mut options = server.node_options();
     options.push("--load-balancer-pool=203.0.113.7".to_owned());
-    server.up(options).ok()?;
+    server.up(options).succeeds()?;
     far.join(&server, "")?;
     server.wait_nodes_ready(&[&server, &far])?;
     let pair = Pair { server, far, lan };

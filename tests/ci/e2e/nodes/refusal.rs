@@ -86,7 +86,7 @@ fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) 
         })?;
         for address in ns
             .kubectl("get pod there -o jsonpath={.status.podIPs[*].ip}")
-            .ok()?
+            .succeeds()?
             .split_whitespace()
         {
             let said = inside(
@@ -96,7 +96,7 @@ fn connect_fails_when_a_policy_or_a_backend_on_another_node_refuses(user: User) 
             )?;
             crate::has(&said, &["refused"])?;
         }
-        ns.kubectl("delete networkpolicy deny").ok()?;
+        ns.kubectl("delete networkpolicy deny").succeeds()?;
         eventually("the end of the policy", || expect(&ns, &open, true))?;
     }
 

@@ -29,7 +29,7 @@ fn a_dask_cluster_becomes_deployments_that_compute(user: User) -> Result<()> {
     let requirement = format!("dask-kubernetes=={}", version.display());
     let image = kopf_image(&requirement, &["-m", "dask_kubernetes.operator.controller"])?;
     let host = lan.host(user)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     image.import(&host, IMAGE)?;
     let ns = host.namespace()?;
     explained(
@@ -42,14 +42,14 @@ fn install(host: &Host, ns: &Namespace<'_>, requirement: &str) -> Result<()> {
     let package = tempfile::tempdir()?;
     let mut pip = Command::new("/usr/bin/python3");
     pip.args(["-m", "pip", "install", "--no-deps", requirement, "--target"]);
-    run(pip.arg(package.path()))?.ok()?;
+    run(pip.arg(package.path()))?.succeeds()?;
     let mut helm = host.link().netns().command("helm");
     helm.args(["install", "operator", "--namespace", ns.name()])
         .arg(package.path().join(CHART))
         .arg("--set=image.name=localhost/dask,image.tag=v1")
         .env("KUBECONFIG", host.kubeconfig())
         .env("HOME", host.home());
-    run(&mut helm)?.ok().map(drop)
+    run(&mut helm)?.succeeds().map(drop)
 }
 
 fn dask_cluster() -> Value {
@@ -70,7 +70,7 @@ fn wait_deployments(ns: &Namespace<'_>, count: usize) -> Result<()> {
     eventually("the cluster's Deployments", || {
         let list = ns
             .kubectl("get deployments -l dask.org/cluster-name=sum -o json")
-            .ok()?;
+            .succeeds()?;
         let list: Value = serde_json::from_str(&list)?;
         let items = list["items"].as_array().into_iter().flatten();
         let available = items.map(|item| item["status"]["availableReplicas"] == 1);
@@ -85,18 +85,18 @@ fn exercise(ns: &Namespace<'_>) -> Result<()> {
     eventually("the operator to see the scheduler's Service", || {
         let log = ns
             .kubectl("logs deployment/operator-dask-kubernetes-operator")
-            .ok()?;
+            .succeeds()?;
         has(
             &log,
             &["Handler 'handle_scheduler_service_status/status' succeeded"],
         )
     })?;
     ns.kubectl("scale daskworkergroup sum-default --replicas=2")
-        .ok()?;
+        .succeeds()?;
     wait_deployments(ns, 3)?;
     let script = "from distributed import Client; c = Client('sum-scheduler:8786', timeout=60); c.wait_for_workers(2); print(c.submit(sum, range(101)).result())";
     let sum = ns.kubectl(["exec", "deployment/sum-scheduler", "--", "python3", "-c", script]);
-    same(sum.ok()?.trim(), "5050")?;
-    ns.kubectl("delete daskcluster sum --timeout=60s").ok()?;
+    same(sum.succeeds()?.trim(), "5050")?;
+    ns.kubectl("delete daskcluster sum --timeout=60s").succeeds()?;
     wait_deployments(ns, 0)
 }

@@ -35,7 +35,8 @@ fn an_operator_with_webhooks_reconciles_while_the_leader_is_killed(user: User) -
 
 fn leader_first(servers: &[Host; 3]) -> Result<[&Host; 3]> {
     eventually("a leader", || {
-        let list: Value = serde_json::from_str(&servers[0].kubectl("get --raw /skiff/v1/members").ok()?)?;
+        let list: Value =
+            serde_json::from_str(&servers[0].kubectl("get --raw /skiff/v1/members").succeeds()?)?;
         let members = list["members"].as_array().context("members")?;
         same(
             members.iter().filter(|member| member["role"] == "voter").count(),
@@ -61,11 +62,12 @@ fn install(ns: &Namespace<'_>) -> Result<()> {
     run(Command::new(need("openssl")?)
         .args(request.split(' '))
         .current_dir(&home))?
-    .ok()?;
+    .succeeds()?;
     fs::write(home.join("widgets.py"), include_str!("widgets.py"))?;
     ns.kubectl("create secret tls tls --cert=tls.crt --key=tls.key")
-        .ok()?;
-    ns.kubectl("create configmap code --from-file=widgets.py").ok()?;
+        .succeeds()?;
+    ns.kubectl("create configmap code --from-file=widgets.py")
+        .succeeds()?;
     let bundle = STANDARD.encode(fs::read(home.join("tls.crt"))?);
     apply(ns, &include_str!("widgets.yaml").replace("$CA_BUNDLE", &bundle))?;
     ns.wait_ready("operator").map(drop)
@@ -90,7 +92,7 @@ fn ensure_webhooks_run(server: &Host, ns: &Namespace<'_>) -> Result<()> {
         let old = json!({"apiVersion": "example.com/v1beta1", "kind": "Widget", "metadata": {"name": "old"}, "spec": {"count": 0}});
         let admitted = dry_run(server, ns, &old);
         has(&admitted.stderr, &["Warning: the widget is empty"])?;
-        has(&admitted.ok()?, &[r#""count":0"#, r#""creator":""#])
+        has(&admitted.succeeds()?, &[r#""count":0"#, r#""creator":""#])
     })?;
     has(
         &dry_run(server, ns, &widget("unlucky", 13)).fails(1)?,
@@ -107,7 +109,7 @@ fn wait_reconciled(ns: &Namespace<'_>, size: u32) -> Result<()> {
     eventually("the widgets' status", || {
         let sizes = ns
             .kubectl("get widgets -o jsonpath={.items[*].status.size}")
-            .ok()?;
+            .succeeds()?;
         same(sizes, NAMES.map(|_| size.to_string()).join(" "))
     })
 }
@@ -138,11 +140,11 @@ fn exercise(servers: &[Host; 3], ns: &Namespace<'_>) -> Result<()> {
     let shrunk = resize(1).err().context("a widget has shrunk")?;
     has(&shrunk.to_string(), &["widgets cannot shrink"])?;
     let counts = ns.kubectl("get widgets.v1beta1.example.com -o jsonpath={.items[*].spec.count}");
-    same(counts.ok()?.as_str(), "3 3 3 3 3")?;
+    same(counts.succeeds()?.as_str(), "3 3 3 3 3")?;
 
     // The operator's finalizer runs, and the new leader collects the children.
-    ns.kubectl("delete widgets --all --timeout=60s").ok()?;
-    let log = ns.kubectl("logs operator").ok()?;
+    ns.kubectl("delete widgets --all --timeout=60s").succeeds()?;
+    let log = ns.kubectl("logs operator").succeeds()?;
     for name in NAMES {
         has(&log, &[&format!("finalized {name}")])?;
         ns.wait_gone::<ConfigMap>(name)?;

@@ -37,7 +37,7 @@ fn requested(variable: &str) -> Option<OsString> {
 /// Applies YAML in which `$NAMESPACE` stands for the namespace.
 fn apply(ns: &Namespace<'_>, manifest: &str) -> Result<()> {
     let manifest = manifest.replace("$NAMESPACE", ns.name());
-    ns.kubectl_with_input("apply -f -", manifest).ok().map(drop)
+    ns.kubectl_with_input("apply -f -", manifest).succeeds().map(drop)
 }
 
 /// Adds the namespace's pods, events and pod logs to a failure.

@@ -46,17 +46,18 @@ fn requests_follow_an_ingress_route(user: User) -> Result<()> {
     };
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     match std::env::var_os("SKIFF_TRAEFIK_CRDS") {
-        Some(path) => ns.kubectl_with_input("create -f -", fs::read(path)?).ok()?,
+        Some(path) => ns.kubectl_with_input("create -f -", fs::read(path)?).succeeds()?,
         None => ns.apply(&KINDS.map(schemaless_definition))?,
     };
-    ns.kubectl("wait --for=condition=Established crd --all").ok()?;
+    ns.kubectl("wait --for=condition=Established crd --all")
+        .succeeds()?;
 
     // In a child, so that no fork of this process holds the copy open for writing (ETXTBSY).
     let copy = host.home().join("traefik");
-    run(Command::new("install").arg(binary).arg(&copy))?.ok()?;
+    run(Command::new("install").arg(binary).arg(&copy))?.succeeds()?;
     let image = host.image("v1")?;
     // Any image with a dynamic linker will do.
     kopf_image(KOPF, &[])?.import(&host, "localhost/base:v1")?;
@@ -71,7 +72,7 @@ fn requests_follow_an_ingress_route(user: User) -> Result<()> {
             "curl",
             ["-sS", "--noproxy", "*", "--max-time", "5", "-H", &header, &url],
         )?
-        .ok()
+        .succeeds()
     };
     explained(&ns, exercise(&ns, get))
 }
@@ -83,11 +84,11 @@ fn exercise(ns: &Namespace<'_>, get: impl Fn(&str) -> Result<String>) -> Result<
 
     let patch = r#"[{"op":"replace","path":"/spec/routes/0/services/0/name","value":"green"}]"#;
     ns.kubectl(["patch", "ingressroute", "shop", "--type=json", "-p", patch])
-        .ok()?;
+        .succeeds()?;
     eventually("the changed route", || {
         has(&get("shop.test")?, &["Hello from green-"])
     })?;
 
-    ns.kubectl("delete ingressroute shop").ok()?;
+    ns.kubectl("delete ingressroute shop").succeeds()?;
     eventually("the route to go", || same(get("shop.test")?.as_str(), NOT_FOUND))
 }

@@ -39,7 +39,7 @@ fn a_pod_gets_the_certificate_for_its_key(cluster: &Cluster) -> Result<()> {
     ns.apply(&[pod])?;
 
     let found = eventually("the request", || {
-        ns.kubectl("get podcertificaterequests -o jsonpath={.items[0].metadata.name},{.items[0].spec.stubPKCS10Request}").ok()
+        ns.kubectl("get podcertificaterequests -o jsonpath={.items[0].metadata.name},{.items[0].spec.stubPKCS10Request}").succeeds()
     })?;
     let (name, stub) = found.trim().split_once(',').context("two fields")?;
     let mut request = CertificateSigningRequestParams::from_der(&STANDARD.decode(stub)?.into())?;
@@ -49,11 +49,11 @@ fn a_pod_gets_the_certificate_for_its_key(cluster: &Cluster) -> Result<()> {
     cluster.block_on(api.patch_status(name, &PatchParams::default(), &patch))?;
 
     ns.wait_ready("p")?;
-    let chain = ns.kubectl("exec p -- cat /tls/chain").ok()?;
+    let chain = ns.kubectl("exec p -- cat /tls/chain").succeeds()?;
     same(
         Some(chain.trim()),
         status["certificateChain"].as_str().map(str::trim),
     )?;
-    let key = KeyPair::from_pem(&ns.kubectl("exec p -- cat /tls/key").ok()?)?;
+    let key = KeyPair::from_pem(&ns.kubectl("exec p -- cat /tls/key").succeeds()?)?;
     same(key.der_bytes(), request.public_key.der_bytes())
 }

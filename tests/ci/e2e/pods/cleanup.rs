@@ -27,11 +27,11 @@ fn beside_agent(cluster: &Cluster, program: &str) -> Result<Command> {
 
 /// Creates `target` as the cluster's user and binds `source`, of the same filesystem, there.
 fn bind(cluster: &Cluster, source: &Path, target: &Path) -> Result<()> {
-    run(cluster.user().command("mkdir")?.arg("-p").arg(target))?.ok()?;
+    run(cluster.user().command("mkdir")?.arg("-p").arg(target))?.succeeds()?;
     run(beside_agent(cluster, "mount")?
         .arg("--bind")
         .args([source, target]))?
-    .ok()?;
+    .succeeds()?;
     Ok(())
 }
 
@@ -62,16 +62,16 @@ fn a_mount_below_the_files_of_a_pod_is_reported_and_keeps_its_data(user: User) -
         eventually("the event", || {
             let selector = format!("reason=FailedCleanup,involvedObject.kind={kind}");
             let events = cluster.kubectl(["get", "events", "-A", "--field-selector", &selector]);
-            has(&events.ok()?, &[&format!("{path:?} is a mount point")])
+            has(&events.succeeds()?, &[&format!("{path:?} is a mount point")])
         })?;
         is_intact()?;
-        run(beside_agent(&cluster, "umount")?.arg("--lazy").arg(&path))?.ok()?;
+        run(beside_agent(&cluster, "umount")?.arg("--lazy").arg(&path))?.succeeds()?;
         eventually("the removal", || same(dir.exists(), false))?;
         is_intact()
     };
 
     bind(&cluster, &source, &mount_point(&deleted))?;
-    ns.kubectl("delete pod deleted --wait=false").ok()?;
+    ns.kubectl("delete pod deleted --wait=false").succeeds()?;
     reported_until_unmounted("Pod", &deleted)?;
     ns.wait_gone::<Pod>("deleted")?;
 

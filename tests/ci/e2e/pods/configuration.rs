@@ -38,7 +38,10 @@ fn init_containers_run_first_and_share_a_volume(cluster: &Cluster) -> Result<()>
     ns.wait_pod("p", "to succeed", |pod| {
         pod.status.as_ref().and_then(|s| s.phase.as_deref()) == Some("Succeeded")
     })?;
-    same(ns.kubectl("logs p -c main").ok()?.as_str(), "one\ntwo\nthree\n")
+    same(
+        ns.kubectl("logs p -c main").succeeds()?.as_str(),
+        "one\ntwo\nthree\n",
+    )
 }
 
 fn the_environment_comes_from_everywhere(cluster: &Cluster) -> Result<()> {
@@ -159,9 +162,9 @@ fn a_changed_config_map_reaches_the_volume(cluster: &Cluster) -> Result<()> {
     object["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "map", "mountPath": "/map"}]);
     ns.apply(&[map("old"), object])?;
     ns.wait_ready("p")?;
-    same(ns.kubectl("exec p -- cat /map/key").ok()?.as_str(), "old")?;
+    same(ns.kubectl("exec p -- cat /map/key").succeeds()?.as_str(), "old")?;
     ns.apply(&[map("annotated")])?;
-    ns.kubectl("annotate pod p note=seen").ok()?;
+    ns.kubectl("annotate pod p note=seen").succeeds()?;
     // The files of a volume change together, so the update that brings the annotation must have read the
     // ConfigMap too.
     eventually("the annotation", || {
@@ -192,7 +195,7 @@ fn a_pod_has_a_token_and_reaches_the_api(cluster: &Cluster) -> Result<()> {
     )])?;
     ns.wait_ready("q")?;
     let token = eventually("the token", || {
-        let token = ns.kubectl("logs q").ok()?;
+        let token = ns.kubectl("logs q").succeeds()?;
         ensure!(token.matches('.').count() == 2, "{token}");
         Ok(token.trim().to_owned())
     })?;
@@ -207,7 +210,7 @@ fn a_pod_has_a_token_and_reaches_the_api(cluster: &Cluster) -> Result<()> {
         "auth",
         "whoami",
     ];
-    let text = ns.kubectl(who).ok()?;
+    let text = ns.kubectl(who).succeeds()?;
     has(
         &text,
         &[
@@ -216,7 +219,7 @@ fn a_pod_has_a_token_and_reaches_the_api(cluster: &Cluster) -> Result<()> {
             "q",
         ],
     )?;
-    ns.kubectl("delete pod q --grace-period=0 --force").ok()?;
+    ns.kubectl("delete pod q --grace-period=0 --force").succeeds()?;
     eventually("the token to end", || {
         has(&ns.kubectl(who).fails(1)?, &["logged in"])
     })
@@ -242,7 +245,7 @@ fn resources_make_the_quality_of_service(cluster: &Cluster) -> Result<()> {
     ] {
         same(
             ns.kubectl(format!("get pod {name} -o jsonpath={{.status.qosClass}}"))
-                .ok()?
+                .succeeds()?
                 .as_str(),
             class,
         )?;
@@ -253,7 +256,7 @@ fn resources_make_the_quality_of_service(cluster: &Cluster) -> Result<()> {
         eventually("the event about limits", || {
             has(
                 &ns.kubectl("get events --field-selector involvedObject.name=guaranteed")
-                    .ok()?,
+                    .succeeds()?,
                 &["Warning"],
             )
         })?;

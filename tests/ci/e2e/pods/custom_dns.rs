@@ -28,12 +28,14 @@ fn custom_names_outlast_a_broken_edit_and_an_agent_restart(user: User) -> Result
     let write = |data: Value, reason: &str| {
         let metadata = json!({"name": "coredns-custom", "namespace": "kube-system"});
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data});
-        cluster.kubectl_with_input("apply -f -", map.to_string()).ok()?;
+        cluster
+            .kubectl_with_input("apply -f -", map.to_string())
+            .succeeds()?;
         eventually(reason, || {
             same(
                 cluster
                     .kubectl("get events -n kube-system")
-                    .ok()?
+                    .succeeds()?
                     .matches(reason)
                     .count(),
                 1,
@@ -65,6 +67,6 @@ fn custom_names_outlast_a_broken_edit_and_an_agent_restart(user: User) -> Result
 
     cluster
         .kubectl("delete configmap coredns-custom -n kube-system")
-        .ok()?;
+        .succeeds()?;
     resolves("api.cluster.local", "NXDOMAIN")
 }

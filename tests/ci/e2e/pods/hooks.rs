@@ -33,7 +33,7 @@ fn a_container_runs_for_others_when_its_post_start_hook_is_through(cluster: &Clu
         ["sh", "-c", "until [ -f /tmp/go ]; do sleep 0.05; done"]}}});
     ns.apply(&[object])?;
     // The process runs, and exec works.
-    eventually("the process", || ns.kubectl("exec p -- true").ok())?;
+    eventually("the process", || ns.kubectl("exec p -- true").succeeds())?;
     // The status may report that a little later.
     eventually("it to wait", || {
         let pod: Pod = ns.get("p")?;
@@ -45,7 +45,7 @@ fn a_container_runs_for_others_when_its_post_start_hook_is_through(cluster: &Clu
             .context("it does not wait")?;
         same(waiting.reason.as_deref(), Some("ContainerCreating"))
     })?;
-    ns.kubectl("exec p -- touch /tmp/go").ok()?;
+    ns.kubectl("exec p -- touch /tmp/go").succeeds()?;
     ns.wait_ready("p")?;
     Ok(())
 }
@@ -73,7 +73,7 @@ fn a_post_start_hook_that_fails_ends_the_container(cluster: &Cluster) -> Result<
         eventually("the events", || {
             let events = ns
                 .kubectl(format!("get events --field-selector involvedObject.name={name}"))
-                .ok()?;
+                .succeeds()?;
             has(
                 &events,
                 &["FailedPostStartHook", "PostStartHook failed", "Killing"],
@@ -101,7 +101,7 @@ fn pre_stop_asks_a_server_before_the_signal(cluster: &Cluster) -> Result<()> {
         "port": "web", "path": "/cgi-bin/stop", "httpHeaders": [{"name": "X-Who", "value": "me"}]}}});
     ns.apply(&[object])?;
     ns.wait_ready("p")?;
-    ns.kubectl("delete pod p").ok()?;
+    ns.kubectl("delete pod p").succeeds()?;
     let log = std::fs::read_to_string(folder.join("log"))?;
     has(&log, &["asked by kube-lifecycle/", "with me\nterm\n"])
 }
@@ -118,7 +118,7 @@ fn pre_stop_sleeps_before_the_signal(cluster: &Cluster) -> Result<()> {
     ns.apply(&[object])?;
     ns.wait_ready("p")?;
     let told = jiff::Timestamp::now().as_second();
-    ns.kubectl("delete pod p").ok()?;
+    ns.kubectl("delete pod p").succeeds()?;
     let at: i64 = std::fs::read_to_string(folder.join("term"))?.trim().parse()?;
     ensure!(at - told >= 2, "the signal came after {} s", at - told);
     Ok(())
@@ -145,7 +145,7 @@ fn a_sidecar_runs_its_pre_stop_hook_at_once_and_is_signalled_last(cluster: &Clus
     let spec = json!({"volumes": volumes, "initContainers": [sidecar], "containers": [main]});
     ns.apply(&[json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec})])?;
     ns.wait_ready("p")?;
-    ns.kubectl("delete pod p").ok()?;
+    ns.kubectl("delete pod p").succeeds()?;
     same(
         std::fs::read_to_string(folder.join("log"))?.as_str(),
         "hook\nmain\nsidecar\n",
@@ -168,14 +168,14 @@ fn a_pre_stop_hook_that_fails_or_never_ends_does_not_hold_the_pod(cluster: &Clus
     ns.apply(&[with("fails", "exit 3")?, with("hangs", "sleep 1000")?])?;
     ns.wait_ready("fails")?;
     ns.wait_ready("hangs")?;
-    ns.kubectl("delete pod fails hangs").ok()?;
+    ns.kubectl("delete pod fails hangs").succeeds()?;
     for name in ["fails", "hangs"] {
         same(std::fs::read_to_string(folder.join(name))?.as_str(), "term\n")?;
     }
     eventually("the event", || {
         let events = ns
             .kubectl("get events --field-selector involvedObject.name=fails")
-            .ok()?;
+            .succeeds()?;
         has(&events, &["FailedPreStopHook", "PreStopHook failed"])
     })
 }

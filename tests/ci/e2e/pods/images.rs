@@ -38,10 +38,10 @@ fn an_image_that_does_not_exist_is_tried_again_and_said_so(cluster: &Cluster) ->
     ns.wait_pod("p", "to back off", waits_for("ImagePullBackOff"))?;
     // The column shows ErrImagePull for a moment after each attempt.
     eventually("the status column", || {
-        has(&ns.kubectl("get pods").ok()?, &["ImagePullBackOff", "0/1"])
+        has(&ns.kubectl("get pods").succeeds()?, &["ImagePullBackOff", "0/1"])
     })?;
     eventually("the events", || {
-        let events = ns.kubectl("get events").ok()?;
+        let events = ns.kubectl("get events").succeeds()?;
         has(
             &events,
             &[
@@ -64,7 +64,7 @@ fn the_policy_never_uses_what_is_there(cluster: &Cluster) -> Result<()> {
     ns.apply(&[with("absent", &cluster.registry()?.reference("absent"), "Never")])?;
     ns.wait_pod("absent", "to be refused", waits_for("ErrImageNeverPull"))?;
     eventually("the events", || {
-        let events = ns.kubectl("get events").ok()?;
+        let events = ns.kubectl("get events").succeeds()?;
         has(
             &events,
             &[
@@ -85,7 +85,7 @@ fn an_image_is_known_by_its_digest(cluster: &Cluster) -> Result<()> {
     ns.wait_succeeded("p")?;
     let id = ns
         .kubectl("get pod p -o jsonpath={.status.containerStatuses[0].imageID}")
-        .ok()?;
+        .succeeds()?;
     has(&id, &["@sha256:"])?;
     ns.apply(&[shell_pod("q", &id, "echo by digest")])?;
     same(ns.wait_succeeded("q")?.as_str(), "by digest\n")
@@ -115,7 +115,7 @@ fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster
             user,
             &password,
         ])
-        .ok()?;
+        .succeeds()?;
     }
     let elsewhere = "--docker-server=registry.test";
     let words = [
@@ -128,7 +128,7 @@ fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster
     ];
     let mut words = words.to_vec();
     words.push("--docker-password=secret");
-    ns.kubectl(words.as_slice()).ok()?;
+    ns.kubectl(words.as_slice()).succeeds()?;
     ns.apply(&[
         with("nobody", None),
         with("wrong", Some("wrong")),
@@ -144,7 +144,7 @@ fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster
     }
     eventually("the events", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &[
                 "Failed to pull image",
                 "Unable to retrieve some image pull secrets (missing); attempting to pull the image may not succeed.",
@@ -154,12 +154,12 @@ fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster
     // The ServiceAccount's pull secrets apply to every pod that names none.
     let patch = r#"{"imagePullSecrets": [{"name": "good"}]}"#;
     ns.kubectl(["patch", "serviceaccount", "default", "-p", patch])
-        .ok()?;
+        .succeeds()?;
     ns.apply(&[with("by-account", None)])?;
     same(ns.wait_succeeded("by-account")?.as_str(), "let in\n")?;
     let found = ns
         .kubectl("get pod by-account -o jsonpath={.spec.imagePullSecrets[*].name}")
-        .ok()?;
+        .succeeds()?;
     same(found.as_str(), "good")
 }
 
@@ -174,7 +174,7 @@ fn the_nodes_login_serves_pods_and_the_command(cluster: &Cluster) -> Result<()> 
     let answer = r#"{"Username": "someone", "Secret": "secret"}"#;
     // Written by another process: a file that one of our forks still has open for writing cannot be executed.
     let script = format!("#!/bin/sh\n[ \"$1 $(cat)\" = 'get {host}' ] && echo '{answer}'\n");
-    skiff_tests::run_with_input(Command::new("tee").arg(&helper), script.as_bytes())?.ok()?;
+    skiff_tests::run_with_input(Command::new("tee").arg(&helper), script.as_bytes())?.succeeds()?;
     fs::set_permissions(&helper, fs::Permissions::from_mode(0o755))?;
     fs::write(
         dir.path().join("config.json"),
@@ -184,7 +184,7 @@ fn the_nodes_login_serves_pods_and_the_command(cluster: &Cluster) -> Result<()> 
     has(&run(&mut pull)?.fails(1)?, &["access denied with no credentials"])?;
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH")?);
     has(
-        &run(pull.env("DOCKER_CONFIG", dir.path()).env("PATH", path))?.ok()?,
+        &run(pull.env("DOCKER_CONFIG", dir.path()).env("PATH", path))?.succeeds()?,
         &["pulled "],
     )?;
 
@@ -228,14 +228,14 @@ fn an_image_with_odd_layers_and_volumes_runs(cluster: &Cluster) -> Result<()> {
     run(Command::new("bash")
         .args(["-ec", ODD_IMAGE, base])
         .current_dir(&dir))?
-    .ok()?;
+    .succeeds()?;
     let image = "localhost/odd:v1";
     cluster
         .skiff(format!(
             "image import --name {image} {}/layout",
             dir.path().display()
         ))
-        .ok()?;
+        .succeeds()?;
     let script = "stat -c '%n %u %a' /home/web /data /new /large; touch /data/file; cat /data/seed /large; ls /mounted";
     let mut pod = shell_pod("p", image, &format!("set -e; {script}"));
     pod["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);

@@ -28,7 +28,7 @@ fn no_process_in_a_pod_has_the_arguments_environment_or_memory_of_the_agent(user
     let node = lan.host(user)?;
     server.serve("")?;
     node.join(&server, "")?;
-    let token = server.skiff("token").ok()?;
+    let token = server.skiff("token").succeeds()?;
     let agent = node.processes_with(Role::Agent).pop().context("an agent")?;
     // A hostPID pod sees the agent itself.
     has(
@@ -56,7 +56,7 @@ fn no_process_in_a_pod_has_the_arguments_environment_or_memory_of_the_agent(user
     for name in ["restricted", "root", "tracer"] {
         let seen = ns
             .kubectl(["exec", "shared", "-c", name, "--", "sh", "-c", INSPECT])
-            .ok()?;
+            .succeeds()?;
         // Non-dumpable processes yield only to CAP_SYS_PTRACE of the host's user namespace.
         let traceable = if name == "tracer" && user == User::Root {
             "yes"

@@ -26,14 +26,15 @@ fn a_node_without_the_default_seccomp_profile_reports_that_and_its_probes(user: 
         ns.apply(&[pod])?;
         ns.wait_ready(name)?;
         has(
-            &ns.kubectl(format!("exec {name} -- cat /proc/1/status")).ok()?,
+            &ns.kubectl(format!("exec {name} -- cat /proc/1/status"))
+                .succeeds()?,
             &[mode],
         )?;
     }
     let get = |path| {
         cluster
             .kubectl(format!("get --raw /api/v1/nodes/one/proxy/{path}"))
-            .ok()
+            .succeeds()
     };
     same(
         get("configz")?.parse::<Value>()?["kubeletconfig"]["seccompDefault"].as_bool(),
@@ -69,7 +70,7 @@ fn a_pod_gets_the_zone_of_its_node_however_it_is_placed(user: User) -> Result<()
                 "create --raw /api/v1/namespaces/{}/pods/bound/binding -f -",
                 ns.name()
             );
-            ns.kubectl_with_input(create, binding.to_string()).ok()?;
+            ns.kubectl_with_input(create, binding.to_string()).succeeds()?;
         }
         same(
             json!(ns.wait_ready(name)?.metadata.labels),

@@ -39,27 +39,27 @@ fn readiness_decides_who_is_behind_the_service(cluster: &Cluster) -> Result<()> 
     ensure!(!is_ready(&pod), "ready before its probe succeeded");
     let ready = "get endpointslices -l kubernetes.io/service-name=web -o jsonpath={.items[*].endpoints[*].conditions.ready}";
     eventually("an endpoint that is not ready", || {
-        same(ns.kubectl(ready).ok()?.as_str(), "false")
+        same(ns.kubectl(ready).succeeds()?.as_str(), "false")
     })?;
     same(
         ns.kubectl("get endpoints web -o jsonpath={.subsets[*].addresses[*].ip}")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "",
     )?;
-    ns.kubectl("exec web -- touch /tmp/ready").ok()?;
+    ns.kubectl("exec web -- touch /tmp/ready").succeeds()?;
     ns.wait_ready("web")?;
     eventually("a ready endpoint", || {
-        same(ns.kubectl(ready).ok()?.as_str(), "true")
+        same(ns.kubectl(ready).succeeds()?.as_str(), "true")
     })?;
-    ns.kubectl("exec web -- rm /tmp/ready").ok()?;
+    ns.kubectl("exec web -- rm /tmp/ready").succeeds()?;
     ns.wait_pod("web", "not to be ready", |pod| !is_ready(pod))?;
     eventually("an endpoint that is not ready", || {
-        same(ns.kubectl(ready).ok()?.as_str(), "false")
+        same(ns.kubectl(ready).succeeds()?.as_str(), "false")
     })?;
     eventually("the event", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &["Unhealthy", "Readiness probe failed"],
         )
     })
@@ -96,13 +96,13 @@ fn liveness_restarts_a_container(cluster: &Cluster) -> Result<()> {
         {"exec": {"command": ["test", "-f", "/tmp/alive"]}, "periodSeconds": 1, "failureThreshold": 1, "initialDelaySeconds": 1});
     ns.apply(&[object])?;
     ns.wait_ready("p")?;
-    ns.kubectl("exec p -- rm /tmp/alive").ok()?;
+    ns.kubectl("exec p -- rm /tmp/alive").succeeds()?;
     ns.wait_pod("p", "to be restarted", |pod| {
         container_status(pod, "main").is_some_and(|s| s.restart_count > 0)
     })?;
     eventually("the events", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &[
                 "Liveness probe failed",
                 "Container main failed liveness probe, will be restarted",
@@ -132,11 +132,11 @@ fn a_failing_container_is_restarted_with_back_off(cluster: &Cluster) -> Result<(
     same((last.exit_code, last.reason.as_deref()), (3, Some("Error")))?;
     // The column shows Running or Error for a moment at each restart.
     eventually("the status column", || {
-        has(&ns.kubectl("get pod p").ok()?, &["0/1", "CrashLoopBackOff"])
+        has(&ns.kubectl("get pod p").succeeds()?, &["0/1", "CrashLoopBackOff"])
     })?;
     eventually("the event", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &["BackOff", "Back-off restarting failed container main in pod p_"],
         )
     })
@@ -160,9 +160,9 @@ fn exit_codes_make_the_phase(cluster: &Cluster) -> Result<()> {
     phase("bad", "Failed")?;
     let code = ns
         .kubectl("get pod bad -o jsonpath={.status.containerStatuses[0].state.terminated.exitCode}")
-        .ok()?;
+        .succeeds()?;
     same(code.as_str(), "5")?;
-    let table = ns.kubectl("get pods").ok()?;
+    let table = ns.kubectl("get pods").succeeds()?;
     has(&table, &["Completed", "Error"])?;
     // Containers that exited before their start was observed also have events, and their location is still
     // visible.
@@ -173,12 +173,12 @@ fn exit_codes_make_the_phase(cluster: &Cluster) -> Result<()> {
                 .kubectl(format!(
                     "get events --field-selector involvedObject.name={name} {reasons}"
                 ))
-                .ok()?;
+                .succeeds()?;
             has(&events, &["Created", "Started"])
         })?;
         let address = ns
             .kubectl(format!("get pod {name} -o jsonpath={{.status.podIP}}"))
-            .ok()?;
+            .succeeds()?;
         ensure!(
             address.parse::<std::net::Ipv4Addr>().is_ok(),
             "{name} has the address {address:?}"
@@ -204,7 +204,7 @@ fn pre_stop_runs_within_the_grace_period(cluster: &Cluster) -> Result<()> {
     });
     ns.apply(&[object])?;
     ns.wait_ready("p")?;
-    ns.kubectl("delete pod p").ok()?;
+    ns.kubectl("delete pod p").succeeds()?;
     same(
         std::fs::read_to_string(folder.join("log"))?.as_str(),
         "start\nstop\nterm\n",
@@ -232,7 +232,7 @@ fn a_container_that_takes_too_much_memory_is_killed(cluster: &Cluster) -> Result
         (ended.exit_code, ended.reason.as_deref()),
         (137, Some("OOMKilled")),
     )?;
-    has(&ns.kubectl("get pods").ok()?, &["OOMKilled"])
+    has(&ns.kubectl("get pods").succeeds()?, &["OOMKilled"])
 }
 
 fn a_pod_no_node_can_take_says_why(cluster: &Cluster) -> Result<()> {
@@ -244,7 +244,7 @@ fn a_pod_no_node_can_take_says_why(cluster: &Cluster) -> Result<()> {
     ns.apply(&[object, picky])?;
     eventually("the events", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &[
                 "FailedScheduling",
                 "0/1 nodes are available: 1 Insufficient cpu",
@@ -252,5 +252,5 @@ fn a_pod_no_node_can_take_says_why(cluster: &Cluster) -> Result<()> {
             ],
         )
     })?;
-    has(&ns.kubectl("get pods").ok()?, &["Pending"])
+    has(&ns.kubectl("get pods").succeeds()?, &["Pending"])
 }

@@ -75,14 +75,14 @@ fn an_ordinary_user_has_limits_where_systemd_delegates() -> Result<()> {
         .arg("-o")
         .arg(given.join("skiff"))
         .arg(program))?
-    .ok()?;
+    .succeeds()?;
     let kubectl = match kubectl_versions().pop() {
         Some((_, path)) => path,
         None => need("kubectl")?,
     };
     fs::copy(kubectl, given.join("kubectl")).context("copy kubectl")?;
     let recipe = Path::new(env!("CARGO_MANIFEST_DIR")).join("../lib/hello-image.sh");
-    run(Command::new("bash").arg(recipe).arg(&given).arg("-"))?.ok()?;
+    run(Command::new("bash").arg(recipe).arg(&given).arg("-"))?.succeeds()?;
     fs::write(given.join("script"), SCRIPT)?;
     let output = Command::new("bash")
         .arg(Path::new(&folder).join("vm-run.sh"))

@@ -110,7 +110,7 @@ fn a_hundred_pods_leave_nothing_behind(user: User) -> Result<()> {
     // The first pod may leave resources that are created once and kept.
     create("first")?;
     ns.wait_ready("first")?;
-    ns.kubectl("delete pod first").ok()?;
+    ns.kubectl("delete pod first").succeeds()?;
     let before = eventually("the first pod to be gone", || {
         let found = traces(&cluster)?;
         ensure!(!found.iter().any(|line| line.starts_with("process")), "{found:?}");

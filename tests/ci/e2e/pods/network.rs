@@ -54,7 +54,7 @@ fn names_resolve_as_the_specification_says(cluster: &Cluster) -> Result<()> {
     let normal = ns.cluster_address("normal")?.ip().to_string();
     let lookup = |name: &str| ns.kubectl(["exec", "client", "--", "nslookup", name]);
     let domain = format!("{}.svc.cluster.local", ns.name());
-    let resolves = |name: String, to: &str| eventually("the name", || has(&lookup(&name).ok()?, &[to]));
+    let resolves = |name: String, to: &str| eventually("the name", || has(&lookup(&name).succeeds()?, &[to]));
     resolves(format!("normal.{domain}"), &normal)?;
     resolves(format!("headless.{domain}"), &address)?;
     resolves(format!("one.headless.{domain}"), &address)?;
@@ -82,12 +82,12 @@ fn names_resolve_as_the_specification_says(cluster: &Cluster) -> Result<()> {
         eventually("the web server", || {
             has(
                 &ns.kubectl(["exec", "client", "--", "wget", "-q", "-O", "-", &url])
-                    .ok()?,
+                    .succeeds()?,
                 &["Hello from one"],
             )
         })?;
     }
-    let config = ns.kubectl("exec client -- cat /etc/resolv.conf").ok()?;
+    let config = ns.kubectl("exec client -- cat /etc/resolv.conf").succeeds()?;
     has(
         &config,
         &[
@@ -96,7 +96,7 @@ fn names_resolve_as_the_specification_says(cluster: &Cluster) -> Result<()> {
             "options ndots:5",
         ],
     )?;
-    has(&ns.kubectl("exec web -- hostname -f").ok()?, &["one"])
+    has(&ns.kubectl("exec web -- hostname -f").succeeds()?, &["one"])
 }
 
 fn a_service_answers_inside_and_outside(cluster: &Cluster) -> Result<()> {
@@ -112,11 +112,13 @@ fn a_service_answers_inside_and_outside(cluster: &Cluster) -> Result<()> {
     let script = "for i in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do wget -q -O - http://web/ || echo failed; done";
     eventually("the service", || {
         has(
-            &ns.kubectl("exec client -- wget -q -O - http://web/").ok()?,
+            &ns.kubectl("exec client -- wget -q -O - http://web/").succeeds()?,
             &["Hello from web-"],
         )
     })?;
-    let text = ns.kubectl(["exec", "client", "--", "sh", "-c", script]).ok()?;
+    let text = ns
+        .kubectl(["exec", "client", "--", "sh", "-c", script])
+        .succeeds()?;
     ensure!(!text.contains("failed") && text.lines().count() == 20, "{text}");
     for pod in ns.pods("app=web")? {
         has(&text, &[&pod])?;
@@ -131,7 +133,7 @@ fn a_service_answers_inside_and_outside(cluster: &Cluster) -> Result<()> {
         has(&answer, &["Hello from web-"])
     })?;
     ns.kubectl("label service web service.kubernetes.io/service-proxy-name=other")
-        .ok()?;
+        .succeeds()?;
     eventually("the Service to be left alone", || {
         ensure!(
             std::net::TcpStream::connect(address).is_err(),
@@ -158,13 +160,14 @@ fn a_local_service_tells_balancers_whether_this_node_has_endpoints(cluster: &Clu
     let port = &spec["healthCheckNodePort"];
     let url = format!("http://127.0.0.1:{port}/");
     let health = || {
-        run(Command::new("curl").args(["-sS", "--max-time", "5", "-w", " answered %{http_code}", &url]))?.ok()
+        run(Command::new("curl").args(["-sS", "--max-time", "5", "-w", " answered %{http_code}", &url]))?
+            .succeeds()
     };
     ns.apply(&[web_deployment("web", &cluster.image("v1")?, 1), service])?;
     eventually("the endpoint to be told", || {
         has(&health()?, &["\"localEndpoints\":1", "answered 200"])
     })?;
-    ns.kubectl("scale deployment web --replicas 0").ok()?;
+    ns.kubectl("scale deployment web --replicas 0").succeeds()?;
     eventually("its end to be told", || {
         has(&health()?, &["\"localEndpoints\":0", "answered 503"])
     })?;
@@ -172,7 +175,7 @@ fn a_local_service_tells_balancers_whether_this_node_has_endpoints(cluster: &Clu
         "spec": {"selector": {"app": "web"}, "ports": [{"port": 80, "protocol": "SCTP"}]}});
     let warned = ns.kubectl_with_input("apply -f -", sctp.to_string());
     has(&warned.stderr, &["Warning:", "SCTP is not supported"])?;
-    warned.ok().map(drop)
+    warned.succeeds().map(drop)
 }
 
 fn a_service_without_endpoints_refuses_at_once(cluster: &Cluster) -> Result<()> {
@@ -254,7 +257,7 @@ fn what_services_carry_is_shown(cluster: &Cluster) -> Result<()> {
     let filter = format!("{}/", ns.name());
     eventually("the services' figures", || {
         let words = ["services", &filter, "--backends", "--interval", "0.5"];
-        let table = cluster.skiff(words).ok()?;
+        let table = cluster.skiff(words).succeeds()?;
         shows_traffic(&table).with_context(|| table)
     })
 }
@@ -297,7 +300,7 @@ fn a_node_port_that_was_taken_is_listened_on_when_it_is_free(cluster: &Cluster) 
     ns.apply(&[web_service("first")])?;
     let port = ns.node_address("first")?.port();
     let holder = eventually("the port", || Ok(std::net::TcpListener::bind(("0.0.0.0", port))?))?;
-    ns.kubectl("delete service first").ok()?;
+    ns.kubectl("delete service first").succeeds()?;
     let mut service = web_service("web");
     service["spec"]["ports"][0]["nodePort"] = json!(port);
     ns.apply(&[web_deployment("web", &image, 1), service])?;
@@ -305,7 +308,7 @@ fn a_node_port_that_was_taken_is_listened_on_when_it_is_free(cluster: &Cluster) 
     eventually("the event", || {
         let events = ns
             .kubectl("get events --field-selector involvedObject.kind=Service")
-            .ok()?;
+            .succeeds()?;
         has(
             &events,
             &[

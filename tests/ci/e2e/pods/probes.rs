@@ -54,17 +54,17 @@ fn a_grpc_server_is_asked_for_its_health(cluster: &Cluster) -> Result<()> {
         json!({"startupProbe": {"tcpSocket": {"port": 9000}, "periodSeconds": 1}, "readinessProbe": probe}),
     )?])?;
     ns.wait_ready("p")?;
-    ns.kubectl("exec p -- touch /tmp/sick").ok()?;
+    ns.kubectl("exec p -- touch /tmp/sick").succeeds()?;
     ns.wait_pod("p", "not to be ready", |pod| {
         container_status(pod, "main").is_some_and(|status| !status.ready)
     })?;
     eventually("the event", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &["Readiness probe failed: service unhealthy (responded with \"NOT_SERVING\")"],
         )
     })?;
-    ns.kubectl("exec p -- rm /tmp/sick").ok()?;
+    ns.kubectl("exec p -- rm /tmp/sick").succeeds()?;
     ns.wait_ready("p")?;
     Ok(())
 }
@@ -82,14 +82,14 @@ fn an_https_server_is_asked_whatever_its_certificate(cluster: &Cluster) -> Resul
     )?])?;
     ns.wait_ready("p")?;
     // The file disappears with the container.
-    ns.kubectl("exec p -- touch /tmp/sick").ok()?;
+    ns.kubectl("exec p -- touch /tmp/sick").succeeds()?;
     ns.wait_pod("p", "to be restarted", |pod| {
         container_status(pod, "main").is_some_and(|status| status.restart_count > 0)
     })?;
     ns.wait_ready("p")?;
     eventually("the events", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &[
                 "Liveness probe failed: HTTP probe failed with statuscode: 503",
                 "Container main failed liveness probe, will be restarted",
@@ -118,7 +118,7 @@ fn probes_that_fail_say_what_they_got(cluster: &Cluster) -> Result<()> {
         with("no-port", json!({"tcpSocket": {"port": "web"}}))?,
     ])?;
     eventually("the events", || {
-        let events = ns.kubectl("get events").ok()?;
+        let events = ns.kubectl("get events").succeeds()?;
         has(
             &events,
             &[

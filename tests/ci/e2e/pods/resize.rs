@@ -108,7 +108,7 @@ fn a_running_container_gets_what_it_asks_for_now(cluster: &Cluster) -> Result<()
     eventually("its new limit", || enforced(&ns, 30_000, 96 << 20))?;
     // The pod's own cgroup has grown too.
     ns.kubectl("exec p -- busybox dd if=/dev/zero of=/dev/null bs=72M count=1")
-        .ok()?;
+        .succeeds()?;
 
     // More than the node has.
     resize(&ns, "5000", "96Mi")?;
@@ -175,7 +175,7 @@ fn a_resize_waits_for_room_and_for_memory_across_an_agent_restart(user: User) ->
         let lacking = format!("cpu, requested: 700, used: {}", millicores - 500);
         json!(pod.status).to_string().contains(&lacking)
     })?;
-    ns.kubectl("delete pod rest --wait=false").ok()?;
+    ns.kubectl("delete pod rest --wait=false").succeeds()?;
     ns.wait_pod("p", "to be resized", |pod| sidecar_cpu(pod) == "300m")?;
 
     if user != User::Root {
@@ -183,7 +183,7 @@ fn a_resize_waits_for_room_and_for_memory_across_an_agent_restart(user: User) ->
     }
     let fill = "head -c 40000000 /dev/zero >/dev/shm/held";
     ns.kubectl(["exec", "p", "-c", "main", "--", "sh", "-c", fill])
-        .ok()?;
+        .succeeds()?;
     resize(&ns, "400m", "24Mi")?;
     let stuck = wait_for("PodResizeInProgress", "Error")?;
     has(&json!(stuck.status).to_string(), &["unable to set memory limit"])?;
@@ -220,7 +220,7 @@ fn containers_follow_a_resize_of_their_pod(cluster: &Cluster) -> Result<()> {
     enforced(&ns, 15_000, 96 << 20)?;
     // The pod's own cgroup has grown too.
     ns.kubectl("exec p -- busybox dd if=/dev/zero of=/dev/null bs=72M count=1")
-        .ok()?;
+        .succeeds()?;
 
     ask("5000", "96Mi")?;
     wait_for("150m", "96Mi", Some("Infeasible"))?;
@@ -231,7 +231,7 @@ fn containers_follow_a_resize_of_their_pod(cluster: &Cluster) -> Result<()> {
         for name in ["main", "other"] {
             let fill = format!("head -c 25000000 /dev/zero >/dev/shm/{name}");
             ns.kubectl(["exec", "p", "-c", name, "--", "sh", "-c", fill.as_str()])
-                .ok()?;
+                .succeeds()?;
         }
         ask("150m", "40Mi")?;
         ns.wait_pod("p", "to keep its memory", |pod| {

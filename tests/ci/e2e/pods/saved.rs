@@ -29,7 +29,7 @@ fn unreadable_state_stops_the_agent_but_a_power_loss_does_not(user: User) -> Res
     let uid = ns.wait_ready("p")?.metadata.uid.context("a uid")?;
     let has_started = |times: usize| {
         eventually("the container", || {
-            let starts = ns.kubectl("exec p -- cat /scratch/starts").ok()?;
+            let starts = ns.kubectl("exec p -- cat /scratch/starts").succeeds()?;
             same(starts.lines().count(), times)
         })
     };

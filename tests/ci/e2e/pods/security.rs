@@ -51,7 +51,9 @@ fn a_container_runs_as_the_user_it_asks_for(cluster: &Cluster) -> Result<()> {
         "Error: container has runAsNonRoot and image will run as root (pod: \"p_{}({uid})\", container: main)",
         ns.name()
     );
-    eventually("the event", || has(&ns.kubectl("get events").ok()?, &[&text]))
+    eventually("the event", || {
+        has(&ns.kubectl("get events").succeeds()?, &[&text])
+    })
 }
 
 fn a_read_only_root_can_not_be_written(cluster: &Cluster) -> Result<()> {
@@ -142,7 +144,7 @@ fn a_profile_of_the_node_filters_calls(cluster: &Cluster) -> Result<()> {
     ns.apply(&[object])?;
     eventually("the event", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &["cannot load seccomp profile", "profiles/none.json"],
         )
     })

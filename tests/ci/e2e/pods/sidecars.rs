@@ -60,11 +60,11 @@ fn sidecars_start_before_the_others_and_end_after_them(cluster: &Cluster) -> Res
         }),
     )])?;
     ns.wait_ready("p")?;
-    has(&ns.kubectl("get pod p").ok()?, &["3/3", "Running"])?;
+    has(&ns.kubectl("get pod p").succeeds()?, &["3/3", "Running"])?;
     eventually("the main container", || {
         has(&std::fs::read_to_string(folder.join("log"))?, &["main up"])
     })?;
-    ns.kubectl("delete pod p").ok()?;
+    ns.kubectl("delete pod p").succeeds()?;
     same(
         std::fs::read_to_string(folder.join("log"))?.as_str(),
         "first\none up\none started\nbetween\ntwo up\ntwo started\nmain up\nmain down\ntwo down\none down\n",
@@ -89,7 +89,7 @@ fn a_sidecar_is_restarted_and_does_not_keep_its_pod_alive(cluster: &Cluster) -> 
     same(container_status(&pod, "main").context("main")?.restart_count, 0)?;
     ns.end_container("exec p -c main -- touch /tmp/go")?;
     ns.wait_succeeded("p")?;
-    has(&ns.kubectl("get pod p").ok()?, &["Completed"])
+    has(&ns.kubectl("get pod p").succeeds()?, &["Completed"])
 }
 
 fn a_debugging_container_sees_the_one_it_targets(cluster: &Cluster) -> Result<()> {
@@ -111,7 +111,7 @@ fn a_debugging_container_sees_the_one_it_targets(cluster: &Cluster) -> Result<()
         ];
         words.extend(target);
         words.extend(["--", "sh", "-c", script]);
-        ns.kubectl(words.as_slice()).ok()
+        ns.kubectl(words.as_slice()).succeeds()
     };
     let script =
         "until [ -f /tmp/go ]; do echo waits; sleep 0.05; done; ps -o pid,args; cat /proc/1/root/tmp/file";
@@ -138,14 +138,19 @@ fn a_debugging_container_sees_the_one_it_targets(cluster: &Cluster) -> Result<()
     // Without a target, the ephemeral container sees only its own processes.
     debug("without", &[], "sleep 0.5; ps -o pid,args").ok();
     let text = eventually("its log", || {
-        let text = ns.kubectl("logs p -c without").ok()?;
+        let text = ns.kubectl("logs p -c without").succeeds()?;
         has(&text, &["PID"])?;
         Ok(text)
     })?;
     ensure!(!text.contains("sleep 4321"), "{text}");
-    has(&ns.kubectl("describe pod p").ok()?, &["Ephemeral Containers:"])?;
+    has(
+        &ns.kubectl("describe pod p").succeeds()?,
+        &["Ephemeral Containers:"],
+    )?;
     let columns = "custom-columns=F:.involvedObject.fieldPath,R:.reason";
-    let events = ns.kubectl(format!("get events -o {columns} --no-headers")).ok()?;
+    let events = ns
+        .kubectl(format!("get events -o {columns} --no-headers"))
+        .succeeds()?;
     ensure!(
         events.lines().any(|line| line
             .split_whitespace()
@@ -175,7 +180,7 @@ fn containers_that_share_their_processes_see_each_other(cluster: &Cluster) -> Re
     let ended = container_status(&pod, "one").and_then(|status| status.state.as_ref()?.terminated.as_ref());
     same(ended.context("it ended")?.exit_code, 143)?;
     // PID 1 is the pod's, not a container's.
-    let log = ns.kubectl("logs p -c two").ok()?;
+    let log = ns.kubectl("logs p -c two").succeeds()?;
     ensure!(log.starts_with("pid ") && log.trim() != "pid 1", "{log}");
     Ok(())
 }
@@ -193,11 +198,11 @@ fn a_pod_past_its_deadline_fails(cluster: &Cluster) -> Result<()> {
         Some("Pod was active on the node longer than the specified deadline"),
     )?;
     eventually("the event", || {
-        has(&ns.kubectl("get events").ok()?, &["DeadlineExceeded"])
+        has(&ns.kubectl("get events").succeeds()?, &["DeadlineExceeded"])
     })?;
     // In the status column, the reason of the killed container takes precedence over the pod's.
     eventually("the status column", || {
-        has(&ns.kubectl("get pods").ok()?, &["0/1", "Error"])
+        has(&ns.kubectl("get pods").succeeds()?, &["0/1", "Error"])
     })
 }
 
@@ -228,8 +233,8 @@ fn a_forced_deletion_waits_for_nobody(cluster: &Cluster) -> Result<()> {
         &output.stderr,
         &["Immediate deletion does not wait for confirmation"],
     )?;
-    output.ok()?;
-    ns.kubectl("delete pod zero").ok()?;
+    output.succeeds()?;
+    ns.kubectl("delete pod zero").succeeds()?;
     ns.wait_gone::<Pod>("forced")?;
     eventually("the processes to end", || {
         let count = running(cluster, &mark);
@@ -245,9 +250,9 @@ fn a_long_grace_period_can_be_cut_short(cluster: &Cluster) -> Result<()> {
     object["spec"]["terminationGracePeriodSeconds"] = json!(3600);
     ns.apply(&[object])?;
     ns.wait_ready("p")?;
-    ns.kubectl("delete pod p --wait=false").ok()?;
-    eventually("the signal", || has(&ns.kubectl("logs p").ok()?, &["term"]))?;
-    has(&ns.kubectl("get pods").ok()?, &["1/1", "Terminating"])?;
-    ns.kubectl("delete pod p --grace-period=1").ok()?;
+    ns.kubectl("delete pod p --wait=false").succeeds()?;
+    eventually("the signal", || has(&ns.kubectl("logs p").succeeds()?, &["term"]))?;
+    has(&ns.kubectl("get pods").succeeds()?, &["1/1", "Terminating"])?;
+    ns.kubectl("delete pod p --grace-period=1").succeeds()?;
     ns.wait_gone::<Pod>("p")
 }

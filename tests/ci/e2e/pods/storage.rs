@@ -71,7 +71,7 @@ fn sub_paths_are_made_and_can_not_lead_out(cluster: &Cluster) -> Result<()> {
     }
     eventually("the event", || {
         has(
-            &ns.kubectl("get events").ok()?,
+            &ns.kubectl("get events").succeeds()?,
             &["failed to prepare subPath for volumeMount \"v\" of container \"main\""],
         )
     })
@@ -118,7 +118,7 @@ fn what_is_mounted_below_a_volume_is_read_only_if_that_is_asked(cluster: &Cluste
         ("possible", false, "Enabled"),
         ("enabled", false, "Enabled"),
     ] {
-        let log = ns.kubectl(["logs", "p", "-c", name]).ok()?;
+        let log = ns.kubectl(["logs", "p", "-c", name]).succeeds()?;
         let refused = log.matches("Read-only file system").count();
         same((name, refused), (name, if is_written { 1 } else { 2 }))?;
         let status = container_status(&pod, name).context(name)?;
@@ -175,7 +175,7 @@ fn a_volume_that_outgrows_its_limit_costs_the_pod(cluster: &Cluster) -> Result<(
         same(status.message.as_deref(), Some(message))?;
         eventually("the event", || {
             let words = format!("get events --field-selector involvedObject.name={name}");
-            has(&ns.kubectl(words).ok()?, &["Evicted", message.trim()])
+            has(&ns.kubectl(words).succeeds()?, &["Evicted", message.trim()])
         })?;
     }
     ensure!(

@@ -45,5 +45,5 @@ fn a_pod_gets_each_selected_certificate_once(cluster: &Cluster) -> Result<()> {
     ])?;
     ns.wait_ready("p")?;
     let counts = ns.kubectl(["exec", "p", "--", "sh", "-c", "grep -c BEGIN /trust/*"]);
-    has(&counts.ok()?, &["named:2", "all:2", "labelled:1", "none:0"])
+    has(&counts.succeeds()?, &["named:2", "all:2", "labelled:1", "none:0"])
 }

@@ -56,10 +56,13 @@ fn users_of_a_pod_are_nobody_on_the_host(user: User) -> Result<()> {
     ns.wait_ready("p")?;
     let said = "0\n0 2000 2777\n0 2000 3777\n0 0 755\n0 2000 644\n0 2000 440\nwritten\n0 2000\n0 0\n0 2000\nadministers\n";
     eventually("its words", || {
-        same(ns.kubectl("logs p -c main").ok()?.as_str(), said)
+        same(ns.kubectl("logs p -c main").succeeds()?.as_str(), said)
     })?;
     eventually("the first tick", || {
-        has(&ns.kubectl("logs p -c user").ok()?, &["open\n1000 2000\ntick\n"])
+        has(
+            &ns.kubectl("logs p -c user").succeeds()?,
+            &["open\n1000 2000\ntick\n"],
+        )
     })?;
     ns.kubectl_in_background("attach p -c user")?
         .line(|line| line == "tick")?;
@@ -129,7 +132,9 @@ fn host_uids(cluster: &Cluster) -> Result<Vec<(u32, String)>> {
 
 /// Returns the host UID of the pod's root.
 fn first_id(ns: &Namespace<'_>, pod: &str) -> Result<u32> {
-    let map = ns.kubectl(format!("exec {pod} -- cat /proc/self/uid_map")).ok()?;
+    let map = ns
+        .kubectl(format!("exec {pod} -- cat /proc/self/uid_map"))
+        .succeeds()?;
     let numbers: Vec<u32> = map.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
     same((numbers[0], numbers[2]), (0, 1 << 16))?;
     ensure!(numbers[1] >= 1 << 16, "{map}");

@@ -59,7 +59,7 @@ fn similar_events_are_combined(cluster: &Cluster) -> Result<()> {
     })?;
     let count = events(&ns, "sick", "Unhealthy")?.len();
     ensure!(count == 10, "{count} events");
-    ns.kubectl("delete pod sick").ok()?;
+    ns.kubectl("delete pod sick").succeeds()?;
     wait_event(&ns, "sick", "Killing", |_| true).map(drop)
 }
 
@@ -124,19 +124,20 @@ fn check_node_works(ns: &Namespace<'_>, pod: &str) -> Result<()> {
     let renewed = || {
         ns.cluster()
             .kubectl("-n kube-node-lease get leases -o jsonpath={..renewTime}")
-            .ok()
+            .succeeds()
     };
     let before = renewed()?;
-    ns.kubectl("create service clusterip new --tcp 80").ok()?;
+    ns.kubectl("create service clusterip new --tcp 80").succeeds()?;
     let lookup = format!(
         "exec {pod} -- nslookup -type=a new.{}.svc.cluster.local",
         ns.name()
     );
     let address = ns.cluster_address("new")?.ip();
     eventually("the name of the Service", || {
-        has(&ns.kubectl(&*lookup).ok()?, &[&address.to_string()])
+        has(&ns.kubectl(&*lookup).succeeds()?, &[&address.to_string()])
     })?;
-    ns.kubectl(format!("exec {pod} -- touch /dev/shm/sick")).ok()?;
+    ns.kubectl(format!("exec {pod} -- touch /dev/shm/sick"))
+        .succeeds()?;
     ns.wait_pod(pod, "fails its probe", |pod| !is_ready(pod))?;
     eventually("a renewal of the lease", || {
         ensure!(renewed()? != before, "it is still of {before}");
@@ -194,7 +195,7 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
         (42..100).contains(&threads),
         "{threads} threads for 42 hung calls"
     );
-    ns.kubectl("delete pod a --wait=false").ok()?;
+    ns.kubectl("delete pod a --wait=false").succeeds()?;
     ns.wait_gone::<Pod>("a")?;
 
     first.signal(Signal::TERM);
@@ -209,7 +210,7 @@ fn a_hung_host_path_stops_only_the_pods_that_use_it(user: User) -> Result<()> {
         Ok(())
     })?;
     eventually("the adopted pod", || {
-        ns.kubectl("exec healthy -- rm -f /dev/shm/sick").ok()
+        ns.kubectl("exec healthy -- rm -f /dev/shm/sick").succeeds()
     })?;
     let pod = ns.wait_ready("healthy")?;
     ensure!(container_status(&pod, "main").is_some_and(|main| main.restart_count == 0));
@@ -240,8 +241,8 @@ fn a_frozen_data_disk_stops_neither_the_lease_nor_probes(user: User) -> Result<(
     let image = cluster.home().join("disk");
     fs::create_dir_all(&dir)?;
     fs::File::create(&image)?.set_len(64 << 20)?;
-    run(Command::new(need("mkfs.ext4")?).arg("-q").arg(&image))?.ok()?;
-    run(in_mounts_of(&agent, r#"mount -o loop "$2" "$1""#, &dir)?.arg(&image))?.ok()?;
+    run(Command::new(need("mkfs.ext4")?).arg("-q").arg(&image))?.succeeds()?;
+    run(in_mounts_of(&agent, r#"mount -o loop "$2" "$1""#, &dir)?.arg(&image))?.succeeds()?;
     let _unmount = Finally(in_mounts_of(&agent, r#"umount -l "$1""#, &dir)?);
     let with_volumes = |name| -> Result<Value> {
         let mut pod = probed_pod(&cluster, name)?;
@@ -255,12 +256,12 @@ fn a_frozen_data_disk_stops_neither_the_lease_nor_probes(user: User) -> Result<(
     ns.wait_ready("old")?;
 
     let thaw = Finally(in_mounts_of(&agent, r#"fsfreeze --unfreeze "$1""#, &dir)?);
-    run(&mut in_mounts_of(&agent, r#"fsfreeze --freeze "$1""#, &dir)?)?.ok()?;
+    run(&mut in_mounts_of(&agent, r#"fsfreeze --freeze "$1""#, &dir)?)?.succeeds()?;
     ns.apply(&[with_volumes("a")?, with_volumes("b")?, with_volumes("c")?])?;
     // Each label asks for another update of the volume while the first one hangs.
     for round in 0..3 {
         ns.kubectl(format!("label pod old --overwrite round={round}"))
-            .ok()?;
+            .succeeds()?;
     }
     check_node_works(&ns, "old")?;
     ensure!(!is_ready(&ns.get("a")?), "the disk was not frozen");
@@ -271,9 +272,9 @@ fn a_frozen_data_disk_stops_neither_the_lease_nor_probes(user: User) -> Result<(
     }
     eventually("the last label", || {
         has(
-            &ns.kubectl("exec old -- cat /info/labels").ok()?,
+            &ns.kubectl("exec old -- cat /info/labels").succeeds()?,
             &[r#"round="2""#],
         )
     })?;
-    ns.kubectl("delete pods --all").ok().map(drop)
+    ns.kubectl("delete pods --all").succeeds().map(drop)
 }

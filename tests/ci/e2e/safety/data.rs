@@ -43,14 +43,14 @@ impl Volume {
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": policy}}).to_string();
         cluster
             .kubectl(["patch", "pv", &self.name, "-p", &patch])
-            .ok()
+            .succeeds()
             .map(drop)
     }
 
     /// Waits until the volume's node has recorded the policy.
     fn wait_policy(&self, node: &Cluster, policy: &str) -> Result<()> {
         eventually("the recorded policy", || {
-            let listed: Vec<Value> = serde_json::from_str(&node.skiff("volume list -o json").ok()?)?;
+            let listed: Vec<Value> = serde_json::from_str(&node.skiff("volume list -o json").succeeds()?)?;
             let is_it = |volume: &Value| volume["name"] == self.name && volume["reclaimPolicy"] == policy;
             ensure!(listed.iter().any(is_it), "{listed:?}");
             Ok(())
@@ -59,13 +59,15 @@ impl Volume {
 
     fn wait_event(&self, cluster: &Cluster, parts: &[&str]) -> Result<()> {
         let get = format!("get events -A --field-selector involvedObject.name={}", self.name);
-        eventually("an event", || has(&cluster.kubectl(get.as_str()).ok()?, parts))
+        eventually("an event", || {
+            has(&cluster.kubectl(get.as_str()).succeeds()?, parts)
+        })
     }
 
     fn wait_reclaimed(&self, cluster: &Cluster) -> Result<()> {
         let get = format!("get pv {} --ignore-not-found", self.name);
         eventually("the volume to go", || {
-            same(cluster.kubectl(get.as_str()).ok()?.as_str(), "")
+            same(cluster.kubectl(get.as_str()).succeeds()?.as_str(), "")
         })?;
         ensure!(!self.file.exists(), "its data is left");
         Ok(())
@@ -91,10 +93,10 @@ fn volumes<const N: usize>(ns: &Namespace<'_>, node: &Cluster, names: [&str; N])
         ns.wait_ready(claim)?;
         let name = ns
             .kubectl(format!("get pvc {claim} -o jsonpath={{.spec.volumeName}}"))
-            .ok()?;
+            .succeeds()?;
         let path = ns
             .kubectl(format!("get pv {name} -o jsonpath={{.spec.local.path}}"))
-            .ok()?;
+            .succeeds()?;
         let file = Path::new(&path).join("file");
         let volume = Volume { name, file };
         eventually("the file", || volume.is_intact())?;
@@ -111,7 +113,7 @@ fn a_volume_directory_has_one_node_until_it_is_adopted(user: User) -> Result<()>
     let second = Cluster::new(user)?;
     let disk = first.home().join("disk");
     let option = format!("--volume-dir {}", disk.display());
-    first.up(option.as_str()).ok()?;
+    first.up(option.as_str()).succeeds()?;
     let ns = first.namespace()?;
     let [volume] = volumes(&ns, &first, ["data"])?;
     // On another machine, the first node's data directory has the path of the second's.
@@ -122,7 +124,7 @@ fn a_volume_directory_has_one_node_until_it_is_adopted(user: User) -> Result<()>
         &second.up(option.as_str()).fails(1)?,
         &["shared", "skiff volume adopt"],
     )?;
-    second.skiff("down --purge --yes").ok()?;
+    second.skiff("down --purge --yes").succeeds()?;
     volume.is_intact()?;
 
     // A copy of a data directory has the node's ID, but not its pods.
@@ -132,30 +134,30 @@ fn a_volume_directory_has_one_node_until_it_is_adopted(user: User) -> Result<()>
         .command("sh")?
         .args(["-c", script])
         .args([&first.data_dir(), &copy]))?
-    .ok()?;
+    .succeeds()?;
     let purge_copy = format!("--data-dir {} down --purge --yes", copy.display());
     has(
-        &without_run_dir(&first, &purge_copy)?.ok()?,
+        &without_run_dir(&first, &purge_copy)?.succeeds()?,
         &["may belong to another node"],
     )?;
     volume.is_intact()?;
 
-    first.down().ok()?;
+    first.down().succeeds()?;
     let adopt = format!("volume adopt {}", disk.display());
     has(&second.skiff(adopt.as_str()).fails(1)?, &["--yes"])?;
-    second.skiff(format!("{adopt} --yes")).ok()?;
+    second.skiff(format!("{adopt} --yes")).succeeds()?;
     let delete = format!("volume delete {} --yes", volume.name);
     has(
         &first.skiff(delete.as_str()).fails(1)?,
         &["belongs to another node"],
     )?;
     has(
-        &first.skiff("down --purge --yes").ok()?,
+        &first.skiff("down --purge --yes").succeeds()?,
         &["belongs to another node"],
     )?;
     volume.is_intact()?;
-    second.skiff(delete).ok()?;
-    second.skiff("down --purge").ok()?;
+    second.skiff(delete).succeeds()?;
+    second.skiff("down --purge").succeeds()?;
     same(fs::read_dir(&disk)?.count(), 0)
 }
 
@@ -167,7 +169,7 @@ fn a_server_is_replaced_while_its_pod_runs_and_a_scripted_purge_keeps_its_volume
     let join = format!(
         "--join {} --token {}",
         first.url(),
-        first.skiff("token --server").ok()?.trim()
+        first.skiff("token --server").succeeds()?.trim()
     );
     second.serve(join.as_str())?;
     let agent = format!("agent --local-server {}", second.node_options().join(" "));
@@ -177,12 +179,12 @@ fn a_server_is_replaced_while_its_pod_runs_and_a_scripted_purge_keeps_its_volume
     let [volume] = volumes(&ns, &second, ["data"])?;
     let container = || {
         ns.kubectl("get pod data -o jsonpath={.status.containerStatuses[0].containerID}")
-            .ok()
+            .succeeds()
     };
     let before = container()?;
     let answers = || {
         eventually("the pod", || {
-            has(&ns.kubectl("exec data -- cat /v/file").ok()?, &["precious"])
+            has(&ns.kubectl("exec data -- cat /v/file").succeeds()?, &["precious"])
         })
     };
 
@@ -190,22 +192,22 @@ fn a_server_is_replaced_while_its_pod_runs_and_a_scripted_purge_keeps_its_volume
         &second.skiff("server reset").fails(1)?,
         &["the server is running"],
     )?;
-    first.skiff("server remove 2").ok()?;
+    first.skiff("server remove 2").succeeds()?;
     second.end("server", Signal::TERM)?;
-    has(&second.skiff("server reset").ok()?, &["server.old"])?;
+    has(&second.skiff("server reset").succeeds()?, &["server.old"])?;
     has(&second.skiff("server").fails(1)?, &["was reset", "--join"])?;
     second.end("agent", Signal::TERM)?;
     second.start(agent.as_str())?;
     answers()?;
     second.serve(join.as_str())?;
-    has(&first.skiff("server list -o json").ok()?, &["\"id\": 3"])?;
+    has(&first.skiff("server list -o json").succeeds()?, &["\"id\": 3"])?;
     second.end("agent", Signal::TERM)?;
     second.start(agent.as_str())?;
     answers()?;
     same(container()?, before)?;
 
     has(
-        &second.skiff("down --purge").ok()?,
+        &second.skiff("down --purge").succeeds()?,
         &["may live on elsewhere", "--yes"],
     )?;
     volume.is_intact()
@@ -217,12 +219,12 @@ fn a_scripted_purge_of_a_single_machine_keeps_only_retained_volumes(user: User) 
     let [retained, scratch] = volumes(&ns, &cluster, ["retained", "scratch"])?;
     retained.set_policy(&cluster, "Retain")?;
     has(
-        &cluster.skiff("down --purge").ok()?,
+        &cluster.skiff("down --purge").succeeds()?,
         &["policy is Retain", "--yes"],
     )?;
     ensure!(!scratch.file.exists() && !cluster.data_dir().join("store").exists());
-    cluster.up("").ok()?;
-    has(&cluster.skiff("down --purge").ok()?, &[&retained.name])?;
+    cluster.up("").succeeds()?;
+    has(&cluster.skiff("down --purge").succeeds()?, &[&retained.name])?;
     retained.is_intact()
 }
 
@@ -230,21 +232,21 @@ fn a_restore_revives_no_deletion_and_undoes_no_retain(user: User) -> Result<()> 
     let cluster = Cluster::start(user)?;
     let ns = cluster.namespace()?;
     let [pending, retained, plain] = volumes(&ns, &cluster, ["pending", "retained", "plain"])?;
-    ns.kubectl("delete pvc pending --wait=false").ok()?;
+    ns.kubectl("delete pvc pending --wait=false").succeeds()?;
     let backup = cluster.home().join("backup").display().to_string();
-    cluster.skiff(["backup", &backup]).ok()?;
+    cluster.skiff(["backup", &backup]).succeeds()?;
     retained.set_policy(&cluster, "Retain")?;
     retained.wait_policy(&cluster, "Retain")?;
-    cluster.down().ok()?;
+    cluster.down().succeeds()?;
     has(&cluster.skiff("server reset").fails(1)?, &["--yes"])?;
-    cluster.skiff("server reset --yes").ok()?;
+    cluster.skiff("server reset --yes").succeeds()?;
     has(&cluster.up("").fails(1)?, &["was reset"])?;
-    cluster.skiff(["restore", &backup]).ok()?;
-    cluster.up("").ok()?;
+    cluster.skiff(["restore", &backup]).succeeds()?;
+    cluster.up("").succeeds()?;
     pending.wait_event(&cluster, &["VolumeRetained", "about to be deleted"])?;
     retained.wait_event(&cluster, &["VolumeRetained", "is kept"])?;
 
-    ns.kubectl("delete pods,pvc --all").ok()?;
+    ns.kubectl("delete pods,pvc --all").succeeds()?;
     plain.wait_reclaimed(&cluster)?;
     retained.wait_event(&cluster, &["VolumeFailedDelete"])?;
     retained.is_intact()?;
@@ -253,7 +255,7 @@ fn a_restore_revives_no_deletion_and_undoes_no_retain(user: User) -> Result<()> 
     pending.wait_reclaimed(&cluster)?;
     cluster
         .skiff(["volume", "delete", &retained.name, "--yes"])
-        .ok()?;
+        .succeeds()?;
     retained.wait_reclaimed(&cluster)
 }
 
@@ -261,19 +263,22 @@ fn a_store_that_is_copied_back_revives_no_deletion(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
     let ns = cluster.namespace()?;
     let [volume] = volumes(&ns, &cluster, ["data"])?;
-    ns.kubectl("delete pvc data --wait=false").ok()?;
-    cluster.down().ok()?;
+    ns.kubectl("delete pvc data --wait=false").succeeds()?;
+    cluster.down().succeeds()?;
     let store = cluster.data_dir().join("store");
     let copy = cluster.home().join("store");
-    run(user.command("cp")?.arg("-a").args([&store, &copy]))?.ok()?;
+    run(user.command("cp")?.arg("-a").args([&store, &copy]))?.succeeds()?;
     skiff_sys::tree::remove(&store)?;
     fs::rename(copy, store)?;
-    cluster.up("").ok()?;
-    ns.kubectl("delete pod data").ok()?;
+    cluster.up("").succeeds()?;
+    ns.kubectl("delete pod data").succeeds()?;
     volume.wait_event(&cluster, &["VolumeRetained"])?;
     let get = format!("get pv {}", volume.name);
     eventually("the release", || {
-        has(&cluster.kubectl(get.as_str()).ok()?, &["Retain", "Released"])
+        has(
+            &cluster.kubectl(get.as_str()).succeeds()?,
+            &["Retain", "Released"],
+        )
     })?;
     volume.is_intact()
 }
@@ -290,7 +295,7 @@ fn commands_never_act_on_the_run_directory_of_another_cluster(user: User) -> Res
     let at = |name: &str| cluster.home().join(name).display().to_string();
     cluster
         .skiff(["volume", "export", &volume.name, &at("tar")])
-        .ok()?;
+        .succeeds()?;
     let import = format!("volume import {} {} --replace", volume.name, at("tar"));
     let purge_other = format!("--data-dir {} down --purge --yes", at("other"));
     let elsewhere = format!("--run-dir {} {import}", at("run"));
@@ -306,8 +311,8 @@ fn commands_never_act_on_the_run_directory_of_another_cluster(user: User) -> Res
         &cluster.skiff(purge_other.as_str()).fails(1)?,
         &["pass that --data-dir"],
     )?;
-    without_run_dir(&cluster, &purge_other)?.ok()?;
-    without_run_dir(&cluster, "status")?.ok()?;
+    without_run_dir(&cluster, &purge_other)?.succeeds()?;
+    without_run_dir(&cluster, "status")?.succeeds()?;
 
     for (flag, dir) in [
         ("--run-dir", cluster.data_dir()),
@@ -325,7 +330,7 @@ fn commands_never_act_on_the_run_directory_of_another_cluster(user: User) -> Res
     fs::remove_file(cluster.run_dir().join("owner.json"))?;
     has(&without_run_dir(&cluster, &import)?.fails(1)?, &["cannot tell"])?;
     has(&cluster.skiff(purge_other).fails(1)?, &["pass that --data-dir"])?;
-    has(&ns.kubectl("exec data -- cat /v/file").ok()?, &["precious"])?;
+    has(&ns.kubectl("exec data -- cat /v/file").succeeds()?, &["precious"])?;
 
     // Pods outlive the monitor, the agent and the server.
     for role in [Role::Monitor, Role::Agent, Role::Server] {
@@ -346,7 +351,7 @@ fn files_of_the_user_in_a_data_directory_stay(user: User) -> Result<()> {
     let data = cluster.data_dir();
     let script =
         "mkdir -p $0 && cd $0 && mkdir logs store && echo {} | tee cluster.json logs/app.log store/stock";
-    run(user.command("sh")?.args(["-c", script]).arg(&data))?.ok()?;
+    run(user.command("sh")?.args(["-c", script]).arg(&data))?.succeeds()?;
     has(&cluster.up("").fails(1)?, &["is not a skiff directory"])?;
     has(
         &cluster.skiff("down --purge --yes").fails(1)?,
@@ -356,8 +361,8 @@ fn files_of_the_user_in_a_data_directory_stay(user: User) -> Result<()> {
     fs::remove_file(data.join("store/stock"))?;
     let nested = format!("--run-dir {}", data.display());
     has(&cluster.up(nested).fails(1)?, &["separate --run-dir"])?;
-    cluster.up("").ok()?;
-    cluster.skiff("down --purge --yes").ok()?;
+    cluster.up("").succeeds()?;
+    cluster.skiff("down --purge --yes").succeeds()?;
     same(fs::read_dir(&data)?.count(), 1)?;
     Ok(fs::remove_file(data.join("logs/app.log"))?)
 }
@@ -370,7 +375,7 @@ fn an_agent_of_another_cluster_leaves_a_servers_settings_alone(user: User) -> Re
     other.serve("")?;
     let settings = || fs::read_to_string(ours.data_dir().join("cluster.json"));
     let before = settings()?;
-    let token = other.skiff("token").ok()?;
+    let token = other.skiff("token").succeeds()?;
     let join = format!("agent --join {} --token {}", other.url(), token.trim());
     has(&ours.skiff(join).fails(1)?, &["holds a server", "--data-dir"])?;
     same(settings()?, before)
@@ -387,8 +392,8 @@ fn a_retain_that_the_agent_has_not_seen_survives_a_later_purge(user: User) -> Re
         }
     }
     volume.set_policy(&cluster, "Retain")?;
-    cluster.down().ok()?;
-    has(&cluster.skiff("down --purge").ok()?, &["policy is Retain"])?;
+    cluster.down().succeeds()?;
+    has(&cluster.skiff("down --purge").succeeds()?, &["policy is Retain"])?;
     volume.is_intact()
 }
 
@@ -399,7 +404,7 @@ fn a_run_directory_of_a_stranger_is_refused(user: User) -> Result<()> {
     let own = cluster.home().join("own");
     let planted = cluster.home().join("planted");
     let script = "mkdir $0 $1 && touch $0/file $1/server.foreground.json && ln -s $0 $1/agent";
-    run(user.command("sh")?.args(["-c", script]).args([&own, &planted]))?.ok()?;
+    run(user.command("sh")?.args(["-c", script]).args([&own, &planted]))?.succeeds()?;
     std::os::unix::fs::chown(&planted, Some(OTHER_UID), None)?;
     let down = format!("--run-dir {} down", planted.display());
     has(&cluster.skiff(down).fails(1)?, &["belongs to user 47999"])?;
@@ -409,7 +414,7 @@ fn a_run_directory_of_a_stranger_is_refused(user: User) -> Result<()> {
 
 fn a_mounted_store_is_neither_reset_nor_purged(user: User) -> Result<()> {
     let cluster = Cluster::start(user)?;
-    cluster.down().ok()?;
+    cluster.down().succeeds()?;
     let store = cluster.data_dir().join("store");
     let disk = Disk::mount(&store, DiskKind::Memory, 1)?;
     let files = ["FORMAT", "log"].map(|name| store.join(name));
@@ -423,6 +428,6 @@ fn a_mounted_store_is_neither_reset_nor_purged(user: User) -> Result<()> {
     cluster.skiff("down --purge --yes").fails(1)?;
     ensure!(files.iter().all(|file| file.exists()));
     drop(disk);
-    cluster.skiff("down --purge --yes").ok()?;
+    cluster.skiff("down --purge --yes").succeeds()?;
     same(cluster.data_dir().exists(), false)
 }

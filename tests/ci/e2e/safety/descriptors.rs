@@ -25,7 +25,7 @@ fn limit_agent(cluster: &Cluster, files: usize) -> Result<()> {
     let agent = cluster.processes_with(Role::Agent).pop().context("the agent")?;
     let mut prlimit = cluster.user().command(&need("prlimit")?)?;
     prlimit.args([format!("--pid={}", agent.pid), format!("--nofile={files}:")]);
-    run(&mut prlimit)?.ok().map(drop)
+    run(&mut prlimit)?.succeeds().map(drop)
 }
 
 fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> Result<()> {
@@ -34,7 +34,7 @@ fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> R
     skiff_sys::process::raise_fd_limit()?;
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     let tenant = host.namespace()?;
     let image = host.image("v1")?;
@@ -48,7 +48,7 @@ fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> R
         service("web", "NodePort", vec![port]),
     ])?;
     tenant.apply(&[web_deployment("web", &image, 1)])?;
-    ns.kubectl("create ingress web --rule /*=web:80").ok()?;
+    ns.kubectl("create ingress web --rule /*=web:80").succeeds()?;
     let [ingress, node_port] = [8080, NODE_PORT].map(|port| SocketAddr::from((host.address(), port)));
     let are_served = || {
         let mut answers = [ingress, node_port]
@@ -78,7 +78,10 @@ fn floods_leave_descriptors_for_other_clients_and_for_the_agent(user: User) -> R
         .inside(|| [flood(ingress, LIMIT), flood(node_port, LIMIT / 2)]);
 
     are_served()?;
-    same(ns.kubectl("exec deploy/web -- echo fine").ok()?.trim(), "fine")?;
+    same(
+        ns.kubectl("exec deploy/web -- echo fine").succeeds()?.trim(),
+        "fine",
+    )?;
     ns.apply(&[shell_pod("new", &image, "wget -qO- web")])?;
     has(&ns.wait_succeeded("new")?, &["Hello from web-"])?;
     let metrics = metrics()?;
@@ -106,7 +109,7 @@ fn port_forwarding_is_limited_by_namespace(user: User) -> Result<()> {
         )])?;
         namespace.wait_ready("p")?;
         eventually("the web server", || {
-            namespace.kubectl("exec p -- wget -qO- 127.0.0.1:8080").ok()
+            namespace.kubectl("exec p -- wget -qO- 127.0.0.1:8080").succeeds()
         })?;
     }
     // The budget is 256, of which a namespace's streams get 96.
@@ -117,7 +120,7 @@ fn port_forwarding_is_limited_by_namespace(user: User) -> Result<()> {
     eventually("the refusal", || {
         has(&tenant.kubectl("logs p").fails(1)?, &["too many streams"])
     })?;
-    same(ns.kubectl("exec p -- echo fine").ok()?.trim(), "fine")
+    same(ns.kubectl("exec p -- echo fine").succeeds()?.trim(), "fine")
 }
 
 fn a_probe_without_a_descriptor_is_discarded(user: User) -> Result<()> {
@@ -154,7 +157,10 @@ fn a_probe_without_a_descriptor_is_discarded(user: User) -> Result<()> {
     });
     limit_agent(&cluster, 1024)?;
     discarded?;
-    same(ns.kubectl("exec p -c shell -- echo fine").ok()?.trim(), "fine")?;
+    same(
+        ns.kubectl("exec p -c shell -- echo fine").succeeds()?.trim(),
+        "fine",
+    )?;
     let pod = ns.get::<Pod>("p")?;
     let events = events(&ns, "p")?;
     let restarts =

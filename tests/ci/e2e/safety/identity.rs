@@ -32,7 +32,7 @@ fn joining(host: &Host, server: &Host, name: &str) -> Result<String> {
     Ok(format!(
         "agent --join {} --token {} --node-name {name} --insecure-registry {}",
         server.url(),
-        server.skiff("token").ok()?.trim(),
+        server.skiff("token").succeeds()?.trim(),
         host.registry()?.address()
     ))
 }
@@ -67,7 +67,7 @@ fn list_nodes(host: &Host, server: &Host) -> Output {
 
 fn key(server: &Host) -> Result<String> {
     let path = r"jsonpath={.metadata.annotations.skiff\.dev/key}";
-    server.kubectl(["get", "node", NAME, "-o", path]).ok()
+    server.kubectl(["get", "node", NAME, "-o", path]).succeeds()
 }
 
 fn a_displaced_machine_stops_its_pods_keeps_its_volume_and_returns_under_another_name(
@@ -90,13 +90,15 @@ fn a_displaced_machine_stops_its_pods_keeps_its_volume_and_returns_under_another
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     ns.apply(&[claim, pod])?;
     ns.wait_ready("db")?;
-    let volume = ns.kubectl("get pvc data -o jsonpath={.spec.volumeName}").ok()?;
+    let volume = ns
+        .kubectl("get pvc data -o jsonpath={.spec.volumeName}")
+        .succeeds()?;
     let file = old.data_dir().join(format!("agent/volumes/{volume}/data/file"));
     let written = |text: &str| same(fs::read_to_string(&file)?.as_str(), text);
     eventually("the pod's first write", || written("started\n"))?;
 
     old.link().part_from(server.link())?;
-    server.kubectl(["delete", "node", NAME]).ok()?;
+    server.kubectl(["delete", "node", NAME]).succeeds()?;
     join(&new, &server, NAME)?;
     let successor = key(&server)?;
     old.link().rejoin()?;
@@ -113,7 +115,7 @@ fn a_displaced_machine_stops_its_pods_keeps_its_volume_and_returns_under_another
 
     // The name stays lost when it has no Node, whether or not the machine remembers that.
     new.end("agent", Signal::TERM)?;
-    server.kubectl(["delete", "node", NAME]).ok()?;
+    server.kubectl(["delete", "node", NAME]).succeeds()?;
     fs::remove_file(old.data_dir().join("agent/displaced.json"))?;
     let again = joining(&old, &server, NAME)?;
     has(
@@ -135,11 +137,11 @@ fn a_displaced_machine_stops_its_pods_keeps_its_volume_and_returns_under_another
     old.end("agent", Signal::TERM)?;
 
     join(&old, &server, "spare")?;
-    old.skiff("status").ok()?;
+    old.skiff("status").succeeds()?;
     written("started\nstopped\n")?;
     // The deletion is forced, because no node is left to remove the pod.
     ns.kubectl("delete pod db --force --ignore-not-found")
-        .ok()
+        .succeeds()
         .map(drop)
 }
 
@@ -150,7 +152,7 @@ fn a_join_closes_the_old_keys_watches_on_every_server_before_it_registers(user: 
     let old = lan.host(user)?;
     let new = lan.host(user)?;
     first.serve("")?;
-    let token = first.skiff("token --server").ok()?;
+    let token = first.skiff("token --server").succeeds()?;
     second.serve(["--join", &first.url(), "--token", token.trim()])?;
     join(&old, &first, NAME)?;
     old.end("agent", Signal::TERM)?;
@@ -161,7 +163,7 @@ fn a_join_closes_the_old_keys_watches_on_every_server_before_it_registers(user: 
         watch.line(|line| line.contains("ADDED"))?;
         watches.push(watch);
     }
-    first.kubectl(["delete", "node", NAME]).ok()?;
+    first.kubectl(["delete", "node", NAME]).succeeds()?;
     for watch in &mut watches {
         watch.line(|line| line.contains("DELETED"))?;
     }
@@ -171,7 +173,7 @@ fn a_join_closes_the_old_keys_watches_on_every_server_before_it_registers(user: 
     for (watch, server) in watches.into_iter().zip([&first, &second]) {
         watch.end()?;
         has(&list_nodes(&old, server).fails(1)?, &[DISPLACED])?;
-        list_nodes(&new, server).ok()?;
+        list_nodes(&new, server).succeeds()?;
     }
     Ok(())
 }
@@ -185,7 +187,7 @@ fn a_deleted_node_comes_back_until_it_is_revoked(user: User) -> Result<()> {
     let first = key(&server)?;
     let delete = || {
         node.end("agent", Signal::TERM)?;
-        server.kubectl(["delete", "node", NAME]).ok()
+        server.kubectl(["delete", "node", NAME]).succeeds()
     };
     delete()?;
     node.start(["agent", "--join", &server.url()])?;
@@ -197,7 +199,7 @@ fn a_deleted_node_comes_back_until_it_is_revoked(user: User) -> Result<()> {
         &server.skiff("server revoke-node unknown").fails(1)?,
         &["not found"],
     )?;
-    server.skiff(["server", "revoke-node", NAME]).ok()?;
+    server.skiff(["server", "revoke-node", NAME]).succeeds()?;
     has(
         &list_nodes(&node, &server).fails(1)?,
         &["the certificate is refused"],
@@ -211,7 +213,7 @@ fn a_deleted_node_comes_back_until_it_is_revoked(user: User) -> Result<()> {
         &["key was revoked"],
     )?;
     // Without a successor, the node is not displaced.
-    node.skiff("status").ok()?;
+    node.skiff("status").succeeds()?;
     node.end("agent", Signal::TERM)?;
 
     fs::remove_file(node.data_dir().join("node.kubeconfig"))?;
@@ -225,7 +227,7 @@ fn a_deleted_node_comes_back_until_it_is_revoked(user: User) -> Result<()> {
         &server.skiff(["server", "revoke-node", NAME]).fails(1)?,
         &["is now node renamed"],
     )?;
-    list_nodes(&node, &server).ok().map(drop)
+    list_nodes(&node, &server).succeeds().map(drop)
 }
 
 fn a_node_beside_a_server_does_not_take_the_name_of_another_machine(user: User) -> Result<()> {
@@ -237,7 +239,7 @@ fn a_node_beside_a_server_does_not_take_the_name_of_another_machine(user: User) 
     server.start(local.as_str())?;
     wait_held_by(&server, NAME, &server)?;
     server.end("agent", Signal::TERM)?;
-    server.kubectl(["delete", "node", NAME]).ok()?;
+    server.kubectl(["delete", "node", NAME]).succeeds()?;
     join(&worker, &server, NAME)?;
     let successor = key(&server)?;
     has(&server.skiff(local.as_str()).fails(1)?, &[DISPLACED])?;
@@ -256,13 +258,13 @@ fn a_node_beside_a_server_does_not_take_the_name_of_another_machine(user: User) 
     let unknown = r#"{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#;
     server
         .kubectl(["patch", "node", NAME, "--subresource=status", "-p", unknown])
-        .ok()?;
+        .succeeds()?;
     has(
         &list_nodes(&server, &server).fails(1)?,
         &["kubectl delete node store"],
     )?;
     same(key(&server)?, successor)?;
-    server.kubectl(["delete", "node", NAME]).ok()?;
+    server.kubectl(["delete", "node", NAME]).succeeds()?;
     wait_held_by(&server, NAME, &server)?;
     has(&list_nodes(&worker, &server).fails(1)?, &[DISPLACED])
 }
@@ -275,19 +277,19 @@ fn a_successor_keeps_its_name_when_an_older_backup_is_restored(user: User) -> Re
     server.serve("")?;
     join(&old, &server, NAME)?;
     let backup = server.home().join("backup").display().to_string();
-    server.skiff(["backup", &backup]).ok()?;
+    server.skiff(["backup", &backup]).succeeds()?;
     old.end("agent", Signal::TERM)?;
-    server.kubectl(["delete", "node", NAME]).ok()?;
+    server.kubectl(["delete", "node", NAME]).succeeds()?;
     join(&new, &server, NAME)?;
     let successor = key(&server)?;
     new.end("agent", Signal::TERM)?;
 
     server.end("server", Signal::TERM)?;
     skiff_sys::tree::remove(server.data_dir().join("store"))?;
-    server.skiff(["restore", &backup]).ok()?;
+    server.skiff(["restore", &backup]).succeeds()?;
     server.serve("")?;
     ensure!(key(&server)? != successor, "the backup has the successor");
-    list_nodes(&old, &server).ok()?;
+    list_nodes(&old, &server).succeeds()?;
     join(&new, &server, NAME)?;
     same(key(&server)?, successor)?;
     has(&list_nodes(&old, &server).fails(1)?, &[DISPLACED])
@@ -337,19 +339,20 @@ fn an_expired_certificate_only_renews_itself_until_it_is_revoked_or_replaced(use
         let words = as_node(&old, &server, &format!("get --raw {path}"));
         has(&old.kubectl(words).fails(1)?, &["the certificate has expired"])?;
     }
-    old.kubectl(as_node(&old, &server, "get --raw /readyz")).ok()?;
+    old.kubectl(as_node(&old, &server, "get --raw /readyz"))
+        .succeeds()?;
     old.start("agent")?;
-    eventually("the renewal", || list_nodes(&old, &server).ok())?;
+    eventually("the renewal", || list_nodes(&old, &server).succeeds())?;
 
     switch_off_for_months(&old, &server)?;
-    server.skiff(["server", "revoke-node", NAME]).ok()?;
+    server.skiff(["server", "revoke-node", NAME]).succeeds()?;
     old.start("agent")?;
     let logs = |parts: &[&str]| has(&fs::read_to_string(old.home().join("agent.log"))?, parts);
     eventually("the refusal", || {
         logs(&["failed to renew", "its key was revoked"])
     })?;
 
-    server.kubectl(["delete", "node", NAME]).ok()?;
+    server.kubectl(["delete", "node", NAME]).succeeds()?;
     join(&new, &server, NAME)?;
     eventually("the old machine to leave", || logs(&["volumes are kept"]))?;
     old.end("agent", Signal::TERM)

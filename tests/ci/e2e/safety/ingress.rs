@@ -21,7 +21,7 @@ const RECORD: &str = "skiff.dev/late-claims";
 
 fn start(lan: &Lan, user: User) -> Result<Host> {
     let host = lan.host(user)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     Ok(host)
 }
 
@@ -76,7 +76,7 @@ fn get(host: &Host, url: &str, trusted: Option<&str>) -> Result<String> {
     let trust = trusted.map(|file| format!("--cacert {file}")).unwrap_or_default();
     let to = format!("--connect-to ::{}:{port}", host.address());
     let words = format!("-sSi --noproxy * --max-time 10 {to} {trust} {scheme}://{url}");
-    host.run("curl", words)?.ok()
+    host.run("curl", words)?.succeeds()
 }
 
 fn wait_for(host: &Host, url: &str, answer: &str) -> Result<()> {
@@ -85,7 +85,7 @@ fn wait_for(host: &Host, url: &str, answer: &str) -> Result<()> {
 
 fn wait_for_event(ns: &Namespace<'_>, name: &str, parts: &[&str]) -> Result<()> {
     let list = format!("get events --field-selector involvedObject.name={name}");
-    eventually("an event", || has(&ns.kubectl(list.clone()).ok()?, parts))
+    eventually("an event", || has(&ns.kubectl(list.clone()).succeeds()?, parts))
 }
 
 fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
@@ -135,18 +135,18 @@ fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
     let unset = json!({"metadata": {"annotations": {RECORD: null}}});
     for subresource in ["", "--subresource status"] {
         red.kubectl(format!("patch ingress old --type merge {subresource} -p {unset}"))
-            .ok()?;
+            .succeeds()?;
         same(&record(&red, "old")?, &recorded)?;
     }
     for command in ["replace", "apply --server-side --force-conflicts"] {
-        send(&red, command, &annotated(edited.clone(), RECORD, "0=0")).ok()?;
+        send(&red, command, &annotated(edited.clone(), RECORD, "0=0")).succeeds()?;
         same(&record(&red, "old")?, &recorded)?;
     }
     let switch = json!({"metadata": {"annotations": {"kubernetes.io/ingress.class": "skiff"}}});
     red.kubectl(format!(
         "patch ingress parked --type merge --subresource status -p {switch}"
     ))
-    .ok()?;
+    .succeeds()?;
     blue_keeps_its_hosts()?;
 
     // Blue has a record too, because the parked Ingress was there first. No way of writing changes it.
@@ -154,32 +154,32 @@ fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
     ensure!(recorded.is_some());
     let version = || {
         blue.kubectl("get ingress site -o jsonpath={.metadata.resourceVersion}")
-            .ok()
+            .succeeds()
     };
     eventually("the address", || {
         has(
-            &blue.kubectl("get ingress site").ok()?,
+            &blue.kubectl("get ingress site").succeeds()?,
             &[&host.address().to_string()],
         )
     })?;
     for command in ["replace", "apply", "apply --server-side"] {
         // Server-side apply takes the fields over from the client-side one in a second write.
-        send(&blue, command, &site).ok()?;
-        send(&blue, command, &site).ok()?;
+        send(&blue, command, &site).succeeds()?;
+        send(&blue, command, &site).succeeds()?;
         let before = version()?;
-        send(&blue, command, &site).ok()?;
+        send(&blue, command, &site).succeeds()?;
         same((version()?, &record(&blue, "site")?), (before, &recorded)).context(command)?;
     }
-    send(&blue, "diff --server-side", &site).ok()?;
-    blue.kubectl("patch ingress site --type json -p [{\"op\":\"replace\",\"path\":\"/spec/rules/0/http/paths/0/pathType\",\"value\":\"Exact\"}]").ok()?;
-    send(&blue, "replace", &site).ok()?;
+    send(&blue, "diff --server-side", &site).succeeds()?;
+    blue.kubectl("patch ingress site --type json -p [{\"op\":\"replace\",\"path\":\"/spec/rules/0/http/paths/0/pathType\",\"value\":\"Exact\"}]").succeeds()?;
+    send(&blue, "replace", &site).succeeds()?;
     blue_keeps_its_hosts()?;
 
     // A second Ingress of the owner takes over ahead of the claims that wait.
     let mut renamed = site.clone();
     renamed["metadata"]["name"] = json!("renamed");
     blue.apply(&[renamed])?;
-    blue.kubectl("delete ingress site").ok()?;
+    blue.kubectl("delete ingress site").succeeds()?;
     blue_keeps_its_hosts()?;
 
     host.restart_agents()?;
@@ -189,7 +189,7 @@ fn the_first_namespace_to_claim_a_host_keeps_it(user: User) -> Result<()> {
         "annotate ingress renamed skiff.dev/shared-with={}",
         red.name()
     ))
-    .ok()?;
+    .succeeds()?;
     wait_for(&host, "www.blue.test/", "Hello from red-")
 }
 
@@ -222,7 +222,7 @@ fn routes_with_an_access_rule_answer_403(user: User) -> Result<()> {
         // `replace` reads the version first, so it would conflict with the controller's write of the status.
         eventually("the address", || {
             has(
-                &blue.kubectl("get ingress admin").ok()?,
+                &blue.kubectl("get ingress admin").succeeds()?,
                 &[&host.address().to_string()],
             )
         })?;
@@ -239,7 +239,7 @@ fn routes_with_an_access_rule_answer_403(user: User) -> Result<()> {
     has(&replaced.stderr, &["IngressClass \"other\" does not exist"])?;
     wait_for(&host, "blue.test/index.html", "Hello from blue-")?;
     blue.kubectl("annotate service web konghq.com/plugins=key-auth")
-        .ok()?;
+        .succeeds()?;
     wait_for(&host, "blue.test/", "HTTP/1.1 403")
 }
 

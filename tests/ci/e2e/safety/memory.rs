@@ -29,9 +29,9 @@ const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Returns a client with the role `edit` in the default namespace, which does not retry.
 fn tenant(cluster: &Cluster) -> Result<Client> {
-    cluster.kubectl("create serviceaccount tenant").ok()?;
+    cluster.kubectl("create serviceaccount tenant").succeeds()?;
     let binding = "create rolebinding tenant --clusterrole edit --serviceaccount default:tenant";
-    cluster.kubectl(binding).ok()?;
+    cluster.kubectl(binding).succeeds()?;
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let path = "/api/v1/namespaces/default/serviceaccounts/tenant/token";
     let answer = post(cluster, &cluster.client(), path, request.to_string())?;
@@ -94,7 +94,7 @@ fn under_a_memory_cap(user: User, test: impl FnOnce(&Cluster, &Client, &Client) 
     let cluster = Cluster::start(user)?;
     let server = server(&cluster)?;
     let cap = [format!("--pid={}", server.pid), format!("--data={}", 1 << 30)];
-    run(user.command("prlimit")?.args(cap))?.ok()?;
+    run(user.command("prlimit")?.args(cap))?.succeeds()?;
     let admin = cluster.client_that_asks_once()?;
     let tenant = tenant(&cluster)?;
     test(&cluster, &admin, &tenant).with_context(|| cluster.last_words())?;
@@ -222,13 +222,13 @@ fn a_tenant_and_a_stranger_leave_descriptors_for_others(user: User) -> Result<()
         .arg(up.get_program())
         .args(up.get_args());
     command.envs(up.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    run(command.current_dir("/"))?.ok()?;
+    run(command.current_dir("/"))?.succeeds()?;
     let server = server(&cluster)?;
     let tenant = tenant(&cluster)?;
     let is_served = || {
         cluster
             .kubectl("get --raw /readyz --request-timeout 5s")
-            .ok()
+            .succeeds()
             .map(drop)
     };
 

@@ -36,7 +36,7 @@ pub(super) fn events(ns: &Namespace<'_>, name: &str) -> Result<String> {
     ns.kubectl(format!(
         "get events --field-selector involvedObject.name={name} -o {columns}"
     ))
-    .ok()
+    .succeeds()
 }
 
 /// A Service of the deployment `web`, with these further fields.
@@ -64,7 +64,9 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
     let host = lan.host(user)?;
     let start_server = || -> Result<Background> {
         let server = Background::start(&mut host.skiff_command(format!("server --port {API}"))?)?;
-        eventually("the server", || host.kubectl("get serviceaccount default").ok())?;
+        eventually("the server", || {
+            host.kubectl("get serviceaccount default").succeeds()
+        })?;
         Ok(server)
     };
     let server = start_server()?;
@@ -109,12 +111,12 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
     // This Service has no endpoints, and so no listener.
     other
         .kubectl("create service nodeport idle --tcp 80 --node-port 30080")
-        .ok()?;
+        .succeeds()?;
     let cluster_ip = |namespace: &str, name: &str| {
         host.kubectl(format!(
             "get service -n {namespace} {name} -o jsonpath={{.spec.clusterIP}}"
         ))
-        .ok()
+        .succeeds()
     };
     let dns = cluster_ip("kube-system", "kube-dns")?;
     let idle = cluster_ip(other.name(), "idle")?;
@@ -139,7 +141,7 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
         "exec deploy/web -- nslookup idle.{}.svc.cluster.local",
         other.name()
     ));
-    has(&lookup.ok()?, &[&idle])?;
+    has(&lookup.succeeds()?, &[&idle])?;
     ns.kubectl(format!("exec deploy/web -- wget -qO- {idle}"))
         .fails(1)?;
 
@@ -154,7 +156,7 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
 fn the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     let tenant = host.namespace()?;
     ns.apply(&[
@@ -170,7 +172,8 @@ fn the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports(user: User) ->
     wait_answer(&host, 8080, "Bye from web-")?;
     wait_answer(&host, 8443, "Bye from web-")?;
 
-    ns.kubectl("create ingress shop --rule shop.test/*=web:80").ok()?;
+    ns.kubectl("create ingress shop --rule shop.test/*=web:80")
+        .succeeds()?;
     wait_refused(&tenant, "external", "the built-in Ingress")?;
     let listeners = || host.get_raw(&format!("/api/v1/nodes/{}/proxy/ingress", host.name()));
     eventually("the HTTPS port", || has(&listeners()?, &[":8443"]))?;
@@ -178,7 +181,7 @@ fn the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports(user: User) ->
         &get(host.link().netns(), (host.address(), 8080).into())?,
         &["Bye from web-"],
     )?;
-    tenant.kubectl("delete service balancer").ok()?;
+    tenant.kubectl("delete service balancer").succeeds()?;
     wait_answer(&host, 8080, "Hello from web-")?;
 
     // The next agent lists the Services before the Ingresses, with and without inherited listeners.
@@ -192,12 +195,12 @@ fn the_ingress_yields_to_a_load_balancer_and_then_keeps_its_ports(user: User) ->
     })?;
     wait_answer(&host, 9000, "Bye from web-")?;
     wait_answer(&host, 8080, "Hello from web-")?;
-    host.down().ok()?;
-    host.up(host.node_options()).ok()?;
+    host.down().succeeds()?;
+    host.up(host.node_options()).succeeds()?;
     wait_answer(&host, 9000, "Bye from web-")?;
     wait_answer(&host, 8080, "Hello from web-")?;
 
-    ns.kubectl("delete ingress shop").ok()?;
+    ns.kubectl("delete ingress shop").succeeds()?;
     wait_answer(&host, 8080, "Bye from web-")
 }
 
@@ -207,7 +210,7 @@ fn a_tenant_takes_neither_a_neighbours_port_nor_the_place_of_a_registry(user: Us
     let host = lan.host(user)?;
     let mut options = host.node_options();
     options.push("--registry-mirror=mirror.test=localhost:5000".to_owned());
-    host.up(options.clone()).ok()?;
+    host.up(options.clone()).succeeds()?;
     // Red's name sorts first, and its Service is the older one.
     let mut namespaces = [host.namespace()?, host.namespace()?];
     namespaces.sort_by_key(|ns| ns.name().to_owned());
@@ -231,7 +234,7 @@ fn a_tenant_takes_neither_a_neighbours_port_nor_the_place_of_a_registry(user: Us
         "-p",
         r#"[{"op": "replace", "path": "/spec/ports/0/port", "value": 9000}]"#,
     ])
-    .ok()?;
+    .succeeds()?;
     wait_refused(red, "outside", "a Service of another namespace")?;
     wait_refused(red, "mirror", "a registry or mirror of the node")?;
 
@@ -267,15 +270,15 @@ fn a_tenant_takes_neither_a_neighbours_port_nor_the_place_of_a_registry(user: Us
         &["--registry-service"],
     )?;
 
-    host.down().ok()?;
+    host.down().succeeds()?;
     options.push(format!("--registry-service={}/registry", red.name()));
-    host.up(options).ok()?;
+    host.up(options).succeeds()?;
     blue.wait_ready("puller")?;
     wait_answer(&host, 9000, "Hello from web-")?;
     let shown = red
         .kubectl("get service outside -o jsonpath={.status.loadBalancer.ingress}")
-        .ok()?;
+        .succeeds()?;
     ensure!(!shown.contains("ip"), "red shows {shown}");
-    blue.kubectl("delete service outside").ok()?;
+    blue.kubectl("delete service outside").succeeds()?;
     wait_answer(&host, 9000, "Bye from web-")
 }

@@ -25,7 +25,7 @@ fn an_agent_keeps_one_connection_for_the_api_and_one_for_its_tunnel(user: User) 
         server.url().trim_start_matches("https://")
     );
     let connections = || {
-        let table = node.run("ss", filter.as_str())?.ok()?;
+        let table = node.run("ss", filter.as_str())?.succeeds()?;
         let local = table.lines().filter_map(|line| line.split_whitespace().nth(2));
         let mut local: Vec<_> = local.map(str::to_owned).collect();
         ensure!(local.len() == 2, "{table}");

@@ -21,7 +21,7 @@ fn a_node_without_a_pod_cidr_gets_one_from_an_added_range(user: User) -> Result<
     let far = lan.host_behind_router(user, 1500)?;
     let mut options = server.node_options();
     options.extend(["--cluster-cidr=10.200.0.0/24", "--node-cidr-mask-size=25"].map(str::to_owned));
-    server.up(options).ok()?;
+    server.up(options).succeeds()?;
     let ns = server.namespace()?;
     let mut service = web_service("far");
     service["spec"]["selector"] = json!({"app": "there"});
@@ -37,7 +37,7 @@ fn a_node_without_a_pod_cidr_gets_one_from_an_added_range(user: User) -> Result<
     eventually("the event", || {
         let events = server
             .kubectl("get events --field-selector reason=CIDRNotAvailable")
-            .ok()?;
+            .succeeds()?;
         has(&events, &[far.name(), "10.200.0.0/24", "skiff pod-range add"])
     })?;
     let refused = |words: &str, reason: &str| {
@@ -55,7 +55,7 @@ fn a_node_without_a_pod_cidr_gets_one_from_an_added_range(user: User) -> Result<
     patch_status(&server, "idle-0", &old.replace("0.1.0", "0.2.0"))?;
     server
         .skiff("pod-range add 10.210.0.0/24 --node-cidr-mask-size 28")
-        .ok()?;
+        .succeeds()?;
     server.wait_nodes_ready(&[&far])?;
     let node = server.wait_node(far.name(), "to be there", |_| true)?;
     same(
@@ -68,9 +68,9 @@ fn a_node_without_a_pod_cidr_gets_one_from_an_added_range(user: User) -> Result<
         .context("the capacity")?;
     same(capacity["pods"].0.as_str(), "13")?;
     refused("remove 10.210.0.0/24", far.name())?;
-    server.skiff("pod-range add 10.211.0.0/16").ok()?;
-    server.skiff("pod-range remove 10.211.0.0/16").ok()?;
-    let listed: Value = serde_json::from_str(&server.skiff("pod-range list -o json").ok()?)?;
+    server.skiff("pod-range add 10.211.0.0/16").succeeds()?;
+    server.skiff("pod-range remove 10.211.0.0/16").succeeds()?;
+    let listed: Value = serde_json::from_str(&server.skiff("pod-range list -o json").succeeds()?)?;
     let added = json!({"cidr": "10.210.0.0/24", "nodeCidrMaskSize": 28, "nodes": 1, "allocatedPercent": 6});
     same(listed.as_array().map(|all| &all[1..]), Some(&[added][..]))?;
 
@@ -105,7 +105,7 @@ fn a_node_without_a_pod_cidr_gets_one_from_an_added_range(user: User) -> Result<
         "get nodes -o json --as system:node:{} --as-group system:nodes",
         far.name()
     );
-    let seen = server.kubectl(as_node.as_str()).ok()?;
+    let seen = server.kubectl(as_node.as_str()).succeeds()?;
     ensure!(
         seen.contains("10.210.0.0/28") && !seen.contains("KubeletReady"),
         "{seen}"
@@ -131,6 +131,6 @@ fn idle_node(number: u8) -> Value {
 fn patch_status(server: &Host, node: &str, patch: &str) -> Result<()> {
     server
         .kubectl(["patch", "node", node, "--subresource=status", "-p", patch])
-        .ok()
+        .succeeds()
         .map(drop)
 }

@@ -28,8 +28,8 @@ fn one_https_request_wakes_the_application_and_its_database(user: User) -> Resul
     std::fs::write(&certificate, pair.cert.pem())?;
     std::fs::write(server.home().join("notes.key"), pair.signing_key.serialize_pem())?;
     ns.kubectl("create secret tls notes --key notes.key --cert notes.crt")
-        .ok()?;
-    ns.kubectl(["apply", "-f", EXAMPLE]).ok()?;
+        .succeeds()?;
+    ns.kubectl(["apply", "-f", EXAMPLE]).succeeds()?;
     let visit = |options: &str| {
         let target = "--noproxy * --connect-to notes.test::127.0.0.1: https://notes.test:8443/";
         server
@@ -40,16 +40,16 @@ fn one_https_request_wakes_the_application_and_its_database(user: User) -> Resul
                     certificate.display()
                 ),
             )?
-            .ok()
+            .succeeds()
     };
     eventually("the Ingress", || visit(""))?;
     same(visit("-d milk")?.as_str(), "milk\n")?;
 
     ns.kubectl("annotate --overwrite service/notes service/db skiff.dev/sleep-after=300ms")
-        .ok()?;
+        .succeeds()?;
     for options in ["-d baker's", ""] {
         ns.kubectl("wait service/notes service/db --for=condition=skiff.dev/Sleeping")
-            .ok()?;
+            .succeeds()?;
         eventually("all containers to end", || {
             same(
                 [&server, &agent]

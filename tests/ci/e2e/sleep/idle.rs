@@ -83,7 +83,9 @@ pub fn a_silent_node_prevents_sleep(site: &Site) -> Result<()> {
     let outcome = route.get_on(visit).and_then(|pod| {
         app.wait_state("Blocked")?;
         has(
-            &app.ns.kubectl("get service web -o jsonpath={.status}").ok()?,
+            &app.ns
+                .kubectl("get service web -o jsonpath={.status}")
+                .succeeds()?,
             &[site.nodes[0].name()],
         )?;
         same(route.get()?, pod)

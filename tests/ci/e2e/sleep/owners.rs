@@ -22,14 +22,16 @@ pub fn an_autoscaler_pauses_and_resumes(site: &Site) -> Result<()> {
     let app = App::new(site)?.start()?;
     let route = app.by_cluster_ip(0)?;
     let visit = route.connect()?;
-    app.ns.kubectl("autoscale deployment web --min 2 --max 4").ok()?;
+    app.ns
+        .kubectl("autoscale deployment web --min 2 --max 4")
+        .succeeds()?;
     app.wait_replicas(2)?;
     route.get_on(visit)?;
     app.wait_asleep()?;
     app.is_unmoved_by(|| {
-        app.ns.kubectl(r#"patch hpa web -p {"spec":{"minReplicas":3}}"#).ok()?;
+        app.ns.kubectl(r#"patch hpa web -p {"spec":{"minReplicas":3}}"#).succeeds()?;
         let paused = r#"wait hpa/web --for=jsonpath={.status.conditions[?(@.type=="ScalingActive")].reason}=ScalingDisabled"#;
-        app.ns.kubectl(paused).ok().map(drop)
+        app.ns.kubectl(paused).succeeds().map(drop)
     })?;
     wakes_as(&app, "Hello", 3)
 }
@@ -46,7 +48,7 @@ pub fn a_custom_resource_is_scaled_instead_of_its_deployment(site: &Site) -> Res
     let uid = eventually("the kind", || {
         app.ns
             .kubectl_with_input("create -f - -o jsonpath={.metadata.uid}", shop.to_string())
-            .ok()
+            .succeeds()
     })?;
     app.deployment["metadata"]["ownerReferences"] = json!([{"apiVersion": "sleep.test/v1", "kind": "Shop", "name": "web", "uid": uid, "controller": true}]);
     app.ns.apply(&[app.deployment.clone(), app.service.clone()])?;
@@ -55,12 +57,12 @@ pub fn a_custom_resource_is_scaled_instead_of_its_deployment(site: &Site) -> Res
             .kubectl(format!(
                 "wait shop/web --timeout=60s --for=jsonpath={{.spec.size}}={to}"
             ))
-            .ok()?;
+            .succeeds()?;
         app.ns
             .kubectl(format!(
                 "scale deployment web --current-replicas={from} --replicas={to}"
             ))
-            .ok()
+            .succeeds()
     };
     operate(1, 0)?;
     app.wait_asleep()?;
@@ -99,7 +101,7 @@ pub fn helm_upgrades_a_sleeping_release(site: &Site) -> Result<()> {
         run(helm
             .env("KUBECONFIG", server.kubeconfig())
             .env("HOME", server.home()))?
-        .ok()?;
+        .succeeds()?;
         wakes_as(&app, text, replicas)?;
         app.wait_asleep()?;
     }
@@ -108,8 +110,11 @@ pub fn helm_upgrades_a_sleeping_release(site: &Site) -> Result<()> {
 
 pub fn server_side_apply_has_no_conflict_and_can_remove_the_annotation(site: &Site) -> Result<()> {
     let mut app = App::new(site)?;
-    let apply =
-        |app: &App<'_>, text: String| app.ns.kubectl_with_input("apply --server-side -f -", text).ok();
+    let apply = |app: &App<'_>, text: String| {
+        app.ns
+            .kubectl_with_input("apply --server-side -f -", text)
+            .succeeds()
+    };
     for replicas in [1, 1, 2] {
         app.deployment["spec"]["replicas"] = json!(replicas);
         apply(&app, format!("{}{}", app.deployment, app.service))?;
@@ -124,7 +129,7 @@ pub fn server_side_apply_has_no_conflict_and_can_remove_the_annotation(site: &Si
     let left = app
         .ns
         .kubectl("get deployment,service,endpointslice -o yaml")
-        .ok()?;
+        .succeeds()?;
     same(left.lines().find(|line| line.contains("skiff.dev/")), None)?;
     app.deployment["spec"]["replicas"] = json!(1);
     apply(&app, app.deployment.to_string()).map(drop)

@@ -249,7 +249,7 @@ impl Fault {
         };
         let leader = eventually("a leader", || {
             let members: Vec<Value> =
-                serde_json::from_str(&site.servers[0].skiff("server list -o json").ok()?)?;
+                serde_json::from_str(&site.servers[0].skiff("server list -o json").succeeds()?)?;
             let address = members
                 .iter()
                 .find(|member| member["leader"] == true)

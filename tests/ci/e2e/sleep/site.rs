@@ -32,7 +32,7 @@ impl Site {
                 "--join",
                 &first.url(),
                 "--token",
-                first.skiff("token --server").ok()?.trim(),
+                first.skiff("token --server").succeeds()?.trim(),
             ])?;
         }
         let nodes = [lan.host(user)?, lan.host(user)?];
@@ -45,7 +45,9 @@ impl Site {
             );
             pod["spec"]["nodeName"] = json!(nodes[number].name());
             pod["spec"]["terminationGracePeriodSeconds"] = json!(0);
-            first.kubectl_with_input("create -f -", pod.to_string()).ok()?;
+            first
+                .kubectl_with_input("create -f -", pod.to_string())
+                .succeeds()?;
             eventually("the client pod", || {
                 let process = nodes[number]
                     .processes()

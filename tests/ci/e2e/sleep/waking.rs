@@ -23,7 +23,9 @@ pub fn every_path_wakes(site: &Site) -> Result<()> {
     let probed = App::new(site)?.start()?;
     let gated = App::new(site)?.start()?;
     gated.ns.apply(&gateway::crds())?;
-    eventually("the class", || gated.ns.kubectl("get gatewayclass skiff").ok())?;
+    eventually("the class", || {
+        gated.ns.kubectl("get gatewayclass skiff").succeeds()
+    })?;
     gated.ns.apply(&[
         gateway::gateway(&[("HTTP", 9000), ("TCP", 9001)]),
         gateway::route("v1", "HTTPRoute", "web"),
@@ -69,7 +71,7 @@ pub fn a_woken_pod_returns_to_its_node_and_is_probed_rapidly(site: &Site) -> Res
     let footprint = app
         .ns
         .kubectl(r"get service web -o jsonpath={.metadata.annotations.skiff\.dev/sleep-footprint}");
-    has(&footprint.ok()?, &[&site.nodes[1].image("v1")?])?;
+    has(&footprint.succeeds()?, &[&site.nodes[1].image("v1")?])?;
     // Any other pod would go to node 0, which is emptier, and would not be probed again for ten minutes.
     let probe = json!({"httpGet": {"port": "http"}, "periodSeconds": 600, "failureThreshold": 1});
     let slow = json!({"name": "web", "command": ["sh", "-c", "trap exit TERM; sleep 2; serve & wait"],
@@ -77,7 +79,10 @@ pub fn a_woken_pod_returns_to_its_node_and_is_probed_rapidly(site: &Site) -> Res
     app.patch_template(json!({"spec": {"nodeSelector": null, "containers": [slow]}}))?;
     let stream = route.connect()?;
     same(
-        app.ns.kubectl("get pods -o jsonpath={..nodeName}").ok()?.as_str(),
+        app.ns
+            .kubectl("get pods -o jsonpath={..nodeName}")
+            .succeeds()?
+            .as_str(),
         site.nodes[1].name(),
     )?;
     route.get_on(stream).map(drop)
@@ -92,7 +97,7 @@ pub fn denied_clients_wake_nothing(site: &Site) -> Result<()> {
     ])?;
     app.ns
         .kubectl("annotate ingress web nginx.ingress.kubernetes.io/whitelist-source-range=192.0.2.0/24")
-        .ok()?;
+        .succeeds()?;
     let ingress = app.by_ingress(0);
     let is_forbidden = || has(&ingress.exchange(ingress.connect()?, "/", "test")?, &[" 403 "]);
     eventually("the access rule", is_forbidden)?;
@@ -178,7 +183,9 @@ pub fn a_failed_wake_ends_in_time_and_names_its_cause(site: &Site) -> Result<()>
             skiff_test_skip::record_time("failed-wake-ends", begun.elapsed(), Duration::from_secs(10));
             eventually("the event", || {
                 has(
-                    &app.ns.kubectl("events --for service/web --types Warning").ok()?,
+                    &app.ns
+                        .kubectl("events --for service/web --types Warning")
+                        .succeeds()?,
                     &["WakeFailed", cause],
                 )
             })?;

@@ -22,13 +22,17 @@ pub(super) fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<
     pod["spec"]["restartPolicy"] = json!("Never");
     pod["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]);
     pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
-    skiff_tests::eventually("the service account", || cluster.kubectl("get sa default").ok())?;
-    cluster.kubectl_with_input("create -f -", pod.to_string()).ok()?;
-    skiff_tests::eventually("the script", || {
-        has(&cluster.kubectl("get pod job").ok()?, &["Completed"])
+    skiff_tests::eventually("the service account", || {
+        cluster.kubectl("get sa default").succeeds()
     })?;
-    let output = cluster.kubectl("logs job").ok();
-    cluster.kubectl("delete pod job").ok().and(output)
+    cluster
+        .kubectl_with_input("create -f -", pod.to_string())
+        .succeeds()?;
+    skiff_tests::eventually("the script", || {
+        has(&cluster.kubectl("get pod job").succeeds()?, &["Completed"])
+    })?;
+    let output = cluster.kubectl("logs job").succeeds();
+    cluster.kubectl("delete pod job").succeeds().and(output)
 }
 
 fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User) -> Result<()> {
@@ -45,56 +49,60 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
     user.own(disk.path())?;
     fs::write(&password, "correct horse\r\n")?;
     user.own(password.as_ref())?;
-    old.up("--node-name old").ok()?;
+    old.up("--node-name old").succeeds()?;
     old.skiff(format!(
         "volume repository add nas {base} --password-file {password} --namespaces default"
     ))
-    .ok()?;
+    .succeeds()?;
     let annotations = json!({"skiff.dev/backup-repository": "nas", "skiff.dev/backup-keep": "last=1"});
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "db", "annotations": annotations},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
-    old.kubectl_with_input("create -f -", claim.to_string()).ok()?;
+    old.kubectl_with_input("create -f -", claim.to_string())
+        .succeeds()?;
     in_volume(&old, "db", "echo early >early")?;
-    old.skiff("volume backup db").ok()?;
-    old.skiff(["backup", &state]).ok()?;
-    let first = old.skiff("volume backups").ok()?;
+    old.skiff("volume backup db").succeeds()?;
+    old.skiff(["backup", &state]).succeeds()?;
+    let first = old.skiff("volume backups").succeeds()?;
     let files = in_volume(&old, "db", &format!("{FILL}; {DESCRIBE}"))?;
 
     disk.fill()?;
     has(&old.skiff("volume backup db").fails(1)?, &["No space left"])?;
-    same(old.skiff("volume backups").ok()?, first)?;
+    same(old.skiff("volume backups").succeeds()?, first)?;
     disk.clear()?;
-    old.skiff("volume backup db").ok()?;
+    old.skiff("volume backup db").succeeds()?;
     same(
         old.skiff("volume backups -A")
-            .ok()?
+            .succeeds()?
             .matches("default/db@")
             .count(),
         1,
     )?;
 
     old.kubectl("create rolebinding view --clusterrole view --user tenant")
-        .ok()?;
+        .succeeds()?;
     let list = |query: &str| old.kubectl(format!("--as tenant get --raw /skiff/v1/volume-backups?{query}"));
     has(&list("").fails(1)?, &["Forbidden"])?;
     has(
         &old.skiff("volume backups -n other --repository nas").fails(1)?,
         &["may not use"],
     )?;
-    has(&list("namespace=default").ok()?, &["default/db"])?;
+    has(&list("namespace=default").succeeds()?, &["default/db"])?;
 
-    has(&old.skiff("volume verify db").ok()?, &["verified default/db@"])?;
-    has(&old.skiff("volume status db").ok()?, &["was verified"])?;
-    old.skiff("volume restore db --to copy").ok()?;
+    has(
+        &old.skiff("volume verify db").succeeds()?,
+        &["verified default/db@"],
+    )?;
+    has(&old.skiff("volume status db").succeeds()?, &["was verified"])?;
+    old.skiff("volume restore db --to copy").succeeds()?;
     same(&in_volume(&old, "copy", DESCRIBE)?, &files)?;
-    old.skiff("down --purge --yes").ok()?;
+    old.skiff("down --purge --yes").succeeds()?;
 
     let repository = format!("{base}/default/db");
     let restic = |words: &[&str]| {
         run(Command::new(&program)
             .args(["--no-cache", "--no-lock", "-r", &repository, "-p", &password])
             .args(words))?
-        .ok()
+        .succeeds()
     };
     restic(&["check", "--read-data"])?;
     restic(&["restore", "latest", "--target", &plain])?;
@@ -102,21 +110,21 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
         &run(Command::new("sh")
             .args(["-c", DESCRIBE])
             .current_dir(format!("{plain}/data")))?
-        .ok()?,
+        .succeeds()?,
         &files,
     )?;
 
     // The control plane's backup is older than the volume's.
-    new.skiff(["restore", &state]).ok()?;
-    new.up("--node-name new").ok()?;
-    new.kubectl("delete node old").ok()?;
+    new.skiff(["restore", &state]).succeeds()?;
+    new.up("--node-name new").succeeds()?;
+    new.kubectl("delete node old").succeeds()?;
     has(
-        &new.skiff("volume recover --all --yes").ok()?,
+        &new.skiff("volume recover --all --yes").succeeds()?,
         &["recovered default/db on new"],
     )?;
     same(in_volume(&new, "db", DESCRIBE)?, files)?;
     has(
-        &new.skiff("volume recover --all --yes").ok()?,
+        &new.skiff("volume recover --all --yes").succeeds()?,
         &["nothing changes"],
     )
 }

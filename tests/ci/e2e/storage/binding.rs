@@ -45,7 +45,7 @@ fn wait_for(ns: &Namespace<'_>, object: &str, template: &str, expected: &str) ->
     eventually(object, || {
         let found = ns
             .kubectl(["get", object, "-o", &format!("jsonpath={template}")])
-            .ok()?;
+            .succeeds()?;
         same(found.as_str(), expected)
     })
 }
@@ -68,17 +68,17 @@ fn a_static_volume_is_bound_protected_and_retained(cluster: &Cluster) -> Result<
         &format!("Bound {name} 2Gi"),
     )?;
     has_columns(
-        &ns.kubectl("get storageclasses").ok()?,
+        &ns.kubectl("get storageclasses").succeeds()?,
         "NAME,PROVISIONER,RECLAIMPOLICY,VOLUMEBINDINGMODE,ALLOWVOLUMEEXPANSION,AGE",
     )?;
 
     let grow = r#"patch pvc data -p {"spec":{"resources":{"requests":{"storage":"3Gi"}}}}"#;
     has(&ns.kubectl(grow).fails(1)?, &["must support resize"])?;
     ns.kubectl(format!(r#"patch sc {name} -p {{"allowVolumeExpansion":true}}"#))
-        .ok()?;
-    ns.kubectl(grow).ok()?;
+        .succeeds()?;
+    ns.kubectl(grow).succeeds()?;
     ns.kubectl(["patch", &pv, "-p", r#"{"spec":{"capacity":{"storage":"3Gi"}}}"#])
-        .ok()?;
+        .succeeds()?;
     wait_for(&ns, "pvc/data", "{.status.capacity.storage}", "3Gi")?;
 
     let mut user = shell_pod("user", &cluster.image("v1")?, "cat /data/marker");
@@ -87,16 +87,16 @@ fn a_static_volume_is_bound_protected_and_retained(cluster: &Cluster) -> Result<
     user["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     ns.apply(&[user])?;
     same(ns.wait_succeeded("user")?.trim(), name)?;
-    ns.kubectl("delete pvc data --wait=false").ok()?;
+    ns.kubectl("delete pvc data --wait=false").succeeds()?;
     has(
-        &ns.kubectl("describe pvc data").ok()?,
+        &ns.kubectl("describe pvc data").succeeds()?,
         &["Terminating", "kubernetes.io/pvc-protection"],
     )?;
-    ns.kubectl("delete pod user").ok()?;
+    ns.kubectl("delete pod user").succeeds()?;
     ns.wait_gone::<Claim>("data")?;
     wait_for(&ns, &pv, "{.status.phase} {.spec.claimRef.name}", "Released data")?;
     ns.kubectl(format!("delete {pv} pv/{large} sc/{name}"))
-        .ok()
+        .succeeds()
         .map(drop)
 }
 
@@ -125,10 +125,12 @@ fn an_external_provisioner_serves_an_ephemeral_volume(cluster: &Cluster) -> Resu
     ns.apply(&[provisioned])?;
     same(ns.wait_succeeded("user")?.trim(), name)?;
 
-    ns.kubectl("delete pod user").ok()?;
+    ns.kubectl("delete pod user").succeeds()?;
     ns.wait_gone::<Claim>("user-data")?;
     wait_for(&ns, &format!("pv/{name}"), "{.status.phase}", "Released")?;
-    ns.kubectl(format!("delete pv/{name} sc/{name}")).ok().map(drop)
+    ns.kubectl(format!("delete pv/{name} sc/{name}"))
+        .succeeds()
+        .map(drop)
 }
 
 fn the_newest_default_class_applies_also_to_waiting_claims(user: User) -> Result<()> {
@@ -140,7 +142,7 @@ fn the_newest_default_class_applies_also_to_waiting_claims(user: User) -> Result
         ns.kubectl(format!(
             "annotate --overwrite sc {class} storageclass.kubernetes.io/is-default-class={default}"
         ))
-        .ok()
+        .succeeds()
     };
     ns.apply(&[claim("first", None)])?;
     class_of("first", "local")?;
@@ -158,5 +160,5 @@ fn the_newest_default_class_applies_also_to_waiting_claims(user: User) -> Result
     ns.apply(&[claim("last", None)])?;
     class_of("last", "disk")?;
     class_of("classless", "")?;
-    has(&ns.kubectl("get sc disk").ok()?, &["disk (default)"])
+    has(&ns.kubectl("get sc disk").succeeds()?, &["disk (default)"])
 }

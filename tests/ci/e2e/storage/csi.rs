@@ -69,15 +69,15 @@ fn purge_keeps_the_data(cluster: &Cluster, driver: &Path) -> Result<()> {
 
 fn a_driver_is_called_as_by_the_kubelet_through_faults_and_restarts(user: User) -> Result<()> {
     let (cluster, driver) = run_scenarios(user, "(?!block)")?;
-    cluster.down().ok()?;
+    cluster.down().succeeds()?;
     ensure!(
         !driver.join("state/user").exists(),
         "the driver was stopped before its volume was unstaged"
     );
-    cluster.up("").ok()?;
+    cluster.up("").succeeds()?;
     eventually("the pod to have its volume again", || {
         let read = cluster.kubectl("--namespace left-running exec user -- cat /data/file");
-        same(read.ok()?.as_str(), "kept\n")
+        same(read.succeeds()?.as_str(), "kept\n")
     })?;
     purge_keeps_the_data(&cluster, &driver)
 }

@@ -36,7 +36,7 @@ pub fn user_of(ns: &Namespace<'_>, claim: &str, name: &str, script: &str) -> Res
 
 /// Returns the entry of `skiff volume list` for a claim.
 pub fn listed(ns: &Namespace<'_>, claim: &str) -> Result<Value> {
-    let volumes: Vec<Value> = serde_json::from_str(&ns.cluster().skiff("volume list -o json").ok()?)?;
+    let volumes: Vec<Value> = serde_json::from_str(&ns.cluster().skiff("volume list -o json").succeeds()?)?;
     let claim = format!("{}/{claim}", ns.name());
     volumes
         .into_iter()
@@ -49,13 +49,13 @@ pub fn text(volume: &Value, field: &str) -> String {
 }
 
 fn wait_event(ns: &Namespace<'_>, parts: &[&str]) -> Result<()> {
-    eventually("an event", || has(&ns.kubectl("get events").ok()?, parts))
+    eventually("an event", || has(&ns.kubectl("get events").succeeds()?, parts))
 }
 
 pub fn wait_reclaimed(ns: &Namespace<'_>, volume: &Value) -> Result<()> {
     let get = format!("get pv {} --ignore-not-found", text(volume, "name"));
     eventually("the volume to go", || {
-        same(ns.kubectl(get.as_str()).ok()?.as_str(), "")
+        same(ns.kubectl(get.as_str()).succeeds()?.as_str(), "")
     })?;
     ensure!(!PathBuf::from(text(volume, "path")).exists(), "its data is left");
     Ok(())
@@ -64,7 +64,7 @@ pub fn wait_reclaimed(ns: &Namespace<'_>, volume: &Value) -> Result<()> {
 fn node_name(cluster: &Cluster) -> Result<String> {
     cluster
         .kubectl("get nodes -o jsonpath={.items[0].metadata.name}")
-        .ok()
+        .succeeds()
 }
 
 fn a_claim_keeps_its_data_until_it_is_deleted(cluster: &Cluster) -> Result<()> {
@@ -82,7 +82,7 @@ fn a_claim_keeps_its_data_until_it_is_deleted(cluster: &Cluster) -> Result<()> {
     ]);
     ns.apply(&[claim("data", claim_spec("ReadWriteOncePod")), writer])?;
     ns.wait_ready("writer")?;
-    eventually("the files", || ns.kubectl("exec writer -- ls /v/done").ok())?;
+    eventually("the files", || ns.kubectl("exec writer -- ls /v/done").succeeds())?;
     let data = listed(&ns, "data")?;
     let scratch = listed(&ns, "writer-scratch")?;
     ensure!(
@@ -106,7 +106,7 @@ fn a_claim_keeps_its_data_until_it_is_deleted(cluster: &Cluster) -> Result<()> {
         "-p",
         r#"{"spec":{"resources":{"requests":{"storage":"80Ki"}}}}"#,
     ])
-    .ok()?;
+    .succeeds()?;
     wait_event(
         &ns,
         &["VolumeResizeSuccessful", "uses more than its capacity of 80Ki"],
@@ -117,16 +117,16 @@ fn a_claim_keeps_its_data_until_it_is_deleted(cluster: &Cluster) -> Result<()> {
     );
     let metrics = format!("get --raw /api/v1/nodes/{node}/proxy/metrics");
     eventually("the metric", || {
-        has(&cluster.kubectl(metrics.as_str()).ok()?, &[&metric])
+        has(&cluster.kubectl(metrics.as_str()).succeeds()?, &[&metric])
     })?;
 
-    ns.kubectl("delete pod writer").ok()?;
+    ns.kubectl("delete pod writer").succeeds()?;
     has(
         &ns.wait_succeeded("reader")?,
         &["kept\n1000:2000\n", "Read-only file system"],
     )?;
     wait_reclaimed(&ns, &scratch)?;
-    ns.kubectl("delete pod/reader pvc/data").ok()?;
+    ns.kubectl("delete pod/reader pvc/data").succeeds()?;
     wait_reclaimed(&ns, &data)
 }
 
@@ -185,7 +185,7 @@ fn volumes_of_an_administrator_are_mounted_and_never_deleted(cluster: &Cluster) 
     }
     ns.apply(&objects)?;
     ns.kubectl("wait pvc --all --for=jsonpath={.status.phase}=Bound")
-        .ok()?;
+        .succeeds()?;
     ns.apply(&pods)?;
     ns.wait_succeeded("local")?;
     ns.wait_succeeded("host")?;
@@ -199,8 +199,9 @@ fn volumes_of_an_administrator_are_mounted_and_never_deleted(cluster: &Cluster) 
         "driver name disk.example.com not found",
     ];
     wait_event(&ns, &failures)?;
-    ns.kubectl("delete pods,pvc --all").ok()?;
-    ns.kubectl(format!("delete pv -l test={}", ns.name())).ok()?;
+    ns.kubectl("delete pods,pvc --all").succeeds()?;
+    ns.kubectl(format!("delete pv -l test={}", ns.name()))
+        .succeeds()?;
     ensure!(dir.join("local").exists() && dir.join("host").exists());
     Ok(())
 }
@@ -209,7 +210,9 @@ fn data_on_another_disk_survives_everything_but_a_purge(user: User) -> Result<()
     let cluster = Cluster::new(user)?;
     let [disk, away, backup, cut] =
         ["disk", "away", "backup.tar", "cut.tar"].map(|name| cluster.home().join(name));
-    cluster.up(format!("--volume-dir {}", disk.display())).ok()?;
+    cluster
+        .up(format!("--volume-dir {}", disk.display()))
+        .succeeds()?;
     let ns = cluster.namespace()?;
     let script = "mkdir -m 700 /v/db; echo row >/v/db/file; ln -s db/file /v/link; chown -R 999:998 /v/db";
     ns.apply(&[
@@ -224,18 +227,18 @@ fn data_on_another_disk_survives_everything_but_a_purge(user: User) -> Result<()
         PathBuf::from(text(&volume, "path")).starts_with(&disk),
         "{volume}"
     );
-    cluster.kubectl("delete storageclass local").ok()?;
+    cluster.kubectl("delete storageclass local").succeeds()?;
     for role in [Role::Agent, Role::Server] {
         cluster
             .processes_with(role)
             .iter()
             .for_each(|process| process.kill());
     }
-    cluster.down().ok()?;
+    cluster.down().succeeds()?;
 
     cluster
         .skiff(format!("volume export {claim_name} {}", backup.display()))
-        .ok()?;
+        .succeeds()?;
     let import =
         |file: &PathBuf, flag| cluster.skiff(format!("volume import {name} {} {flag}", file.display()));
     fs::write(&cut, &fs::read(&backup)?[..1024])?;
@@ -247,7 +250,7 @@ fn data_on_another_disk_survives_everything_but_a_purge(user: User) -> Result<()
     fs::rename(&disk, &away)?;
     fs::create_dir(&disk)?;
     user.own(&disk)?;
-    cluster.up("").ok()?;
+    cluster.up("").succeeds()?;
     has(
         &cluster.kubectl("get storageclass local").fails(1)?,
         &["NotFound"],
@@ -257,10 +260,10 @@ fn data_on_another_disk_survives_everything_but_a_purge(user: User) -> Result<()
     same(fs::read_dir(&disk)?.count(), 0)?;
     fs::rename(away.join("skiff-volumes.json"), disk.join("skiff-volumes.json"))?;
     wait_event(&ns, &["is missing on this node"])?;
-    ns.kubectl("delete pod blocked").ok()?;
+    ns.kubectl("delete pod blocked").succeeds()?;
     ns.wait_gone::<Pod>("blocked")?;
 
-    has(&import(&backup, "").ok()?, &["as a new volume"])?;
+    has(&import(&backup, "").succeeds()?, &["as a new volume"])?;
     ns.apply(&[user_of(
         &ns,
         "data",
@@ -276,15 +279,15 @@ fn data_on_another_disk_survives_everything_but_a_purge(user: User) -> Result<()
     )?;
 
     // A control plane that has never heard of the volume leaves it alone.
-    cluster.down().ok()?;
+    cluster.down().succeeds()?;
     skiff_sys::tree::remove(cluster.data_dir().join("store"))?;
     skiff_sys::tree::remove(cluster.data_dir().join("member.json"))?;
     fs::rename(away.join(&name), disk.join("pvc-orphan"))?;
     fs::write(disk.join("notes"), "")?;
-    cluster.up("").ok()?;
-    cluster.kubectl("get storageclass local").ok()?;
+    cluster.up("").succeeds()?;
+    cluster.kubectl("get storageclass local").succeeds()?;
     has(
-        &cluster.skiff("down --purge --yes").ok()?,
+        &cluster.skiff("down --purge --yes").succeeds()?,
         &["pvc-orphan", &claim_name],
     )?;
     same(fs::read_dir(&disk)?.count(), 1)

@@ -23,8 +23,10 @@ fn a_pod_is_told_why_its_export_is_not_mounted(cluster: &Cluster) -> Result<()> 
         User::Root => "neither a host name nor an IP address",
         User::Ordinary => "a rootless node cannot mount NFS",
     };
-    eventually("an event", || has(&ns.kubectl("get events").ok()?, &[reason]))?;
-    ns.kubectl("delete pod p").ok().map(drop)
+    eventually("an event", || {
+        has(&ns.kubectl("get events").succeeds()?, &[reason])
+    })?;
+    ns.kubectl("delete pod p").succeeds().map(drop)
 }
 
 fn only_a_rootless_cluster_warns_about_what_needs_root(cluster: &Cluster) -> Result<()> {

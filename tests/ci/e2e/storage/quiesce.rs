@@ -34,7 +34,7 @@ struct Subject<'c> {
 fn data_of(ns: &Namespace<'_>, claim: &str) -> Result<PathBuf> {
     let volume = ns
         .kubectl(["get", "pvc", claim, "-o", "jsonpath={.spec.volumeName}"])
-        .ok()?;
+        .succeeds()?;
     Ok(ns
         .cluster()
         .data_dir()
@@ -79,7 +79,7 @@ impl<'c> Subject<'c> {
     fn expect_refusal(&self, name: &str, flags: &str, parts: &[&str]) -> Result<()> {
         let error = self
             .snapshot(&format!("a {name} {flags}"))
-            .ok()
+            .succeeds()
             .err()
             .context("it succeeded")?;
         has(&format!("{error:#}"), parts)?;
@@ -89,7 +89,7 @@ impl<'c> Subject<'c> {
     fn delete(&self, claim: &str) -> Result<()> {
         self.ns
             .kubectl(["delete", "pvc", claim, "--ignore-not-found"])
-            .ok()
+            .succeeds()
             .map(drop)
     }
 
@@ -134,11 +134,11 @@ impl<'c> Subject<'c> {
         let start = Instant::now();
         for name in (0..10).map(|attempt| format!("{prefix}-{attempt}")) {
             agent.signal(Signal::STOP);
-            self.snapshot(&format!("a {name} --no-wait {flags}")).ok()?;
+            self.snapshot(&format!("a {name} --no-wait {flags}")).succeeds()?;
             let uid = self
                 .ns
                 .kubectl(["get", "pvc", &name, "-o", "jsonpath={.metadata.uid}"])
-                .ok()?;
+                .succeeds()?;
             let copy = self.data.join(format!("../../pvc-{uid}/data"));
             agent.signal(Signal::CONT);
             while size(&self.journal) == 0 && !copy.exists() && start.elapsed() < deadline() {
@@ -165,13 +165,15 @@ fn a_pod_is_still_for_a_snapshot_and_never_stays_paused(user: User) -> Result<()
     })?;
     // This writer is the orphan of an exec, so it descends from no container's first process.
     let orphan = format!("({WRITER}) >/dev/null 2>&1 &");
-    db.ns.kubectl(["exec", "db", "--", "sh", "-c", &orphan]).ok()?;
+    db.ns
+        .kubectl(["exec", "db", "--", "sh", "-c", &orphan])
+        .succeeds()?;
     db.expect_writes()?;
 
     // If the agent hangs, the limit ends the pause, and the copy is taken again. The other volume waits for
     // its turn.
     let name = db.catch_pause("hung", "--max-pause 1s")?;
-    db.snapshot("b other --no-wait").ok()?;
+    db.snapshot("b other --no-wait").succeeds()?;
     db.expect_writes()?;
     db.signal(&[Role::Agent], Signal::CONT);
     db.expect_consistent(&name)?;
@@ -195,7 +197,7 @@ fn a_pod_is_still_for_a_snapshot_and_never_stays_paused(user: User) -> Result<()
     db.expect_writes()?;
     db.catch_pause("down", "--max-pause 10m")?;
     db.signal(&[Role::Watchdog, Role::Monitor, Role::Agent], Signal::KILL);
-    cluster.down().ok()?;
+    cluster.down().succeeds()?;
     same(cluster.processes(), Vec::new())
 }
 
@@ -209,13 +211,13 @@ fn the_post_hook_runs_whatever_ends_the_pause(user: User) -> Result<()> {
         let annotation = format!("skiff.dev/quiesce-{hook}={}", json!(["sh", "-c", script]));
         db.ns
             .kubectl(["annotate", "--overwrite", object, &annotation])
-            .ok()
+            .succeeds()
     };
     let is_locked = |wanted| eventually("the lock", || same(db.data.join("locked").exists(), wanted));
     let posts = || size(&db.data.join("posts"));
     db.ns
         .kubectl("annotate pvc a skiff.dev/quiesce=hook skiff.dev/max-pause=10m")
-        .ok()?;
+        .succeeds()?;
     db.expect_refusal("refused", "", &["the pod's annotation skiff.dev/quiesce-pre"])?;
 
     // The post hook fails the first time.
@@ -231,24 +233,24 @@ fn the_post_hook_runs_whatever_ends_the_pause(user: User) -> Result<()> {
 
     // A probe or an exec during this pause would see the lock.
     script("touch /a/slow; sleep 1.2")?;
-    db.snapshot("a first --no-wait").ok()?;
+    db.snapshot("a first --no-wait").succeeds()?;
     eventually("the pre hook", || same(db.data.join("slow").exists(), true))?;
     db.ns
         .kubectl(["exec", "db", "--", "sh", "-c", "[ ! -e /a/locked ]"])
-        .ok()?;
+        .succeeds()?;
     eventually("the snapshot", || {
         same(data_of(&db.ns, "first")?.join("locked").exists(), true)
     })?;
 
     script("sleep 1000")?;
-    db.snapshot("a second --no-wait").ok()?;
+    db.snapshot("a second --no-wait").succeeds()?;
     let ends: [&dyn Fn() -> Result<()>; 3] = [
         &|| {
             db.signal(&[Role::Agent], Signal::KILL);
             Ok(())
         },
         &|| cluster.restart_agents(),
-        &|| db.ns.kubectl("delete pod db").ok().map(drop),
+        &|| db.ns.kubectl("delete pod db").succeeds().map(drop),
     ];
     for end in ends {
         is_locked(true)?;

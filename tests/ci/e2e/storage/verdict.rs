@@ -36,13 +36,13 @@ fn up_with_repository(cluster: &Cluster, user: User, flags: &str) -> Result<()> 
     fs::write(&password, "correct horse")?;
     user.own(&base)?;
     user.own(&password)?;
-    cluster.up(format!("--node-name box {flags}")).ok()?;
+    cluster.up(format!("--node-name box {flags}")).succeeds()?;
     let add = format!(
         "volume repository add nas {} --password-file {}",
         base.display(),
         password.display()
     );
-    cluster.skiff(add).ok()?;
+    cluster.skiff(add).succeeds()?;
     Ok(())
 }
 
@@ -52,14 +52,14 @@ fn create_claim(cluster: &Cluster, name: &str, annotations: Value) -> Result<()>
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}}});
     cluster
         .kubectl_with_input("create -f -", claim.to_string())
-        .ok()?;
+        .succeeds()?;
     Ok(())
 }
 
 /// Writes a text to the claim, and returns the name of a backup of it, such as `@1f0c9a7e`.
 fn save(cluster: &Cluster, text: &str) -> Result<String> {
     in_volume(cluster, "db", &format!("echo {text} >file"))?;
-    let said = cluster.skiff("volume backup db").ok()?;
+    let said = cluster.skiff("volume backup db").succeeds()?;
     let (_, id) = said.split_once('@').context("no backup is named")?;
     Ok(format!("@{id:.8}"))
 }
@@ -67,7 +67,7 @@ fn save(cluster: &Cluster, text: &str) -> Result<String> {
 fn files(cluster: &Cluster) -> Result<PathBuf> {
     let name = cluster
         .kubectl("get pvc db -o jsonpath={.spec.volumeName}")
-        .ok()?;
+        .succeeds()?;
     Ok(cluster.data_dir().join("agent/volumes").join(name).join("data"))
 }
 
@@ -78,7 +78,9 @@ fn wait_verdict(cluster: &Cluster, verdict: &str) -> Result<String> {
 /// Waits until a claim has a verdict, and problems with these words. Returns the problems.
 fn wait_problems(cluster: &Cluster, claim: &str, verdict: &str, words: &[&str]) -> Result<String> {
     eventually(verdict, || {
-        let status = cluster.skiff(format!("volume status {claim} -o json")).ok()?;
+        let status = cluster
+            .skiff(format!("volume status {claim} -o json"))
+            .succeeds()?;
         let status: Value = serde_json::from_str(&status)?;
         same(&status["verdict"], &json!(verdict))?;
         let problems = status["problems"].to_string();
@@ -88,10 +90,10 @@ fn wait_problems(cluster: &Cluster, claim: &str, verdict: &str, words: &[&str]) 
 }
 
 fn restore_cluster(cluster: &Cluster, backup: &str) -> Result<()> {
-    cluster.skiff("down").ok()?;
-    cluster.skiff("server reset --yes").ok()?;
-    cluster.skiff(["restore", backup]).ok()?;
-    cluster.up("--node-name box").ok()?;
+    cluster.skiff("down").succeeds()?;
+    cluster.skiff("server reset --yes").succeeds()?;
+    cluster.skiff(["restore", backup]).succeeds()?;
+    cluster.up("--node-name box").succeeds()?;
     Ok(())
 }
 
@@ -110,19 +112,19 @@ fn a_rollback_is_remembered_and_lost_files_are_reported(user: User) -> Result<()
 
     cluster
         .skiff(format!("volume recover db --from {good} --yes"))
-        .ok()?;
-    has(&cluster.skiff("volume verify db").ok()?, &[&good])?;
+        .succeeds()?;
+    has(&cluster.skiff("volume verify db").succeeds()?, &[&good])?;
     skiff_sys::tree::remove(files(&cluster)?)?;
     has(&wait_verdict(&cluster, "lost")?, &["VolumeMissing"])?;
-    let recovered = cluster.skiff("volume recover --all --yes").ok()?;
+    let recovered = cluster.skiff("volume recover --all --yes").succeeds()?;
     has(
         &recovered,
         &[&format!("using {good}"), &format!("not {ruined}"), "given up"],
     )?;
     same(in_volume(&cluster, "db", "cat file")?.as_str(), "good\n")?;
 
-    cluster.kubectl("delete pvc db").ok()?;
-    cluster.skiff("volume restore db --to db").ok()?;
+    cluster.kubectl("delete pvc db").succeeds()?;
+    cluster.skiff("volume restore db --to db").succeeds()?;
     same(in_volume(&cluster, "db", "cat file")?.as_str(), "good\n")
 }
 
@@ -130,18 +132,18 @@ fn a_restored_cluster_finds_the_later_claim_and_pauses_the_retention(user: User)
     let cluster = start(user, "last=1")?;
     save(&cluster, "january")?;
     let state = cluster.home().join("state").display().to_string();
-    cluster.skiff(["backup", &state]).ok()?;
-    cluster.kubectl("delete pvc db").ok()?;
-    cluster.skiff("volume restore db --to db").ok()?;
+    cluster.skiff(["backup", &state]).succeeds()?;
+    cluster.kubectl("delete pvc db").succeeds()?;
+    cluster.skiff("volume restore db --to db").succeeds()?;
     in_volume(&cluster, "db", "echo june >file")?;
     eventually("the first volume to be deleted", || {
-        same(cluster.kubectl("get pv -o name").ok()?.lines().count(), 1)
+        same(cluster.kubectl("get pv -o name").succeeds()?.lines().count(), 1)
     })?;
 
     restore_cluster(&cluster, &state)?;
     wait_verdict(&cluster, "lost")?;
     has(
-        &cluster.skiff("volume recover --all --yes").ok()?,
+        &cluster.skiff("volume recover --all --yes").succeeds()?,
         &["using box/", "a later volume"],
     )?;
     same(in_volume(&cluster, "db", "cat file")?.as_str(), "june\n")?;
@@ -150,7 +152,7 @@ fn a_restored_cluster_finds_the_later_claim_and_pauses_the_retention(user: User)
         anyhow::Ok(
             cluster
                 .skiff("volume backups")
-                .ok()?
+                .succeeds()?
                 .matches("default/db@")
                 .count(),
         )
@@ -160,7 +162,7 @@ fn a_restored_cluster_finds_the_later_claim_and_pauses_the_retention(user: User)
     has(&wait_verdict(&cluster, "healthy")?, &["RetentionPaused"])?;
     cluster
         .kubectl("annotate pvc --all --all-namespaces skiff.dev/backup-keep-paused-")
-        .ok()?;
+        .succeeds()?;
     eventually("the retention", || {
         same(wait_verdict(&cluster, "healthy")?.as_str(), "[]")
     })?;
@@ -172,7 +174,7 @@ fn a_claim_from_after_the_cluster_backup_waits_when_it_is_applied_again(user: Us
     let cluster = Cluster::new(user)?;
     up_with_repository(&cluster, user, "")?;
     let state = cluster.home().join("state").display().to_string();
-    cluster.skiff(["backup", &state]).ok()?;
+    cluster.skiff(["backup", &state]).succeeds()?;
     // Only a backup is left of `db`, and the other two have only their directories.
     create_claim(&cluster, "db", backed_up("off"))?;
     save(&cluster, "saved")?;
@@ -192,15 +194,15 @@ fn a_claim_from_after_the_cluster_backup_waits_when_it_is_applied_again(user: Us
         )?;
         wait_problems(&cluster, claim, "lost", &["takes the newest", "To start empty"])?;
     }
-    cluster.kubectl("delete pvc dropped").ok()?;
+    cluster.kubectl("delete pvc dropped").succeeds()?;
     create_claim(&cluster, "dropped", json!({}))?;
     same(in_volume(&cluster, "dropped", "ls")?.as_str(), "")?;
 
-    cluster.skiff("volume recover --all --yes").ok()?;
+    cluster.skiff("volume recover --all --yes").succeeds()?;
     same(in_volume(&cluster, "db", "cat file")?.as_str(), "saved\n")?;
     same(in_volume(&cluster, "kept", "cat file")?.as_str(), "written\n")?;
     has(
-        &cluster.skiff("volume status dropped").ok()?,
+        &cluster.skiff("volume status dropped").succeeds()?,
         &["an earlier volume"],
     )
 }
@@ -218,7 +220,7 @@ fn the_advice_for_a_replaced_disk_works_on_a_single_node(user: User) -> Result<(
     let adopt = format!("volume adopt {}", disk.display());
     wait_problems(&cluster, "db", "unknown", &[&adopt, "No node can restore"])?;
     has(&cluster.skiff("volume recover db --yes").fails(1)?, &[&adopt])?;
-    cluster.skiff(format!("{adopt} --yes")).ok()?;
-    cluster.skiff("volume recover db --yes").ok()?;
+    cluster.skiff(format!("{adopt} --yes")).succeeds()?;
+    cluster.skiff("volume recover db --yes").succeeds()?;
     same(in_volume(&cluster, "db", "cat file")?.as_str(), "saved\n")
 }

@@ -38,7 +38,8 @@ fn a_snapshot_is_restored_without_its_claims_and_deleted_with_its_crds(user: Use
     ])?;
     ns.wait_ready("writer")?;
     ns.exec("writer", None, &["sh", "-c", "echo before >/v/file"])?;
-    ns.kubectl("wait crd --all --for condition=Established").ok()?;
+    ns.kubectl("wait crd --all --for condition=Established")
+        .succeeds()?;
     ns.apply(&[
         json!({"apiVersion": format!("{GROUP}/v1"), "kind": "VolumeSnapshot", "metadata": {"name": "monday"},
         "spec": {"source": {"persistentVolumeClaimName": "data"}}}),
@@ -51,7 +52,7 @@ fn a_snapshot_is_restored_without_its_claims_and_deleted_with_its_crds(user: Use
     })?;
     let volume = listed(&ns, &content)?;
     ns.exec("writer", None, &["sh", "-c", "echo after >/v/file"])?;
-    ns.kubectl("delete pod,pvc --all").ok()?;
+    ns.kubectl("delete pod,pvc --all").succeeds()?;
 
     spec["dataSource"] = json!({"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": "monday"});
     ns.apply(&[
@@ -60,6 +61,6 @@ fn a_snapshot_is_restored_without_its_claims_and_deleted_with_its_crds(user: Use
     ])?;
     same(ns.wait_succeeded("reader")?.trim(), "before\nrestored")?;
 
-    ns.kubectl("delete crd --all").ok()?;
+    ns.kubectl("delete crd --all").succeeds()?;
     wait_reclaimed(&ns, &volume)
 }

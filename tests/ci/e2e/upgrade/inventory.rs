@@ -13,13 +13,13 @@ impl Inventory {
     /// Lists every kind that the server serves, except events, which expire, and metrics, which are not
     /// stored.
     pub fn take(cluster: &Cluster) -> Result<Self> {
-        let kinds = cluster.kubectl("api-resources --verbs=list -o name").ok()?;
+        let kinds = cluster.kubectl("api-resources --verbs=list -o name").succeeds()?;
         let is_kept = |kind: &&str| !kind.starts_with("events") && !kind.ends_with("metrics.k8s.io");
         let kinds: Vec<&str> = kinds.lines().filter(is_kept).collect();
         Self::parse(
             &cluster
                 .kubectl(["get", &kinds.join(","), "--all-namespaces", "-o=json"])
-                .ok()?,
+                .succeeds()?,
         )
     }
 

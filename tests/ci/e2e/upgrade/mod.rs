@@ -41,12 +41,12 @@ struct Releases {
 impl Releases {
     /// Whether the old release has persistent volumes, which came with 0.2.0.
     fn old_has_volumes(&self) -> Result<bool> {
-        Ok(run(Command::new(&self.old).arg("--version"))?.ok()?.trim() != "skiff 0.1.0")
+        Ok(run(Command::new(&self.old).arg("--version"))?.succeeds()?.trim() != "skiff 0.1.0")
     }
 
     /// Whether the old release has `skiff up --nodes`, which came with 0.3.0.
     fn old_has_local_nodes(&self) -> Result<bool> {
-        let version = run(Command::new(&self.old).arg("--version"))?.ok()?;
+        let version = run(Command::new(&self.old).arg("--version"))?.succeeds()?;
         Ok(!matches!(version.trim(), "skiff 0.1.0" | "skiff 0.2.0-dev"))
     }
 
@@ -67,7 +67,7 @@ impl Releases {
             let to = dir.path().join(name);
             // In a child: a file that this process has open for writing is inherited by the forks of other
             // tests, and cannot be executed until they exec (ETXTBSY).
-            run(Command::new("cp").arg(from).arg(&to))?.ok()?;
+            run(Command::new("cp").arg(from).arg(&to))?.succeeds()?;
             fs::set_permissions(&to, fs::Permissions::from_mode(0o755)).context("make it executable")?;
             anyhow::Ok(to)
         };

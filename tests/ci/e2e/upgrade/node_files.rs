@@ -29,7 +29,7 @@ fn unpack(host: &Host) -> Result<()> {
     let mut tar = host.user().command("tar")?;
     tar.args(["-xzp", "--no-same-owner", "--transform=s,^home,.,", "-C"])
         .arg(&home);
-    skiff_tests::run_with_input(&mut tar, &fs::read(golden("0.2.0/node.tar.gz"))?)?.ok()?;
+    skiff_tests::run_with_input(&mut tar, &fs::read(golden("0.2.0/node.tar.gz"))?)?.succeeds()?;
     let root = fs::read_to_string(home.join("root"))?;
     let units = UNITS.map(|unit| format!("units/{unit}"));
     let others = [
@@ -59,11 +59,11 @@ fn in_home(host: &Host, name: &str) -> String {
 fn up(host: &Host) -> Result<()> {
     let registry = format!("--insecure-registry={}", host.registry()?.address());
     host.up(["--config", &in_home(host, "config.yaml"), &registry])
-        .ok()?;
+        .succeeds()?;
     let recorded = Inventory::parse(&fs::read_to_string(host.home().join("objects.json"))?)?;
     recorded.survives_in(&Inventory::take(host)?)?;
     has(
-        &host.kubectl("get node golden --show-labels").ok()?,
+        &host.kubectl("get node golden --show-labels").succeeds()?,
         &["zone=rack-1"],
     )
 }
@@ -72,22 +72,24 @@ fn up(host: &Host) -> Result<()> {
 fn run_with_claim(host: &Host, claim: &str, script: &str) -> Result<String> {
     let pod = pod_with_claim("reader", claim, &host.image("v1")?, script);
     host.kubectl_with_input("create -n golden -f -", pod.to_string())
-        .ok()?;
+        .succeeds()?;
     eventually("the pod to end", || {
         has(
             &host
                 .kubectl("get pod reader -n golden -o jsonpath={.status.phase}")
-                .ok()?,
+                .succeeds()?,
             &["Succeeded"],
         )
     })?;
-    let output = host.kubectl("logs reader -n golden").ok()?;
-    host.kubectl("delete pod reader -n golden").ok()?;
+    let output = host.kubectl("logs reader -n golden").succeeds()?;
+    host.kubectl("delete pod reader -n golden").succeeds()?;
     Ok(output)
 }
 
 fn volumes(host: &Host) -> Result<Vec<Value>> {
-    Ok(serde_json::from_str(&host.skiff("volume list -o json").ok()?)?)
+    Ok(serde_json::from_str(
+        &host.skiff("volume list -o json").succeeds()?,
+    )?)
 }
 
 fn recorded_volumes(host: &Host) -> Result<Vec<Value>> {
@@ -125,7 +127,7 @@ fn the_data_directory_and_volumes_of_release_0_2_0_open_whole(user: User) -> Res
     host.wait_nodes_ready(&[&worker])?;
 
     // The volume on the disk has the policy Retain.
-    host.kubectl("delete pvc --all -n golden").ok()?;
+    host.kubectl("delete pvc --all -n golden").succeeds()?;
     eventually("one volume to be deleted", || {
         let paths: Vec<_> = volumes(&host)?
             .iter()
@@ -141,7 +143,8 @@ fn a_backup_and_a_volume_archive_of_release_0_2_0_restore(user: User) -> Result<
     let host = lan.host(user)?;
     unpack(&host)?;
     skiff_sys::tree::remove(host.home().join("disk"))?;
-    host.skiff(["restore", &in_home(&host, "plain.backup")]).ok()?;
+    host.skiff(["restore", &in_home(&host, "plain.backup")])
+        .succeeds()?;
     up(&host)?;
     let recorded = recorded_volumes(&host)?;
     let volume = recorded.iter().find(|volume| volume["claim"] == "golden/on-disk");
@@ -149,7 +152,7 @@ fn a_backup_and_a_volume_archive_of_release_0_2_0_restore(user: User) -> Result<
         .and_then(|volume| volume["name"].as_str())
         .context("the volume")?;
     host.skiff(["volume", "import", name, &in_home(&host, "volume.tar")])
-        .ok()?;
+        .succeeds()?;
     let content = run_with_claim(&host, "on-disk", "cat /data/link; stat -c %u:%g /data/owned")?;
     same(content.as_str(), "on-disk\n1000:1000\n")
 }
@@ -167,12 +170,12 @@ fn the_units_of_release_0_2_0_are_recognized_and_their_commands_parse(user: User
         // The parser reports an unknown word before it reaches `--help`.
         let words: Vec<_> = command.split(' ').skip(1).chain(["--help"]).collect();
         ensure!(words.len() > 3, "{command}");
-        has(&host.skiff(words.as_slice()).ok()?, &["Usage:"])?;
+        has(&host.skiff(words.as_slice()).succeeds()?, &["Usage:"])?;
     }
     let installed = host.home().join(".config/systemd/user");
     fs::create_dir_all(host.home().join(".config/systemd"))?;
     fs::rename(host.home().join("units"), &installed)?;
-    let plan = host.skiff("uninstall --dry-run").ok();
+    let plan = host.skiff("uninstall --dry-run").succeeds();
     // The units are removed, or `skiff down` would ask systemd to stop them.
     skiff_sys::tree::remove(installed)?;
     has(&plan?, &UNITS)

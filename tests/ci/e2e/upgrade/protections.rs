@@ -26,17 +26,17 @@ fn protective_flags_stay_in_force_after_an_upgrade_and_a_restart(user: User) -> 
         return Ok(());
     }
     host.up([host.node_options(), protections.flags()?].concat())
-        .ok()?;
+        .succeeds()?;
     let workload = Workload::start(&host, &[host.name()])?;
     protections.check("before-the-upgrade")?;
 
     host.install(&releases.new)?;
-    host.up("").ok()?;
+    host.up("").succeeds()?;
     workload.check()?;
     protections.check("after-the-upgrade")?;
 
-    host.down().ok()?;
-    host.up("").ok()?;
+    host.down().succeeds()?;
+    host.up("").succeeds()?;
     protections.check("after-a-restart")
 }
 
@@ -49,7 +49,7 @@ struct Protections<'h> {
 impl<'h> Protections<'h> {
     /// Selects the protections that the host's installed release has.
     fn offered_on(host: &'h Host) -> Result<Self> {
-        let help = host.skiff("up --help").ok()?;
+        let help = host.skiff("up --help").succeeds()?;
         Ok(Self {
             host,
             is_local_only: help.contains("--local-only"),
@@ -83,7 +83,7 @@ impl<'h> Protections<'h> {
             // Releases before 0.3.0 do not log the name of a created object, but the URL of a read has it.
             self.host
                 .kubectl(["get", "configmap", step, "--ignore-not-found"])
-                .ok()?;
+                .succeeds()?;
             eventually(&format!("an audit event {step}"), || {
                 has(&fs::read_to_string(self.host.home().join("audit.log"))?, &[step])
             })?;

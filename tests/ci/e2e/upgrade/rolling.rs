@@ -22,7 +22,7 @@ fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.install(&releases.old)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     apply_golden_objects(&host)?;
     let workload = Workload::start(&host, &[host.name()])?;
     let volumes = Volumes::start(&releases, &host, &[&host])?;
@@ -40,7 +40,7 @@ fn skiff_up_upgrades_in_place(user: User) -> Result<()> {
     ];
 
     host.install(&releases.new)?;
-    host.up("").ok()?;
+    host.up("").succeeds()?;
     // A draining agent has another role.
     let now = host.processes();
     ensure!(!daemons.iter().any(|daemon| now.contains(daemon)), "{daemons:?}");
@@ -63,13 +63,13 @@ fn local_nodes_are_upgraded_in_place(user: User) -> Result<()> {
         "--nodes 2 --insecure-registry {}",
         host.registry()?.address()
     ))
-    .ok()?;
+    .succeeds()?;
     let workload = Workload::start(&host, &["node-1", "node-2"])?;
     let daemons = [Role::Switch, Role::Server, Role::Agent].map(|role| host.processes_with(role));
     same(daemons.each_ref().map(Vec::len), [1, 1, 2])?;
 
     host.install(&releases.new)?;
-    host.up("").ok()?;
+    host.up("").succeeds()?;
     // A draining agent has another role.
     let now = host.processes();
     ensure!(
@@ -90,7 +90,7 @@ fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<
     }
     let first = &servers[0];
     first.serve("")?;
-    let token = first.skiff("token --server").ok()?;
+    let token = first.skiff("token --server").succeeds()?;
     for server in &servers[1..] {
         server.serve(["--join", &first.url(), "--token", token.trim()])?;
     }
@@ -104,7 +104,7 @@ fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<
     let repository = volumes.protect(&releases)?;
     let before = Inventory::take(first)?;
     let snapshot = first.home().join("snapshot").display().to_string();
-    first.skiff(["snapshot", "save", &snapshot]).ok()?;
+    first.skiff(["snapshot", "save", &snapshot]).succeeds()?;
 
     // A follower first and then the leader, so that each release leads the other. The nodes go in between, so
     // that each release of the agent meets both releases of the server and of the agent.
@@ -149,12 +149,12 @@ fn three_servers_and_two_nodes_are_upgraded_one_at_a_time(user: User) -> Result<
 fn apply_golden_objects(cluster: &Cluster) -> Result<()> {
     cluster
         .kubectl_with_input("apply -f -", std::fs::read(golden("objects.yaml"))?)
-        .ok()?;
+        .succeeds()?;
     eventually("the pods of the Deployment", || {
         same(
             cluster
                 .kubectl("get pods -n golden -o name")
-                .ok()?
+                .succeeds()?
                 .lines()
                 .count(),
             2,
@@ -173,25 +173,25 @@ fn upgrade(host: &Host, role: &str, server: &Host, releases: &Releases) -> Resul
 }
 
 fn all_members_publish_the_new_version(server: &Host) -> Result<()> {
-    let version = server.skiff("--version").ok()?;
+    let version = server.skiff("--version").succeeds()?;
     let version = version.trim().trim_start_matches("skiff ");
     eventually("the members' versions", || {
-        let members: Vec<Value> = serde_json::from_str(&server.skiff("server list -o json").ok()?)?;
+        let members: Vec<Value> = serde_json::from_str(&server.skiff("server list -o json").succeeds()?)?;
         let versions: Vec<_> = members.iter().map(|member| member["version"].as_str()).collect();
         same(versions, vec![Some(version); 3])
     })?;
-    has(&server.skiff("server list").ok()?, &["VERSION", version])
+    has(&server.skiff("server list").succeeds()?, &["VERSION", version])
 }
 
 /// Restores the old release's snapshot on a new machine, with the keys of `source`.
 fn snapshot_restores(fresh: &Host, source: &Host, snapshot: &str, expected: &Inventory) -> Result<()> {
-    fresh.skiff(["snapshot", "restore", snapshot]).ok()?;
+    fresh.skiff(["snapshot", "restore", snapshot]).succeeds()?;
     let kept = ["pki", "cluster.json"].map(|name| source.data_dir().join(name));
-    run(Command::new("cp").arg("-a").args(kept).arg(fresh.data_dir()))?.ok()?;
+    run(Command::new("cp").arg("-a").args(kept).arg(fresh.data_dir()))?.succeeds()?;
     fresh.serve("")?;
     fresh
         .kubectl("annotate pvc --all --all-namespaces skiff.dev/backup-keep-paused-")
-        .ok()?;
+        .succeeds()?;
     eventually("the confirmed retention", || {
         expected.survives_in(&Inventory::take(fresh)?)
     })

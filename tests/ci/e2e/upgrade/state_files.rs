@@ -22,7 +22,7 @@ skiff_tests::cases! {
 fn unpack(host: &Host) -> Result<()> {
     let mut tar = host.user().command("tar")?;
     tar.args(["-xz", "--no-same-owner", "-C"]).arg(host.home());
-    skiff_tests::run_with_input(&mut tar, &fs::read(golden("v1/server.tar.gz"))?)?.ok()?;
+    skiff_tests::run_with_input(&mut tar, &fs::read(golden("v1/server.tar.gz"))?)?.succeeds()?;
     Ok(fs::rename(host.home().join("data"), host.data_dir())?)
 }
 
@@ -31,7 +31,7 @@ fn has_the_recorded_objects(host: &Host) -> Result<()> {
     recorded.survives_in(&Inventory::take(host)?)?;
     eventually("the old claim to be protected", || {
         let finalizers = host.kubectl("get pvc data -n golden -o jsonpath={.metadata.finalizers}");
-        has(&finalizers.ok()?, &["kubernetes.io/pvc-protection"])
+        has(&finalizers.succeeds()?, &["kubernetes.io/pvc-protection"])
     })?;
     has(
         &host.kubectl("get configmap deleted -n golden").fails(1)?,
@@ -47,11 +47,11 @@ fn the_data_directory_of_release_0_1_0_opens_whole(user: User) -> Result<()> {
     server.serve("")?;
     has_the_recorded_objects(&server)?;
     same(
-        server.skiff("token").ok()?,
+        server.skiff("token").succeeds()?,
         fs::read_to_string(server.home().join("join-token"))?,
     )?;
     let reader = "auth can-i list configmaps -n golden --as system:serviceaccount:golden:reader";
-    same(server.kubectl(reader).ok()?.trim(), "yes")?;
+    same(server.kubectl(reader).succeeds()?.trim(), "yes")?;
     let same_port = "create service nodeport other --tcp 80 --node-port 31234";
     has(&server.kubectl(same_port).fails(1)?, &["already allocated"])?;
 
@@ -61,7 +61,7 @@ fn the_data_directory_of_release_0_1_0_opens_whole(user: User) -> Result<()> {
         node.spec.as_ref().and_then(|spec| spec.pod_cidr.as_deref()) == Some("10.200.0.0/24")
     })?;
     has(&server.skiff("server rotate-keys").fails(1)?, &["--finish"])?;
-    server.skiff("server rotate-keys --finish --force").ok()?;
+    server.skiff("server rotate-keys --finish --force").succeeds()?;
 
     // The ID of the member that was removed is not reused.
     let second = lan.host(user)?;
@@ -69,10 +69,10 @@ fn the_data_directory_of_release_0_1_0_opens_whole(user: User) -> Result<()> {
         "--join",
         &server.url(),
         "--token",
-        server.skiff("token --server").ok()?.trim(),
+        server.skiff("token --server").succeeds()?.trim(),
     ])?;
     has(
-        &second.skiff("server list -o json").ok()?,
+        &second.skiff("server list -o json").succeeds()?,
         &["\"id\": 1", "\"id\": 3"],
     )
 }
@@ -83,7 +83,7 @@ fn a_snapshot_of_release_0_1_0_restores(user: User) -> Result<()> {
     unpack(&server)?;
     fs::rename(server.data_dir().join("store"), server.home().join("store"))?;
     let snapshot = server.home().join("snapshot").display().to_string();
-    server.skiff(["snapshot", "restore", &snapshot]).ok()?;
+    server.skiff(["snapshot", "restore", &snapshot]).succeeds()?;
     server.serve("")?;
     has_the_recorded_objects(&server)
 }
@@ -125,7 +125,7 @@ fn unreadable_state_files_are_refused_and_kept(user: User) -> Result<()> {
     let rejoin = format!(
         "agent --join {} --token {}",
         server.url(),
-        server.skiff("token").ok()?
+        server.skiff("token").succeeds()?
     );
     let settings = node.data_dir().join("cluster.json");
     refuses(&node, &settings, &["agent", &rejoin])?;
@@ -149,9 +149,9 @@ fn servers_and_agents_join_with_a_token_file(user: User) -> Result<()> {
         &["--token-file"],
     )?;
 
-    fs::write(&file, first.skiff("token --server").ok()?)?;
+    fs::write(&file, first.skiff("token --server").succeeds()?)?;
     second.serve(join.as_str())?;
-    fs::write(&file, first.skiff("token").ok()?)?;
+    fs::write(&file, first.skiff("token").succeeds()?)?;
     second.start(format!("agent {join} {}", second.node_options().join(" ")))?;
     first.wait_nodes_ready(&[&second])?;
 

@@ -21,7 +21,7 @@ fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.install(&releases.old)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     let mut pod = shell_pod("p", &host.image("v1")?, "exec sleep 1000");
     let mut other = pod["spec"]["containers"][0].clone();
@@ -31,8 +31,8 @@ fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
     ns.apply(&[pod])?;
     let uid = ns.wait_ready("p")?.metadata.uid.context("a UID")?;
     host.install(&releases.new)?;
-    host.up("").ok()?;
-    eventually("adoption", || ns.kubectl("exec p -c other -- true").ok())?;
+    host.up("").succeeds()?;
+    eventually("adoption", || ns.kubectl("exec p -c other -- true").succeeds())?;
 
     let file = host.run_dir().join(format!("agent/pods/{uid}/state.json"));
     let saved = |index: usize| -> Result<Value> {
@@ -72,7 +72,7 @@ fn a_pod_whose_supervisor_lost_an_exit_is_deleted(user: User) -> Result<()> {
         ensure!(!second.is_alive());
         Ok(())
     })?;
-    ns.kubectl("delete pod p --timeout 60s").ok()?;
+    ns.kubectl("delete pod p --timeout 60s").succeeds()?;
     eventually("the pod's cgroups to go", || {
         ensure!(!cgroups().filter_map(Path::parent).any(Path::exists));
         Ok(())
@@ -85,7 +85,7 @@ fn a_container_that_changed_its_user_does_not_outlive_its_supervisor(user: User)
     let script = "exec busybox su web -c 'id -u; exec sleep 1000'";
     ns.apply(&[shell_pod("p", &cluster.image("v1")?, script)])?;
     eventually("another user", || {
-        same(ns.kubectl("logs p").ok()?.as_str(), "1000\n")
+        same(ns.kubectl("logs p").succeeds()?.as_str(), "1000\n")
     })?;
     let containers = cluster.processes_with(Role::Container);
     cluster
@@ -107,7 +107,7 @@ fn down_kills_a_supervisor_that_does_not_answer(user: User) -> Result<()> {
     let supervisor = cluster.processes_with(Role::Supervisor).pop();
     let supervisor = supervisor.context("a supervisor")?;
     supervisor.stop()?;
-    cluster.skiff("down").ok()?;
+    cluster.skiff("down").succeeds()?;
     ensure!(!supervisor.is_alive());
     Ok(())
 }

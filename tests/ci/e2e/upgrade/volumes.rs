@@ -68,11 +68,11 @@ impl<'c> Volumes<'c> {
             .skiff(format!(
                 "volume repository add nas {base} --password-file {password}"
             ))
-            .ok()?;
+            .succeeds()?;
         let settings = "skiff.dev/quiesce=stop skiff.dev/standby-interval=2s skiff.dev/backup-repository=nas skiff.dev/backup-keep=last=1";
         self.ns
             .kubectl(format!("annotate pvc {} {settings}", self.nodes[0].name()))
-            .ok()?;
+            .succeeds()?;
         self.wait_for_standby()?;
         self.on_first("backup")?;
         Ok(Some(dir))
@@ -97,9 +97,9 @@ impl<'c> Volumes<'c> {
                 "annotate pvc {} skiff.dev/standby-interval-",
                 self.nodes[0].name()
             ))
-            .ok()?;
+            .succeeds()?;
         eventually("the standby copy to be deleted", || {
-            same(self.nodes[1].skiff("volume list").ok()?.lines().count(), 2)
+            same(self.nodes[1].skiff("volume list").succeeds()?.lines().count(), 2)
         })
     }
 
@@ -111,7 +111,7 @@ impl<'c> Volumes<'c> {
                 self.ns.name(),
                 self.nodes[0].name()
             ))
-            .ok()
+            .succeeds()
     }
 
     fn wait_for_standby(&self) -> Result<()> {
@@ -136,7 +136,7 @@ impl<'c> Volumes<'c> {
             let name = node.name();
             let listed = || {
                 Ok(serde_json::from_str::<Vec<Value>>(
-                    &node.skiff("volume list -o json").ok()?,
+                    &node.skiff("volume list -o json").succeeds()?,
                 )?)
             };
             let volumes: Result<_> = listed();
@@ -144,9 +144,9 @@ impl<'c> Volumes<'c> {
                 volumes?.iter().map(|volume| &volume["inUse"]).collect(),
                 vec![&json!(true)],
             )?;
-            self.ns.kubectl(["delete", "pod", name]).ok()?;
+            self.ns.kubectl(["delete", "pod", name]).succeeds()?;
             self.append(name, "old\nnew\n", "new")?;
-            self.ns.kubectl(["delete", "pod,pvc", name]).ok()?;
+            self.ns.kubectl(["delete", "pod,pvc", name]).succeeds()?;
             eventually("the data to be deleted", || {
                 let left = listed()?;
                 ensure!(left.is_empty(), "{left:?}");
@@ -164,7 +164,7 @@ impl<'c> Volumes<'c> {
         self.ns.apply(&[pod])?;
         self.ns.wait_ready(node)?;
         eventually("the volume's content", || {
-            has(&self.ns.kubectl(["logs", node]).ok()?, &[expected])
+            has(&self.ns.kubectl(["logs", node]).succeeds()?, &[expected])
         })
     }
 }

@@ -56,14 +56,14 @@ impl<'c> Workload<'c> {
             let identity = eventually("kubectl exec", || {
                 self.ns
                     .kubectl(["exec", &replica.pod, "-c", "state", "--", "sh", "-c", IDENTITY])
-                    .ok()
+                    .succeeds()
             })?;
             same(&identity, &replica.identity)?;
             same(restarts(&self.ns.wait_ready(&replica.pod)?), Some(0))?;
             same(
                 self.ns
                     .kubectl(["logs", &replica.pod, "-c", "state"])
-                    .ok()?
+                    .succeeds()?
                     .as_str(),
                 "started\n",
             )?;
@@ -86,7 +86,7 @@ impl<'c> Workload<'c> {
             self.ns.wait_pod(&replica.pod, "to restart", |pod| {
                 restarts(pod) == Some(1) && is_ready(pod)
             })?;
-            self.ns.kubectl(["delete", "pod", &replica.pod]).ok()?;
+            self.ns.kubectl(["delete", "pod", &replica.pod]).succeeds()?;
             ensure!(ready_pod(&self.ns, &replica.node)? != replica.pod);
         }
         Ok(())

@@ -42,7 +42,7 @@ fn wait_condition(ns: &Namespace<'_>, type_: &str) -> Result<JobStatus> {
 
 fn patch(ns: &Namespace<'_>, object: &str, spec: Value) -> Result<String> {
     ns.kubectl(["patch", object, "-p", &json!({"spec": spec}).to_string()])
-        .ok()
+        .succeeds()
 }
 
 fn an_indexed_job_with_a_sidecar_completes_and_expires(cluster: &Cluster) -> Result<()> {
@@ -58,10 +58,12 @@ fn an_indexed_job_with_a_sidecar_completes_and_expires(cluster: &Cluster) -> Res
         (Some("0-2"), None),
     )?;
     has(
-        &ns.kubectl("logs -l job-name=j -c main").ok()?,
+        &ns.kubectl("logs -l job-name=j -c main").succeeds()?,
         &["0 on j-0", "1 on j-1", "2 on j-2"],
     )?;
-    let table = ns.kubectl("get jobs --field-selector status.successful=3").ok()?;
+    let table = ns
+        .kubectl("get jobs --field-selector status.successful=3")
+        .succeeds()?;
     has_columns(&table, "NAME,STATUS,COMPLETIONS,DURATION,AGE")?;
     has(&table, &["Complete", "3/3"])?;
     patch(&ns, "job/j", json!({"ttlSecondsAfterFinished": 0}))?;
@@ -85,7 +87,7 @@ fn a_failure_policy_fails_the_job_and_ends_its_other_pods(cluster: &Cluster) -> 
     )?;
     eventually("the event", || {
         has(
-            &ns.kubectl("events --for job/j").ok()?,
+            &ns.kubectl("events --for job/j").succeeds()?,
             &["PodFailurePolicy", "exit code 42"],
         )
     })
@@ -98,9 +100,10 @@ fn deleted_pods_count_as_failed_unless_the_job_was_suspended(cluster: &Cluster) 
     ns.apply(&[job(cluster, spec, "sleep 1000")?])?;
     wait_status(&ns, "to be ready", |status| status.ready == Some(3))?;
     let pods = ns.pods("job-name=j")?;
-    ns.kubectl(["delete", "pod", &pods[0], "--wait=false"]).ok()?;
+    ns.kubectl(["delete", "pod", &pods[0], "--wait=false"])
+        .succeeds()?;
     ns.kubectl(["delete", "pod", &pods[1], "--wait=false", "--force"])
-        .ok()?;
+        .succeeds()?;
     patch(&ns, "job/j", json!({"suspend": true}))?;
     pods.iter().try_for_each(|pod| ns.wait_gone::<Pod>(pod))?;
     let status = wait_status(&ns, "to count its pods", |status| {
@@ -109,7 +112,7 @@ fn deleted_pods_count_as_failed_unless_the_job_was_suspended(cluster: &Cluster) 
             && status.uncounted_terminated_pods == Some(Default::default())
     })?;
     same(status.failed, Some(2))?;
-    has(&ns.kubectl("get job j").ok()?, &["Suspended"])
+    has(&ns.kubectl("get job j").succeeds()?, &["Suspended"])
 }
 
 fn a_cron_job_runs_keeps_its_history_and_can_be_started_by_hand(cluster: &Cluster) -> Result<()> {
@@ -123,7 +126,7 @@ fn a_cron_job_runs_keeps_its_history_and_can_be_started_by_hand(cluster: &Cluste
     ])?;
     eventually("the first Job to be pruned", || {
         has(
-            &ns.kubectl("events --for cronjob/c").ok()?,
+            &ns.kubectl("events --for cronjob/c").succeeds()?,
             &["Saw completed job: c-", "Deleted job c-"],
         )
     })?;
@@ -133,14 +136,14 @@ fn a_cron_job_runs_keeps_its_history_and_can_be_started_by_hand(cluster: &Cluste
         status.is_some_and(|status| status.active.is_none() && status.last_successful_time.is_some())
     })?;
     has_columns(
-        &ns.kubectl("get cronjobs").ok()?,
+        &ns.kubectl("get cronjobs").succeeds()?,
         "NAME,SCHEDULE,TIMEZONE,SUSPEND,ACTIVE,LAST SCHEDULE,AGE",
     )?;
     patch(&ns, "cronjob/c", json!({"successfulJobsHistoryLimit": 9}))?;
-    ns.kubectl("create job j --from=cronjob/c").ok()?;
+    ns.kubectl("create job j --from=cronjob/c").succeeds()?;
     wait_condition(&ns, "Complete")?;
-    same(ns.kubectl("logs job/j").ok()?.trim(), "done")?;
-    ns.kubectl("delete cronjob c").ok()?;
+    same(ns.kubectl("logs job/j").succeeds()?.trim(), "done")?;
+    ns.kubectl("delete cronjob c").succeeds()?;
     ns.wait_gone::<Job>("j")
 }
 
@@ -159,13 +162,13 @@ fn counts_are_exact_when_the_server_is_killed(user: User) -> Result<()> {
         server.kill();
         eventually("the server to be back", || {
             ensure!(!server.is_alive(), "the killed server still runs");
-            cluster.kubectl("get --raw /readyz").ok()
+            cluster.kubectl("get --raw /readyz").succeeds()
         })?;
     }
     let status = wait_condition(&ns, "Complete")?;
     same((status.succeeded, status.failed), (Some(COMPLETIONS), None))?;
     let pods = ns.kubectl("get pods -o jsonpath={.items[*].status.phase}{.items[*].metadata.finalizers}");
-    same(pods.ok()?, ["Succeeded"; COMPLETIONS as usize].join(" "))
+    same(pods.succeeds()?, ["Succeeded"; COMPLETIONS as usize].join(" "))
 }
 
 fn each_pod_runs_once_when_the_agent_is_killed(user: User) -> Result<()> {
@@ -191,7 +194,7 @@ fn each_pod_runs_once_when_the_agent_is_killed(user: User) -> Result<()> {
         (Some(COMPLETIONS as i32), None),
     )?;
     // A second run would append to the log of the first.
-    let output = eventually("the logs", || ns.kubectl("logs -l job-name=j").ok())?;
+    let output = eventually("the logs", || ns.kubectl("logs -l job-name=j").succeeds())?;
     same(output.lines().count(), COMPLETIONS)?;
     eventually("the pods' files to be removed", || {
         same(

@@ -21,12 +21,12 @@ fn a_budget_reads_the_scale_of_a_custom_owner(cluster: &Cluster) -> Result<()> {
                 "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}},
                 "subresources": {"scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}}}]}})])?;
     ns.kubectl(format!("wait crd/{definition} --for=condition=Established"))
-        .ok()?;
+        .succeeds()?;
     let version = format!("{group}/v1");
     ns.apply(&[json!({"apiVersion": version, "kind": "StatefulSet", "metadata": {"name": "db"}, "spec": {"size": 5}})])?;
     let uid = ns
         .kubectl(format!("get {definition} db -o jsonpath={{.metadata.uid}}"))
-        .ok()?;
+        .succeeds()?;
     ns.apply(&[
         json!({"apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "db-0", "labels": {"app": "db"}, "ownerReferences": [
@@ -43,5 +43,7 @@ fn a_budget_reads_the_scale_of_a_custom_owner(cluster: &Cluster) -> Result<()> {
             status["expectedPods"] == 5 && status["desiredHealthy"] == 3
         },
     )?;
-    ns.kubectl(format!("delete crd {definition}")).ok().map(drop)
+    ns.kubectl(format!("delete crd {definition}"))
+        .succeeds()
+        .map(drop)
 }

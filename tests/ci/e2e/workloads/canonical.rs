@@ -10,16 +10,16 @@ skiff_tests::cases! {
 
 /// Passes an object through kubectl's Go types and replaces the stored one with the result.
 fn write_back(space: &Namespace<'_>, object: &str) -> Result<()> {
-    let mut read: Value = serde_json::from_str(&space.kubectl(["get", object, "-o=json"]).ok()?)?;
+    let mut read: Value = serde_json::from_str(&space.kubectl(["get", object, "-o=json"]).succeeds()?)?;
     // The controllers and the agent may write its status meanwhile.
     read["metadata"]["resourceVersion"].take();
     let typed = space
         .kubectl_with_input("set image --local -f - web=placeholder -o json", read.to_string())
-        .ok()?;
+        .succeeds()?;
     let image = space.cluster().image("v1")?;
     space
         .kubectl_with_input("replace -f -", typed.replace("placeholder", &image))
-        .ok()?;
+        .succeeds()?;
     Ok(())
 }
 
@@ -34,7 +34,7 @@ fn an_object_written_back_by_a_go_client_is_unchanged(cluster: &Cluster) -> Resu
     let apply = || {
         space
             .kubectl_with_input("apply --server-side -f -", deployment.to_string())
-            .ok()
+            .succeeds()
     };
     apply()?;
     space.wait_rolled_out("web")?;

@@ -20,11 +20,11 @@ fn a_template_rolls_out_with_surge_and_can_be_undone(cluster: &Cluster) -> Resul
     let images = || rolled_out(&ns, "ds/web", ".spec.containers[0].image");
     same(images()?, cluster.image("v1")?)?;
     has_columns(
-        &ns.kubectl("get ds").ok()?,
+        &ns.kubectl("get ds").succeeds()?,
         "NAME,DESIRED,CURRENT,READY,UP-TO-DATE,AVAILABLE,NODE SELECTOR,AGE",
     )?;
     ns.kubectl(format!("set image ds/web web={}", cluster.image("v2")?))
-        .ok()?;
+        .succeeds()?;
     same(images()?, cluster.image("v2")?)?;
     undo_and_restart(&ns, "ds/web")
 }
@@ -45,11 +45,11 @@ fn a_drain_evicts_stateful_pods_and_leaves_daemon_pods(user: User) -> Result<()>
     )?;
     let drained = cluster
         .kubectl(["drain", &node, "--ignore-daemonsets", "--timeout=60s"])
-        .ok()?;
+        .succeeds()?;
     has(&drained, &["pod/web-0 evicted", "drained"])?;
     same(rolled_out(&daemons, "ds/web", ".metadata.name")?, daemon.clone())?;
     // Only the daemon pod is replaced on the cordoned node.
-    daemons.kubectl(["delete", "pod", &daemon]).ok()?;
+    daemons.kubectl(["delete", "pod", &daemon]).succeeds()?;
     eventually("a new daemon pod", || {
         same(
             rolled_out(&daemons, "ds/web", ".status.phase")?.as_str(),
@@ -59,10 +59,10 @@ fn a_drain_evicts_stateful_pods_and_leaves_daemon_pods(user: User) -> Result<()>
     same(
         stateful
             .kubectl("get pod web-0 -o jsonpath={.spec.nodeName}")
-            .ok()?
+            .succeeds()?
             .as_str(),
         "",
     )?;
-    cluster.kubectl(["uncordon", &node]).ok()?;
+    cluster.kubectl(["uncordon", &node]).succeeds()?;
     stateful.wait_ready("web-0").map(drop)
 }

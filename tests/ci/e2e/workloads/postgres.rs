@@ -42,7 +42,7 @@ pub fn helm(server: &Host, ns: &Namespace<'_>, verb: &str, options: &[&str]) -> 
         .args(options)
         .env("KUBECONFIG", server.kubeconfig())
         .env("HOME", server.home());
-    run(&mut command)?.ok().map(drop)
+    run(&mut command)?.succeeds().map(drop)
 }
 
 /// Returns a pod that inserts rows without end, and appends the id of each committed row to
@@ -123,7 +123,7 @@ fn committed_rows_survive_every_restart_and_reach_the_backup(user: User) -> Resu
 }
 
 pub fn start(server: &Host, agent: &Host) -> Result<()> {
-    server.up(server.node_options()).ok()?;
+    server.up(server.node_options()).succeeds()?;
     agent.join(server, "")?;
     server.wait_nodes_ready(&[server, agent])
 }
@@ -132,13 +132,13 @@ fn exercise(server: &Host, agent: &Host, ns: &Namespace<'_>) -> Result<()> {
     let node = format!(r"--set=nodeSelector.kubernetes\.io/hostname={}", agent.name());
     helm(server, ns, "install", &[&node])?;
     has(
-        &ns.kubectl("logs job/db-migrate").ok()?,
+        &ns.kubectl("logs job/db-migrate").succeeds()?,
         &["applied 001-notes.sql", "applied 002-created-at.sql"],
     )?;
     ns.apply(&[writer()])?;
     ensure_survived(ns, "after the installation")?;
 
-    ns.kubectl("delete pod db-0").ok()?;
+    ns.kubectl("delete pod db-0").succeeds()?;
     ensure_survived(ns, "after deleting the pod")?;
 
     // The monitor of `skiff up` restarts what it runs.
@@ -148,7 +148,7 @@ fn exercise(server: &Host, agent: &Host, ns: &Namespace<'_>) -> Result<()> {
     same(daemons.len(), 2)?;
     daemons.iter().for_each(|process| process.kill());
     agent.end("agent", Signal::KILL)?;
-    eventually("the server", || server.kubectl("get --raw /readyz").ok())?;
+    eventually("the server", || server.kubectl("get --raw /readyz").succeeds())?;
     agent.join(server, "")?;
     ensure_survived(ns, "after killing the server and both agents")?;
 
@@ -161,7 +161,7 @@ fn exercise(server: &Host, agent: &Host, ns: &Namespace<'_>) -> Result<()> {
 
     agent.end("agent", Signal::TERM)?;
     for host in [agent, server] {
-        host.down().ok()?;
+        host.down().succeeds()?;
         same(host.processes(), Vec::new())?;
     }
     start(server, agent)?;
@@ -182,14 +182,17 @@ fn exercise(server: &Host, agent: &Host, ns: &Namespace<'_>) -> Result<()> {
         ns.wait_ready("db-0")?.uid() != old,
         "the upgrade has not replaced the pod"
     );
-    same(ns.kubectl("logs job/db-migrate").ok()?.contains("applied"), false)?;
+    same(
+        ns.kubectl("logs job/db-migrate").succeeds()?.contains("applied"),
+        false,
+    )?;
     ensure_survived(ns, "after the upgrade")?;
     same(in_writer(ns, "psql -tAc 'SHOW max_connections'")?.trim(), "50")?;
 
     eventually("a scheduled backup", || {
         let time = ns
             .kubectl("get cronjob db-backup -o jsonpath={.status.lastSuccessfulTime}")
-            .ok()?;
+            .succeeds()?;
         ensure!(!time.is_empty(), "none has succeeded");
         Ok(())
     })?;

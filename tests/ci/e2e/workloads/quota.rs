@@ -44,17 +44,17 @@ fn a_replication_controller_stays_within_its_quota(cluster: &Cluster) -> Result<
     })?;
     let message = ns
         .kubectl("get rc web -o jsonpath={.status.conditions[0].message}")
-        .ok()?;
+        .succeeds()?;
     has(
         &message,
         &["exceeded quota: q, requested: pods=1, used: pods=2, limited: pods=2"],
     )?;
     has(
-        &ns.kubectl("get quota").ok()?,
+        &ns.kubectl("get quota").succeeds()?,
         &["pods: 2/2, replicationcontrollers: 1/1"],
     )?;
 
-    ns.kubectl("scale rc web --replicas=1").ok()?;
+    ns.kubectl("scale rc web --replicas=1").succeeds()?;
     wait_status("to have one pod and no failure", |status| {
         status["replicas"] == 1 && status["conditions"].is_null()
     })?;
@@ -65,7 +65,7 @@ fn a_replication_controller_stays_within_its_quota(cluster: &Cluster) -> Result<
     })?;
     let scale = ns
         .kubectl("get rc web --subresource=scale -o jsonpath={.status.selector}")
-        .ok()?;
+        .succeeds()?;
     same(scale.trim(), "app=web")?;
     wait_used(&ns, &json!({"pods": "1", "replicationcontrollers": "1"}))?;
 

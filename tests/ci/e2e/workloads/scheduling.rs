@@ -14,12 +14,14 @@ skiff_tests::cases! {
 }
 
 fn field(ns: &Namespace<'_>, object: &str, path: &str) -> Result<String> {
-    ns.kubectl(format!("get {object} -o jsonpath={path}")).ok()
+    ns.kubectl(format!("get {object} -o jsonpath={path}")).succeeds()
 }
 
 fn wait_for_event(ns: &Namespace<'_>, pod: &str, parts: &[&str]) -> Result<()> {
     let events = format!("get events --field-selector involvedObject.name={pod}");
-    eventually("the event", || has(&ns.kubectl(events.as_str()).ok()?, parts))
+    eventually("the event", || {
+        has(&ns.kubectl(events.as_str()).succeeds()?, parts)
+    })
 }
 
 fn a_higher_priority_preempts_and_takes_the_room(user: User) -> Result<()> {
@@ -29,7 +31,7 @@ fn a_higher_priority_preempts_and_takes_the_room(user: User) -> Result<()> {
     let node = field(&ns, "nodes", "{.items[0].metadata.name}")?;
     let capacity = json!({"status": {"capacity": {"example.com/slot": "2"}}}).to_string();
     ns.kubectl(["patch", "node", &node, "--subresource=status", "-p", &capacity])
-        .ok()?;
+        .succeeds()?;
     let class = |name: &str, value: i32| json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name}, "value": value});
     let pod = |name: &str, class: &str| {
         let script = "trap 'until [ -e /dev/shm/go ]; do sleep 0.05; done; exit' TERM; echo up; while :; do sleep 0.05; done";
@@ -52,7 +54,7 @@ fn a_higher_priority_preempts_and_takes_the_room(user: User) -> Result<()> {
     ])?;
     ns.wait_ready("peer")?;
     eventually("the signal handler", || {
-        has(&ns.kubectl("logs low").ok()?, &["up"])
+        has(&ns.kubectl("logs low").succeeds()?, &["up"])
     })?;
 
     let mut impolite = pod("polite", "polite");
@@ -64,7 +66,7 @@ fn a_higher_priority_preempts_and_takes_the_room(user: User) -> Result<()> {
     )?;
     ns.apply(&[pod("polite", "polite")])?;
     wait_for_event(&ns, "polite", &["not eligible due to preemptionPolicy=Never"])?;
-    ns.kubectl("delete pod polite").ok()?;
+    ns.kubectl("delete pod polite").succeeds()?;
 
     ns.apply(&[pod("urgent", "high")])?;
     wait_for_event(&ns, "low", &["Preempted by pod", &format!("on node {node}")])?;
@@ -84,7 +86,7 @@ fn a_higher_priority_preempts_and_takes_the_room(user: User) -> Result<()> {
         "the victim lost its condition"
     );
     ns.kubectl("delete pod peer urgent --grace-period=1 --wait=false")
-        .ok()?;
+        .succeeds()?;
     Ok(())
 }
 
@@ -109,7 +111,7 @@ fn a_runtime_class_is_applied_and_an_unknown_handler_never_runs(cluster: &Cluste
         ]
         .concat(),
     )?;
-    has_columns(&ns.kubectl("get runtimeclasses").ok()?, "NAME,HANDLER,AGE")?;
+    has_columns(&ns.kubectl("get runtimeclasses").succeeds()?, "NAME,HANDLER,AGE")?;
     has(&ns.wait_succeeded("plain")?, &["ran"])?;
     has(
         &field(&ns, "pod/plain", "{.spec.overhead}{.spec.nodeSelector}")?,
@@ -130,12 +132,12 @@ fn a_runtime_class_is_applied_and_an_unknown_handler_never_runs(cluster: &Cluste
         .as_str(),
         "Pending",
     )?;
-    ns.kubectl("delete pods --all").ok()?;
+    ns.kubectl("delete pods --all").succeeds()?;
     ns.kubectl(format!(
         "delete runtimeclass {}",
         ["plain", "gvisor", "heavy"].map(name).join(" ")
     ))
-    .ok()?;
+    .succeeds()?;
     Ok(())
 }
 
@@ -183,14 +185,14 @@ fn a_static_volume_is_bound_for_its_first_pod(cluster: &Cluster) -> Result<()> {
 
     ns.apply(&[pod("second")])?;
     wait_for_event(&ns, "second", &["ReadWriteOncePod access mode already in-use"])?;
-    ns.kubectl("delete pod first").ok()?;
+    ns.kubectl("delete pod first").succeeds()?;
     ns.wait_pod("second", "to be scheduled", |pod| {
         has_condition(pod, "PodScheduled")
     })?;
     ns.kubectl(format!(
         "delete --wait=false pod/second pvc/data pv/{class}-linux pv/{class}-windows sc/{class}"
     ))
-    .ok()?;
+    .succeeds()?;
     Ok(())
 }
 
@@ -202,5 +204,5 @@ fn a_pod_with_a_resource_claim_does_not_start_on_a_named_node(cluster: &Cluster)
     ns.apply(&[pod])?;
     wait_for_event(&ns, "p", &["resourceClaims are not supported"])?;
     same(field(&ns, "pod/p", "{.status.phase}")?.as_str(), "Pending")?;
-    ns.kubectl("delete pod p").ok().map(drop)
+    ns.kubectl("delete pod p").succeeds().map(drop)
 }

@@ -31,9 +31,9 @@ pub fn workload(kind: &str, image: &str) -> Value {
 /// Waits for the rollout of `target`, and returns this JSONPath of the pods.
 pub fn rolled_out(ns: &Namespace<'_>, target: &str, path: &str) -> Result<String> {
     ns.kubectl(format!("rollout status {target} --timeout=60s"))
-        .ok()?;
+        .succeeds()?;
     ns.kubectl(format!("get pods -l app=web -o jsonpath={{.items[*]{path}}}"))
-        .ok()
+        .succeeds()
 }
 
 /// Takes `target`, which has just gone from `hello:v1` to `hello:v2`, through `rollout history`, `undo` and
@@ -41,20 +41,20 @@ pub fn rolled_out(ns: &Namespace<'_>, target: &str, path: &str) -> Result<String
 pub fn undo_and_restart(ns: &Namespace<'_>, target: &str) -> Result<()> {
     has(
         &ns.kubectl(format!("rollout history {target} --revision=1"))
-            .ok()?,
+            .succeeds()?,
         &["hello:v1"],
     )?;
     has(
-        &ns.kubectl(format!("rollout undo {target}")).ok()?,
+        &ns.kubectl(format!("rollout undo {target}")).succeeds()?,
         &["rolled back"],
     )?;
     let images = rolled_out(ns, target, ".spec.containers[0].image")?;
     same(images.split(' ').all(|image| image.ends_with("hello:v1")), true)?;
     let before = rolled_out(ns, target, ".metadata.uid")?;
-    ns.kubectl(format!("rollout restart {target}")).ok()?;
+    ns.kubectl(format!("rollout restart {target}")).succeeds()?;
     let after = rolled_out(ns, target, ".metadata.uid")?;
     same(after.split(' ').any(|uid| before.contains(uid)), false)?;
-    let history = ns.kubectl(format!("rollout history {target}")).ok()?;
+    let history = ns.kubectl(format!("rollout history {target}")).succeeds()?;
     let numbers: Vec<&str> = history
         .lines()
         .skip(2)
@@ -96,7 +96,7 @@ fn pods_have_stable_names_in_dns(cluster: &Cluster) -> Result<()> {
             &[&format!("8080 web-0.{domain}"), &format!("8080 web-1.{domain}")],
         )
     })?;
-    ns.kubectl("delete pod web-1").ok()?;
+    ns.kubectl("delete pod web-1").succeeds()?;
     reaches_peer()
 }
 
@@ -109,7 +109,7 @@ fn a_template_rolls_out_by_partition_and_can_be_undone(cluster: &Cluster) -> Res
     let images = || rolled_out(&ns, "sts/web", ".spec.containers[0].image");
     same(images()?, format!("{v1} {v1}"))?;
     has_columns(
-        &ns.kubectl("get sts -o wide").ok()?,
+        &ns.kubectl("get sts -o wide").succeeds()?,
         "NAME,READY,AGE,CONTAINERS,IMAGES",
     )?;
     set["spec"]["template"]["spec"]["containers"][0]["image"] = json!(v2);
@@ -138,16 +138,19 @@ fn each_pod_keeps_its_claim_until_it_is_scaled_down(cluster: &Cluster) -> Result
         "data-web-0 data-web-1",
     )?;
     ns.kubectl(["exec", "web-1", "--", "sh", "-c", "echo kept > /data/file"])
-        .ok()?;
-    ns.kubectl("delete pod web-1").ok()?;
+        .succeeds()?;
+    ns.kubectl("delete pod web-1").succeeds()?;
     ns.wait_ready("web-1")?;
-    same(ns.kubectl("exec web-1 -- cat /data/file").ok()?.trim(), "kept")?;
-    same(ns.kubectl("exec web-0 -- ls /data").ok()?.trim(), "")?;
-    ns.kubectl("scale sts web --replicas=1").ok()?;
-    ns.wait_gone::<PersistentVolumeClaim>("data-web-1")?;
-    ns.kubectl("delete sts web --cascade=foreground").ok()?;
     same(
-        ns.kubectl("get pvc -o jsonpath={..phase}").ok()?.as_str(),
+        ns.kubectl("exec web-1 -- cat /data/file").succeeds()?.trim(),
+        "kept",
+    )?;
+    same(ns.kubectl("exec web-0 -- ls /data").succeeds()?.trim(), "")?;
+    ns.kubectl("scale sts web --replicas=1").succeeds()?;
+    ns.wait_gone::<PersistentVolumeClaim>("data-web-1")?;
+    ns.kubectl("delete sts web --cascade=foreground").succeeds()?;
+    same(
+        ns.kubectl("get pvc -o jsonpath={..phase}").succeeds()?.as_str(),
         "Bound",
     )
 }

@@ -58,7 +58,7 @@ impl Link {
         self.netns.ip(&format!("link set {port} mtu {mtu}"))?;
         link.netns.ip(&format!("link set eth0 mtu {mtu}"))?;
         let table = "table ip router { chain out { type nat hook postrouting priority 100; oifname eth0 masquerade; }; }";
-        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), table.as_bytes())?.ok()?;
+        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), table.as_bytes())?.succeeds()?;
         self.netns.inside(|| -> Result<()> {
             let folder = Path::new("/proc/sys/net");
             fs::write(folder.join("ipv4/ip_forward"), "1")?;
@@ -79,7 +79,7 @@ impl Link {
             "table ip provider {{ chain in {{ type nat hook prerouting priority -100; iifname eth0 dnat to {}; }}; }}",
             link.address()
         );
-        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), table.as_bytes())?.ok()?;
+        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), table.as_bytes())?.succeeds()?;
         link.public = Some(self.address());
         Ok(link)
     }
@@ -154,7 +154,7 @@ impl Link {
             chain out { type nat hook postrouting priority 99; oifname eth0 masquerade random; }
         }";
         let router = &self.switch;
-        crate::run_with_input(router.command("nft").args(["-f", "-"]), table.as_bytes())?.ok()?;
+        crate::run_with_input(router.command("nft").args(["-f", "-"]), table.as_bytes())?.succeeds()?;
         router.inside(|| fs::write("/proc/sys/net/netfilter/nf_conntrack_tcp_loose", "0"))?;
         // The kernel drops the masqueraded flows of an interface that goes down.
         router.ip("link set eth0 down")?;
@@ -172,7 +172,7 @@ impl Link {
         let words = format!(
             "qdisc replace dev {port} root tbf rate {megabits_per_second}mbit burst 64k latency 50ms"
         );
-        crate::run(self.switch.command("tc").args(words.split_whitespace()))?.ok()?;
+        crate::run(self.switch.command("tc").args(words.split_whitespace()))?.succeeds()?;
         Ok(())
     }
 
@@ -237,7 +237,7 @@ impl Link {
             rule(incoming),
             rule(outgoing)
         );
-        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), table.as_bytes())?.ok()?;
+        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), table.as_bytes())?.succeeds()?;
         Ok(())
     }
 
@@ -248,7 +248,7 @@ impl Link {
     pub fn rejoin(&self) -> Result<()> {
         // Only an existing table can be deleted, and adding one is idempotent.
         let script = format!("add table ip {TABLE}\ndelete table ip {TABLE}\n");
-        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), script.as_bytes())?.ok()?;
+        crate::run_with_input(self.netns.command("nft").args(["-f", "-"]), script.as_bytes())?.succeeds()?;
         Ok(())
     }
 }

@@ -269,7 +269,7 @@ impl Host {
 
     /// Starts `skiff agent OPTIONS`, which joins `server` as [`Self::name`]. Does not wait for the Node.
     pub fn join(&self, server: &Self, options: impl Words) -> Result<()> {
-        let token = server.skiff("token").ok()?;
+        let token = server.skiff("token").succeeds()?;
         let mut words: Vec<String> = ["agent", "--join", &server.url(), "--token", token.trim()]
             .map(str::to_owned)
             .into();

@@ -118,7 +118,7 @@ impl Program {
             // A child makes the copy: a program cannot be executed while another thread's fork still has it
             // open for writing.
             let mut install = Command::new("install");
-            crate::run(install.arg(&path).arg(copy.path().join("skiff")))?.ok()?;
+            crate::run(install.arg(&path).arg(copy.path().join("skiff")))?.succeeds()?;
             Ok(copy)
         })?;
         Ok(Self {

@@ -45,7 +45,7 @@ pub fn create(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Resul
     browser.wait_text("#editor-review", "deprecated")?;
     browser.wait_text("#editor-review", "Not checked before Namespace fresh exists")?;
     ensure!(
-        !ns.kubectl("get configmaps").ok()?.contains("settings"),
+        !ns.kubectl("get configmaps").succeeds()?.contains("settings"),
         "a review wrote"
     );
     // The last object fails, and the second attempt leaves out the others.
@@ -58,7 +58,7 @@ pub fn create(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Resul
 pub fn conflicts(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result<()> {
     let set = |key: &str, value: &str| {
         ns.kubectl(format!("patch configmap settings -p {}", json!({"data": {key: value}})).as_str())
-            .ok()
+            .succeeds()
     };
     dashboard.open(browser, &format!("/r/-/v1/configmaps/{}/settings", ns.name()))?;
     browser.click("[data-verb=edit]")?;
@@ -74,15 +74,15 @@ pub fn conflicts(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Re
     browser.wait_text("#editor-save", "Overwrite")?;
     save(browser, "Saved ConfigMap settings")?;
     has(
-        &ns.kubectl("get configmap settings -o yaml").ok()?,
+        &ns.kubectl("get configmap settings -o yaml").succeeds()?,
         &["a: mine", "b: kept"],
     )?;
 
     browser.click("[data-verb=edit]")?;
     review(browser, "mine", "precious", "Dry run passed")?;
-    ns.kubectl("delete configmap settings").ok()?;
+    ns.kubectl("delete configmap settings").succeeds()?;
     browser.wait_text("main", "Not found")?;
-    ns.kubectl("create configmap settings").ok()?;
+    ns.kubectl("create configmap settings").succeeds()?;
     browser.click("#editor-save")?;
     browser.wait_text("#editor-review", "replaced by another object")?;
     browser.click("#editor-close")?;
@@ -96,7 +96,7 @@ pub fn conflicts(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Re
     browser.click("[data-verb=edit]")?;
     review(browser, "replicas: 2", "replicas: 1", "Dry run passed")?;
     ns.kubectl(r#"patch deployment web --subresource=status -p {"status":{"observedGeneration":1}}"#)
-        .ok()?;
+        .succeeds()?;
     save(browser, "Saved Deployment web")?;
     browser.wait_text(".facts", "1/1")
 }
@@ -117,7 +117,9 @@ pub fn secrets(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Resu
     ensure!(!seen.contains(PASSWORD_BASE64), "the browser has the value");
     save(browser, "Saved Secret db")?;
     has(
-        &ns.cluster().kubectl("get -n fresh secret db -o yaml").ok()?,
+        &ns.cluster()
+            .kubectl("get -n fresh secret db -o yaml")
+            .succeeds()?,
         &[PASSWORD_BASE64, "user: YWRtaW4="],
     )
 }

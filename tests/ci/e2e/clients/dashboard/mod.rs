@@ -50,7 +50,7 @@ impl Dashboard {
     fn of_viewer(namespace: &Namespace) -> Result<Self> {
         let cluster = namespace.cluster();
         let name = namespace.name();
-        namespace.kubectl("create serviceaccount viewer").ok()?;
+        namespace.kubectl("create serviceaccount viewer").succeeds()?;
         namespace
             .kubectl([
                 "create",
@@ -59,10 +59,10 @@ impl Dashboard {
                 "--clusterrole=view",
                 &format!("--serviceaccount={name}:viewer"),
             ])
-            .ok()?;
-        let token = namespace.kubectl("create token viewer").ok()?;
+            .succeeds()?;
+        let token = namespace.kubectl("create token viewer").succeeds()?;
         let mut config: serde_json::Value =
-            serde_json::from_str(&cluster.kubectl("config view --raw --minify -o json").ok()?)?;
+            serde_json::from_str(&cluster.kubectl("config view --raw --minify -o json").succeeds()?)?;
         config["users"][0]["user"] = json!({"token": token.trim()});
         config["contexts"][0]["context"]["namespace"] = name.into();
         let file = cluster.home().join("viewer.json");
@@ -83,7 +83,7 @@ impl Dashboard {
             .args(["-sSi", "--noproxy", "*"])
             .args(options)
             .arg(format!("{}{path}", self.origin)))?
-        .ok()
+        .succeeds()
     }
 }
 
@@ -157,7 +157,7 @@ fn the_map_shows_gateways_and_the_traffic_of_routes(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     let browser = host.inside(Browser::start)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     gateway::prepare(&ns, &host, &host)?;
     ns.apply(&[gateway::gateway(&[("HTTP", 8080)])])?;
@@ -237,7 +237,7 @@ fn guards(dashboard: &Dashboard, browser: &Browser, launch_url: &str) -> Result<
             ticket,
             &format!("{}/session", dashboard.origin),
         ]);
-        has(&run(&mut curl)?.ok()?, &[&dashboard.token])?;
+        has(&run(&mut curl)?.succeeds()?, &[&dashboard.token])?;
         dashboard.open(browser, "/")?;
     } else {
         browser.open(launch_url)?;
@@ -299,8 +299,8 @@ fn secrets(dashboard: &Dashboard, browser: &Browser, namespace: &Namespace) -> R
 
     // A confirmation holds for the object that was shown, not for a later one of its name.
     browser.click("[data-verb=delete]")?;
-    namespace.kubectl("delete secret db").ok()?;
-    namespace.kubectl("create secret generic db").ok()?;
+    namespace.kubectl("delete secret db").succeeds()?;
+    namespace.kubectl("create secret generic db").succeeds()?;
     browser.click("#proceed")?;
     browser.wait_text("#refusal", "replaced by another object")?;
     browser.click("#cancel")?;

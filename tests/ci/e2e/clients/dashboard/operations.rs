@@ -15,14 +15,14 @@ fn confirm(browser: &Browser, verb: &str) -> Result<()> {
 fn node_page(ns: &Namespace) -> Result<String> {
     let name = ns
         .kubectl("get nodes -o jsonpath={.items[0].metadata.name}")
-        .ok()?;
+        .succeeds()?;
     Ok(format!("/r/-/v1/nodes/-/{name}"))
 }
 
 pub fn cron_jobs(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result<()> {
     let image = ns.cluster().image("v1")?;
     ns.kubectl(format!("create cronjob report --schedule=@yearly --image={image} -- echo reported").as_str())
-        .ok()?;
+        .succeeds()?;
     dashboard.open(
         browser,
         &format!("/r/batch/v1/cronjobs/{}/report?tab=logs", ns.name()),
@@ -38,12 +38,12 @@ pub fn refusals(browser: &Browser, ns: &Namespace) -> Result<()> {
     let dashboard = Dashboard::of_viewer(ns)?;
     let name = ns.name();
     ns.kubectl("create clusterrole lister --verb=get,list,watch --resource=nodes,pods")
-        .ok()?;
+        .succeeds()?;
     ns.kubectl(
         format!("create clusterrolebinding lister --clusterrole=lister --serviceaccount={name}:viewer")
             .as_str(),
     )
-    .ok()?;
+    .succeeds()?;
     dashboard.open(browser, &format!("/r/apps/v1/deployments/{name}/web?tab=logs"))?;
     browser.wait_text(".log", "hello")?;
     browser.click("[data-verb=terminal]")?;
@@ -89,11 +89,11 @@ pub fn drain(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result
         json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim}),
     ])?;
     ns.kubectl("create pdb web --selector=app=web --min-available=1")
-        .ok()?;
+        .succeeds()?;
     dashboard.open(browser, &node_page(ns)?)?;
     confirm(browser, "cordon")?;
     confirm(browser, "uncordon")?;
-    ns.kubectl("rollout status daemonset daemon").ok()?;
+    ns.kubectl("rollout status daemonset daemon").succeeds()?;
     let daemons = ns.pods("app=daemon")?;
 
     // Consent covers only the pods that were shown.
@@ -116,11 +116,11 @@ pub fn drain(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result
         browser.click(control)?;
     }
     browser.wait_text("#drain li", "disruption budget")?;
-    ns.kubectl("delete pdb web").ok()?;
+    ns.kubectl("delete pdb web").succeeds()?;
     browser.wait_text("#drain", "The node is drained")?;
     let left = ns
         .kubectl("get pods --field-selector=spec.nodeName!= -o jsonpath={.items[*].metadata.name}")
-        .ok()?;
+        .succeeds()?;
     ensure!(daemons == [left.trim()], "left on the node: {left}");
-    has(&ns.kubectl("get nodes").ok()?, &["SchedulingDisabled"])
+    has(&ns.kubectl("get nodes").succeeds()?, &["SchedulingDisabled"])
 }

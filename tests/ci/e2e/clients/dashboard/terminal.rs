@@ -53,7 +53,7 @@ pub fn shells(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Resul
     keys(ESCAPE, "- /tmp/note")?;
     keys(":wq\n", "run 2")?;
     has(
-        &ns.kubectl("exec box -c main -- cat /tmp/note").ok()?,
+        &ns.kubectl("exec box -c main -- cat /tmp/note").succeeds()?,
         &["written"],
     )?;
     keys("seq 300\n", "300\n~ #")?;
@@ -71,7 +71,7 @@ pub fn shells(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Resul
         &format!("/r/-/v1/pods/{}/box?tab=logs&container=*", ns.name()),
     )?;
     eventually("leaving the page ends the shell", || {
-        let processes = ns.kubectl("exec box -c main -- ps -o stat,args").ok()?;
+        let processes = ns.kubectl("exec box -c main -- ps -o stat,args").succeeds()?;
         let mut alive = processes.lines().filter(|line| !line.starts_with('Z'));
         ensure!(
             !alive.any(|line| line.contains("sh") || line.contains("4242")),
@@ -117,7 +117,7 @@ pub fn logs(dashboard: &Dashboard, browser: &Browser, ns: &Namespace) -> Result<
         &format!("/r/apps/v1/deployments/{}/web?tab=logs", ns.name()),
     )?;
     browser.wait_text(RED, "hello")?;
-    ns.kubectl("scale deployment web --replicas=2").ok()?;
+    ns.kubectl("scale deployment web --replicas=2").succeeds()?;
     browser.wait_text("#log-state", "Following 2 logs")?;
     choose(browser, "[data-param=timestamps]", "Timestamps")?;
     let pods = ns.pods("app=web")?;

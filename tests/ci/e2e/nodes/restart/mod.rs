@@ -91,7 +91,7 @@ fn paths<'a>(
 ) -> Result<Vec<Path<'a>>> {
     outside.serve(host.runtime())?;
     ns.kubectl("create ingress web --rule web.test/*=there:tcp")
-        .ok()?;
+        .succeeds()?;
     Ok(vec![
         path("the Ingress", Kind::Http, outside, (host.address(), 8080)),
         path(
@@ -121,7 +121,7 @@ fn wait_until_draining(host: &Host, count: usize) -> Result<()> {
 
 fn up(host: &Host) -> Result<String> {
     host.up(format!("{OPTIONS} {}", host.node_options().join(" ")))
-        .ok()
+        .succeeds()
 }
 
 /// Sends from outside to a NodePort of `host` whose pod is on another node.
@@ -188,7 +188,7 @@ fn upgrades_of_two_hosts_fail_no_request(user: User) -> Result<()> {
     let ready_since = || {
         server
             .kubectl(r#"get nodes -o jsonpath={..conditions[?(@.type=="Ready")].lastTransitionTime}"#)
-            .ok()
+            .succeeds()
     };
     let before = ready_since()?;
     during(&paths, || {
@@ -214,7 +214,7 @@ fn an_upgrade_of_local_nodes_fails_no_request(user: User) -> Result<()> {
         "{OPTIONS} --nodes 2 --insecure-registry {}",
         host.registry()?.address()
     ))
-    .ok()?;
+    .succeeds()?;
     let ns = host.namespace()?;
     let outside = Place::of(lan.switch())?;
     let here = Site::start(&ns, "here", &host, "node-1", 30_001)?;
@@ -247,11 +247,11 @@ fn a_drain_ends_with_the_fifth_one_with_down_or_at_its_timeout(user: User) -> Re
     ensure!(echo(&streams[0]).is_err());
     streams[1..].iter().try_for_each(echo)?;
 
-    host.down().ok()?;
+    host.down().succeeds()?;
     same(host.processes_with(Role::Draining).len(), 0)?;
     host.inside(|| TcpListener::bind(path.to))?;
 
-    host.up("--drain-timeout 200ms").ok()?;
+    host.up("--drain-timeout 200ms").succeeds()?;
     let site = Site::start(&ns, "next", &host, host.name(), 30_002)?;
     let path = Path {
         to: (host.address(), site.node_port).into(),

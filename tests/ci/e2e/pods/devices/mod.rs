@@ -77,7 +77,7 @@ impl Machine {
         machine
             .cluster
             .kubectl_with_input("create -f -", class.to_string())
-            .ok()?;
+            .succeeds()?;
         Ok(machine)
     }
 
@@ -99,7 +99,7 @@ impl Machine {
                 None => up.env_remove(name),
             };
         }
-        run(up.current_dir("/"))?.ok().map(drop)
+        run(up.current_dir("/"))?.succeeds().map(drop)
     }
 
     fn write(&self, name: &str, text: &str) -> Result<()> {
@@ -219,7 +219,7 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     forced["spec"]["nodeName"] = json!("one");
     ns.apply(&[forced, with_gpu("third")?])?;
     wait_failed(&ns, "forced", "OutOfnvidia.com/gpu")?;
-    ns.kubectl("delete pod second").ok()?;
+    ns.kubectl("delete pod second").succeeds()?;
     prints(&ns, "third", PROBE, "nvidia1")?;
 
     machine.write("broken.yaml", "kind: [")?;
@@ -244,7 +244,10 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     }
     eventually("the event", || {
         has(
-            &machine.cluster.kubectl("get events --all-namespaces").ok()?,
+            &machine
+                .cluster
+                .kubectl("get events --all-namespaces")
+                .succeeds()?,
             &["gives no GPU", "DeviceUnavailable", "broken.yaml"],
         )
     })?;
@@ -274,7 +277,7 @@ fn host_paths_are_opened_through_the_groups_of_the_user(machine: &Machine, ns: &
     prints(ns, "unasked", PROBE, "")?;
     eventually("the events", || {
         let texts = ["name that group in supplementalGroups", "UserNamespaceShared"];
-        has(&ns.kubectl("get events").ok()?, &texts)
+        has(&ns.kubectl("get events").succeeds()?, &texts)
     })
 }
 
@@ -283,7 +286,7 @@ fn plugins_allocate_devices_across_restarts(user: User) -> Result<()> {
     let machine = Machine::start(user)?;
     let cluster = &machine.cluster;
     let ns = machine.cluster.namespace()?;
-    let logged = |line: &str| anyhow::Ok(ns.kubectl("logs plugin").ok()?.matches(line).count());
+    let logged = |line: &str| anyhow::Ok(ns.kubectl("logs plugin").succeeds()?.matches(line).count());
     machine.define("k8s.example.com/extra", json!({"env": ["EXTRA=cdi"]}))?;
     ns.apply(&[machine.pod("early", json!({GPU: 1}))?])?;
     prints(&ns, "early", PROBE, "nvidia0")?;
@@ -291,7 +294,7 @@ fn plugins_allocate_devices_across_restarts(user: User) -> Result<()> {
     prints(&ns, "plugin", PROBE, "nvidia0 nvidia1")?;
     eventually("the registration", || {
         has(
-            &ns.kubectl("logs plugin").ok()?,
+            &ns.kubectl("logs plugin").succeeds()?,
             &["not supported", "is invalid", "registered"],
         )
     })?;
@@ -319,17 +322,17 @@ fn plugins_allocate_devices_across_restarts(user: User) -> Result<()> {
     wait_restarts(&ns, "both", 1)?;
     has_its_devices()?;
     same((logged("Allocate b\n")?, logged("PreStart b\n")?), (1, 2))?;
-    ns.kubectl("exec plugin -- touch /dev/shm/a").ok()?;
+    ns.kubectl("exec plugin -- touch /dev/shm/a").succeeds()?;
     machine.wait_counts(STICK, "3", "2")?;
 
     if user == User::Ordinary {
-        cluster.down().ok()?;
+        cluster.down().succeeds()?;
         machine.up()?;
         wait_restarts(&ns, "both", 2)?;
         has_its_devices()?;
         same(logged("Allocate b\n")?, 1)?;
     }
-    ns.kubectl("delete pod plugin").ok()?;
+    ns.kubectl("delete pod plugin").succeeds()?;
     machine.wait_counts(STICK, "3", "0")?;
     machine.wait_counts(GPU, "2", "0")
 }

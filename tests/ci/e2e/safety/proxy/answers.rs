@@ -28,7 +28,7 @@ fn cap_memory(cluster: &Cluster) -> Result<Process> {
         .nth(1);
     let bytes = (data.context("VmData")?.parse::<u64>()? << 10) + (256 << 20);
     let cap = [format!("--pid={}", server.pid), format!("--data={bytes}")];
-    run(cluster.user().command("prlimit")?.args(cap))?.ok()?;
+    run(cluster.user().command("prlimit")?.args(cap))?.succeeds()?;
     Ok(server)
 }
 
@@ -112,7 +112,7 @@ fn a_webhooks_answer_is_bounded(user: User) -> Result<()> {
                 "conversion": {"strategy": "Webhook", "webhook": {"clientConfig": client_config, "conversionReviewVersions": ["v1"]}}}}),
     ])?;
     ns.kubectl("wait --for condition=Established crd/things.example.com")
-        .ok()?;
+        .succeeds()?;
     let server = cap_memory(&cluster)?;
 
     let create = |path: &str, object: Value| {
@@ -129,7 +129,7 @@ fn a_webhooks_answer_is_bounded(user: User) -> Result<()> {
     ] {
         has(&create(&maps, map(name)).fails(1)?, &["big.example.com", refusal])?;
     }
-    let created: Value = serde_json::from_str(&create(&maps, map("large")).ok()?)?;
+    let created: Value = serde_json::from_str(&create(&maps, map("large")).succeeds()?)?;
     ensure!(created["data"]["patched"].as_str().map(str::len) == Some(1_000_000));
 
     let things = format!("/apis/example.com/v2/namespaces/{}/things", ns.name());
@@ -160,7 +160,7 @@ fn a_proxied_page_is_rewritten_in_bounded_memory(user: User) -> Result<()> {
     let server = cap_memory(&cluster)?;
     // Every rewritten link grows by the prefix, which the client can make long.
     let long = prefix(&format!("{:0>4000}", 8080));
-    let page = ns.kubectl(format!("get --raw {long}/")).ok()?;
+    let page = ns.kubectl(format!("get --raw {long}/")).succeeds()?;
     ensure!(page.trim_end().ends_with(&format!("<a href={long}/last>")));
     ensure!(server.is_alive(), "the server has ended");
     Ok(())

@@ -53,9 +53,9 @@ fn get(ns: &Namespace<'_>, target: &str) -> Output {
 /// Checks both proxies of [`server`]. Returns the pod and what it saw as the client's address.
 fn only_the_public_port_is_served(ns: &Namespace<'_>) -> Result<(Pod, String)> {
     let pod = ns.wait_pod("web", "is ready", is_ready)?;
-    let client = get(ns, "pods/web:8080").ok()?;
+    let client = get(ns, "pods/web:8080").succeeds()?;
     has(
-        &eventually("the endpoints", || get(ns, "services/web:8080").ok())?,
+        &eventually("the endpoints", || get(ns, "services/web:8080").succeeds())?,
         &[&client],
     )?;
     for target in ["pods/web:9090", "services/web:9090"] {
@@ -93,7 +93,7 @@ fn a_pod_is_dialed_at_its_address_and_only_port_forward_reaches_its_loopback(
 fn a_host_network_pod_does_not_lead_to_the_hosts_loopback(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    host.up(host.node_options()).ok()?;
+    host.up(host.node_options()).succeeds()?;
     let ns = host.namespace()?;
     let mut pod = server(&host, "$POD_IPS")?;
     pod["spec"]["hostNetwork"] = json!(true);
@@ -106,7 +106,7 @@ fn a_node_with_a_loopback_address_refuses_proxies_to_its_host_network(user: User
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     host.up([host.node_options(), vec!["--node-ip=127.0.0.1".into()]].concat())
-        .ok()?;
+        .succeeds()?;
     let ns = host.namespace()?;
     let mut pod = server(&host, "$POD_IPS")?;
     pod["spec"]["hostNetwork"] = json!(true);
@@ -126,14 +126,14 @@ fn an_ipv6_service_is_dialed_at_the_pods_ipv6_address(user: User) -> Result<()> 
         "--service-cidr=10.43.0.0/16,fd00:43::/112",
     ];
     host.up([host.node_options(), ranges.map(str::to_owned).into()].concat())
-        .ok()?;
+        .succeeds()?;
     let ns = host.namespace()?;
     let mut service = service();
     service["spec"]["ipFamilies"] = json!(["IPv6"]);
     ns.apply(&[server(&host, "[${POD_IPS#*,}]")?, service])?;
     ns.wait_ready("web")?;
     has(
-        &eventually("the endpoints", || get(&ns, "services/web:8080").ok())?,
+        &eventually("the endpoints", || get(&ns, "services/web:8080").succeeds())?,
         &["client=[fd00:42:"],
     )?;
     has(

@@ -78,7 +78,7 @@ fn wait_status(
     condition: impl Fn(&Value) -> bool,
 ) -> Result<Value> {
     eventually(what, || {
-        let status = serde_json::from_str(&volume(ns, &format!("status {claim} -o json")).ok()?)?;
+        let status = serde_json::from_str(&volume(ns, &format!("status {claim} -o json")).succeeds()?)?;
         ensure!(condition(&status), "{status}");
         Ok(status)
     })

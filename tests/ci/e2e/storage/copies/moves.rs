@@ -25,11 +25,14 @@ fn moves_under_writes_lose_no_row(user: User) -> Result<()> {
         let sum = in_writer(ns, "head -c 16000000 /dev/urandom | tee /v/data/big | md5sum")?;
         has(&volume(ns, "move data --to nowhere").fails(1)?, &["nowhere"])?;
         has(&volume(ns, "move data --cancel").fails(1)?, &["not moving"])?;
-        has(&volume(ns, "move data --to host-1").ok()?, &["already on host-1"])?;
+        has(
+            &volume(ns, "move data --to host-1").succeeds()?,
+            &["already on host-1"],
+        )?;
 
         // At this rate the copy outlasts every deadline of the test.
         ns.kubectl("annotate node host-1 skiff.dev/volume-transfer-rate=128Ki")
-            .ok()?;
+            .succeeds()?;
         cancel(&site, ns)?;
         same(ns.wait_ready("db-0")?.metadata.uid, writer.metadata.uid)?;
         resume(&site, ns)?;
@@ -37,8 +40,8 @@ fn moves_under_writes_lose_no_row(user: User) -> Result<()> {
         wait_empty(&site.nodes[0])?;
 
         ns.kubectl("annotate pvc data wal skiff.dev/follow-pod=true")
-            .ok()?;
-        ns.kubectl("drain host-2").ok()?;
+            .succeeds()?;
+        ns.kubectl("drain host-2").succeeds()?;
         wait_writer(ns, "host-1")?;
         for claim in ["data", "wal"] {
             let log = in_writer(ns, &format!("cat /v/{claim}/log"))?;
@@ -63,10 +66,13 @@ fn cancel(site: &Site, ns: &Namespace<'_>) -> Result<()> {
     let mover = volume_in_background(ns, "move data --to host-2")?;
     wait_progress(ns)?;
     has(
-        &site.server.skiff("status").ok()?,
+        &site.server.skiff("status").succeeds()?,
         &["/data: moving to host-2", "/wal: moving to host-2"],
     )?;
-    has(&volume(ns, "move data --cancel").ok()?, &["stays on host-1"])?;
+    has(
+        &volume(ns, "move data --cancel").succeeds()?,
+        &["stays on host-1"],
+    )?;
     let (code, text) = mover.end()?;
     has(&text, &["stays on node host-1"])?;
     same(code, 1)?;
@@ -89,7 +95,7 @@ fn resume(site: &Site, ns: &Namespace<'_>) -> Result<()> {
     site.nodes[1].end("agent", Signal::KILL)?;
     second.line(|line| line.ends_with("(retrying)"))?;
     ns.kubectl("annotate node host-1 skiff.dev/volume-transfer-rate-")
-        .ok()?;
+        .succeeds()?;
     site.server.end("server", Signal::KILL)?;
     site.server.serve("")?;
     site.nodes[1].join(&site.server, "")?;
@@ -115,7 +121,7 @@ fn metadata_survives_other_id_ranges_and_root(user: User) -> Result<()> {
         for (index, host_uid) in [(1, 3_000_998), (2, 999), (0, 2_000_998)] {
             let node = &site.nodes[index];
             wait_empty(node)?;
-            volume(ns, &format!("move data --to {}", node.name())).ok()?;
+            volume(ns, &format!("move data --to {}", node.name())).succeeds()?;
             same(&run_in(ns, "data", LIST)?, &listing)?;
             let root = files(node, "pvc-")?;
             let mut note = [0; 4];

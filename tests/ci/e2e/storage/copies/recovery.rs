@@ -22,17 +22,19 @@ fn a_restore_undoes_no_move_and_an_older_import_replaces_nothing(user: User) -> 
         let [state, archive] = [server.home().join("state"), first.home().join("archive")]
             .map(|path| path.display().to_string());
         start_writer(ns, &["data"])?;
-        let name = ns.kubectl("get pvc data -o jsonpath={.spec.volumeName}").ok()?;
+        let name = ns
+            .kubectl("get pvc data -o jsonpath={.spec.volumeName}")
+            .succeeds()?;
         in_writer(ns, "echo early >/v/data/mark")?;
-        first.skiff(["volume", "export", &name, &archive]).ok()?;
-        server.skiff(["backup", &state]).ok()?;
-        volume(ns, "move data --to host-2").ok()?;
+        first.skiff(["volume", "export", &name, &archive]).succeeds()?;
+        server.skiff(["backup", &state]).succeeds()?;
+        volume(ns, "move data --to host-2").succeeds()?;
         wait_writer(ns, "host-2")?;
         in_writer(ns, "echo late >/v/data/mark")?;
 
         server.end("server", Signal::TERM)?;
-        server.skiff("server reset --yes").ok()?;
-        server.skiff(["restore", &state]).ok()?;
+        server.skiff("server reset --yes").succeeds()?;
+        server.skiff(["restore", &state]).succeeds()?;
         server.serve("")?;
         let problem = |reason: &str| {
             let status = wait_status(ns, "data", reason, |status| {
@@ -44,14 +46,14 @@ fn a_restore_undoes_no_move_and_an_older_import_replaces_nothing(user: User) -> 
         };
         has(&problem("VolumeMissing")?, &["takes the newest, host-2"])?;
 
-        first.skiff(["volume", "import", &name, &archive]).ok()?;
+        first.skiff(["volume", "import", &name, &archive]).succeeds()?;
         has(
             &problem("VolumeDisputed")?,
             &["diverged from host-1", &format!("recover {claim} --from")],
         )?;
         has(&volume(ns, "recover data --yes").fails(1)?, &["Choose one"])?;
         has(
-            &volume(ns, "recover data --from host-2 --yes").ok()?,
+            &volume(ns, "recover data --from host-2 --yes").succeeds()?,
             &["recovered", "on host-2"],
         )?;
         wait_writer(ns, "host-2")?;

@@ -17,14 +17,14 @@ skiff_tests::cases! {
 /// Returns a machine whose kubeconfig has rights on this namespace's claims, and on nothing else.
 fn laptop(site: &Site, ns: &Namespace<'_>) -> Result<Host> {
     ns.kubectl("create role claims --verb=get,list,watch,create,patch,delete --resource=pvc")
-        .ok()?;
+        .succeeds()?;
     ns.kubectl(format!(
         "create rolebinding claims --role=claims --serviceaccount={}:default",
         ns.name()
     ))
-    .ok()?;
-    let mut config: Value = serde_json::from_str(&ns.kubectl("config view --raw -o json").ok()?)?;
-    config["users"][0]["user"] = json!({"token": ns.kubectl("create token default").ok()?.trim()});
+    .succeeds()?;
+    let mut config: Value = serde_json::from_str(&ns.kubectl("config view --raw -o json").succeeds()?)?;
+    config["users"][0]["user"] = json!({"token": ns.kubectl("create token default").succeeds()?.trim()});
     config["clusters"][0]["cluster"]["server"] = json!(site.server.url());
     config["contexts"][0]["context"]["namespace"] = json!(ns.name());
     let laptop = site.lan.host(User::Ordinary)?;
@@ -53,7 +53,7 @@ fn a_tenant_copies_the_claims_of_its_namespace(user: User) -> Result<()> {
         )?;
         ns.wait_gone::<PersistentVolumeClaim>("snap")?;
         has(
-            &tenant("snapshot data snap").ok()?,
+            &tenant("snapshot data snap").succeeds()?,
             &["on host-1; writers were paused for"],
         )?;
         let mut restored = claim("restored");
@@ -72,14 +72,14 @@ fn a_tenant_copies_the_claims_of_its_namespace(user: User) -> Result<()> {
         }
 
         in_writer(ns, "echo after >/v/data/mark")?;
-        ns.kubectl("delete statefulset/db pvc/data").ok()?;
+        ns.kubectl("delete statefulset/db pvc/data").succeeds()?;
         has(
             &run_in(ns, "snap", "cat mark; ! touch new 2>&1")?,
             &["before\n", "Read-only file system"],
         )?;
 
-        has(&tenant("clone snap copy").ok()?, &["created clone"])?;
-        tenant("move copy --to host-2").ok()?;
+        has(&tenant("clone snap copy").succeeds()?, &["created clone"])?;
+        tenant("move copy --to host-2").succeeds()?;
         same(
             history(&run_in(ns, "copy", "echo changed >mark; cat log")?)?.as_str(),
             "start host-1",
@@ -93,9 +93,12 @@ fn a_tenant_copies_the_claims_of_its_namespace(user: User) -> Result<()> {
         far["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": "host-2"});
         ns.apply(&[far])?;
         same(ns.wait_succeeded("far")?.as_str(), "before\n")?;
-        has(&tenant("status").ok()?, &["Snapshot  host-1", "Bound     host-2"])?;
+        has(
+            &tenant("status").succeeds()?,
+            &["Snapshot  host-1", "Bound     host-2"],
+        )?;
 
-        ns.kubectl("delete pods,pvc --all").ok()?;
+        ns.kubectl("delete pods,pvc --all").succeeds()?;
         site.nodes.iter().try_for_each(wait_empty)
     })
 }

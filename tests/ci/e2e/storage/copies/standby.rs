@@ -33,7 +33,7 @@ fn a_standby_takes_over_and_the_old_owner_sets_its_copy_aside(user: User) -> Res
     site.run(|ns| {
         start_writer(ns, &["data"])?;
         in_writer(ns, "touch /v/data/early")?;
-        ns.kubectl("annotate pvc data skiff.dev/standby-interval=1s skiff.dev/standby-node=host-2 skiff.dev/quiesce=stop").ok()?;
+        ns.kubectl("annotate pvc data skiff.dev/standby-interval=1s skiff.dev/standby-node=host-2 skiff.dev/quiesce=stop").succeeds()?;
         nodes_keep_to_their_part(ns, &wait_standby(ns, "host-2")?)?;
         let unconfirmed = volume(ns, "failover data");
         has(&unconfirmed.stdout, &["the standby copy on host-2 has the data of", "s old)"])?;
@@ -42,31 +42,31 @@ fn a_standby_takes_over_and_the_old_owner_sets_its_copy_aside(user: User) -> Res
         // The pod outlives its agent, as behind a partition. The patch saves the wait for the node's lease.
         first.end("agent", Signal::KILL)?;
         fs::write(files(first, "pvc-")?.join("late"), "only here")?;
-        ns.kubectl(r#"patch node host-1 --subresource=status -p {"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#).ok()?;
+        ns.kubectl(r#"patch node host-1 --subresource=status -p {"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}"#).succeeds()?;
         eventually("the diagnosis", || {
             let why = site.server.skiff(format!("why -n {} pvc/data", ns.name()));
             has(&why.stdout, &["FailoverAvailable", "skiff volume failover"])
         })?;
-        ns.kubectl("taint node host-1 node.kubernetes.io/out-of-service:NoExecute").ok()?;
+        ns.kubectl("taint node host-1 node.kubernetes.io/out-of-service:NoExecute").succeeds()?;
         wait_writer(ns, "host-2")?;
         same(in_writer(ns, "ls /v/data")?.as_str(), "early\nlog\n")?;
-        has(&volume(ns, "status data").ok()?, &["failed over from node host-1 to host-2, with the data of"])?;
-        ns.kubectl("annotate --overwrite pvc data skiff.dev/standby-node=host-3").ok()?;
+        has(&volume(ns, "status data").succeeds()?, &["failed over from node host-1 to host-2, with the data of"])?;
+        ns.kubectl("annotate --overwrite pvc data skiff.dev/standby-node=host-3").succeeds()?;
 
         first.join(&site.server, "")?;
         let aside = eventually("the copy to be set aside", || files(first, "-aside-"))?;
-        has(&first.skiff("volume list").ok()?, &["-aside-"])?;
+        has(&first.skiff("volume list").succeeds()?, &["-aside-"])?;
 
         wait_standby(ns, "host-3")?;
-        has(&volume(ns, "failover data --yes").ok()?, &["failed over to host-3, with the data of"])?;
+        has(&volume(ns, "failover data --yes").succeeds()?, &["failed over to host-3, with the data of"])?;
         wait_writer(ns, "host-3")?;
         let starts = history(&in_writer(ns, "cat /v/data/log")?)?.replace("stop, ", "");
         same(starts.as_str(), "start host-1, start host-2, start host-3")?;
-        ns.kubectl("annotate pvc data skiff.dev/standby-node-").ok()?;
+        ns.kubectl("annotate pvc data skiff.dev/standby-node-").succeeds()?;
         wait_standby(ns, "host-2")?;
 
-        ns.kubectl("delete statefulset/db pvc/data").ok()?;
-        eventually("the volume to go", || same(ns.kubectl("get pv -o name").ok()?.as_str(), ""))?;
+        ns.kubectl("delete statefulset/db pvc/data").succeeds()?;
+        eventually("the volume to go", || same(ns.kubectl("get pv -o name").succeeds()?.as_str(), ""))?;
         wait_empty(third)?;
         for node in [first, second] {
             eventually("the other copies to go", || same(copies(node)?.len(), 1))?;
@@ -88,7 +88,7 @@ fn nodes_keep_to_their_part(ns: &Namespace<'_>, volume: &str) -> Result<()> {
         )
     };
     let watched = "get pv -l member.volume.skiff.dev/host-2";
-    has(&by("host-2", watched).ok()?, &[volume])?;
+    has(&by("host-2", watched).succeeds()?, &[volume])?;
     for (node, words) in [
         ("host-3", watched.into()),
         ("host-3", format!("get pv {volume}")),

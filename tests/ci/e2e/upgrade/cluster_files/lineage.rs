@@ -27,14 +27,14 @@ fn the_lineages_and_snapshots_of_release_0_4_0_open(user: User) -> Result<()> {
     let lost = lost.as_str().context("the volume")?;
     skiff_sys::tree::remove(host.data_dir().join("agent/volumes").join(lost))?;
     host.skiff(format!("volume import {lost} {}/data.tar", host.home().display()))
-        .ok()?;
+        .succeeds()?;
 
-    host.up(mirror_flag(&host)?).ok()?;
+    host.up(mirror_flag(&host)?).succeeds()?;
     let location = json!({"stringData": {"RESTIC_REPOSITORY": host.home().join("repository")}});
     host.kubectl(format!(
         "patch secret -n kube-system backup-repository-nas -p {location}"
     ))
-    .ok()?;
+    .succeeds()?;
     has_its_objects(&host).context("objects")?;
     continues_its_backups(&host).context("backups")?;
     keeps_a_copy_that_was_given_up(&host).context("the failover")?;
@@ -44,7 +44,7 @@ fn the_lineages_and_snapshots_of_release_0_4_0_open(user: User) -> Result<()> {
 
 fn skiff_json(host: &Host, words: &str) -> Result<Value> {
     Ok(serde_json::from_str(
-        &host.skiff(format!("{words} -o json")).ok()?,
+        &host.skiff(format!("{words} -o json")).succeeds()?,
     )?)
 }
 
@@ -73,7 +73,7 @@ fn has_recorded_status(host: &Host, claim: &str, fields: &[&str]) -> Result<()> 
 
 fn has_its_objects(host: &Host) -> Result<()> {
     let kinds = "services,storageclasses,ingressclasses,volumesnapshots,volumesnapshotcontents";
-    let objects = host.kubectl(format!("get {kinds} -o json")).ok()?;
+    let objects = host.kubectl(format!("get {kinds} -o json")).succeeds()?;
     has(&objects, &[r#""skiff.dev/sleep-scales": "deployments.apps""#])?;
     let recorded = Inventory::parse(&fs::read_to_string(host.home().join("objects.json"))?)?;
     recorded.survives_in(&Inventory::parse(&objects)?)
@@ -92,7 +92,7 @@ fn continues_its_backups(host: &Host) -> Result<()> {
     }
     same(text_of(host, "data")?.as_str(), "data\ntuesday\n")?;
 
-    host.skiff("volume backup data").ok()?;
+    host.skiff("volume backup data").succeeds()?;
     same(
         &skiff_json(host, "volume backups data")?[0]["superseded"],
         &json!(true),
@@ -128,7 +128,7 @@ fn recover_from_other_copy(host: &Host, claim: &str) -> Result<()> {
     let recorded = recorded_status(host, claim)?;
     let copy = recorded["otherCopies"][0]["name"].as_str().context("a copy")?;
     host.skiff(format!("volume recover {claim} --from {copy} --yes"))
-        .ok()?;
+        .succeeds()?;
     Ok(())
 }
 
@@ -137,6 +137,7 @@ fn restores_its_volume_snapshot(host: &Host) -> Result<()> {
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "restored"},
         "spec": {"storageClassName": "standard", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}},
             "dataSource": {"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "monday"}}});
-    host.kubectl_with_input("create -f -", claim.to_string()).ok()?;
+    host.kubectl_with_input("create -f -", claim.to_string())
+        .succeeds()?;
     same(text_of(host, "restored")?.as_str(), "data\n")
 }

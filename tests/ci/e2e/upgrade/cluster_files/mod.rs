@@ -39,7 +39,7 @@ fn unpack(host: &Host, archive: &str) -> Result<()> {
     let mut tar = host.user().command("tar")?;
     tar.args(["-xzp", "--no-same-owner", "--transform=s,^home,.,", "-C"])
         .arg(host.home());
-    run_with_input(&mut tar, &fs::read(golden(&format!("{archive}.tar.gz")))?)?.ok()?;
+    run_with_input(&mut tar, &fs::read(golden(&format!("{archive}.tar.gz")))?)?.succeeds()?;
     Ok(())
 }
 
@@ -124,10 +124,10 @@ fn run_pod(host: &Host, kubeconfig: &Path, pod: &Value) -> Result<String> {
     let name = pod["metadata"]["name"].as_str().context("the pod's name")?;
     let words = |words: &str| format!("--kubeconfig {} {words}", kubeconfig.display());
     host.kubectl_with_input(words("create --validate=false -f -"), pod.to_string())
-        .ok()?;
+        .succeeds()?;
     eventually("the pod to succeed", || {
         let phase = host.kubectl(words(&format!("get pod {name} -o jsonpath={{.status.phase}}")));
-        same(phase.ok()?.as_str(), "Succeeded")
+        same(phase.succeeds()?.as_str(), "Succeeded")
     })
     .with_context(|| {
         format!(
@@ -136,7 +136,7 @@ fn run_pod(host: &Host, kubeconfig: &Path, pod: &Value) -> Result<String> {
             host.kubectl(words("get events"))
         )
     })?;
-    let output = host.kubectl(words(&format!("logs {name}"))).ok()?;
-    host.kubectl(words(&format!("delete pod {name}"))).ok()?;
+    let output = host.kubectl(words(&format!("logs {name}"))).succeeds()?;
+    host.kubectl(words(&format!("delete pod {name}"))).succeeds()?;
     Ok(output)
 }

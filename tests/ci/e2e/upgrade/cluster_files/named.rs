@@ -35,7 +35,7 @@ impl Shop<'_> {
 
     fn skiff_json(&self, words: &str) -> Result<Value> {
         Ok(serde_json::from_str(
-            &self.skiff(&format!("{words} -o json")).ok()?,
+            &self.skiff(&format!("{words} -o json")).succeeds()?,
         )?)
     }
 
@@ -44,7 +44,7 @@ impl Shop<'_> {
     }
 
     fn kubectl(&self, words: &str) -> Result<String> {
-        self.0.kubectl(self.kubectl_words(words)).ok()
+        self.0.kubectl(self.kubectl_words(words)).succeeds()
     }
 
     fn run_pod(&self, pod: &Value) -> Result<String> {
@@ -74,7 +74,7 @@ fn the_named_cluster_of_release_0_3_0_opens_whole(user: User) -> Result<()> {
     skiff_sys::tree::remove(volumes.join(lost.as_str().context("the volume")?))?;
     fs::remove_file(host.home().join("manifests/pruned.json"))?;
 
-    shop.skiff(&format!("up {}", mirror_flag(&host)?)).ok()?;
+    shop.skiff(&format!("up {}", mirror_flag(&host)?)).succeeds()?;
     has_its_nodes_flags_and_objects(&shop).context("the cluster")?;
     serves_its_images(&shop).context("cluster images")?;
     wakes_its_deployment(&shop).context("sleep")?;
@@ -84,7 +84,7 @@ fn the_named_cluster_of_release_0_3_0_opens_whole(user: User) -> Result<()> {
 
 fn has_its_nodes_flags_and_objects(shop: &Shop<'_>) -> Result<()> {
     has(
-        &shop.0.skiff("clusters").ok()?,
+        &shop.0.skiff("clusters").succeeds()?,
         &["shop", "running", "127.0.0.1:16010"],
     )?;
     let fields =
@@ -97,7 +97,7 @@ fn has_its_nodes_flags_and_objects(shop: &Shop<'_>) -> Result<()> {
     let objects = shop.kubectl("get nodes,deployments,replicasets,services,configmaps,pods -o json")?;
     recorded.survives_in(&Inventory::parse(&objects)?)?;
 
-    shop.skiff("manifests prune --yes").ok()?;
+    shop.skiff("manifests prune --yes").succeeds()?;
     same(
         shop.kubectl("get configmaps from-folder pruned --ignore-not-found -o name")?
             .as_str(),
@@ -113,7 +113,7 @@ fn serves_its_images(shop: &Shop<'_>) -> Result<()> {
     };
     let recorded = fs::read_to_string(shop.0.home().join("images.txt"))?;
     has(&recorded, &["golden.test/note:v1", "(replaced)"])?;
-    same(rows(&shop.skiff("image list").ok()?), rows(&recorded))?;
+    same(rows(&shop.skiff("image list").succeeds()?), rows(&recorded))?;
 
     // The layout `note` is the image as it was imported.
     let layout = shop.0.home().join("note");
@@ -148,7 +148,7 @@ fn wakes_its_deployment(shop: &Shop<'_>) -> Result<()> {
     let answer = eventually("the NodePort", || {
         shop.0
             .run("curl", "-sSf --noproxy * http://127.64.1.1:30080")?
-            .ok()
+            .succeeds()
     })?;
     has(&answer, &["Hello from web-"])?;
     eventually("both replicas", || {
@@ -185,12 +185,12 @@ fn has_its_volumes_and_copies(shop: &Shop<'_>) -> Result<()> {
         .find(|name| name.contains("-aside-"))
         .context("the copy that was set aside")?;
     has(
-        &shop.skiff(&format!("volume export {aside}")).ok()?,
+        &shop.skiff(&format!("volume export {aside}")).succeeds()?,
         &["failed-over\nlate\n"],
     )?;
 
-    shop.skiff("volume failover failed-over --yes").ok()?;
-    shop.skiff("volume clone monday trial").ok()?;
+    shop.skiff("volume failover failed-over --yes").succeeds()?;
+    shop.skiff("volume clone monday trial").succeeds()?;
     let script = format!("{DESCRIBE}; touch new 2>/dev/null || echo read-only");
     same(
         shop.run_in(&["failed-over", "monday", "trial"], &script)?,
@@ -218,7 +218,7 @@ fn continues_its_standby_copy_and_backups(shop: &Shop<'_>) -> Result<()> {
     shop.kubectl(&format!(
         "patch secret -n kube-system backup-repository-nas -p {location}"
     ))?;
-    shop.skiff("volume backup data").ok()?;
+    shop.skiff("volume backup data").succeeds()?;
     same(
         shop.skiff_json("volume backups data")?.as_array().map(Vec::len),
         Some(3),
@@ -233,7 +233,7 @@ fn continues_its_standby_copy_and_backups(shop: &Shop<'_>) -> Result<()> {
         ensure!(time > Some(written), "{status}");
         Ok(())
     })?;
-    has(&shop.skiff("volume failover data --yes").ok()?, &["node-1"])?;
+    has(&shop.skiff("volume failover data --yes").succeeds()?, &["node-1"])?;
     same(
         shop.run_in(&["data"], DESCRIBE)?,
         format!("data\ntuesday\nwednesday\n{ATTRIBUTES}\n"),

@@ -51,10 +51,11 @@ fn a_crashed_node_of_release_0_3_0_keeps_its_volumes_devices_and_scheduled_backu
         host.home().display(),
         mirror_flag(&host)?
     ))
-    .ok()?;
+    .succeeds()?;
     let script = format!("echo $DEVICE; cd /data; {DESCRIBE}");
     let seen = eventually("the pod to run again", || {
-        host.kubectl(["exec", "second", "--", "sh", "-ec", &script]).ok()
+        host.kubectl(["exec", "second", "--", "sh", "-ec", &script])
+            .succeeds()
     })?;
     same(seen, format!("b\non-disk\n{ATTRIBUTES}\n"))?;
 
@@ -71,14 +72,14 @@ fn a_crashed_node_of_release_0_3_0_keeps_its_volumes_devices_and_scheduled_backu
 
     // A node deletes only the volumes that it can tell to be its own.
     same(volume_paths(&host)?.len(), 1)?;
-    host.kubectl("delete pod/second pvc/on-disk").ok()?;
+    host.kubectl("delete pod/second pvc/on-disk").succeeds()?;
     eventually("the volume to be deleted", || {
         same(volume_paths(&host)?, Vec::new())
     })
 }
 
 fn volume_paths(host: &Host) -> Result<Vec<Value>> {
-    let volumes: Vec<Value> = serde_json::from_str(&host.skiff("volume list -o json").ok()?)?;
+    let volumes: Vec<Value> = serde_json::from_str(&host.skiff("volume list -o json").succeeds()?)?;
     Ok(volumes.iter().map(|volume| volume["path"].clone()).collect())
 }
 
@@ -88,9 +89,9 @@ fn the_backups_of_release_0_3_0_restore_on_a_new_machine(user: User) -> Result<(
     let home = host.home();
     unpack(&host, "0.3.0/crashed-node")?;
     let backup = scheduled_backup(&home.join("data"))?;
-    host.skiff(format!("restore {}", backup.display())).ok()?;
+    host.skiff(format!("restore {}", backup.display())).succeeds()?;
     host.up(format!("--node-name golden {}", mirror_flag(&host)?))
-        .ok()?;
+        .succeeds()?;
     same(
         host.kubectl([
             "get",
@@ -99,7 +100,7 @@ fn the_backups_of_release_0_3_0_restore_on_a_new_machine(user: User) -> Result<(
             "-o",
             "go-template={{.data.password | base64decode}}",
         ])
-        .ok()?
+        .succeeds()?
         .as_str(),
         "marlin",
     )?;
@@ -109,16 +110,16 @@ fn the_backups_of_release_0_3_0_restore_on_a_new_machine(user: User) -> Result<(
         "volume repository add nas {0}/repository --password-file {0}/password",
         home.display()
     ))
-    .ok()?;
+    .succeeds()?;
     let recorded = read_json(&home.join("backups.json"))?;
-    let listed: Value = serde_json::from_str(&host.skiff("volume backups data -o json").ok()?)?;
+    let listed: Value = serde_json::from_str(&host.skiff("volume backups data -o json").succeeds()?)?;
     for (index, claim) in ["first", "second"].into_iter().enumerate() {
         for (field, value) in recorded[index].as_object().context("a backup")? {
             same(&listed[index][field], value).with_context(|| field.clone())?;
         }
         let id = recorded[index]["id"].as_str().context("an ID")?;
         host.skiff(format!("volume restore data@{id} --to {claim}"))
-            .ok()?;
+            .succeeds()?;
     }
     let script = format!("{DESCRIBE}; stat -c %u:%g owned");
     same(
