@@ -50,7 +50,7 @@ pub enum Fault {
     CertificateMismatch,
     #[error(
         "the backend's certificate is malformed or unsupported, is that of an authority, or does not match a signature; \
-         verification needs X.509 v3, and RSA with 2048 bits or more, P-256, P-384 or Ed25519"
+         verification needs X.509 v3, and RSA with 2048 bits or more, P-256, P-384, P-521 or Ed25519"
     )]
     CertificateInvalid,
     #[error("the backend requires a client certificate, or rejected the one that it got")]

@@ -12,11 +12,17 @@ use rustls::{
         WantsClientCert,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature},
+    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
 };
 
 pub use self::authorities::{Authorities, host_roots};
+
+/// Returns the algorithms by which the signatures of servers are verified: those of ring, and ECDSA on P-521
+/// or with SHA-512.
+pub fn signature_algorithms() -> &'static WebPkiSupportedAlgorithms {
+    &ecdsa::ALGORITHMS
+}
 
 /// Starts the configuration of a client that accepts any server.
 pub fn unverified_client() -> ConfigBuilder<ClientConfig, WantsClientCert> {

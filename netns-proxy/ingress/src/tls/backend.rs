@@ -21,6 +21,7 @@ use rustls::{
     server::ParsedCertificate,
     sign::SingleCertAndKey,
 };
+use skiff_socket::tls::signature_algorithms;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
@@ -118,9 +119,10 @@ impl ServerCertVerifier for BackendTlsOptions {
         // `openssl req -x509` marks a self-signed certificate as a CA. Go and OpenSSL take that as a leaf,
         // and webpki does not.
         if !(roots.given.iter().any(|root| root == leaf) && fields.validity().is_valid()) {
-            let algorithms = PROVIDER.signature_verification_algorithms.all;
+            let algorithms = signature_algorithms().all;
             verify_server_cert_signed_by_trust_anchor(&parsed, &roots.store, intermediates, now, algorithms)?;
         }
+        // A malformed extension lists no name, and so matches none.
         let names = fields.subject_alternative_name().ok().flatten();
         let lists = |name| {
             names
@@ -149,7 +151,7 @@ impl ServerCertVerifier for BackendTlsOptions {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, leaf, signed, &PROVIDER.signature_verification_algorithms)
+        verify_tls12_signature(message, leaf, signed, signature_algorithms())
     }
 
     fn verify_tls13_signature(
@@ -158,10 +160,70 @@ impl ServerCertVerifier for BackendTlsOptions {
         leaf: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, leaf, signed, &PROVIDER.signature_verification_algorithms)
+        verify_tls13_signature(message, leaf, signed, signature_algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        PROVIDER.signature_verification_algorithms.supported_schemes()
+        signature_algorithms().supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use rustls::{RootCertStore, internal::msgs::codec::Codec as _, pki_types::pem::PemObject as _};
+
+    use super::*;
+
+    const P521_PEM: &[u8] = include_bytes!("p521.pem");
+
+    /// Returns the CA of `p521.pem`, and the certificate for `backend.test` that it has signed with SHA-512.
+    /// Both come from `openssl req -x509`, and have keys on P-521.
+    fn p521_chain() -> [CertificateDer<'static>; 2] {
+        let mut all = CertificateDer::pem_slice_iter(P521_PEM).map(Result::unwrap);
+        [all.next().unwrap(), all.next().unwrap()]
+    }
+
+    #[test]
+    fn a_certificate_of_a_p521_authority_is_verified() {
+        let [authority, leaf] = p521_chain();
+        let mut store = RootCertStore::empty();
+        store.add(authority).unwrap();
+        let options = BackendTlsOptions {
+            roots: Some(Roots {
+                store: Arc::new(store),
+                given: Arc::default(),
+            }),
+            ..BackendTlsOptions::default()
+        };
+        let (_, fields) = parse_x509_certificate(&leaf).unwrap();
+        let issued = fields.validity().not_before.timestamp().unsigned_abs();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(issued + 60));
+        let verify = |name: &'static str| {
+            options.verify_server_cert(&leaf, &[], &ServerName::try_from(name).unwrap(), &[], now)
+        };
+        verify("backend.test").unwrap();
+        verify("other.test").unwrap_err();
+    }
+
+    #[test]
+    fn a_p521_signature_of_the_handshake_is_offered_and_verified() {
+        let scheme = SignatureScheme::ECDSA_NISTP521_SHA512;
+        let options = BackendTlsOptions::default();
+        assert!(options.supported_verify_schemes().contains(&scheme));
+        // ring cannot sign on P-521, so the CA's signature of the certificate stands in for that of a
+        // handshake.
+        let [authority, leaf] = p521_chain();
+        let (_, fields) = parse_x509_certificate(&leaf).unwrap();
+        let mut encoded = scheme.get_encoding();
+        encoded.extend((fields.signature_value.data.len() as u16).to_be_bytes());
+        encoded.extend_from_slice(&fields.signature_value.data);
+        let signed = DigitallySignedStruct::read_bytes(&encoded).unwrap();
+        for (message, is_valid) in [(fields.tbs_certificate.as_ref(), true), (&b"other"[..], false)] {
+            let tls12 = options.verify_tls12_signature(message, &authority, &signed);
+            let tls13 = options.verify_tls13_signature(message, &authority, &signed);
+            assert_eq!([tls12.is_ok(), tls13.is_ok()], [is_valid; 2]);
+        }
     }
 }
