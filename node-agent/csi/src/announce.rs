@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skiff_node_client::retry;
 
 use crate::{
-    api::{STORAGE, items, strings},
+    api::{STORAGE, items},
     context::Context,
     error::Error,
     messages::{Map, NodeInfo},
@@ -27,9 +27,15 @@ pub(crate) async fn expire(context: Arc<Context>) {
         .await
         .ok()
         .and_then(|node| node.clone());
-    let Some(ids) = node.and_then(|node| Some(parse_ids(node.metadata.annotations.as_ref()?.get(NODE_IDS)?)))
-    else {
+    let Some(text) = node.and_then(|node| node.metadata.annotations.as_ref()?.get(NODE_IDS).cloned()) else {
         return;
+    };
+    let ids = match parse_ids(&text) {
+        Ok(ids) => ids,
+        Err(error) => {
+            error.log("failed to find the CSI drivers of an earlier agent");
+            return;
+        }
     };
     tokio::time::sleep(EXPIRY).await;
     context.drivers.send_modify(|drivers| {
@@ -40,8 +46,14 @@ pub(crate) async fn expire(context: Arc<Context>) {
     context.announce.notify_one();
 }
 
-fn parse_ids(text: &str) -> Map {
-    strings(&serde_json::from_str(text).unwrap_or_default())
+/// Parses the annotation [`NODE_IDS`]. Like the kubelet, the node never overwrites one that does not parse.
+/// Source: `buildNodeIDMapFromAnnotation` in Kubernetes' `nodeinfomanager.go`.
+fn parse_ids(text: &str) -> Result<Map, Error> {
+    if text.is_empty() {
+        return Ok(Map::new());
+    }
+    let ids: Option<Map> = serde_json::from_str(text).map_err(Error::NodeIds)?;
+    Ok(ids.unwrap_or_default())
 }
 
 /// Announces all drivers after a deregistration, a failed write, or the recreation of the Node.
@@ -117,7 +129,7 @@ fn node_patch(metadata: &Value, driver: &str, info: Option<&NodeInfo>) -> Result
         }
     }
     let text = metadata["annotations"][NODE_IDS].as_str().unwrap_or_default();
-    let mut ids = parse_ids(text);
+    let mut ids = parse_ids(text)?;
     let id = info.map(|info| info.node_id.clone());
     if ids.remove(driver) == id && labels.is_empty() {
         return Ok(None);
@@ -207,5 +219,17 @@ mod tests {
         assert_eq!(patch(&after, None), Some(before));
         let clash = node_patch(&json!({"labels": {"zone": "b"}}), "new", Some(&info));
         assert!(matches!(clash, Err(Error::Topology { .. })));
+    }
+
+    #[test]
+    fn node_ids_that_do_not_parse_are_not_overwritten() {
+        let info = NodeInfo {
+            node_id: "2".into(),
+            max_volumes_per_node: 0,
+            accessible_topology: None,
+        };
+        let patch = |text: &str| node_patch(&json!({"annotations": {NODE_IDS: text}}), "new", Some(&info));
+        assert!(matches!(patch(r#"{"old":"1""#), Err(Error::NodeIds(_))));
+        assert!(patch("").is_ok() && patch("null").is_ok());
     }
 }

@@ -94,6 +94,7 @@ impl Api {
     }
 
     /// Waits until the object at `path` has another resource version. Returns `None` if the watch ends first.
+    /// A failed watch counts as ended, because the caller reads the object anyway.
     pub async fn changed(&self, namespace: &str, path: &str, version: &Value) -> Option<()> {
         let _permit = WATCHES.acquire(namespace).await;
         let (collection, name) = path.rsplit_once('/')?;

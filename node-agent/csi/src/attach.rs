@@ -39,9 +39,8 @@ pub(crate) async fn report_in_use(context: Arc<Context>) {
         let known = in_use.borrow_and_update().clone();
         // A volume whose record cannot be read may be mounted.
         let is_unknown = |name: &&String| {
-            context
-                .unreadable
-                .contains(&record::path(&context.data_dir, name))
+            let path = record::path(&context.data_dir, name);
+            context.unreadable.iter().any(|unreadable| path.starts_with(unreadable))
         };
         let wanted: BTreeSet<_> = known
             .keys()

@@ -47,7 +47,7 @@ pub(crate) struct Context {
     pub announce: Notify,
     /// The names that belong in `volumesInUse`, and whether the Node is known to list each.
     pub in_use: watch::Sender<BTreeMap<String, bool>>,
-    /// The records that could not be read at the start.
+    /// The records that could not be read at the start, or their directory if that could not be listed.
     pub unreadable: Vec<PathBuf>,
     pub shutdown: CancellationToken,
     /// The volumes by unique name. This lock is taken before [`Volume::pods`].

@@ -41,6 +41,8 @@ pub enum Error {
     Token(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("{method}")]
     Call { method: &'static str, source: CallError },
+    #[error("parse the Node's annotation csi.volume.kubernetes.io/nodeid")]
+    NodeIds(#[source] serde_json::Error),
     #[error("{method} {path}")]
     Api {
         method: http::Method,

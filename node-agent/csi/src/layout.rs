@@ -14,6 +14,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use skiff_host_paths::KUBELET;
 use skiff_support::AtomicFile;
+use skiff_sys::mount_point::is_mount_point;
 
 use crate::error::Error;
 
@@ -143,6 +144,7 @@ impl Place {
         })?;
         ignore(ErrorKind::NotFound, fs::remove_file(&companion)).map_err(Error::io("remove", companion))?;
         for dir in &self.dirs {
+            // The removal fails while another pod uses the directory, and an empty one does no harm.
             let _ = fs::remove_dir(self.kubelet.join(dir));
         }
         Ok(())
@@ -156,13 +158,31 @@ pub(crate) fn prune_pod(kubelet: &Path, pod: &str) {
         .into_iter()
         .flat_map(Path::ancestors)
     {
+        // The removal fails while the directory holds volumes of other kinds, whose teardown removes it.
         let _ = fs::remove_dir(kubelet.join("pods").join(pod).join(dir));
     }
 }
 
-/// Returns whether `path` is known to be a mount point.
-pub(crate) fn is_mounted(path: &Path) -> bool {
-    skiff_sys::mount_point::is_mount_point(path).unwrap_or(false)
+/// Returns whether `path` is a mount point.
+pub(crate) fn is_mounted(path: &Path) -> Result<bool, Error> {
+    is_mount_point(path).map_err(Error::io("inspect", path))
+}
+
+/// Returns whether a driver has mounted at `path` in the host's own kubelet directory.
+pub(crate) fn is_mounted_on_host(path: &Path) -> Result<bool, Error> {
+    match is_mount_point(path) {
+        // A rootless node cannot search the directory of a real kubelet, and neither can its drivers.
+        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotADirectory) => Ok(false),
+        outcome => outcome.map_err(Error::io("inspect", path)),
+    }
+}
+
+/// Returns the paths in a directory. A missing path and a file have none.
+pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(dir) {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+    }
 }
 
 /// Treats one kind of error as success.
@@ -203,6 +223,15 @@ mod tests {
     #[test]
     fn only_mount_points_count_as_mounted() {
         let paths = ["/proc", "/proc/self", "/nonexistent"];
-        assert_eq!(paths.map(|path| is_mounted(path.as_ref())), [true, false, false]);
+        assert_eq!(paths.map(|path| is_mounted(path.as_ref()).unwrap()), [true, false, false]);
+    }
+
+    #[test]
+    fn a_path_that_cannot_be_inspected_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        symlink("loop", dir.path().join("loop")).unwrap();
+        let path = dir.path().join("loop/mount");
+        assert!(matches!(is_mounted(&path), Err(Error::Io { .. })));
+        assert!(matches!(is_mounted_on_host(&path), Err(Error::Io { .. })));
     }
 }

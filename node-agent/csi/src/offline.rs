@@ -5,7 +5,6 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     path::{Path, PathBuf},
 };
 
@@ -18,7 +17,7 @@ use tracing::warn;
 use crate::{
     context::SHUTDOWN_TIMEOUT,
     error::Error,
-    layout::{is_mounted, prune_pod},
+    layout::{is_mounted, list, prune_pod},
     record::Record,
 };
 
@@ -61,23 +60,38 @@ pub async fn release(data_dir: &Path, stopped: &BTreeSet<String>) {
 /// blocking thread.
 pub async fn unmount_all(data_dir: &Path) {
     let unmount = async |path: PathBuf| {
-        if let Err(error) = on_host_path("", &path.clone(), move || detach(&path, 2)).await {
-            warn!(%error, "failed to unmount a CSI volume");
+        match on_host_path("", &path.clone(), move || detach(&path, 2)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => error.log("failed to unmount a CSI volume"),
+            Err(error) => warn!(%error, "failed to unmount a CSI volume"),
         }
     };
-    join_all(paths(data_dir).into_iter().map(unmount)).await;
+    join_all(paths(&Record::all(data_dir).0).into_iter().map(unmount)).await;
 }
 
-/// Returns the staging and publish paths that hold a mount or files. Blocks.
+/// Returns the staging and publish paths that hold a mount or files, or that cannot be inspected. Also returns
+/// the records that cannot be read, because their paths are unknown. Blocks.
 pub fn remains(data_dir: &Path) -> Vec<PathBuf> {
-    let mut paths = paths(data_dir);
-    paths.retain(|path| is_mounted(path) || entries(path).next().is_some());
-    paths
+    let (records, mut remains) = Record::all(data_dir);
+    for path in paths(&records) {
+        match is_vacant(&path) {
+            Ok(true) => continue,
+            Ok(false) => {}
+            Err(error) => error.log("failed to inspect the path of a CSI volume"),
+        }
+        remains.push(path);
+    }
+    remains
 }
 
-fn paths(data_dir: &Path) -> Vec<PathBuf> {
+/// Returns whether `path` holds neither a mount nor files.
+fn is_vacant(path: &Path) -> Result<bool, Error> {
+    Ok(!is_mounted(path)? && entries(path)?.is_empty())
+}
+
+fn paths(records: &[Record]) -> Vec<PathBuf> {
     let mut paths = Vec::new();
-    for record in Record::all(data_dir).0 {
+    for record in records {
         let targets = record.targets.iter().map(|target| record.place(target));
         paths.extend(
             targets
@@ -89,15 +103,56 @@ fn paths(data_dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Lists a directory. A symlink is not followed and has no entries.
-fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
-    let entries = (!dir.is_symlink()).then(|| fs::read_dir(dir).ok()).flatten();
-    entries.into_iter().flatten().flatten().map(|entry| entry.path())
+fn entries(dir: &Path) -> Result<Vec<PathBuf>, Error> {
+    if dir.is_symlink() {
+        return Ok(Vec::new());
+    }
+    list(dir).map_err(Error::io("list", dir))
 }
 
-/// Detaches the mounts at `path` and up to `depth` levels below, where some drivers stage.
-fn detach(path: &Path, depth: u32) {
+/// Detaches the mounts at `path` and up to `depth` levels below, where some drivers stage. Returns the first
+/// error after trying all entries.
+fn detach(path: &Path, depth: u32) -> Result<(), Error> {
+    // The last call fails because nothing is mounted any more. `remains` reports a mount that stays.
     while unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).is_ok() {}
-    if depth > 0 && !is_mounted(path) {
-        entries(path).for_each(|entry| detach(&entry, depth - 1));
+    let mut outcome = Ok(());
+    if depth > 0 && !is_mounted(path)? {
+        for entry in entries(path)? {
+            outcome = outcome.and(detach(&entry, depth - 1));
+        }
+    }
+    outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::symlink};
+
+    use super::*;
+    use crate::record::{self, Staging};
+
+    #[tokio::test]
+    async fn a_path_or_record_that_cannot_be_read_counts_as_remains() {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = dir.path();
+        let mut record = Record::new(data_dir, "d", "h");
+        let stage = |record: &mut Record| record.staging = Some(Staging::Filesystem);
+        record.update(stage).await.unwrap();
+        assert!(remains(data_dir).is_empty());
+
+        let staging = record.staging_place().unwrap().for_agent();
+        let parent = staging.parent().unwrap();
+        fs::create_dir_all(parent.parent().unwrap()).unwrap();
+        symlink(parent, parent).unwrap();
+        assert_eq!(remains(data_dir), [staging]);
+
+        let file = record::path(data_dir, &record::unique_name("d", "h"));
+        fs::write(&file, "{").unwrap();
+        assert_eq!(remains(data_dir), [file]);
+
+        let records = data_dir.join("csi");
+        fs::rename(&records, data_dir.join("moved")).unwrap();
+        symlink(&records, &records).unwrap();
+        assert_eq!(remains(data_dir), [records]);
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     expand,
     follow::{Follower, Origin},
-    layout::is_mounted,
+    layout::{is_mounted, is_mounted_on_host},
     operation::Operation,
     request::Request,
 };
@@ -36,7 +36,7 @@ pub(crate) async fn publish(
     let path = state.record.place(target).for_agent();
     let owned = path.clone();
     if state.followers.contains_key(target)
-        || (state.record.ready.contains(target) && on_path(&path, move || is_mounted(&owned)).await)
+        || (state.record.ready.contains(target) && on_path(&path, move || is_mounted(&owned)).await?)
     {
         follow(&mut state, Origin::Adopted);
         return Ok(path);
@@ -80,9 +80,13 @@ async fn set_up(operation: &Operation<'_>, state: &mut State) -> Result<(), Erro
         let ours = place.for_agent();
         let on_host = place.for_driver();
         let lane = ours.clone();
-        if on_path(&lane, move || !is_mounted(&ours) && is_mounted(on_host.as_ref())).await {
-            return Err(Error::MountedOnHost);
-        }
+        let check = move || {
+            if !is_mounted(&ours)? && is_mounted_on_host(on_host.as_ref())? {
+                return Err(Error::MountedOnHost);
+            }
+            Ok(())
+        };
+        on_path(&lane, check).await?;
     }
     state.expands_offline_only = false;
     expand::expand(operation, state).await.map(drop)

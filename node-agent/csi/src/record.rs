@@ -19,7 +19,7 @@ use skiff_tasks::offload::on_path;
 use crate::{
     driver,
     error::Error,
-    layout::{Place, digest, ignore},
+    layout::{Place, digest, ignore, list},
 };
 
 const DIR: &str = "csi";
@@ -90,16 +90,21 @@ impl Record {
         }
     }
 
-    /// Returns all records, and the files that cannot be read. Blocks.
+    /// Returns all records, and the files that cannot be read, or their directory if that cannot be listed.
+    /// Blocks.
     pub fn all(data_dir: &Path) -> (Vec<Self>, Vec<PathBuf>) {
         let mut records = Vec::new();
         let mut unreadable = Vec::new();
-        let paths = fs::read_dir(data_dir.join(DIR))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
-        for path in paths.filter(|path| path.extension() == Some("json".as_ref())) {
+        let dir = data_dir.join(DIR);
+        let mut paths = match list(&dir) {
+            Ok(paths) => paths,
+            Err(error) => {
+                Error::io("list", &dir)(error).log("failed to read the records of CSI volumes");
+                return (records, vec![dir]);
+            }
+        };
+        paths.retain(|path| path.extension() == Some("json".as_ref()));
+        for path in paths {
             match Self::read(data_dir, &path) {
                 Ok(record) => records.extend(record),
                 Err(error) => {

@@ -54,6 +54,7 @@ async fn leave(context: &Arc<Context>, volume: Arc<Volume>, pod: &str) -> Result
     } else {
         UNSTAGE_WAIT
     };
+    // After the timeout the task goes on, and reports its own failures.
     let _ = tokio::time::timeout(wait, tokio::spawn(retire(Arc::clone(context), volume))).await;
     Ok(())
 }
