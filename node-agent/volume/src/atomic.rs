@@ -58,8 +58,9 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
         }
     }
     let data = dir.join("..data");
+    // Files that cannot be read are written anew. They are only a copy of objects in the API.
     let old = fs::read_link(&data).ok();
-    if old.is_some() && same(&data, files) {
+    if old.is_some() && holds_exactly(&data, files) {
         return Ok(());
     }
     let name = format!("..{}", jiff::Timestamp::now().as_nanosecond());
@@ -76,6 +77,7 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
             chown(&path, file.owner, None)?;
         }
         let mut mode = file.mode;
+        // The change fails for a group that a rootless node lacks, which the creation of a container reports.
         if let Some(group) = group
             && chown(&path, None, Some(group)).is_ok()
         {
@@ -84,6 +86,7 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
         fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
     }
     let link = dir.join("..data_tmp");
+    // An interrupted write may have left the link. If it stays, its creation fails.
     let _ = fs::remove_file(&link);
     symlink(&name, &link)?;
     fs::rename(&link, &data)?;
@@ -93,11 +96,13 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
         .collect();
     for top in &tops {
         let visible = dir.join(top);
+        // After any other error than a missing name, the creation fails too.
         if fs::symlink_metadata(&visible).is_err() {
             symlink(Path::new("..data").join(top), &visible)?;
         }
     }
-    for entry in fs::read_dir(dir)?.flatten() {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
         let entry_name = entry.file_name();
         let Some(text) = entry_name.to_str() else { continue };
         // An entry that is not a symlink is the mount point of a nested volume.
@@ -119,7 +124,8 @@ pub(super) fn read(dir: &Path, path: &str) -> io::Result<String> {
     io::read_to_string(fs::File::from(file).take(MAX_READ_BYTES))
 }
 
-fn same(data: &Path, files: &Files) -> bool {
+/// Returns whether `data` is known to hold exactly `files`.
+fn holds_exactly(data: &Path, files: &Files) -> bool {
     let mut found = 0;
     let mut stack = vec![data.to_owned()];
     while let Some(dir) = stack.pop() {

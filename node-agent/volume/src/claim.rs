@@ -208,8 +208,11 @@ async fn existing_path(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Re
 /// the agent, or another.
 async fn apply_group(request: &Request<'_>, volume: &str, path: &Path, group: FsGroup) -> Result<(), Error> {
     let node = &request.context.node;
-    let holds = request.context.store().holds(volume)?;
-    let gid = match holds.iter().find_map(Hold::group) {
+    let mut applied = None;
+    for hold in request.context.store().holds(volume)? {
+        applied = applied.or(hold.group().map_err(Error::io("read", hold.path()))?);
+    }
+    let gid = match applied {
         Some(gid) => gid,
         None => {
             group

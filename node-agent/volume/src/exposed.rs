@@ -17,7 +17,7 @@ use skiff_tasks::offload::on_path;
 use tracing::warn;
 
 use crate::{
-    fs::{attach, clone_tree, entries, unmount},
+    fs::{attach, clone_tree, entries, list, remove_if_empty, unmount},
     plugin::Request,
     record::Record,
 };
@@ -103,7 +103,7 @@ impl Exposed {
         let pod_dir = pod_dir.to_owned();
         let lane = dir.clone();
         let create = move || {
-            if !pod_dir.exists() {
+            if !pod_dir.try_exists()? {
                 return Ok(());
             }
             fs::create_dir_all(dir)
@@ -142,6 +142,7 @@ impl Entry {
         // The clone runs outside the pod's lane, which the pod's teardown needs.
         let clone = move || {
             // An NFS export is not inspected, because a stat would keep its thread while the server is down.
+            // A source that cannot be inspected is not shown.
             if self.plugin != "nfs" && !source.is_dir() {
                 return None;
             }
@@ -160,7 +161,7 @@ impl Entry {
     fn attach(&self, tree: &std::os::fd::OwnedFd) -> io::Result<()> {
         let handle = match Record::all(&self.pod_dir).remove(&self.name) {
             Some(Ok(record)) => record.handle.filter(|_| self.is_claim),
-            None if !self.is_claim && self.pod_dir.join(SCRATCH).join(&self.name).exists() => None,
+            None if !self.is_claim && self.pod_dir.join(SCRATCH).join(&self.name).try_exists()? => None,
             // A pod that has ended has neither records nor a scratch directory.
             _ => return Ok(()),
         };
@@ -190,21 +191,20 @@ pub(crate) async fn hide(pod_dir: &Path) -> io::Result<()> {
     let dir = kubelet_dir(pod_dir);
     let pod_dir = pod_dir.to_owned();
     on_path(&dir.clone(), move || {
-        if !dir.exists() {
+        if !dir.try_exists()? {
             return Ok(());
         }
-        for volume in PLUGINS
-            .iter()
-            .flat_map(|plugin| entries(&plugin_dir(&pod_dir, plugin)))
-        {
-            unmount(&volume)?;
-            let _ = fs::remove_dir(volume);
+        for plugin in PLUGINS {
+            for volume in list(&plugin_dir(&pod_dir, plugin))? {
+                unmount(&volume)?;
+                remove_if_empty(&volume);
+            }
         }
         let plugins = ["volumes", "volumeDevices"]
             .map(|kind| entries(&dir.join(kind)))
             .concat();
         for path in [plugins, entries(&dir), vec![dir]].concat() {
-            let _ = fs::remove_dir(path);
+            remove_if_empty(&path);
         }
         Ok(())
     })

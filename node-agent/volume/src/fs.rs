@@ -20,14 +20,45 @@ use skiff_sys::{
     mount_point::is_mount_point,
 };
 use skiff_tasks::offload::blocking;
+use tracing::debug;
+
+use crate::walk;
 
 /// The extension of a directory that holds peers of other mounts; see `propagation.rs`.
 pub(crate) const HOLDER: &str = "peers";
 
-/// Returns the paths in a directory; none if it cannot be read.
+/// Returns the paths in a directory. A missing path and a file have none.
+pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let paths = match fs::read_dir(dir) {
+        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
+        Err(error) if is_absent(&error) => Ok(Vec::new()),
+        Err(error) => Err(error),
+    };
+    paths.map_err(|error| walk::at(dir, &error))
+}
+
+/// Returns the paths in a directory, for a caller that may miss some. A directory that cannot be read is
+/// logged and has none, so an empty result does not show that anything is unused.
 pub fn entries(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path()).collect()
+    list(dir).unwrap_or_else(|error| {
+        debug!(%error, "failed to list a directory");
+        Vec::new()
+    })
+}
+
+/// Returns whether an error says that a directory does not exist.
+pub(crate) fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// Removes a directory if it is empty. A failure is only logged, because an empty directory does no harm.
+pub(crate) fn remove_if_empty(dir: &Path) {
+    if let Err(error) = fs::remove_dir(dir)
+        && !is_absent(&error)
+        && error.kind() != io::ErrorKind::DirectoryNotEmpty
+    {
+        debug!(%error, ?dir, "failed to remove a directory");
+    }
 }
 
 /// Detaches everything mounted at `path`, stacked mounts included. A missing path or a plain file or

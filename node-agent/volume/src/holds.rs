@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::fs::entries;
+use crate::fs::list;
 
 const HOLDS: &str = "holds";
 
@@ -65,8 +65,9 @@ impl Hold {
     }
 
     /// Returns the group of [`Hold::set_group`].
-    pub fn group(&self) -> Option<u32> {
-        entries(&self.0).first()?.file_name()?.to_str()?.parse().ok()
+    pub fn group(&self) -> io::Result<Option<u32>> {
+        let gid = |path: &PathBuf| path.file_name()?.to_str()?.parse().ok();
+        Ok(list(&self.0)?.first().and_then(gid))
     }
 }
 
@@ -82,4 +83,21 @@ pub(super) fn release(pod_dir: &Path, volume: &str) -> io::Result<()> {
 /// Releases all holds of a pod.
 pub(super) fn release_all(pod_dir: &Path) -> io::Result<()> {
     skiff_sys::tree::remove(pod_dir.join(HOLDS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_group_that_cannot_be_read_does_not_count_as_absent() {
+        let pod = tempfile::tempdir().unwrap();
+        let hold = Hold::new(pod.path(), "pv");
+        assert_eq!(hold.group().unwrap(), None);
+        hold.set_group(7).unwrap();
+        assert_eq!(hold.group().unwrap(), Some(7));
+        let broken = Hold::new(pod.path(), "loop");
+        std::os::unix::fs::symlink(broken.path(), broken.path()).unwrap();
+        broken.group().unwrap_err();
+    }
 }

@@ -134,6 +134,7 @@ async fn warn_unless_shared(request: &Request<'_>, path: &Path) -> Result<(), Er
 /// Checks the type of the hostPath `path`, which is at `place`. Source: Kubernetes, "Volumes", hostPath
 /// types.
 fn check_type(place: &Path, path: &str, kind: &str) -> Result<(), Error> {
+    // A path that cannot be inspected has no type, and so is refused.
     let found = fs::metadata(place).map(|meta| meta.file_type());
     let (is_expected, expected) = match kind {
         "" => return Ok(()),

@@ -46,6 +46,7 @@ impl IdRanges {
         let own_namespace = pod::own_users(pod) && !rootless;
         let read = |path| match own_namespace {
             true => Vec::from([OWN_USERS]),
+            // Without a map no ID is refused here, and the kernel still refuses one that does not exist.
             false => parse(&fs::read_to_string(path).unwrap_or_default()),
         };
         Self {

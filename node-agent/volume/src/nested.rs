@@ -42,6 +42,7 @@ pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), MountPoin
             && (outer.source.starts_with(&own)
                 || outer.source.starts_with(holders(&dirs.data)) && outer.source.ends_with(SCRATCH_DIR))
         {
+            // The runtime reports a source that cannot be inspected, when it mounts it.
             make(&outer.source, below, inner.source.is_dir()).map_err(|source| MountPointError {
                 inner: inner.target.clone(),
                 outer: outer.target.clone(),
@@ -60,12 +61,17 @@ fn make(volume: &Path, below: &Path, is_dir: bool) -> io::Result<()> {
     }
     if is_dir {
         make_in_root(root.as_fd(), below, Kind::Directory)?;
-    } else if open_in_root(root.as_fd(), below, OFlags::PATH, Mode::empty()).is_err() {
-        let file = make_in_root(root.as_fd(), below, Kind::File)?;
-        let pinned = format!("/proc/self/fd/{}", file.as_raw_fd());
-        fs::set_permissions(pinned, fs::Permissions::from_mode(0o0))?;
+        return Ok(());
     }
-    Ok(())
+    match open_in_root(root.as_fd(), below, OFlags::PATH, Mode::empty()) {
+        Ok(_) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let file = make_in_root(root.as_fd(), below, Kind::File)?;
+            let pinned = format!("/proc/self/fd/{}", file.as_raw_fd());
+            fs::set_permissions(pinned, fs::Permissions::from_mode(0o0))
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns whether a file is a mount point made here: empty and without permissions.

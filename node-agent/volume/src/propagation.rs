@@ -25,7 +25,7 @@ use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     error::Error,
-    fs::{HOLDER, attach, clone_tree, entries, tmpfs, unmount},
+    fs::{HOLDER, attach, clone_tree, list, remove_if_empty, tmpfs, unmount},
     plugin::Request,
 };
 
@@ -76,7 +76,7 @@ pub(crate) fn holders(pod_dir: &Path) -> PathBuf {
 
 /// Removes the holders in `dir` whose names have this prefix, and `dir` if it is then empty.
 pub(crate) fn release(dir: &Path, prefix: &str) -> io::Result<()> {
-    for path in entries(dir) {
+    for path in list(dir)? {
         if path
             .file_name()
             .unwrap_or_default()
@@ -88,7 +88,7 @@ pub(crate) fn release(dir: &Path, prefix: &str) -> io::Result<()> {
             fs::remove_dir(&path)?;
         }
     }
-    let _ = fs::remove_dir(dir);
+    remove_if_empty(dir);
     Ok(())
 }
 
@@ -129,4 +129,18 @@ fn share(dir: &Path, name: &str, leaf: &str, volume: &Path) -> io::Result<PathBu
     }
     mount_change(&at, Flags::SHARED)?;
     Ok(at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn holders_that_cannot_be_listed_do_not_count_as_released() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("holders");
+        release(&dir, "").unwrap();
+        std::os::unix::fs::symlink(&dir, &dir).unwrap();
+        release(&dir, "").unwrap_err();
+    }
 }

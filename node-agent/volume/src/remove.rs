@@ -15,7 +15,7 @@ use skiff_tasks::offload::{blocking, on_path};
 use crate::{
     error::Error,
     exposed,
-    fs::{entries, unblock, unmount},
+    fs::{list, unblock, unmount},
     holds,
     plugin::Teardown,
     plugins, propagation,
@@ -70,7 +70,7 @@ async fn tear_down_recorded(data_dir: &Path, run_dir: &Path) -> Result<(), Error
     // Sub-paths are unmounted first, because each keeps its volume in use.
     let (unmounted, records) = unblock(move || {
         let released = propagation::release(&propagation::holders(&dir), "");
-        let unmounted = unmount_each(&entries(&dir.join(SUBPATHS)));
+        let unmounted = unmount_entries(&dir.join(SUBPATHS));
         (unmounted.and(released), Record::all(&dir))
     })
     .await;
@@ -112,17 +112,15 @@ async fn delete(dir: &Path, recorded: Result<(), Error>) -> Result<(), Error> {
 /// and the volumes of pods that release 0.2.0 or an earlier one started. Returns the first error after trying
 /// all. Blocks.
 pub(crate) fn unmount_all(dir: &Path) -> io::Result<()> {
-    let mounts = [
-        entries(&dir.join(SUBPATHS)),
-        vec![dir.join(SHM)],
-        entries(&dir.join(SCRATCH)),
-    ];
-    unmount_each(&mounts.concat()).and(holds::release_all(dir))
+    unmount_entries(&dir.join(SUBPATHS))
+        .and(unmount(&dir.join(SHM)))
+        .and(unmount_entries(&dir.join(SCRATCH)))
+        .and(holds::release_all(dir))
 }
 
-/// Unmounts the paths. Returns the first error after trying all. Blocks.
-fn unmount_each(paths: &[PathBuf]) -> io::Result<()> {
-    let results: Vec<_> = paths.iter().map(|path| unmount(path)).collect();
+/// Unmounts the entries of a directory. Returns the first error after trying all. Blocks.
+fn unmount_entries(dir: &Path) -> io::Result<()> {
+    let results: Vec<_> = list(dir)?.iter().map(|path| unmount(path)).collect();
     results.into_iter().collect()
 }
 

@@ -44,6 +44,7 @@ pub(super) fn bind(
     let found = match resolve(&root, &format!("./{sub}")) {
         // An absolute symlink may still end inside a hostPath volume. The kernel checks the result again.
         Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            // A path that cannot be resolved is refused.
             let target = volume.join(&sub).canonicalize().ok();
             let inside = target
                 .as_deref()

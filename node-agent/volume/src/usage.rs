@@ -45,6 +45,7 @@ pub fn watch(dirs: &PodDirs, pod: &Pod) -> Option<impl Future<Output = String> +
         loop {
             tokio::time::sleep(PERIOD).await;
             let limits = limits.clone();
+            // A measurement that has panicked evicts no pod, and is repeated.
             if let Ok(Some(message)) = tokio::task::spawn_blocking(move || exceeded(&limits)).await {
                 return message;
             }
@@ -187,6 +188,7 @@ impl Usage {
     pub fn of(dirs: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
         let each = dirs
             .into_iter()
+            // A directory that cannot be measured counts as empty, so that no pod is evicted for it.
             .filter_map(|dir| Self::of_tree(dir.as_ref()).ok());
         each.fold(Self::default(), |sum, one| Self {
             bytes: sum.bytes + one.bytes,

@@ -223,7 +223,7 @@ fn paths(source: &PodCertificateProjection) -> [Option<String>; 3] {
 
 impl Credential {
     /// Reads the files that an earlier agent wrote, if all are there. Their times are not saved, so a refresh
-    /// is due at once.
+    /// is due at once. Files that cannot be read count as absent, so a new certificate is requested.
     async fn restore(requester: &Requester<'_>, volume: &str, now: Timestamp) -> Option<Self> {
         let dir = requester.pod_dir.join(SCRATCH).join(volume);
         let names = paths(requester.source);

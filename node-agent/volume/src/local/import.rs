@@ -110,8 +110,8 @@ impl Store {
             });
         };
         let path = volume.path();
-        let has_files = path.exists();
-        let is_continued = path.exists() && replace;
+        let has_files = path.try_exists().map_err(StoreError::io("inspect", &path))?;
+        let is_continued = has_files && replace;
         // The lineage is written first, and claims nothing that the previous files lack, in case the process
         // is killed before the rename.
         if is_continued {
@@ -178,7 +178,8 @@ fn resolve(root: &Path, name: &Path) -> io::Result<PathBuf> {
         match fs::symlink_metadata(&path) {
             Ok(parent) if parent.is_dir() => {}
             Ok(_) => return Err(invalid("the path leads through a symlink or a file")),
-            Err(_) => make_dir(&path, 0o755)?,
+            Err(error) if error.kind() == ErrorKind::NotFound => make_dir(&path, 0o755)?,
+            Err(error) => return Err(error),
         }
         path.push(component);
     }
@@ -192,7 +193,8 @@ fn create(root: &Path, path: &Path, member: &Member, archive: &mut Reader<impl R
     match fs::symlink_metadata(path) {
         Ok(earlier) if earlier.is_dir() && kind == EntryType::Directory => return Ok(()),
         Ok(_) => fs::remove_file(path)?,
-        Err(_) => {}
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
     }
     match kind {
         EntryType::Directory => fs::create_dir(path),

@@ -21,6 +21,7 @@ use skiff_protocol::volume::{
 };
 
 use super::{CopyKind, Store, StoreError, Volume, files::sync_dir};
+use crate::fs::is_absent;
 
 const PREFIX: &str = "timeline-";
 const UNFINISHED: &str = ".timeline";
@@ -101,8 +102,10 @@ impl Volume {
     }
 
     fn content(&self, role: Role) -> Result<Option<Content>, StoreError> {
-        if !self.path().is_dir() {
-            return Ok(None);
+        match fs::metadata(self.path()) {
+            Ok(found) if found.is_dir() => {}
+            Err(error) if !is_absent(&error) => return Err(StoreError::io("inspect", &self.path())(error)),
+            _ => return Ok(None),
         }
         if let Some(content) = read(&self.dir).map_err(StoreError::io("read the lineage of", &self.dir))? {
             return Ok(Some(content));
@@ -243,6 +246,7 @@ pub(super) fn write(dir: &Path, content: Option<&Content>) -> io::Result<()> {
     let unfinished = dir.join(UNFINISHED);
     if let Some(Content { lineage, time }) = content {
         for (number, generation) in lineage.timelines() {
+            // A record that cannot be read is written again, from the lineage that the caller holds.
             let known = stale.remove(&number).and_then(|path| read_record(&path).ok());
             if generation != lineage.head() && known.is_some_and(|known| known.generation == generation) {
                 continue;
@@ -353,5 +357,17 @@ mod tests {
             assert!(imported.covers(&exported) && imported.covers(&earlier) && !imported.covers(&later));
         }
         assert!(!lineage(&store.import("pvc-other", &archive[..], false).unwrap()).covers(&earlier));
+    }
+
+    #[test]
+    fn files_that_cannot_be_inspected_do_not_count_as_gone() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = Volume {
+            name: "pv".into(),
+            dir: dir.path().into(),
+        };
+        assert!(volume.lineage().unwrap().is_none());
+        symlink(volume.path(), volume.path()).unwrap();
+        assert!(volume.lineage().is_err());
     }
 }

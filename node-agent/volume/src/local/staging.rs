@@ -23,7 +23,7 @@ use super::{
     lineage,
     store::{DATA, IMPORTED, INFO, check_name},
 };
-use crate::fs::entries;
+use crate::fs::list;
 
 /// The private directory in which a new volume is filled. The deletion of the volume removes it too.
 #[derive(Debug)]
@@ -53,7 +53,8 @@ impl Staging {
 
     /// Removes all that an earlier attempt has left.
     pub fn clear(&self) -> Result<(), StoreError> {
-        entries(&self.dir)
+        list(&self.dir)
+            .map_err(StoreError::Remove)?
             .iter()
             .try_for_each(tree::remove)
             .map_err(StoreError::Remove)
@@ -98,7 +99,7 @@ impl Store {
         content: Option<Content>,
     ) -> Result<(), StoreError> {
         let dir = &staging.dir;
-        for entry in entries(dir).iter().filter(|entry| **entry != staging.data()) {
+        for entry in list(dir).map_err(StoreError::Remove)?.iter().filter(|entry| **entry != staging.data()) {
             tree::remove(entry).map_err(StoreError::Remove)?;
         }
         let recorded = match content {
@@ -129,9 +130,13 @@ impl Store {
             name: name.into(),
             dir: self.current_dir()?.join(format!("{IMPORTED}{name}")),
         };
+        let Some(installed) = staged.installed()? else {
+            return Ok(None);
+        };
         // Release 0.4.0 wrote the record before it synced the files, and wrote no description.
-        let installed = staged.installed()?.filter(|_| staged.dir.join(INFO).exists());
-        Ok(installed.map(|installed| (installed.id, staged)))
+        let info = staged.dir.join(INFO);
+        let is_complete = info.try_exists().map_err(StoreError::io("inspect", &info))?;
+        Ok(is_complete.then_some((installed.id, staged)))
     }
 
     /// Makes the complete staged files the volume `name`. Returns the volume that it has set aside for them.
@@ -155,7 +160,8 @@ impl Store {
             None => None,
         };
         if let Err(error) = staged.rename(name.into()) {
-            // The volume gets its name back, unless only the sync has failed.
+            // The volume gets its name back, unless only the sync has failed. If that cannot be told, the
+            // volume stays aside, where it is kept.
             if let Some(aside) = aside.filter(|_| staged.dir.exists()) {
                 aside.rename(name.into())?;
             }

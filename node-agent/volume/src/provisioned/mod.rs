@@ -97,6 +97,7 @@ pub(super) async fn open(context: &Context, volume: &PersistentVolume) -> Result
     let name = volume.name_any();
     let info = info(volume);
     let home = home(volume).unwrap_or_default();
+    // A directory that cannot be inspected counts as missing, which is an error and creates nothing.
     let path = unblock(move || match store.find_assigned(&name)? {
         Some(found) if found.path().is_dir() => Ok(found.path()),
         None if !is_created && !awaits_fill => store.create(&name, &info).map(|created| created.path()),
