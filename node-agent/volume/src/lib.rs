@@ -16,6 +16,7 @@ mod certificate;
 mod claim;
 mod context;
 mod csi;
+mod earlier_releases;
 mod emptydir;
 mod error;
 mod exposed;

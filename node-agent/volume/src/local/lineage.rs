@@ -21,7 +21,7 @@ use skiff_protocol::volume::{
 };
 
 use super::{CopyKind, Store, StoreError, Volume, files::sync_dir};
-use crate::fs::is_absent;
+use crate::{earlier_releases, fs::is_absent};
 
 const PREFIX: &str = "timeline-";
 const UNFINISHED: &str = ".timeline";
@@ -74,10 +74,7 @@ impl Volume {
     /// of an earlier release.
     pub fn held(&self, role: Role, epoch: u64) -> Result<HeldCopy, StoreError> {
         let of_label = |Label { seal, lineage }| Content {
-            lineage: lineage.unwrap_or_else(|| match seal.epoch > epoch {
-                true => Lineage::of_old_copy_from_later_owner(seal.time),
-                false => Lineage::of_old_copy(seal.time),
-            }),
+            lineage: lineage.unwrap_or_else(|| earlier_releases::lineage_of_copy(seal, epoch)),
             time: seal.time,
         };
         let (kind, id, content) = match self.copy_of() {
@@ -110,13 +107,7 @@ impl Volume {
         if let Some(content) = read(&self.dir).map_err(StoreError::io("read the lineage of", &self.dir))? {
             return Ok(Some(content));
         }
-        let seal = self.installed()?.map(|installed| installed.seal);
-        let time = seal.or_else(|| Some(self.label()?.seal)).unwrap_or_default().time;
-        let lineage = match role {
-            Role::Owner => Lineage::of_old_volume(),
-            Role::Other => Lineage::of_old_directory(time),
-        };
-        Ok(Some(Content { lineage, time }))
+        earlier_releases::content_of_directory(self, role).map(Some)
     }
 
     /// Records the lineage of a directory that is about to become a volume, or to be set aside. `None`

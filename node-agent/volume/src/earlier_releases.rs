@@ -1,0 +1,25 @@
+//! Derives a lineage for the directories of releases up to 0.3.0, which recorded none.
+
+use skiff_protocol::volume::{Content, Lineage, Seal};
+
+use crate::local::{Role, StoreError, Volume};
+
+/// Returns the lineage of a copy whose label has only a seal. `epoch` is that of the volume's placement.
+pub(crate) fn lineage_of_copy(seal: Seal, epoch: u64) -> Lineage {
+    if seal.epoch > epoch {
+        Lineage::of_old_copy_from_later_owner(seal.time)
+    } else {
+        Lineage::of_old_copy(seal.time)
+    }
+}
+
+/// Describes the files of a volume, or of one that was set aside, whose directory records no timeline.
+pub(crate) fn content_of_directory(volume: &Volume, role: Role) -> Result<Content, StoreError> {
+    let seal = volume.installed()?.map(|installed| installed.seal);
+    let time = seal.or_else(|| Some(volume.label()?.seal)).unwrap_or_default().time;
+    let lineage = match role {
+        Role::Owner => Lineage::of_old_volume(),
+        Role::Other => Lineage::of_old_directory(time),
+    };
+    Ok(Content { lineage, time })
+}
