@@ -372,7 +372,10 @@ async fn post<T: DeserializeOwned>(
                 });
             }
             Err(error) if start.elapsed() > OUTAGE_LIMIT => return Err(Error::Access(error.into())),
-            Err(_) => sleep(RETRY_DELAY).await,
+            Err(error) => {
+                tracing::debug!(%error, "a request about a backup repository failed; retrying");
+                sleep(RETRY_DELAY).await;
+            }
         }
     }
 }

@@ -108,6 +108,7 @@ pub fn serve_if_launched() {
     std::panic::set_hook(Box::new(|panic| fail(panic.to_string(), false)));
     let (sender, lines) = mpsc::channel();
     std::thread::spawn(move || {
+        // The worker ends with its input, whether that was closed or has failed.
         let _ = io::stdin()
             .lines()
             .map_while(Result::ok)

@@ -121,6 +121,7 @@ impl Blocks {
         {
             let starts = (index * BLOCK as usize..).step_by(PAGE as usize);
             for (start, page) in starts.zip(block.chunks(PAGE as usize)) {
+                // Zeros are written where no hole can be punched.
                 if is_zero(page) && self.punch(offset + start as u64, PAGE).is_ok() {
                     self.file
                         .write_all_at(&bytes[written..start], offset + written as u64)?;

@@ -34,7 +34,8 @@ const MAX_BATCHES: usize = 8;
 const MIN_BATCH_BYTES: u64 = 256 << 10;
 const MAX_DIRTY_BYTES: u64 = 128 << 20;
 
-/// Returns the magic number of a file's filesystem, or 0.
+/// Returns the magic number of a file's filesystem. It is 0 after a failure, and callers assume nothing about
+/// an unknown filesystem.
 pub fn filesystem(file: impl AsFd) -> u32 {
     fstatfs(file).map_or(0, |stat| stat.f_type as u32)
 }

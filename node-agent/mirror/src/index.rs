@@ -3,6 +3,7 @@
 
 use std::{
     fs::{self, Metadata},
+    io::ErrorKind,
     os::unix::fs::MetadataExt as _,
     thread,
     time::{Duration, Instant, SystemTime},
@@ -28,6 +29,7 @@ pub struct Index(Option<Reader>);
 impl Index {
     pub fn open(work: &Workspace) -> Self {
         let is_current = |reader: &mut Reader| matches!(reader.read(), Ok(Record::Epoch(epoch)) if epoch == work.tree.epoch);
+        // Without a readable index, the replica itself is read.
         Self(work.reader(INDEX).ok().take_if(is_current))
     }
 
@@ -51,8 +53,9 @@ impl Index {
 /// row.
 pub fn await_tick(work: &Workspace) -> Result<()> {
     let ctime = |stat: Metadata| (stat.ctime(), stat.ctime_nsec());
-    let Ok(written) = fs::metadata(work.path(INDEX)).map(ctime) else {
-        return Ok(());
+    let written = match fs::metadata(work.path(INDEX)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        found => ctime(found.on("inspect", work.path(INDEX))?),
     };
     let start = Instant::now();
     while start.elapsed() < MAX_TICK {

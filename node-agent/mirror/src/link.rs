@@ -128,6 +128,7 @@ impl<'a> Link<'a> {
                 .source()
                 .map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"));
             let record = Record::Failed(message.into(), error.is_permanent());
+            // A peer that does not get the record sees the stream end.
             let _ = self.output.write(&record).and_then(|()| self.output.flush());
         }
         error

@@ -96,6 +96,7 @@ fn reflinks(source: &Source<'_>, work: &Workspace) -> Result<Reflinks> {
     }
     let path = work.path(SCRATCH);
     let to = File::create(&path).on("create", &path)?;
+    // Whatever makes the trial fail, copying still works.
     match reflink(File::open(&path).on("open", &path)?.as_fd(), to.as_fd(), 0, 0) {
         Ok(_) => Ok(Reflinks::Available),
         Err(_) => Ok(Reflinks::Unavailable),

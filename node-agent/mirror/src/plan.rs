@@ -171,6 +171,7 @@ impl Planner<'_> {
             return Ok(());
         }
 
+        // Stored hashes are a cache. Without them, the file itself is read.
         let stored = content
             .filter(|_| is_file)
             .and_then(|content| Reader::open(self.work.hashes(content.digest)).ok());

@@ -115,6 +115,7 @@ fn receive_listing(work: &Workspace, link: &mut Link<'_>) -> Result<u128> {
 
 /// Yields the previous listing's pages with their hashes, as far as it is intact.
 fn stored_pages(work: &Workspace) -> impl Iterator<Item = (u128, Vec<u8>)> {
+    // The sender transfers the pages that the receiver does not offer.
     let mut listing = work.reader(LISTING).ok();
     std::iter::from_fn(move || match listing.as_mut()?.read() {
         Ok(Record::Page(page)) => Some((work.seed.hash(&page), page)),

@@ -324,6 +324,7 @@ pub struct Writer<W: Write = File> {
 impl Writer {
     pub fn create(path: PathBuf) -> Result<Self> {
         // An old file is removed and not truncated, because ext4 flushes a truncated file when it is closed.
+        // If the removal fails, the creation truncates the file after all.
         let _ = fs::remove_file(&path);
         let file = File::create(&path).on("create", &path)?;
         Ok(Self {
@@ -341,7 +342,8 @@ impl Writer {
     pub fn finish_as(self, to: PathBuf) -> Result<()> {
         let from = self.path.clone().unwrap_or_default();
         self.finish()?;
-        // The target is removed first, because ext4 flushes a file that replaces another.
+        // The target is removed first, because ext4 flushes a file that replaces another. If the removal
+        // fails, the rename replaces the target after all.
         let _ = fs::remove_file(&to);
         crate::crash_point();
         fs::rename(from, &to).on("replace", &to)

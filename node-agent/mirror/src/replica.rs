@@ -172,6 +172,7 @@ impl Replica {
         // the next pass or open repeats it.
         let is_settled = result.is_ok() || (work.remove(&[SCRATCH]).is_ok() && self.recover().is_ok());
         if is_settled && !self.needs_index {
+            // The result of the pass is the one to report, and the next pass cleans up again.
             let _ = clean(&work, result.as_ref().err());
         }
         result
@@ -224,6 +225,7 @@ impl Replica {
         // does not.
         let synced = syncfs(&self.lock).and_then(|()| rustix::fs::fsync(&self.lock));
         if synced.is_err() {
+            // The index may vouch for blocks that were lost. The failed sync is the error to report.
             let _ = fs::remove_file(self.dir.join(MIRROR).join(INDEX));
         }
         synced.on("sync", &self.dir)

@@ -337,6 +337,7 @@ fn is_skipped(entry: &Entry, warnings: &mut Vec<String>) -> Result<bool> {
 
 /// Returns the IDs under which unmapped owners appear; `None` if this user namespace maps all.
 fn overflow_ids() -> Option<(u32, u32)> {
+    // A map that cannot be read counts as partial, so owners are checked. 65534 is the default of the kernel.
     let read = |path: String| skiff_sys::file::read(path).unwrap_or_default();
     let is_whole = |kind| read(format!("/proc/self/{kind}_map")).contains("4294967295");
     let id = |kind| {

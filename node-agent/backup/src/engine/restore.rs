@@ -32,6 +32,7 @@ const PARALLEL_BLOBS: usize = 6;
 /// Prepares `tree` for a restore of the backup `id`. Returns whether it has files of that backup already.
 pub fn prepare_restore(tree: &Path, id: &str) -> Result<bool, Error> {
     let marker = tree.with_file_name("restoring");
+    // If the marker cannot be read, the restore starts over. That loses only files that the repository has.
     if fs::read_link(&marker).is_ok_and(|begun| begun == Path::new(id)) && tree.is_dir() {
         return Ok(true);
     }
@@ -110,7 +111,8 @@ impl Engine {
                 let inode = linked.entry((node.meta.device_id, node.meta.inode));
                 first = Some(inode.or_insert_with(|| path.to_owned())).filter(|first| *first != path);
             }
-            // A resumed restore keeps directories and the content of files, and recreates everything else.
+            // A resumed restore keeps directories and the content of files, and recreates everything else. An
+            // entry that cannot be inspected is not removed, and so its creation fails.
             let earlier = fs::symlink_metadata(path).ok().filter(|_| is_resumed);
             let is_kept = earlier.as_ref().is_some_and(|found| {
                 first.is_none() && (found.is_dir() && node.is_dir() || found.is_file() && node.is_file())
