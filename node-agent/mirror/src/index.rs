@@ -14,6 +14,7 @@ use crate::{
     blocks::{BLOCK, SMALL_FILE_BLOCKS},
     entry::{Entry, order},
     error::{Context as _, Result, shown},
+    limits::Limits,
     listing::Listing,
     record::{Content, Reader, Record, Row},
     workspace::{HASHES, INDEX, JOURNAL, SCRATCH, STAGE, Workspace},
@@ -74,10 +75,10 @@ pub fn await_tick(work: &Workspace) -> Result<()> {
 
 /// Checks that the tree has exactly the entries of the listing. Passes each to `visit`, with the content that
 /// the index had for it.
-pub fn verify(work: &Workspace, visit: &mut dyn FnMut(&Entry, Row) -> Result<()>) -> Result<()> {
+pub fn verify(work: &Workspace, limits: &Limits, visit: &mut dyn FnMut(&Entry, Row) -> Result<()>) -> Result<()> {
     let mut listing = Listing::open(work)?;
     let mut index = Index::open(work);
-    let mut walk = work.tree.walk();
+    let mut walk = work.tree.walk(limits);
     while let Some(wanted) = listing.next()? {
         let mismatch = || Error::Mismatch(shown(&wanted.path));
         let mut found = walk.next()?.ok_or_else(mismatch)?;
@@ -124,7 +125,7 @@ pub fn rebuild(work: &Workspace, control: &Control) -> Result<()> {
     };
     let mut filled = next_filled()?;
     index.write(&Record::Epoch(work.tree.epoch))?;
-    verify(work, &mut |entry, mut row| {
+    verify(work, &control.limits, &mut |entry, mut row| {
         control.check()?;
         if let Some((_, content)) = filled.take_if(|(path, _)| *path == row.path) {
             (row.content, filled) = (content, next_filled()?);

@@ -20,6 +20,7 @@ mod entry;
 mod error;
 mod fill;
 mod index;
+mod limits;
 mod link;
 mod listing;
 mod local;
@@ -39,6 +40,7 @@ pub mod xattr;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use self::limits::Limits;
 pub use self::{
     blocks::next_extent, disk::Floor, error::Error, replica::Replica, send::send, source::has_unmapped_owner,
 };
@@ -56,6 +58,7 @@ pub enum Pass {
 #[derive(Debug, Default)]
 pub struct Control {
     floor: Floor,
+    limits: Limits,
     is_cancelled: AtomicBool,
     bytes: AtomicU64,
     total_bytes: AtomicU64,

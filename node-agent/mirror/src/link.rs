@@ -14,9 +14,6 @@ use crate::{
 };
 
 const TURN_TIME: Duration = Duration::from_secs(1);
-const TURN_BYTES: u64 = if cfg!(test) { 256 << 10 } else { 64 << 20 };
-/// The bytes after which the receiver's turn ends, because the sender keeps them in memory.
-pub const BATCH_BYTES: u64 = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 /// An upper bound on the size of one record with its payload.
 pub const SLACK_BYTES: u64 = 2 << 20;
 /// The most pages of its previous listing that a receiver offers.
@@ -89,7 +86,7 @@ impl<'a> Link<'a> {
         self.control.check()?;
         self.output.write_with(record, payload)?;
         if self.turn.is_some_and(|(time, start)| {
-            self.output.position - start >= TURN_BYTES || time.elapsed() >= TURN_TIME
+            self.output.position - start >= self.control.limits.turn_bytes || time.elapsed() >= TURN_TIME
         }) {
             self.end_turn()?;
             self.control.set_bytes(self.await_turn()?);
@@ -116,7 +113,7 @@ impl<'a> Link<'a> {
             Error::Peer { .. } => return error,
             Error::Cancelled | Error::Malformed => {}
             _ => {
-                let limit = self.input.position + TURN_BYTES + SLACK_BYTES;
+                let limit = self.input.position + self.control.limits.turn_bytes + SLACK_BYTES;
                 while self.turn.is_none()
                     && self.input.position < limit
                     && self.control.check().and_then(|()| self.read()).is_ok()

@@ -53,7 +53,7 @@ pub fn make(work: &Workspace, digest: u128, reflinks: Reflinks, control: &Contro
         control,
         reflinks,
         overwrites_in_place: [EXT4, XFS, TMPFS].contains(&disk::filesystem(&work.stage)),
-        walk: work.tree.walk(),
+        walk: work.tree.walk(&control.limits),
         index: Index::open(work),
         out: work.writer(PLAN)?,
         doomed: None,

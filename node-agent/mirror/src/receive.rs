@@ -9,7 +9,7 @@ use crate::{
     error::Result,
     fill::Filler,
     index,
-    link::{BATCH_BYTES, End, Link, MAX_KNOWN_PAGES},
+    link::{End, Link, MAX_KNOWN_PAGES},
     plan,
     record::{Reader, Record, VERSION},
     workspace::{LISTING, PLAN, SCRATCH, Update, Workspace},
@@ -130,7 +130,7 @@ fn next_reply(link: &mut Link<'_>, plan: &mut Reader) -> Result<Record> {
             Record::More => link.await_turn()?,
             record => return Ok(record),
         };
-        let end = link.output.position + BATCH_BYTES;
+        let end = link.output.position + link.control.limits.batch_bytes;
         while link.output.position < end {
             match plan.read()? {
                 Record::Step(step) if step.entry.kind == Kind::File => link

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use skiff_support::AtomicFile;
 
 use crate::{
-    Control, Error, apply, crash_point,
+    Control, Error, Limits, apply, crash_point,
     entry::Seed,
     error::{Context as _, Result},
     index,
@@ -148,7 +148,7 @@ impl Replica {
             self.lock.sync_all().on("sync", &self.dir)?;
             let work = Workspace::open(&self.dir, Seed(self.state.seed), Update::Atomic)?;
             // The tree is verified but not indexed, because the blocks may have been on disk over a reboot.
-            self.redo(&work, || index::verify(&work, &mut |_, _| Ok(())))?;
+            self.redo(&work, || index::verify(&work, &Limits::default(), &mut |_, _| Ok(())))?;
             clean(&work, None)?;
         }
         Ok(())

@@ -10,7 +10,7 @@ use crate::{
     Control, Error, Pass, Summary,
     entry::Seed,
     error::{Result, shown},
-    link::{BATCH_BYTES, End, Link, MAX_KNOWN_PAGES, SLACK_BYTES},
+    link::{End, Link, MAX_KNOWN_PAGES, SLACK_BYTES},
     record::{BlockHash, Record, VERSION},
     source::{Source, Target},
 };
@@ -101,7 +101,7 @@ impl Sender<'_> {
             link.control.check()?;
             link.output.write(&Record::More)?;
             link.end_turn()?;
-            let limit = link.input.position + BATCH_BYTES + SLACK_BYTES;
+            let limit = link.input.position + link.control.limits.batch_bytes + SLACK_BYTES;
             loop {
                 match link.read()? {
                     Record::Turn(bytes) => {

@@ -10,7 +10,6 @@ use std::{
     path::{Path, PathBuf},
     sync::OnceLock,
     thread,
-    time::Duration,
 };
 
 use rustix::{
@@ -32,15 +31,10 @@ use crate::{
     xattr::Symlink,
 };
 
-/// The age from which a change time is trusted. It exceeds the tick of any filesystem, and the duration of a
-/// direct write.
-pub const SETTLE_TIME: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 3000 });
 /// The blocks that are flushed and compared between two checks for cancellation.
 pub const WINDOW: u64 = 2048;
 const MAX_THREADS: usize = 4;
 const MAX_WARNINGS: usize = 16;
-/// The mean number of entries in a page of the listing.
-const PAGE_ENTRIES: u128 = if cfg!(test) { 4 } else { 128 };
 const PAGE_BYTES: usize = 64 << 10;
 
 /// The replica's side of one file.
@@ -91,7 +85,7 @@ impl<'a> Source<'a> {
     /// only its own page.
     pub fn list(&mut self, emit: &mut dyn FnMut(Vec<u8>) -> Result<()>) -> Result<(u128, Summary)> {
         let seed = self.tree.seed;
-        let mut walk = self.tree.walk();
+        let mut walk = self.tree.walk(&self.control.limits);
         let mut page = Vec::new();
         let mut digest = 0;
         let mut summary = Summary::default();
@@ -118,7 +112,7 @@ impl<'a> Source<'a> {
             seed.extend(&mut digest, &[entry.digest(seed)]);
             summary.total_bytes = summary.total_bytes.saturating_add(entry.bytes);
             entry.put(&mut page);
-            if name.is_multiple_of(PAGE_ENTRIES) || page.len() >= PAGE_BYTES {
+            if name.is_multiple_of(self.control.limits.page_entries) || page.len() >= PAGE_BYTES {
                 emit(std::mem::take(&mut page))?;
             }
         }
@@ -133,7 +127,7 @@ impl<'a> Source<'a> {
             return Ok(());
         }
         let tree = Tree::open(&self.path, self.tree.seed)?;
-        let mut walk = tree.walk();
+        let mut walk = tree.walk(&self.control.limits);
         let mut stamps = 0;
         while let Some(entry) = walk.next()? {
             self.control.check()?;
@@ -162,7 +156,7 @@ impl<'a> Source<'a> {
             + i128::from(now.tv_nsec)
             - i128::from(stat.stx_ctime.tv_nsec);
         let mut stamp = 0;
-        if self.tracks_writes && stat.stx_size == size && age >= SETTLE_TIME.as_nanos() as i128 {
+        if self.tracks_writes && stat.stx_size == size && age >= self.control.limits.settle_time.as_nanos() as i128 {
             // This read waits for a write in progress, which sets the time first and holds the inode's lock
             // until it ends. XFS waits for that lock in a read; ext4 and Btrfs do in the search for data,
             // with which every caller starts.

@@ -18,14 +18,12 @@ use crate::{
     Error,
     entry::{Entry, Kind, MAX_OPEN_LINKS, MAX_PATH_BYTES, Seed, split},
     error::{Context as _, Result, shown},
+    limits::Limits,
     memory::Share,
     node::{self, Node},
     xattr,
 };
 
-/// The memory limit of a walk, for the names in the directories that it is in, and the paths of inodes with
-/// further names.
-const MAX_WALK_BYTES: usize = if cfg!(test) { 256 << 10 } else { 96 << 20 };
 const LINK_OVERHEAD_BYTES: usize = 96;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
@@ -89,7 +87,7 @@ impl Tree {
         }
     }
 
-    pub fn walk(&self) -> Walk<'_> {
+    pub fn walk(&self, limits: &Limits) -> Walk<'_> {
         let root = Level {
             path_length: 0,
             names: vec![0],
@@ -102,6 +100,7 @@ impl Tree {
             levels: vec![root],
             links: BTreeMap::new(),
             memory: 0,
+            max_memory: limits.walk_bytes,
             share: Share::default(),
         }
     }
@@ -172,6 +171,7 @@ pub struct Walk<'a> {
     /// The first path of each inode, and the number of its names that are yet to come.
     links: BTreeMap<Identity, (Box<[u8]>, u32)>,
     memory: usize,
+    max_memory: usize,
     share: Share,
 }
 
@@ -316,7 +316,7 @@ impl Walk<'_> {
 
     fn charge(&mut self, bytes: usize) -> Result<()> {
         self.memory += bytes;
-        if self.memory > MAX_WALK_BYTES || self.links.len() > MAX_OPEN_LINKS {
+        if self.memory > self.max_memory || self.links.len() > MAX_OPEN_LINKS {
             return Err(Error::unsupported(
                 &self.path,
                 "there are too many names in one directory, or too many hard links",

@@ -33,7 +33,7 @@ fn feed(pair: &Pair, entries: &[(&str, Kind)], changes: &[Record]) -> Result<Sum
     let mut records = vec![Record::Hello(VERSION, true), Record::Turn(0)];
     let mut replica = Replica::open(&pair.dir)?;
     let mut reply = Vec::new();
-    let control = Control::default();
+    let control = test_control();
     replica
         .receive(&encode(&records)[..], &mut reply, None, &control)
         .unwrap_err();
@@ -146,7 +146,7 @@ fn a_sender_reads_only_regular_files_of_its_tree() {
             Pass::Live,
             &requests[..],
             &mut output,
-            &Control::default(),
+            &test_control(),
         )
         .unwrap_err();
         output.windows(6).any(|bytes| bytes == b"secret")

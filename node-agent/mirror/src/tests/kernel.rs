@@ -268,7 +268,7 @@ fn with_rootless(
 
 #[test]
 fn ids_are_those_of_the_user_namespace_and_unmapped_ones_are_errors() {
-    let control = Control::default();
+    let control = test_control();
     let give = |dir: &Path, stream: &UnixStream| send(dir, Pass::Still, stream, stream, &control);
     let take =
         |dir: &Path, stream: &UnixStream| Replica::open(dir)?.receive(stream, stream, Some("1"), &control);

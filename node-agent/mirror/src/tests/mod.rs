@@ -21,10 +21,25 @@ use tempfile::TempDir;
 
 use self::trees::{Mutator, Snapshot, snapshot};
 use crate::{
-    Control, Error, Pass, Replica, Summary, blocks::BLOCK, error::Result, send, source::SETTLE_TIME,
+    Control, Error, Pass, Replica, Summary, blocks::BLOCK, error::Result, limits::Limits, send,
 };
 
 const MIB: u64 = 1 << 20;
+const SMALL_LIMITS: Limits = Limits {
+    turn_bytes: 256 << 10,
+    batch_bytes: 1 << 10,
+    settle_time: std::time::Duration::from_millis(20),
+    page_entries: 4,
+    walk_bytes: 256 << 10,
+};
+
+/// Returns a control with which small trees take several turns, batches and pages.
+fn test_control() -> Control {
+    Control {
+        limits: SMALL_LIMITS,
+        ..Control::default()
+    }
+}
 
 thread_local! {
     static HOOK: RefCell<Option<Box<dyn FnMut()>>> = const { RefCell::new(None) };
@@ -59,7 +74,7 @@ fn killed_at<T>(point: u64, run: impl FnOnce() -> T) -> Option<T> {
 
 /// Lets all change times become old enough to be trusted.
 fn settle() {
-    thread::sleep(2 * SETTLE_TIME);
+    thread::sleep(2 * SMALL_LIMITS.settle_time);
 }
 
 fn shell(dir: &Path, script: &str) -> String {
@@ -139,11 +154,11 @@ impl Pair {
                     pass,
                     down.0.take(limits[0]),
                     up.1,
-                    &Control::default(),
+                    &test_control(),
                 )
             });
             let received = Replica::open(&self.dir).and_then(|mut replica| {
-                replica.receive(up.0.take(limits[1]), down.1, label, &Control::default())
+                replica.receive(up.0.take(limits[1]), down.1, label, &test_control())
             });
             [sender.join().unwrap(), received]
         })
@@ -164,12 +179,12 @@ impl Pair {
     }
 
     fn copy(&self, pass: Pass) -> Result<Summary> {
-        Replica::open(&self.dir)?.copy_from(&self.source, pass, &Control::default())
+        Replica::open(&self.dir)?.copy_from(&self.source, pass, &test_control())
     }
 
     fn checkpoint(&self, label: &str) -> Result<Summary> {
         let mut replica = Replica::open(&self.dir)?;
-        let summary = replica.copy_from(&self.source, Pass::Still, &Control::default())?;
+        let summary = replica.copy_from(&self.source, Pass::Still, &test_control())?;
         replica.seal(label).map(|()| summary)
     }
 

@@ -190,11 +190,11 @@ fn a_label_needs_a_still_pass_and_the_tree() {
     let mut replica = Replica::open(&pair.dir).unwrap();
     assert!(matches!(Replica::open(&pair.dir), Err(Error::Busy)));
     replica
-        .copy_from(&pair.source.join("missing"), Pass::Still, &Control::default())
+        .copy_from(&pair.source.join("missing"), Pass::Still, &test_control())
         .unwrap_err();
     assert_eq!(replica.label(), Some("1"));
     replica
-        .copy_from(&pair.source, Pass::Live, &Control::default())
+        .copy_from(&pair.source, Pass::Live, &test_control())
         .unwrap();
     assert!(matches!(replica.seal("3"), Err(Error::NotStill)) && replica.label().is_none());
     drop(replica);
@@ -208,7 +208,7 @@ fn a_label_needs_a_still_pass_and_the_tree() {
 #[test]
 fn a_pass_shows_progress_and_stops_when_cancelled() {
     let pair = Pair::new();
-    let control = Arc::new(Control::default());
+    let control = Arc::new(test_control());
     pair.write("file", 0, 4 * MIB);
     let observer = control.clone();
     let cancel = move || {
@@ -235,5 +235,20 @@ fn only_an_unlabelled_tree_is_discarded() {
     assert!(!pair.data().exists());
     pair.checkpoint("1").unwrap();
     discard();
+    pair.assert_equal();
+}
+
+#[test]
+fn a_pass_with_the_shipped_limits_is_exact() {
+    let pair = Pair::new();
+    pair.write("file", 0, 2 * MIB);
+    thread::scope(|scope| {
+        let up = io::pipe().unwrap();
+        let down = io::pipe().unwrap();
+        let source = &pair.source;
+        scope.spawn(move || send(source, Pass::Still, down.0, up.1, &Control::default()).unwrap());
+        let mut replica = Replica::open(&pair.dir).unwrap();
+        replica.receive(up.0, down.1, Some("1"), &Control::default()).unwrap();
+    });
     pair.assert_equal();
 }
