@@ -114,7 +114,7 @@ impl Hold {
     ) -> Self {
         let gate = Arc::new(Gate {
             config: config.clone(),
-            uplink_address: egress::uplink_address(config),
+            uplink_address: egress.uplink_address,
             egress: egress.status(),
             outbound: egress.outbound(),
             proxy,

@@ -439,7 +439,8 @@ pub(crate) fn leads_elsewhere(address: IpAddr, interface: u32) -> Result<bool, R
 }
 
 /// Returns the gateway to which the namespace of `netlink` sends packets from its address `from` to `to`;
-/// `None` if there is no route, or one without a gateway.
+/// `None` if there is no route, or one without a gateway. The kernel reports a missing route as an error, so
+/// any failure counts as that.
 pub(crate) fn next_hop(netlink: &mut Netlink, from: IpAddr, to: IpAddr) -> Option<IpAddr> {
     // The attributes follow struct rtmsg.
     const HEADER_BYTES: usize = 12;
@@ -510,13 +511,22 @@ pub(crate) fn use_given_ipv6() -> Result<(), Refused> {
     Ok(())
 }
 
+/// Sets a sysctl that the network works without, and only logs a failure. A kernel may lack the sysctl, as one
+/// without IPv6 does.
+pub(crate) fn optional_sysctl(name: &str, value: &str) {
+    if let Err(error) = sysctl(name, value) {
+        tracing::debug!(%error, name, "failed to set an optional sysctl");
+    }
+}
+
 /// Gives the calling thread's namespace a congestion control made for short paths. A new namespace inherits
 /// the host's, and bbr, made for WANs, loses a third and more on veth.
 pub(crate) fn set_congestion_control() {
     const NAME: &str = "ipv4/tcp_congestion_control";
+    // The setting affects only speed, so a failure to read or write it is ignored.
     let inherited = fs::read_to_string(format!("/proc/sys/net/{NAME}")).unwrap_or_default();
     if inherited.trim().starts_with("bbr") && sysctl(NAME, "cubic").is_err() {
         // Every kernel has reno.
-        let _ = sysctl(NAME, "reno");
+        optional_sysctl(NAME, "reno");
     }
 }

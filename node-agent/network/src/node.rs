@@ -120,13 +120,13 @@ pub(crate) fn set_up(config: &Config, node: PodAddress) -> Result<(), Refused> {
         Some(_) => set_up_ipv6()?,
         // One address family less to guard. Not there when booted without it.
         None => {
-            let _ = link::sysctl("ipv6/conf/default/disable_ipv6", "1");
+            link::optional_sysctl("ipv6/conf/default/disable_ipv6", "1");
         }
     }
-    let _ = link::sysctl("ipv4/ip_unprivileged_port_start", "0");
+    link::optional_sysctl("ipv4/ip_unprivileged_port_start", "0");
     // Other nodes count a denied UDP flow by its ICMP error. The kernel's limit on all errors together stays.
     for name in ["ipv4/icmp_ratelimit", "ipv6/icmp/ratelimit"] {
-        let _ = link::sysctl(name, "0");
+        link::optional_sysctl(name, "0");
     }
     link::set_congestion_control();
     let mut requests = vec![

@@ -248,26 +248,26 @@ pub(crate) async fn disconnect(node: &Namespace, address: Ipv4Addr) -> Result<()
 /// Prepares the calling thread's namespace, a pod's, for a new interface. The sysctls that the pod has set
 /// itself stay.
 fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
+    const PING_GROUPS: &str = "ipv4/ping_group_range";
     link::delete(INTERFACE)?;
     let is_own = |name: &str| own_sysctls.iter().any(|own| own == name);
     let default = |name: &str, value: &str| {
-        if is_own(name) {
-            return Ok(());
+        if !is_own(name) {
+            link::optional_sysctl(name, value);
         }
-        link::sysctl(name, value)
     };
     if address.v6.is_some() {
         link::use_given_ipv6()?;
     } else {
         // No link-local address and no search for routers on eth0; `::1` stays.
-        let _ = default("ipv6/conf/default/disable_ipv6", "1");
+        default("ipv6/conf/default/disable_ipv6", "1");
     }
     // As Kubernetes' container runtimes do: a container needs no capability for port 80 or ping.
-    let _ = default("ipv4/ip_unprivileged_port_start", "0");
-    let _ = default("ipv4/ping_group_range", "0 2147483647").or_else(|_| {
-        // Only groups mapped into the user namespace may be named.
-        default("ipv4/ping_group_range", "0 65535").or_else(|_| default("ipv4/ping_group_range", "0 0"))
-    });
+    default("ipv4/ip_unprivileged_port_start", "0");
+    // Only groups that are mapped into the user namespace may be named, so narrower ranges are tried next.
+    if !is_own(PING_GROUPS) && ["0 2147483647", "0 65535"].iter().all(|range| link::sysctl(PING_GROUPS, range).is_err()) {
+        link::optional_sysctl(PING_GROUPS, "0 0");
+    }
     // Only the proxy of release 0.3.0 needs these three, for the pods that it finds after a rollback. It sets
     // them only in new pods.
     for name in [
@@ -275,10 +275,10 @@ fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
         "ipv4/fwmark_reflect",
         "ipv6/fwmark_reflect",
     ] {
-        let _ = default(name, "1");
+        default(name, "1");
     }
-    let _ = default("ipv4/conf/all/route_localnet", "0");
-    let _ = default("ipv4/conf/default/route_localnet", "0");
+    default("ipv4/conf/all/route_localnet", "0");
+    default("ipv4/conf/default/route_localnet", "0");
     if !is_own("ipv4/tcp_congestion_control") {
         link::set_congestion_control();
     }

@@ -25,7 +25,7 @@ impl PodNetwork {
             translation.release();
         }
         // The sockets are closed on the namespace's thread, so that changes which were already queued there
-        // have ended too.
+        // have ended too. The call fails only if that thread has ended, and then its sockets are closed.
         let _ = self.node.run(netlink::close_idle).await;
     }
 

@@ -55,6 +55,8 @@ fn among(chains: &[BaseChain]) -> Option<Obstacle> {
     if let Some(chain) = chains.iter().find(filters) {
         return Some(Obstacle::Chain(chain.to_string()));
     }
+    // The file exists only while iptables-legacy is loaded. A firewall that is missed here still filters, so
+    // a failed read grants no access.
     let legacy = fs::read_to_string("/proc/thread-self/net/ip_tables_names").unwrap_or_default();
     let has_filter = legacy.lines().any(|table| table == "filter");
     has_filter.then_some(Obstacle::Legacy)

@@ -271,6 +271,7 @@ warn!("pods cannot ping external hosts: the host's sysctl net.ipv4.ping_group_ra
         let answers = Arc::clone(&to_world);
         let task = tokio::spawn(async move {
             let mut buffer = vec![0; MAX_PACKET_BYTES as usize];
+            // An error ends the flow as idleness does, and the next request begins another.
             while let Ok(Ok(length)) = timeout(IDLE, answers.recv(&mut buffer)).await {
                 if let Some(message) = reply(key, &buffer[..length])
                     && let Err(error) = to_pod.send(&message)

@@ -39,10 +39,10 @@ pub(crate) struct Masquerade {
 
 impl Masquerade {
     /// Returns the masquerading of a network, whether it is set up or not.
-    pub fn of(config: &Config) -> Self {
-        Self {
-            names: Names::of(&config.dir),
-        }
+    pub fn of(config: &Config) -> Result<Self, Error> {
+        Ok(Self {
+            names: Names::of(&config.dir)?,
+        })
     }
 
     /// Sets it up, or takes over what an earlier agent set up. A failure leaves nothing behind.
@@ -52,7 +52,7 @@ impl Masquerade {
         host: &Arc<Namespace>,
         hold: Option<Groups>,
     ) -> Result<Self, Error> {
-        let masquerade = Self::of(config);
+        let masquerade = Self::of(config)?;
         match masquerade.set_up(node, host, hold).await {
             Ok(()) => Ok(masquerade),
             Err(error) => {
@@ -116,11 +116,13 @@ impl Masquerade {
     /// Gives up turning forwarding off at the end.
     pub(super) async fn leave_forwarding_on(&self, host: &Namespace) {
         let name = self.names.host.clone();
-        let noted = host.run(move || match link::find(&name) {
-            Ok(Some(interface)) => link::ensure(&[link::set_alias(interface.index, IS_SHARED)]),
-            _ => Ok(()),
+        let noted = run_in_host(host, move || -> Result<(), Error> {
+            if let Some(interface) = link::find(&name).map_err(Error::of("find the host's interface"))? {
+                link::ensure(&[link::set_alias(interface.index, IS_SHARED)])?;
+            }
+            Ok(())
         });
-        if let Ok(Err(error)) = noted.await {
+        if let Err(error) = noted.await {
             warn!(%error, "forwarding will be turned off when this node is removed");
         }
     }

@@ -94,6 +94,8 @@ pub(crate) struct Egress {
     families: &'static [Family],
     /// The names of the veth pair through which the host reaches the cluster. `None` when rootless.
     way_in: Option<uplink::Names>,
+    /// The source address that the host sees of masqueraded pods.
+    pub uplink_address: IpAddr,
     relay: Relay,
     _tasks: Vec<Task>,
 }
@@ -164,7 +166,9 @@ impl Egress {
         } else {
             Vec::new()
         };
-        let way_in = (!config.rootless).then(|| uplink::Names::of(&config.dir));
+        let names = uplink::Names::of(&config.dir)?;
+        let uplink_address = names.node_address.into();
+        let way_in = (!config.rootless).then_some(names);
         if let Some(names) = &way_in
             && let Err(error) = host::grant_access(config, names, node, host).await
         {
@@ -179,6 +183,7 @@ impl Egress {
             watcher,
             families,
             way_in,
+            uplink_address,
             relay,
             _tasks: tasks,
         })
@@ -242,11 +247,6 @@ impl Egress {
     }
 }
 
-/// The source address that the host sees of masqueraded pods.
-pub(crate) fn uplink_address(config: &Config) -> IpAddr {
-    uplink::Names::of(&config.dir).node_address.into()
-}
-
 /// Builds the egress table of a family from the chain of the mode in use and the chains that hold SYNs.
 fn table(family: Family, chain: Chain, hold: Option<Groups>) -> Table<'static> {
     let holding = hold.into_iter().flat_map(|groups| groups.input_chains(family));
@@ -284,7 +284,7 @@ impl Ipv4Egress {
             (Some(way), _) => &[*way],
             (None, false) if config.machine.is_used() => &[Way::Sockets, Way::Masquerade, Way::Pasta],
             (None, false) if obstacle.is_some() => {
-                masquerade::Masquerade::of(config).leave_forwarding_on(host).await;
+                masquerade::Masquerade::of(config)?.leave_forwarding_on(host).await;
                 &[Way::Sockets, Way::Pasta, Way::Masquerade]
             }
             (None, false) => &[Way::Masquerade, Way::Sockets, Way::Pasta],
@@ -332,7 +332,7 @@ impl Ipv4Egress {
         }
         if way != Way::Masquerade && !config.rootless {
             // The node's table stays until it is replaced: without it, pods' connections would be refused.
-            masquerade::Masquerade::of(config).remove_from(host).await?;
+            masquerade::Masquerade::of(config)?.remove_from(host).await?;
         }
         Ok(())
     }

@@ -73,7 +73,7 @@ impl Pasta {
             })?,
             target: node::mount_point(&config.dir),
             log: config.dir.join("pasta.log"),
-            names: Names::of(&config.dir),
+            names: Names::of(&config.dir)?,
             node: Arc::clone(node),
             host: Arc::clone(host),
             hold,
@@ -241,6 +241,7 @@ impl Launcher {
 
     /// Returns the last line that pasta wrote.
     fn last_output_line(&self) -> String {
+        // The line only adds detail to the report of another failure.
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let last = text.lines().rfind(|line| !line.trim().is_empty());
         last.unwrap_or("no output").to_owned()
@@ -274,6 +275,7 @@ impl PastaProcess {
 
     /// Waits for the process to exit. May be cancelled.
     async fn ended(&self) {
+        // The wait only reaps the process, whose exit status the caller does not need.
         let _ = self.pidfd.readable().await;
         let _ = self.child.lock().wait();
     }

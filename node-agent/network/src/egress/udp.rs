@@ -101,6 +101,8 @@ pub(super) async fn start(family: Family, relay: &Relay) -> io::Result<(u16, Tas
                     let data = &buffer[..length];
                     // Sent before the flow's own socket was there to take it.
                     if let Some(flow) = flows.lock().get(&key) {
+                        // The pod sent this datagram before the flow had its own socket. If the send fails,
+                        // it is lost as on any network.
                         let _ = SockRef::from(&*flow.to_world).send(data);
                         continue;
                     }

@@ -42,10 +42,15 @@ pub(super) struct Names {
 impl Names {
     /// Returns the names of the network in `dir`, from its claimed number or else from the directory's hash.
     /// No two networks share a directory.
-    pub fn of(dir: &Path) -> Self {
-        let claimed = fs::read_to_string(dir.join(NUMBER_FILE)).ok();
-        let number = claimed.and_then(|text| text.trim().parse().ok());
-        Self::numbered(dir, number.unwrap_or_else(|| hash(dir)))
+    pub fn of(dir: &Path) -> Result<Self, Error> {
+        // The hash must not stand in for a number that cannot be read, because another network may have it.
+        let claimed = match fs::read_to_string(dir.join(NUMBER_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.map_err(Error::of("read the number of the host's interface"))?,
+        };
+        // Only a power loss leaves a file without a number, and no interface outlasts that.
+        let number = claimed.trim().parse().unwrap_or_else(|_| hash(dir));
+        Ok(Self::numbered(dir, number))
     }
 
     fn numbered(dir: &Path, number: u32) -> Self {
@@ -70,7 +75,7 @@ impl Names {
             .map_err(Error::of("keep the node namespace"))?;
         let dir = dir.to_owned();
         run_in_host(host, move || {
-            let first = Self::of(&dir).number;
+            let first = Self::of(&dir)?.number;
             for names in (first..first + NUMBERS).map(|number| Self::numbered(&dir, number)) {
                 link::ensure(&[link::add_veth_in_group(
                     &names.host,
@@ -157,7 +162,7 @@ mod tests {
     #[test]
     fn names_fit_an_interface_and_addresses_are_hosts_of_one_small_network() {
         for dir in ["/run/skiff/network", "/run/user/1000/skiff/network", ""] {
-            let names = Names::of(Path::new(dir));
+            let names = Names::numbered(Path::new(dir), hash(Path::new(dir)));
             assert!(names.host.len() <= 15, "{names:?}");
             let range = Ipv4Net::new(names.host_address, 30).unwrap().trunc();
             assert!(
@@ -166,5 +171,17 @@ mod tests {
             );
             assert_eq!(names.host_address.octets()[..2], [169, 254]);
         }
+    }
+
+    #[test]
+    fn the_hash_stands_in_only_for_a_number_that_was_never_claimed() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        assert_eq!(Names::of(dir).unwrap().number, hash(dir) % NUMBERS);
+        fs::write(dir.join(NUMBER_FILE), "7").unwrap();
+        assert_eq!(Names::of(dir).unwrap().host, "skiff-007");
+        fs::remove_file(dir.join(NUMBER_FILE)).unwrap();
+        fs::create_dir(dir.join(NUMBER_FILE)).unwrap();
+        Names::of(dir).unwrap_err();
     }
 }

@@ -99,6 +99,7 @@ impl<D: Dial> Answerer<D> {
             let seen = tokio::select! {
                 biased;
                 Some(ended) = tasks.join_next() => {
+                    // A task fails only by a panic, which the panic hook reports.
                     if let Ok(handshake) = ended {
                         held.remove(&handshake);
                     }

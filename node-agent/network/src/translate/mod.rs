@@ -116,7 +116,8 @@ impl Translation {
         let entered = Refused::of("enter the node namespace");
         let made = node.run(move || -> Result<_, Refused> {
             let log = Log::open(&group::ALL, HEADERS);
-            // A table whose failures cannot be monitored is not kept.
+            // A table whose failures cannot be monitored is not kept. Neither is one whose counters cannot be
+            // read; the proxy fills the new one.
             let is_earlier = log.is_ok() && ChainCounters::read().is_ok_and(|counted| !counted.is_empty());
             if !is_earlier {
                 set_up(pods)?;

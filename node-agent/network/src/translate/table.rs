@@ -121,7 +121,7 @@ pub(crate) fn set_up(pods: Ipv4Net) -> Result<(), Refused> {
         // The sysctls exist only once connection tracking is loaded.
         .and_then(|()| tune_tracking());
     if made.is_err() {
-        // Half of it would be worse than nothing.
+        // A partial table would be worse than none. The error of the set-up is the one to report.
         let _ = nftables::remove(TABLE, Family::V4);
     }
     made

@@ -62,6 +62,7 @@ impl Device {
     /// Uses the interface of a predecessor, so that its routes and queued packets stay.
     pub fn adopt(name: &str, mtu: u32, file: OwnedFd) -> Result<Self, Refused> {
         set_mtu(name, mtu)?;
+        // The descriptor is either a packet socket or a TUN device.
         if rustix::net::sockopt::socket_type(&file).is_err() {
             return Ok(Self {
                 file: file.into(),
@@ -117,6 +118,7 @@ impl Device {
         buffer.resize(MAX_FRAME_BYTES, 0);
         let length = (&self.file).read(buffer)?;
         let room = self.room();
+        // The buffer is longer than a header, so this always parses.
         let mut header = Header::parse(buffer).unwrap_or_default();
         if self.ethernet.is_some() {
             header.checksum_start = header.checksum_start.saturating_sub(ETHERNET_BYTES as u16);
@@ -164,7 +166,8 @@ impl AsRawFd for Device {
 /// Sets the MTU of an interface made by [`Device::open`].
 pub(crate) fn set_mtu(name: &str, mtu: u32) -> Result<(), Refused> {
     let mut requests = vec![link::set_mtu(link::index_of(name)?, mtu)];
-    // The far end receives regardless of its MTU, but its MTU must not limit the other direction.
+    // The far end receives regardless of its MTU, but its MTU must not limit the other direction. Only a veth
+    // pair has a far end.
     if let Ok(far) = link::index_of(&far_end(name)) {
         requests.push(link::set_mtu(far, mtu));
     }

@@ -203,6 +203,7 @@ impl Tunnel {
     pub fn stop(&self) {
         self.shared.signal_stop();
         for thread in self.threads.lock().drain(..) {
+            // The panic hook has reported a thread that has panicked.
             let _ = thread.join();
         }
     }
@@ -325,6 +326,7 @@ impl Shared {
             PollFd::new(fd, PollFlags::IN),
             PollFd::new(&self.stop, PollFlags::IN),
         ];
+        // A failed poll counts as a spurious wake-up.
         let _ = poll(&mut fds, timeout);
         fds[1].revents().is_empty()
     }
@@ -419,6 +421,7 @@ impl Shared {
         }
         peer.sends(packet);
         let to = to.unwrap_or_else(|| peer.endpoint());
+        // A packet that cannot be sent is lost as on any network, and its sender repeats it.
         let _ = self.socket.inner().send_to(packet, to);
     }
 
@@ -472,6 +475,7 @@ impl Shared {
                 Ok(parsed) => parsed,
                 Err(TunnResult::WriteToNetwork(cookie)) => {
                     if let Some(from) = from {
+                        // A peer that gets no cookie repeats its handshake.
                         let _ = self.socket.inner().send_to(cookie, from);
                     }
                     return None;
@@ -524,6 +528,7 @@ impl Shared {
                 && tunnel.stats().0.is_some()
                 && let TunnResult::WriteToNetwork(packet) = tunnel.encapsulate(&[], buffer)
             {
+                // A probe that cannot be sent counts as unanswered.
                 let _ = self.socket.inner().send_to(packet, peer.endpoint());
             }
         }

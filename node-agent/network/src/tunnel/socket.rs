@@ -91,6 +91,7 @@ impl Socket {
             };
             if !is_sent {
                 for packet in batch.bytes.chunks(batch.size) {
+                    // A packet that cannot be sent is lost as on any network.
                     let _ = self.socket.send_to(packet, to);
                 }
             }
