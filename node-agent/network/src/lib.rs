@@ -15,6 +15,7 @@ mod added_ranges;
 mod address;
 mod address_changes;
 mod announce;
+mod earlier_releases;
 mod egress;
 mod features;
 mod hold;

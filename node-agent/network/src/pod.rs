@@ -15,7 +15,7 @@ use netlink_packet_route::address::AddressScope;
 use skiff_netns_proxy::netns::Namespace;
 
 use crate::{
-    GATEWAY, GATEWAY_V6, PodAddress,
+    GATEWAY, GATEWAY_V6, PodAddress, earlier_releases,
     link::{self, Interface, LOOPBACK, Route, Segments},
     netlink::{Refused, Request},
     nftables::Family,
@@ -68,12 +68,7 @@ pub(crate) async fn connect(
     if let Some(outside) = find_node_end(node, address.v4).await? {
         is_connected = match &outside.alias {
             Some(alias) => *alias == connected,
-            // Releases up to 0.3.0 set no alias. They brought the pod's end up together with its routes.
-            None if outside.running => {
-                let found = pod.run(move || find_peer(&outside));
-                found.await.map_err(&run)??.is_some()
-            }
-            None => false,
+            None => earlier_releases::is_connected(pod, outside).await?,
         };
     }
     if is_connected {
@@ -102,7 +97,7 @@ async fn find_node_end(node: &Namespace, address: Ipv4Addr) -> Result<Option<Int
 }
 
 /// Returns the other end of a veth pair if it is in the calling thread's namespace, whatever its name.
-fn find_peer(outside: &Interface) -> Result<Option<Interface>, Refused> {
+pub(crate) fn find_peer(outside: &Interface) -> Result<Option<Interface>, Refused> {
     let all = link::list().map_err(Refused::of("inspect the pod's namespace"))?;
     let is_peer =
         |inside: &Interface| inside.peer == Some(outside.index) && outside.peer == Some(inside.index);
@@ -268,13 +263,7 @@ fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
     if !is_own(PING_GROUPS) && ["0 2147483647", "0 65535"].iter().all(|range| link::sysctl(PING_GROUPS, range).is_err()) {
         link::optional_sysctl(PING_GROUPS, "0 0");
     }
-    // Only the proxy of release 0.3.0 needs these three, for the pods that it finds after a rollback. It sets
-    // them only in new pods.
-    for name in [
-        "ipv4/tcp_fwmark_accept",
-        "ipv4/fwmark_reflect",
-        "ipv6/fwmark_reflect",
-    ] {
+    for name in earlier_releases::POD_SYSCTLS {
         default(name, "1");
     }
     default("ipv4/conf/all/route_localnet", "0");
