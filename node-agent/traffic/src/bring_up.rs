@@ -2,7 +2,9 @@
 //! that order.
 
 use std::{
+    fs, io,
     net::{IpAddr, SocketAddr},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -78,6 +80,22 @@ pub(crate) async fn run(
     }
 }
 
+/// Returns the names of the pods and commands that have an entry in the run directory.
+fn address_holders(run_dir: &Path) -> anyhow::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for dir in ["pods", crate::COMMANDS_DIR].map(|name| run_dir.join(name)) {
+        let entries = match fs::read_dir(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            entries => entries.with_context(|| format!("list {dir:?}"))?,
+        };
+        for entry in entries {
+            let entry = entry.with_context(|| format!("list {dir:?}"))?;
+            names.push(entry.file_name().to_string_lossy().into_owned());
+        }
+    }
+    Ok(names)
+}
+
 async fn try_bring_up(
     context: &Arc<Context>,
     state: &watch::Sender<NetworkStatus>,
@@ -90,12 +108,7 @@ async fn try_bring_up(
             let network = PodNetwork::start(wanted).await.context("pod network")?;
             // Frees the addresses of pods and commands that have no entry left. This precedes publishing the
             // network, so that no new pod has an address yet.
-            let dirs =
-                ["pods", crate::COMMANDS_DIR].map(|dir| std::fs::read_dir(context.config.run_dir.join(dir)));
-            let pods = dirs.into_iter().flatten().flatten().flatten();
-            let known: Vec<String> = pods
-                .filter_map(|pod| pod.file_name().into_string().ok())
-                .collect();
+            let known = address_holders(&context.config.run_dir)?;
             network
                 .retain(&known)
                 .await
@@ -161,4 +174,21 @@ async fn try_bring_up(
         dns,
     };
     Ok((outputs, dialer, peers))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pods_that_cannot_be_listed_do_not_count_as_gone() {
+        let run = tempfile::tempdir().unwrap();
+        let pods = run.path().join("pods");
+        assert!(address_holders(run.path()).unwrap().is_empty());
+        fs::create_dir_all(pods.join("uid")).unwrap();
+        assert_eq!(address_holders(run.path()).unwrap(), ["uid"]);
+        fs::rename(&pods, run.path().join("moved")).unwrap();
+        std::os::unix::fs::symlink(&pods, &pods).unwrap();
+        address_holders(run.path()).unwrap_err();
+    }
 }

@@ -162,7 +162,14 @@ impl Problems {
     /// Writes the events until the future is dropped. `file` lists those that a later call must mark as ended
     /// unless they still hold.
     pub async fn report(&self, client: Client, file: &Path) -> std::convert::Infallible {
-        let mut saved: OpenEvents = FORMAT.read(file).ok().flatten().unwrap_or_default();
+        let mut saved: OpenEvents = match FORMAT.read(file) {
+            Ok(saved) => saved.unwrap_or_default(),
+            // The file is replaced, because it serves only to mark events as ended before they expire.
+            Err(error) => {
+                debug!(error = skiff_support::chain(&error), "cannot read the open events");
+                OpenEvents::default()
+            }
+        };
         let mut schedule = Schedule::inheriting(saved.events.clone(), Instant::now());
         let mut changes = self.by_source.subscribe();
         changes.mark_changed();

@@ -15,6 +15,7 @@ use skiff_pod_spec::pod::{self, uid};
 use skiff_support::Backoff;
 use skiff_support::chain;
 use tokio::task::AbortHandle;
+use tracing::debug;
 
 use crate::{
     context::Context,
@@ -91,6 +92,7 @@ pub fn low_port_advice(error: &io::Error, port: u16) -> Option<String> {
 
 /// Returns the lowest port that an ordinary user may bind in this process's network namespace.
 pub fn lowest_unprivileged_port() -> u16 {
+    // Without the file, the default of the kernel applies. The kernel itself refuses a port that is too low.
     let text = std::fs::read_to_string("/proc/sys/net/ipv4/ip_unprivileged_port_start");
     text.ok()
         .and_then(|text| text.trim().parse().ok())
@@ -114,7 +116,18 @@ fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<S
                 "UDP" => skiff_netns_proxy::Protocol::Udp,
                 _ => return None,
             };
-            let address = port.host_ip.as_deref().and_then(|ip| ip.parse::<IpAddr>().ok());
+            let address = match port.host_ip.as_deref() {
+                None | Some("") => None,
+                Some(text) => match text.parse::<IpAddr>() {
+                    Ok(address) => Some(address),
+                    // The API does not validate the field. A port that is meant for one address must not
+                    // listen on all.
+                    Err(_) => {
+                        debug!(pod = pod::name(pod), host_ip = text, "ignoring a host port with an invalid hostIP");
+                        return None;
+                    }
+                },
+            };
             let address = address.filter(|ip| !ip.is_unspecified());
             let at = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
             let namespace = pod::namespace(pod);
@@ -255,5 +268,15 @@ mod tests {
         listen(&proxy, host_ports(&pod, [127, 0, 0, 1].into(), None), failed).await;
         assert!(taken.lock().is_none(), "it was taken at first");
         std::net::TcpStream::connect(address).expect("somebody listens");
+    }
+
+    #[test]
+    fn a_host_ip_that_does_not_parse_opens_no_port() {
+        let count = |host_ip: &str| {
+            let port = serde_json::json!({"containerPort": 80, "hostPort": 8080, "hostIP": host_ip});
+            let pod = serde_json::json!({"spec": {"containers": [{"name": "web", "ports": [port]}]}});
+            host_ports(&serde_json::from_value(pod).unwrap(), Ipv4Addr::LOCALHOST, None).len()
+        };
+        assert_eq!(["", "127.0.0.1", "localhost"].map(count), [1, 1, 0]);
     }
 }

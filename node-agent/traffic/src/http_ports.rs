@@ -50,6 +50,7 @@ impl Port {
 /// Ends listening for all holders of the socket, such as the monitor or systemd, which keep it across
 /// restarts of the agent.
 fn shut_down(socket: &TcpListener) {
+    // The call fails only for a socket that has stopped listening already.
     let _ = rustix::net::shutdown(socket, rustix::net::Shutdown::Both);
 }
 

@@ -361,8 +361,13 @@ impl Traffic {
             && let Err(error) = network.destroy().await
         {
             warn!(%error, "failed to remove the pod network");
-        } else {
-            let _ = std::fs::remove_file(pod_network::ranges_file(&self.context.config.run_dir));
+            return;
+        }
+        let path = pod_network::ranges_file(&self.context.config.run_dir);
+        if let Err(error) = std::fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            warn!(%error, ?path, "failed to remove the saved podCIDRs");
         }
     }
 

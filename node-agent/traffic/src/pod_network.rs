@@ -8,6 +8,7 @@ use std::{
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
 use skiff_pod_network::{DualRange, MachineAccess, PodNetwork};
+use tracing::warn;
 
 use crate::{config::Config, context::Context};
 
@@ -25,9 +26,10 @@ async fn pod_ranges(context: &Context) -> anyhow::Result<DualRange> {
     let node = nodes.wait_for(|node| cidrs(node).is_some()).await?.clone();
     let text = cidrs(&node).unwrap_or_default();
     let ranges = text.parse().with_context(|| format!("podCIDRs {text:?}"))?;
-    let _ = skiff_support::AtomicFile::new(&ranges_file(&context.config.run_dir))
-        .unsynced()
-        .write(text);
+    let path = ranges_file(&context.config.run_dir);
+    if let Err(error) = skiff_support::AtomicFile::new(&path).unsynced().write(text) {
+        warn!(%error, ?path, "failed to save the node's podCIDRs");
+    }
     Ok(ranges)
 }
 
@@ -36,9 +38,16 @@ pub(crate) fn ranges_file(run_dir: &Path) -> PathBuf {
     run_dir.join("pod-cidr")
 }
 
+/// Reads the cached podCIDRs. A file that is unusable is logged and counts as absent, because the Node has the
+/// original.
 fn saved_ranges(run_dir: &Path) -> Option<DualRange> {
-    let text = std::fs::read_to_string(ranges_file(run_dir)).ok()?;
-    text.trim().parse().ok()
+    let path = ranges_file(run_dir);
+    let ranges = match std::fs::read_to_string(&path) {
+        Ok(text) => text.trim().parse().map_err(anyhow::Error::from),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
+        Err(error) => Err(error.into()),
+    };
+    ranges.inspect_err(|error| warn!(%error, ?path, "ignoring the saved podCIDRs")).ok()
 }
 
 /// Returns the settings of the pod network. Waits until the node has podCIDRs.
@@ -76,9 +85,12 @@ fn network_with(config: &Config, pod_cidr: DualRange) -> skiff_pod_network::Conf
 /// # Errors
 /// The network cannot be entered or removed. Calling it again is harmless.
 pub async fn destroy_network(config: &Config) -> anyhow::Result<()> {
-    let Some(ranges) = saved_ranges(&config.run_dir).filter(|_| dir(config).exists()) else {
+    let Some(ranges) = saved_ranges(&config.run_dir) else {
         return Ok(());
     };
+    if !dir(config).try_exists().context("find the pod network")? {
+        return Ok(());
+    }
     let network = network_with(config, ranges);
     let network = PodNetwork::start(network).await.context("find the pod network")?;
     network.destroy().await.context("remove the pod network")

@@ -16,6 +16,7 @@ pub(super) struct NamedCertificate {
 impl From<Certificate> for NamedCertificate {
     fn from(certificate: Certificate) -> Self {
         let mut names = HashSet::new();
+        // A certificate whose names cannot be parsed is valid for no host.
         if let Ok((_, leaf)) = x509_parser::parse_x509_certificate(certificate.leaf())
             && let Ok(Some(extension)) = leaf.subject_alternative_name()
         {

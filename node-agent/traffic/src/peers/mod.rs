@@ -289,7 +289,10 @@ async fn open_listeners(
     let bind = |port| sockets::udp_socket(&host, (Ipv4Addr::UNSPECIFIED, port).into(), Locality::Assigned);
     let socket = match bind(port).await {
         Ok(socket) => socket,
-        Err(_) => bind(0).await.context("a UDP socket for the tunnel")?,
+        Err(error) => {
+            tracing::debug!(%error, port, "cannot bind the tunnel's port; choosing another");
+            bind(0).await.context("a UDP socket for the tunnel")?
+        }
     };
     socket.set_nonblocking(false).context("the tunnel's socket")?;
     let bound = socket.local_addr().context("the tunnel's port")?.port();

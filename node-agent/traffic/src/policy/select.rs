@@ -403,12 +403,29 @@ impl<'w> Evaluation<'w> {
     }
 }
 
-/// Returns the address ranges of an `ipBlock`.
+/// Returns the address ranges of an `ipBlock`. A block has none if its range or an exception does not parse,
+/// because leaving out the exception would admit its addresses.
 pub(crate) fn block(block: &IPBlock) -> Vec<AddressRange> {
-    let Ok(whole) = block.cidr.parse() else {
-        return Vec::new();
-    };
-    let except = block.except.iter().flatten();
-    let except: Vec<IpNet> = except.filter_map(|text| text.parse().ok()).collect();
-    policy::without(whole, &except)
+    let except: Result<Vec<IpNet>, _> = block.except.iter().flatten().map(|text| text.parse()).collect();
+    match (block.cidr.parse(), except) {
+        (Ok(whole), Ok(except)) => policy::without(whole, &except),
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_with_an_exception_that_does_not_parse_admits_nobody() {
+        let ranges = |except: &str| {
+            block(&IPBlock {
+                cidr: "10.0.0.0/8".into(),
+                except: Some(vec![except.into()]),
+            })
+        };
+        assert_eq!(ranges("10.1.0.0/16").len(), 2);
+        assert!(ranges("10.1.0.0/x").is_empty());
+    }
 }

@@ -170,8 +170,12 @@ pub(super) fn policy(config: &Config) -> Policy {
 /// Closes inherited listeners on skiff's own ports, which an older agent or one with other flags may have
 /// given to a Service.
 pub fn release_inherited(config: &Config, handover: &mut Handover) {
-    let Ok(host) = std::fs::metadata("/proc/self/ns/net") else {
-        return;
+    let host = match std::fs::metadata("/proc/self/ns/net") {
+        Ok(host) => host,
+        Err(error) => {
+            tracing::warn!(%error, "cannot identify the host's network namespace; keeping inherited listeners");
+            return;
+        }
     };
     let mut table = Table::new(policy(config));
     let mut claims = configured(config);

@@ -307,6 +307,7 @@ impl Node<'_> {
             Err(error) => {
                 let reason = chain(&error);
                 if is_held {
+                    // The first failure is the one to report. An address that stays expires with its lease.
                     let _ = self.stop_announcing(address).await;
                 }
                 self.remove(&lease).await;

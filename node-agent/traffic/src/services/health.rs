@@ -113,6 +113,7 @@ fn is_at(stream: &TcpStream, addresses: &[IpAddr]) -> bool {
             .iter()
             .any(|ip| ip.is_unspecified() || *ip == own.ip().to_canonical())
     };
+    // A client whose destination cannot be read is refused.
     addresses.is_empty() || stream.local_addr().is_ok_and(is_listed)
 }
 

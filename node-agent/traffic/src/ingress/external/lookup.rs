@@ -93,6 +93,7 @@ impl Lookups {
                 let _turn = turn;
                 resolver(&host)
             });
+            // A lookup that has panicked counts as failed.
             let found = lookup.await.unwrap_or_default();
             let has_failed = found.is_empty();
             if !has_failed {

@@ -110,6 +110,7 @@ impl Watches {
         }
         let mut hosts = machine_addresses(self.nodes.borrow().as_ref()?);
         hosts.extend(self.services.borrow().as_ref()?);
+        // The addresses of this machine are unknown after a failed read, which the next check repeats.
         hosts.extend(LocalAddresses::read().ok()?.all().chain(context.config.router));
         let mut pod_ranges = context.network_now()?.added_ranges();
         pod_ranges.push(context.config.cluster_cidr);

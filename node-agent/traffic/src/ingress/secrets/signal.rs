@@ -65,6 +65,8 @@ impl Follower {
     async fn next(&mut self) -> Signal {
         loop {
             if let Some(lines) = &mut self.lines {
+                // After a timeout, a failure or a line that does not parse, the watch resumes at the last
+                // revision.
                 if let Ok(Some(Ok(text))) = timeout(READ_TIMEOUT, lines.next()).await
                     && let Ok(Line { revision, buckets }) = serde_json::from_str(&text)
                 {

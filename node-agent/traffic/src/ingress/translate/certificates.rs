@@ -16,7 +16,11 @@ use crate::ingress::{
 };
 
 /// The certificate for a host that would otherwise get the certificate of a namespace that came later.
-static SELF_SIGNED: LazyLock<Option<Certificate>> = LazyLock::new(|| Certificate::self_signed().ok());
+static SELF_SIGNED: LazyLock<Option<Certificate>> = LazyLock::new(|| {
+    Certificate::self_signed()
+        .inspect_err(|error| tracing::warn!(%error, "cannot generate a self-signed certificate"))
+        .ok()
+});
 
 /// A Secret that an Ingress names for a host.
 struct Offer<'a> {

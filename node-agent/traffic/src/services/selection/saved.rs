@@ -38,6 +38,7 @@ pub(super) fn load(path: &Path) -> Option<BTreeSet<String>> {
 pub(super) async fn keep(path: PathBuf, mut selections: watch::Receiver<Interest>) {
     while selections.changed().await.is_ok() {
         let Interest::Only(keys) = selections.borrow_and_update().clone() else {
+            // A file that stays only gives the next agent its first selection, which that agent corrects.
             let _ = tokio::fs::remove_file(&path).await;
             continue;
         };
