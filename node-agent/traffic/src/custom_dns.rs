@@ -3,7 +3,7 @@
 //! The last valid version is kept on disk, for an agent that starts while the ConfigMap is broken or the API
 //! is down.
 
-use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fs, io, path::PathBuf, sync::Arc};
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -20,16 +20,16 @@ use skiff_pod_network::PodNetwork;
 use skiff_protocol::names::custom_dns::{CONFIG_MAP, NAMESPACE};
 use skiff_support::AtomicFile;
 use skiff_tasks::offload::in_place;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use crate::{
     context::Context,
+    earlier_releases,
     events::{Finder, Problem},
 };
 
 /// The saved ConfigMap, in the data directory.
 const FILE: &str = "coredns-custom.json";
-const FORBIDDEN_DELAY: Duration = Duration::from_secs(30);
 
 /// Applies the saved configuration, and follows the ConfigMap in the background.
 pub(crate) fn start(context: &Context, network: &PodNetwork, dns: Arc<Dns>) {
@@ -65,11 +65,7 @@ pub(crate) fn start(context: &Context, network: &PodNetwork, dns: Arc<Dns>) {
 
 /// Passes on each version of the ConfigMap, and an empty one if there is none.
 async fn follow(api: Api<ConfigMap>, apply: impl Fn(ConfigMap)) {
-    // Servers up to 0.2.0 answer 403 to nodes, and a watch would log that every few seconds.
-    while matches!(api.get(CONFIG_MAP).await, Err(kube::Error::Api(status)) if status.code == 403) {
-        debug!("the server does not offer custom DNS");
-        tokio::time::sleep(skiff_support::backoff::jittered(FORBIDDEN_DELAY)).await;
-    }
+    earlier_releases::wait_for_custom_dns(&api).await;
     let selector = format!("metadata.name={CONFIG_MAP}");
     let mut changes = retry::watch(api, watcher::Config::default().fields(&selector));
     let mut listed: Option<ConfigMap> = None;

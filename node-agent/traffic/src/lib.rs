@@ -23,6 +23,7 @@ mod config;
 mod context;
 mod custom_dns;
 mod data_path;
+mod earlier_releases;
 mod events;
 mod gateway;
 mod host_ports;

@@ -7,25 +7,19 @@ use std::{
     path::Path,
 };
 
-use k8s_openapi::api::core::v1::Node;
-use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use skiff_netns_proxy::Protocol;
-use skiff_protocol::{
-    gateway::{REPORT_ANNOTATION, Report, Socket},
-    names::ingress::LISTENERS,
-};
 use skiff_support::{
     AtomicFile,
     versioned::{Format, FormatError},
 };
 
 use super::{
-    claim::{Claim, Greeting, Role},
-    ingress_owner,
+    claim::{Claim, Role},
     registries::Trust,
     table::Table,
 };
+use crate::earlier_releases::EarlierPorts;
 
 /// The name of the file in the agent's data directory.
 pub const FILE: &str = "reserved-ports.json";
@@ -33,9 +27,6 @@ const FORMAT: Format = Format {
     version: 1,
     remedy: "the agent replaces it",
 };
-
-/// The owner of the Gateways' ports that an earlier release has recorded without their Gateways.
-const EARLIER_GATEWAYS: &str = "gateways";
 
 /// The content of the file.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,7 +40,7 @@ pub(super) struct Saved {
     #[serde(default)]
     pub trust: Trust,
     #[serde(flatten, skip_serializing)]
-    earlier: Earlier,
+    earlier: EarlierPorts,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -58,21 +49,6 @@ struct Holding {
     address: SocketAddr,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     udp: bool,
-}
-
-/// The open ports of the Ingress and of Gateways, as releases up to 0.4.0 record them in the file and in the
-/// Node.
-#[derive(Debug, Default, PartialEq, Deserialize)]
-pub(super) struct Earlier {
-    ingress: Option<IngressListeners>,
-    #[serde(default)]
-    gateways: Vec<Socket>,
-}
-
-#[derive(Debug, PartialEq, Deserialize)]
-struct IngressListeners {
-    http: Option<SocketAddr>,
-    https: Option<SocketAddr>,
 }
 
 fn protocol(is_udp: bool) -> Protocol {
@@ -106,7 +82,7 @@ impl Saved {
             server_ports: server_ports.clone(),
             holders: Some(holders),
             trust,
-            earlier: Earlier::default(),
+            earlier: EarlierPorts::default(),
         }
     }
 
@@ -139,46 +115,9 @@ impl Saved {
             };
             table.remember(owner, holdings.iter().map(claim).collect());
         }
-        self.earlier.restore(table);
-    }
-}
-
-impl Earlier {
-    /// Reads the annotations of a Node. One that does not parse names no port.
-    pub fn of(node: &Node) -> Self {
-        let annotation = |key| node.annotations().get(key).map_or("null", String::as_str);
-        let report: Report = serde_json::from_str(annotation(REPORT_ANNOTATION)).unwrap_or_default();
-        let located = |socket: &Socket| Socket {
-            address: socket.address.or(report.address),
-            ..*socket
-        };
-        Self {
-            ingress: serde_json::from_str(annotation(LISTENERS)).unwrap_or_default(),
-            gateways: report.open.iter().map(located).collect(),
+        for (owner, claims) in self.earlier.claims() {
+            table.remember(owner, claims);
         }
-    }
-
-    /// Makes the table remember the ports.
-    pub fn restore(&self, table: &mut Table) {
-        let ingress = self.ingress.iter();
-        for (greeting, address) in
-            ingress.flat_map(|open| [(Greeting::Http, open.http), (Greeting::Tls, open.https)])
-        {
-            let claim =
-                |at: SocketAddr| Claim::new(Role::Ingress(greeting), Protocol::Tcp, Some(at.ip()), at.port());
-            table.remember(ingress_owner(greeting), address.map(claim).into_iter().collect());
-        }
-        // The protocols of the listeners were not recorded, and this role shares a port with the Ingress
-        // whatever they are.
-        let claim = |socket: &Socket| {
-            Claim::new(
-                Role::PoolGateway,
-                protocol(socket.udp),
-                socket.address,
-                socket.port,
-            )
-        };
-        table.remember(EARLIER_GATEWAYS, self.gateways.iter().map(claim).collect());
     }
 }
 

@@ -44,11 +44,11 @@ pub use self::{
     rules::{Policy, RegistryServices},
 };
 use self::{
-    file::{Earlier, Saved},
+    file::Saved,
     registries::Trust,
     table::Table,
 };
-use crate::{config::Config, services};
+use crate::{config::Config, earlier_releases::EarlierPorts, services};
 
 /// The owner of the claims that do not change while the process runs.
 const OWN: &str = "skiff";
@@ -200,7 +200,9 @@ impl Ports {
         services: impl Iterator<Item = (&'a str, Vec<Claim>)>,
     ) {
         let mut state = self.state.lock();
-        Earlier::of(node).restore(&mut state.table);
+        for (owner, claims) in EarlierPorts::of(node).claims() {
+            state.table.remember(owner, claims);
+        }
         for (owner, claims) in services {
             state.table.remember(owner, claims);
         }

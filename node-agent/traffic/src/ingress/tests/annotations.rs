@@ -402,6 +402,7 @@ fn a_backend_behind_passthrough_gets_tls_from_the_proxy_only_for_plain_requests(
     assert_eq!(Vec::from_iter(has_tls), [(false, true), (true, false)]);
 }
 
+/// The scenarios are a Python file, so no lint or type of this crate can check them.
 #[test]
 fn every_implemented_annotation_is_compared_with_ingress_nginx() {
     const FILE: &str = "tests/compare/proxying/annotated/scenarios.py";
