@@ -26,6 +26,7 @@ pub struct SpareDescriptor(Mutex<Option<File>>);
 
 impl Default for SpareDescriptor {
     fn default() -> Self {
+        // If the open fails, each call of `accept` tries it again.
         Self(Mutex::new(File::open("/dev/null").ok()))
     }
 }

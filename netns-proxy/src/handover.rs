@@ -54,6 +54,7 @@ impl Handover {
             .iter()
             .map(|(_, socket)| sockets::file_id(socket))
             .collect();
+        // A keeper without a timeout could block the start, so it gets no socket.
         let mut keeper = self
             .keeper
             .as_ref()
@@ -64,8 +65,9 @@ impl Handover {
                 Ok(_) if kept.contains(&sockets::file_id(&socket)) => {}
                 Ok(namespace) => {
                     if let Some(to) = keeper
-                        && send(to, namespace, &socket).is_err()
+                        && let Err(error) = send(to, namespace, &socket)
                     {
+                        tracing::warn!(%error, "failed to pass inherited listeners to their keeper");
                         keeper = None;
                     }
                     self.found.push((name, socket));
@@ -85,6 +87,7 @@ impl Handover {
     /// Closes the sockets in `namespace` whose address `is_needed` elsewhere.
     pub fn release(&mut self, namespace: u64, is_needed: impl Fn(SocketAddr) -> bool) {
         let unwanted = self.found.extract_if(.., |(name, socket)| {
+            // A socket whose address cannot be read stays open.
             let address = rustix::net::getsockname(socket).ok();
             let address = address.and_then(|address| SocketAddr::try_from(address).ok());
             name.parse() == Ok(namespace) && address.is_some_and(&is_needed)
@@ -99,6 +102,7 @@ impl Handover {
 /// backlog are reset.
 pub(crate) fn close(socket: impl AsFd) {
     if succession::phase() < Phase::Draining {
+        // The call fails only for a socket that has stopped listening already.
         let _ = rustix::net::shutdown(socket, Shutdown::Both);
     }
 }
@@ -153,10 +157,13 @@ impl Listeners {
         }
         let listener = namespace.listener(address, bind).await?;
         sockets::offer(id.to_string(), &listener);
-        if let Some(keeper) = &self.keeper
-            && let Ok(listener) = listener.try_clone()
-        {
-            let _ = keeper.send((id, listener));
+        if let Some(keeper) = &self.keeper {
+            match listener.try_clone() {
+                Ok(copy) => {
+                    let _ = keeper.send((id, copy));
+                }
+                Err(error) => tracing::debug!(%error, %address, "a listener will not outlive this process"),
+            }
         }
         Ok(listener)
     }

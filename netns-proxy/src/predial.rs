@@ -91,6 +91,7 @@ impl Predialer {
     /// `to` is not an address of this host.
     pub async fn for_other_node(&self, client: IpAddr, to: SocketAddr) -> Option<Predial> {
         let environment = self.0.upgrade()?;
+        // An address without a route is not one of this host.
         if !route(&environment, to.ip()).await.ok()?.is_local {
             return None;
         }

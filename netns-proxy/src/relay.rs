@@ -34,6 +34,7 @@ pub struct ByteCounts {
 
 /// Makes closing `stream` send a reset instead of an orderly end.
 pub fn abort(stream: &impl AsFd) {
+    // If the option is refused, the stream still ends, only without a reset.
     let _ = socket2::SockRef::from(stream).set_linger(Some(Duration::ZERO));
 }
 
@@ -47,6 +48,7 @@ fn now(stream: &impl AsFd, asked: PollFlags) -> PollFlags {
     let mut socket = [PollFd::new(stream, asked)];
     match poll(&mut socket, Some(&Timespec::default())) {
         Ok(_) => socket[0].revents(),
+        // A poll that does not wait fails only for lack of memory or by a signal, and then reports no event.
         Err(_) => PollFlags::empty(),
     }
 }
@@ -93,6 +95,7 @@ impl<'a> WatchedStream<'a> {
     /// Clears in the runtime the readiness that was consumed since `before`.
     fn clear_consumed(&self, before: Readiness) {
         let forget = |interest, flags| {
+            // The error of the closure only tells the runtime to clear the readiness.
             let _ = self.stream.try_io(interest, || {
                 // The runtime may already have seen a later event, and would not report it again.
                 match now(&self.stream, flags).contains(flags) {

@@ -75,6 +75,7 @@ fn has_room(file: &fs::File) -> bool {
 
 /// Opens the log, rotating it first if it is full.
 fn open(path: &Path) -> io::Result<fs::File> {
+    // A log that cannot be inspected is not rotated, and the open reports the cause.
     if fs::metadata(path).is_ok_and(|file| file.len() >= MAX_FILE_BYTES) {
         fs::rename(path, path.with_added_extension("1"))?;
     }

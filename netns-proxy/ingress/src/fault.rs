@@ -199,6 +199,8 @@ mod tests {
         assert_eq!(outcomes, [true, false, true, true, false]);
     }
 
+    /// This test searches the source, because Clippy cannot ban an associated constant of `StatusCode`, and
+    /// responses need that type for the statuses of backends.
     #[test]
     fn only_a_refusal_with_a_fault_names_the_status_502() {
         let mut paths = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];

@@ -107,6 +107,7 @@ impl Passwords {
             let _permit = permit;
             hash.matches(&password)
         });
+        // A check that has panicked refuses the password.
         let is_right = checking.await.unwrap_or(false);
         if is_right {
             file.verified.lock().insert(user.to_vec(), digest);

@@ -252,7 +252,21 @@ impl Upstream {
         let has_zone =
             |server: &Target| matches!(server.address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local());
         if servers.version != version || version.is_none() || servers.addresses.iter().any(has_zone) {
-            servers.addresses = name_servers(&self.resolv_conf)
+            let text = match std::fs::read(&self.resolv_conf) {
+                Ok(bytes) => {
+                    servers.version = version;
+                    String::from_utf8_lossy(&bytes).into_owned()
+                }
+                // The version is not recorded, so that the next query reads the file again.
+                Err(error) => {
+                    debug!(%error, path = ?self.resolv_conf, "failed to read the name servers");
+                    if servers.version.is_some() {
+                        return Arc::clone(&servers.addresses);
+                    }
+                    String::new()
+                }
+            };
+            servers.addresses = parse_servers(&text)
                 .into_iter()
                 .filter(|&address| address != self.own)
                 .map(|address| Target {
@@ -260,7 +274,6 @@ impl Upstream {
                     source: None,
                 })
                 .collect();
-            servers.version = version;
         }
         Arc::clone(&servers.addresses)
     }
@@ -408,6 +421,7 @@ fn keep_for(message: &Message) -> Option<Duration> {
 /// Returns the name servers that the C library would ask, given this file. Zones are looked up in the calling
 /// thread's network namespace. Source: resolv.conf(5).
 pub fn name_servers(resolv_conf: &Path) -> Vec<SocketAddr> {
+    // A file that cannot be read lists no server, so the default applies for this call.
     parse_servers(&String::from_utf8_lossy(
         &std::fs::read(resolv_conf).unwrap_or_default(),
     ))
@@ -594,5 +608,20 @@ mod tests {
         let (first, looped) = tokio::join!(upstream.resolve(CLIENT, &query, false, Some(&stub)), server);
         assert_eq!(first.unwrap().metadata.id, looped.unwrap().metadata.id);
         assert!(upstream.pending.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn the_servers_stay_while_their_file_cannot_be_read() {
+        let path = std::env::temp_dir().join(format!("skiff-resolv-{:x}", rand::random::<u64>()));
+        let mut upstream = upstream();
+        upstream.resolv_conf.clone_from(&path);
+        let servers = || Vec::from_iter(upstream.servers().iter().map(|server| server.address.to_string()));
+        std::fs::write(&path, "nameserver 192.0.2.1\n").unwrap();
+        let before = servers();
+        std::fs::remove_file(&path).unwrap();
+        std::fs::create_dir(&path).unwrap();
+        let after = servers();
+        std::fs::remove_dir(&path).unwrap();
+        assert_eq!([before, after], [["192.0.2.1:53"]; 2]);
     }
 }

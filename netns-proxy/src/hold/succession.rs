@@ -192,6 +192,7 @@ async fn report_use(gates: Arc<Gates>, mut locks: Locks) {
         }
         if let Some(Channel { writer, .. }) = gates.channel.get() {
             for gate in used {
+                // A report that is lost is repeated after the interval.
                 let _ = writer.try_send(format!("{USED}{}", gate.service).as_bytes());
             }
         }

@@ -31,6 +31,7 @@ pub(crate) type FileId = (u64, u64);
 static OFFERED: Mutex<BTreeMap<RawFd, (String, FileId)>> = Mutex::new(BTreeMap::new());
 static INHERITED: Mutex<BTreeMap<String, OwnedFd>> = Mutex::new(BTreeMap::new());
 
+/// Returns the identity of an open file. One whose identity cannot be read is not offered to a successor.
 pub(crate) fn file_id(file: impl AsFd) -> Option<FileId> {
     rustix::fs::fstat(file)
         .ok()

@@ -460,6 +460,7 @@ async fn begin(
         answers: AbortOnDropHandle::new(tokio::spawn(answers.forward(Arc::clone(flows)))),
         _share: share,
     };
+    // A datagram that cannot be sent is lost as on any network.
     let _ = flow.send(data);
     // The backend may have left while its socket was made; `Flows::retain` came too early to see this flow.
     if port.balancer.lock().contains(backend) {
@@ -543,6 +544,7 @@ impl Answers {
         if self.held.load.has_failed() {
             self.port.succeeded(&self.held.load);
         }
+        // An answer that cannot be sent is lost as on any network.
         let _ = self.socket.answer(&self.key, answer);
         *self.used.lock() = Instant::now();
         Ok(())

@@ -190,6 +190,7 @@ impl Relay {
 
     /// Reads one datagram, and forwards it on its flow. Returns it with its sender if it has no flow yet.
     fn receive(&self, buffer: &mut [u8]) -> Option<(SocketAddr, Ends, Box<[u8]>)> {
+        // An error means that no datagram waits, or concerns an earlier one.
         let (length, proxy) = try_recv_relayed(&self.socket.socket, buffer).ok()?;
         let ends = Ends::parse(&buffer[..length])?;
         let payload = &buffer[HEADER_BYTES..length];
@@ -271,6 +272,7 @@ impl Replies {
                 break;
             }
             with_scratch(|scratch| {
+                // The wait above handles the errors of the socket.
                 if let Ok(length) = self.from_backend.try_recv(scratch) {
                     *self.used.lock() = Instant::now();
                     send_back(&self.socket, self.proxy, REPLY, &scratch[..length]);

@@ -206,7 +206,7 @@ impl Worker {
                 continue;
             };
             if dialling.attempt.client.has_left() {
-                drop(self.remove(index));
+                self.remove(index);
             } else if dialling.attempt.is_late() {
                 self.refuse(index, &io::ErrorKind::TimedOut.into());
             } else {
@@ -250,7 +250,7 @@ impl Worker {
             Ok(()) => self.pump(index),
             Err(error) => {
                 warn!(%error, "failed to register a connection with epoll");
-                drop(self.remove(index));
+                self.remove(index);
             }
         }
     }

@@ -440,6 +440,7 @@ impl Worker {
 
     /// Runs the queued commands. Returns false to stop the worker.
     fn run_commands(&mut self) -> bool {
+        // The read only resets the counter, and fails if that is zero already.
         let _ = rustix::io::read(&self.mailbox().wake, &mut [0; 8]);
         let commands = std::mem::take(&mut *self.mailbox().commands.lock());
         for command in commands {
@@ -452,7 +453,8 @@ impl Worker {
                 Command::StopAccepting(_done) => self.set_accepting(false),
                 Command::Unlisten { id, _done } => {
                     if let Some(listener) = self.listeners.remove(&id) {
-                        // Another worker may hold it a little longer.
+                        // Another worker may hold it a little longer. The removal fails if this worker is not
+                        // accepting.
                         let _ = epoll::delete(&self.epoll, &listener.socket);
                         handover::close(&listener.socket);
                     }
@@ -483,6 +485,7 @@ impl Worker {
     fn register(&self, id: u32, listener: &Listener) {
         let flags = epoll::EventFlags::IN | epoll::EventFlags::EXCLUSIVE;
         if !self.accepts {
+            // The removal fails for a listener that is not registered.
             let _ = epoll::delete(&self.epoll, &listener.socket);
         } else if let Err(error) =
             epoll::add(&self.epoll, &listener.socket, Token::Listener(id).data(), flags)

@@ -129,7 +129,7 @@ impl Worker {
                 abort(&pair.client);
                 abort(&pair.backend);
                 debug!(service = %pair.held.port.service, backend = %pair.held.load.address, %error, "connection broke");
-                drop(self.remove(index));
+                self.remove(index);
             }
         }
     }

@@ -191,6 +191,7 @@ pub(super) async fn fetch(
         .send(&mut head, &mut body, Instant::now(), &mut caller)
         .await?;
     let (head, body) = response.into_parts();
+    // The head has the verdict. The body is read only so that the connection can be used again.
     let _ = timeout(BODY_TIMEOUT, Limited::new(body, MAX_BODY_BYTES).collect()).await;
     held.release(call.pool, call.group);
     Ok(head)

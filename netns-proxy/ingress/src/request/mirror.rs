@@ -44,6 +44,7 @@ pub(super) fn start(exchange: &Exchange, facts: &Facts, head: &Parts, body: &mut
                 call.http2 |= headers::is_grpc(&head.headers);
                 // A copy that is cut off is no fault of the mirror.
                 call.spares_backend = true;
+                // The outcome of a mirrored request affects no client.
                 let _ = timeout(TIMEOUT, fetch(&call, head, body, caller)).await;
             });
         }
