@@ -191,7 +191,7 @@ pub(crate) async fn hide(pod_dir: &Path) -> io::Result<()> {
     let dir = kubelet_dir(pod_dir);
     let pod_dir = pod_dir.to_owned();
     on_path(&dir.clone(), move || {
-        if !dir.try_exists()? {
+        if matches!(dir.try_exists(), Ok(false)) {
             return Ok(());
         }
         for plugin in PLUGINS {
