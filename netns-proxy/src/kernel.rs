@@ -48,7 +48,7 @@ pub struct Front {
 pub enum FailureKind {
     /// Nothing listens at the backend's address.
     Refused,
-    /// It has not answered for a second.
+    /// The backend has not answered for a second.
     Silent,
     /// The backend accepted the connection and reset it without an answer.
     Reset,
@@ -97,7 +97,7 @@ pub struct Counts {
     pub failures: u64,
     /// Total connections of each backend that currently has turns.
     pub given: HashMap<SocketAddrV4, u64>,
-    /// Those of `given` that a policy of this node denied.
+    /// The connections in `given` that a policy of this node denied.
     pub denied: HashMap<SocketAddrV4, u64>,
     /// Open connections of each backend that has any.
     pub in_flight: HashMap<SocketAddrV4, u64>,

@@ -121,7 +121,7 @@ pub struct BackendReport {
     pub connections: u64,
     /// The backend's connections and UDP flows that are still open.
     pub in_flight: u64,
-    /// Those of `connections` that a policy denied.
+    /// The part of `connections` that a policy denied.
     pub failures: u64,
     /// Whether its last connection failed.
     pub failing: bool,

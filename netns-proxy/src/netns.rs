@@ -263,7 +263,7 @@ impl Namespace {
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let (sender, outcome) = tokio::sync::oneshot::channel();
         self.send(work, move |result| drop(sender.send(result)));
-        outcome.await.unwrap_or_else(|_| Err(gone(&self.name)))
+        outcome.await.unwrap_or_else(|_| Err(thread_ended(&self.name)))
     }
 
     /// Runs `work` like [`Namespace::run`], for callers outside of async code.
@@ -276,7 +276,7 @@ impl Namespace {
     ) -> io::Result<T> {
         let (sender, outcome) = channel();
         self.send(work, move |result| drop(sender.send(result)));
-        outcome.recv().unwrap_or_else(|_| Err(gone(&self.name)))
+        outcome.recv().unwrap_or_else(|_| Err(thread_ended(&self.name)))
     }
 
     /// Returns an ID that is unique while the namespace exists, which it does as long as it has a socket.
@@ -473,7 +473,7 @@ pub fn listen(socket: &Socket, address: &SockAddr) -> io::Result<()> {
     socket.listen(BACKLOG)
 }
 
-fn gone(name: &str) -> io::Error {
+fn thread_ended(name: &str) -> io::Error {
     io::Error::other(format!("the thread of namespace {name} is gone"))
 }
 

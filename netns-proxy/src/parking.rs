@@ -14,11 +14,11 @@ use tokio::sync::oneshot;
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A parked value, and the sender whose drop tells its ticket that it was claimed.
-type Parked<V> = (V, oneshot::Sender<()>);
+type ParkedValue<V> = (V, oneshot::Sender<()>);
 
 /// Keeps values until the listener claims them or their [`Ticket`] is dropped. Values of one key are claimed
 /// oldest first.
-pub struct Parking<K, V>(Arc<Mutex<HashMap<K, VecDeque<Parked<V>>>>>);
+pub struct Parking<K, V>(Arc<Mutex<HashMap<K, VecDeque<ParkedValue<V>>>>>);
 
 impl<K, V> Default for Parking<K, V> {
     fn default() -> Self {

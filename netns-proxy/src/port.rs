@@ -58,7 +58,7 @@ pub(crate) struct ListenerRegistry(RwLock<HashMap<ListenerKey, Weak<Shared>>>);
 impl ListenerRegistry {
     /// Whether a connection to `to` from outside a pod reaches the proxy. `is_own` says whether `to` is an
     /// address of the connecting namespace.
-    pub fn leads_back(&self, protocol: Protocol, to: SocketAddr, is_own: impl FnOnce() -> bool) -> bool {
+    pub fn reaches_proxy(&self, protocol: Protocol, to: SocketAddr, is_own: impl FnOnce() -> bool) -> bool {
         let listened = self.0.read();
         let is_listened =
             |place, ip| listened.contains_key(&(protocol, place, SocketAddr::new(ip, to.port())));
@@ -583,20 +583,20 @@ mod tests {
     #[test]
     fn an_address_of_another_host_leads_there_though_each_host_listens_on_it() {
         let to: SocketAddr = "192.0.2.1:80".parse().unwrap();
-        let leads_back = |place, address, is_own| {
+        let reaches_proxy = |place, address, is_own| {
             let listened = ListenerRegistry(RwLock::new(
                 [((Protocol::Tcp, place, address), Weak::new())].into(),
             ));
-            listened.leads_back(Protocol::Tcp, to, || is_own)
+            listened.reaches_proxy(Protocol::Tcp, to, || is_own)
         };
         for (place, address) in [
             (ListenerScope::External, to),
             (ListenerScope::Host, to),
             (ListenerScope::Host, "[::]:80".parse().unwrap()),
         ] {
-            assert!(leads_back(place, address, true) && !leads_back(place, address, false));
+            assert!(reaches_proxy(place, address, true) && !reaches_proxy(place, address, false));
         }
-        assert!(leads_back(ListenerScope::Node, to, false), "a cluster address");
+        assert!(reaches_proxy(ListenerScope::Node, to, false), "a cluster address");
     }
 
     #[test]

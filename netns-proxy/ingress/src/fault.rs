@@ -156,14 +156,14 @@ fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
 
 /// The faults of one route and Service that have been reported lately.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Reported {
+pub(crate) struct ReportedFaults {
     /// The start of the current interval.
     since: Option<Instant>,
     /// One bit for each [`Fault`].
     faults: u32,
 }
 
-impl Reported {
+impl ReportedFaults {
     /// Notes a fault, and returns whether it is the first of its kind in the current interval.
     pub fn insert(&mut self, fault: Fault, now: Instant) -> bool {
         if self.since.is_none_or(|since| now >= since + REPORT_INTERVAL) {
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn each_fault_is_reported_once_in_an_interval() {
-        let mut reported = Reported::default();
+        let mut reported = ReportedFaults::default();
         let start = Instant::now();
         let later = start + REPORT_INTERVAL;
         let faults = [

@@ -54,7 +54,7 @@ use tracing::warn;
 
 use self::{
     access_log::AccessLog,
-    backend::Outside,
+    backend::OutsideResolver,
     buffer::Disk,
     front::{Admission, Memory, Servers},
     report::RouteLabels,
@@ -90,7 +90,7 @@ struct Shared {
     servers: Servers,
     challenges: OnceLock<Arc<dyn Challenges>>,
     faults: OnceLock<Arc<dyn FaultSink>>,
-    outside: Outside,
+    outside: OutsideResolver,
     rate_limiter: RateLimiter,
     access_log: Option<AccessLog>,
     unrouted: AtomicU64,
@@ -121,7 +121,7 @@ impl Proxy {
             servers: Servers::default(),
             challenges: OnceLock::new(),
             faults: OnceLock::new(),
-            outside: Outside::default(),
+            outside: OutsideResolver::default(),
             rate_limiter: RateLimiter::default(),
             unrouted: AtomicU64::new(0),
             shed: ShedCounter::new(

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use parking_lot::Mutex;
 
-use crate::fault::Reported;
+use crate::fault::ReportedFaults;
 
 /// Upper bounds of the latency buckets, in microseconds.
 pub(crate) const BOUNDS: [u64; 18] = [
@@ -33,7 +33,7 @@ pub(crate) struct Counters {
     /// 5xx responses, and others whose body the backend broke off.
     pub errors: u64,
     pub retries: u64,
-    pub reported: Reported,
+    pub reported: ReportedFaults,
     /// Times to the response headers.
     pub latency: Buckets,
     pub latency_sum: Duration,

@@ -19,7 +19,7 @@ pub(crate) struct Load {
     pub(super) given: AtomicU64,
     /// The connections assigned since the address became a backend.
     pub connections: AtomicU64,
-    /// Those of `connections` that a policy denied.
+    /// The part of `connections` that a policy denied.
     pub denials: AtomicU64,
     /// Consecutive failures.
     pub(super) failures: AtomicU32,

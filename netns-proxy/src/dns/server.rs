@@ -72,13 +72,13 @@ enum Lookup {
     /// The answer is complete.
     Ready(Message),
     /// The answer needs upstream servers.
-    Upstream(Box<Partial>),
+    Upstream(Box<PartialAnswer>),
     /// The answer needs endpoints, after which this question is looked up again.
     Deferred(Arc<Fetch>, Box<Message>),
 }
 
 /// A partial answer (perhaps an alias) and the query for the rest.
-struct Partial {
+struct PartialAnswer {
     answer: Message,
     query: Query,
     /// The name in `query` before it was rewritten.
@@ -234,7 +234,7 @@ impl Server {
                 Answer::Elsewhere => {
                     let mut rest = Query::query(route.name, query.query_type());
                     rest.set_query_class(DNSClass::IN);
-                    return Lookup::Upstream(Box::new(Partial {
+                    return Lookup::Upstream(Box::new(PartialAnswer {
                         answer,
                         query: rest,
                         name,
@@ -283,8 +283,8 @@ impl Server {
     }
 
     /// Adds the upstream servers' answer.
-    async fn complete(&self, client: IpAddr, partial: Partial) -> Message {
-        let Partial {
+    async fn complete(&self, client: IpAddr, partial: PartialAnswer) -> Message {
+        let PartialAnswer {
             mut answer,
             query,
             name,

@@ -88,7 +88,7 @@ impl Stub {
 }
 
 /// The result of a query in progress.
-type Pending = Arc<OnceCell<Option<Message>>>;
+type PendingQuery = Arc<OnceCell<Option<Message>>>;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
@@ -123,7 +123,7 @@ pub(crate) struct Upstream {
     first: AtomicUsize,
     cache: Mutex<Cache<Key, CacheEntry>>,
     /// The queries that wait for stub domains. Each holds a slot.
-    pending: Mutex<HashMap<Key, Pending>>,
+    pending: Mutex<HashMap<Key, PendingQuery>>,
     slots: Arc<SlotLimiter>,
     /// The slots for stub domains. They get only half of all slots, so that a silent stub domain leaves room
     /// for other names.

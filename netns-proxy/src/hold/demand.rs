@@ -54,7 +54,7 @@ pub(super) type Key = (u16, Option<IpAddr>);
 /// The receiver of the error with which a verdict ends a hold.
 pub(super) type Refusal = watch::Receiver<Option<HoldError>>;
 
-struct Asker {
+struct DemandTask {
     refusal: watch::Sender<Option<HoldError>>,
     _task: AbortOnDropHandle<()>,
 }
@@ -62,12 +62,12 @@ struct Asker {
 /// The tasks that repeat a Service's demands: one per distinct demand, shared by all clients with that
 /// demand.
 #[derive(Default)]
-pub(super) struct Askers(HashMap<Key, Asker>);
+pub(super) struct DemandTasks(HashMap<Key, DemandTask>);
 
-impl Askers {
+impl DemandTasks {
     pub fn join(&mut self, gate: &Gate, key: Key, was_denied: bool) -> Refusal {
-        if let Some(asker) = self.0.get(&key).filter(|asker| asker.refusal.borrow().is_none()) {
-            return asker.refusal.subscribe();
+        if let Some(task) = self.0.get(&key).filter(|task| task.refusal.borrow().is_none()) {
+            return task.refusal.subscribe();
         }
         let (refusal, joined) = watch::channel(None);
         let asking = ask(gate.gates.demands.clone(), gate.service.clone(), key);
@@ -78,13 +78,13 @@ impl Askers {
             }
             sender.send_replace(Some(asking.await));
         }));
-        self.0.insert(key, Asker { refusal, _task });
+        self.0.insert(key, DemandTask { refusal, _task });
         joined
     }
 
     pub fn leave(&mut self, key: Key, joined: Refusal) {
         drop(joined);
-        if self.0.get(&key).is_some_and(|asker| asker.refusal.is_closed()) {
+        if self.0.get(&key).is_some_and(|task| task.refusal.is_closed()) {
             self.0.remove(&key);
         }
         if self.0.is_empty() {

@@ -12,7 +12,7 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
-use super::{Gates, demand::Askers, pace::Pacer};
+use super::{Gates, demand::DemandTasks, pace::Pacer};
 use crate::Fetch;
 
 /// How long the attempts of a denied client are not counted, and for how many clients. A stream of attempts,
@@ -49,7 +49,7 @@ pub(super) struct State {
     pub held: usize,
     pub last_used: Instant,
     pub backends_changed: Instant,
-    pub askers: Askers,
+    pub demand_tasks: DemandTasks,
     /// The number of ended holds, by their metric label.
     pub outcomes: BTreeMap<&'static str, u64>,
     denials: HashMap<(u16, IpAddr), Instant>,
@@ -88,7 +88,7 @@ impl Gate {
                 held: 0,
                 last_used: Instant::now(),
                 backends_changed: Instant::now(),
-                askers: Askers::default(),
+                demand_tasks: DemandTasks::default(),
                 outcomes: BTreeMap::new(),
                 denials: HashMap::new(),
             }),

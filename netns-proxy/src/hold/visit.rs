@@ -222,7 +222,9 @@ impl Visit {
             deadline,
             retry: retry.subscribe(),
             turn: None,
-            refusal: state.askers.join(&self.gate, self.demand(), !self.is_counted),
+            refusal: state
+                .demand_tasks
+                .join(&self.gate, self.demand(), !self.is_counted),
             slot: Slot::Open {
                 _shares: shares.into(),
             },
@@ -234,7 +236,7 @@ impl Visit {
         let Some(hold) = self.hold.take() else { return };
         let mut state = self.gate.state.lock();
         state.held -= usize::from(matches!(hold.slot, Slot::Open { .. }));
-        state.askers.leave(self.demand(), hold.refusal);
+        state.demand_tasks.leave(self.demand(), hold.refusal);
         *state.outcomes.entry(outcome).or_default() += 1;
     }
 

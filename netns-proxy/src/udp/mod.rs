@@ -237,7 +237,7 @@ pub(crate) struct Flows {
     shares: Arc<SlotLimiter>,
     holder: fn(IpAddr) -> Holder,
     /// The time of the last eviction scan.
-    looked: Mutex<Option<Instant>>,
+    last_eviction: Mutex<Option<Instant>>,
 }
 
 impl Flows {
@@ -248,7 +248,7 @@ impl Flows {
             table: Mutex::default(),
             shares: SlotLimiter::budgeted(MAX_FLOWS, MAX_FLOWS_PER_CLIENT, pool, 1),
             holder: if inside { Holder::pod } else { Holder::outside },
-            looked: Mutex::default(),
+            last_eviction: Mutex::default(),
         }
     }
 
@@ -281,11 +281,11 @@ impl Flows {
     /// Evicts the longest idle flows, an eighth at most: the client's own if it has many.
     fn make_room(&self, table: &mut HashMap<Key, Flow>, client: Holder) {
         let now = Instant::now();
-        let mut looked = self.looked.lock();
-        if looked.is_some_and(|looked| now - looked < EVICTION_INTERVAL) {
+        let mut last_eviction = self.last_eviction.lock();
+        if last_eviction.is_some_and(|last_eviction| now - last_eviction < EVICTION_INTERVAL) {
             return;
         }
-        *looked = Some(now);
+        *last_eviction = Some(now);
         let is_own = |key: &Key| (self.holder)(key.client.ip()) == client;
         let is_heavy = table.keys().filter(|key| is_own(key)).count() >= HEAVY_CLIENT;
         let candidates = table.iter().filter(|(key, _)| !is_heavy || is_own(key));
@@ -309,7 +309,7 @@ impl Flows {
     }
 }
 
-enum Received {
+enum ReceiveOutcome {
     /// The datagram was forwarded on its flow, or dropped.
     Done,
     /// The first datagram of a new flow that is admitted.
@@ -343,9 +343,9 @@ pub(crate) async fn serve(port: Arc<Shared>, socket: ServiceSocket, flows: Arc<F
         }
         for _ in 0..TURNS {
             match receive(&port, &socket, &flows) {
-                Received::Done => {}
-                Received::Nothing => break,
-                Received::First(key, share, data) => {
+                ReceiveOutcome::Done => {}
+                ReceiveOutcome::Nothing => break,
+                ReceiveOutcome::First(key, share, data) => {
                     begin(&port, &socket, &flows, key, share, &data).await;
                 }
             }
@@ -354,13 +354,13 @@ pub(crate) async fn serve(port: Arc<Shared>, socket: ServiceSocket, flows: Arc<F
     }
 }
 
-fn receive(port: &Arc<Shared>, socket: &ServiceSocket, flows: &Flows) -> Received {
+fn receive(port: &Arc<Shared>, socket: &ServiceSocket, flows: &Flows) -> ReceiveOutcome {
     with_scratch(|scratch| {
         let (length, key) = match socket.try_recv(scratch) {
             Ok(received) => received,
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Received::Nothing,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return ReceiveOutcome::Nothing,
             // An ICMP error about an earlier answer.
-            Err(_) => return Received::Done,
+            Err(_) => return ReceiveOutcome::Done,
         };
         add(&port.metrics.received, length as u64);
         let mut table = flows.table.lock();
@@ -373,14 +373,14 @@ fn receive(port: &Arc<Shared>, socket: &ServiceSocket, flows: &Flows) -> Receive
                     port.failed(flow.backend);
                     table.remove(&key);
                 }
-                _ => return Received::Done,
+                _ => return ReceiveOutcome::Done,
             }
         }
         if let Some(share) = flows.place(&mut table, key.client.ip()) {
-            return Received::First(key, share, scratch[..length].into());
+            return ReceiveOutcome::First(key, share, scratch[..length].into());
         }
         add(&port.metrics.failures, 1);
-        Received::Done
+        ReceiveOutcome::Done
     })
 }
 
@@ -483,7 +483,7 @@ async fn connect(
         socket.set_ttl(relay::TTL.into())?;
     }
     let is_own = || socket.local_addr().is_ok_and(|from| from.ip() == backend.ip());
-    if port.listened.leads_back(port.protocol, backend, is_own) {
+    if port.listened.reaches_proxy(port.protocol, backend, is_own) {
         return Err(rustix::io::Errno::LOOP.into());
     }
     UdpSocket::from_std(socket)

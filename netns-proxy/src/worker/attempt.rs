@@ -57,7 +57,7 @@ pub(super) struct Attempt {
     pub from: SocketAddr,
     /// The address by which policies and the backend know the client.
     pub known_as: SocketAddr,
-    /// It connects to a cluster address.
+    /// Whether the client connects to a cluster address.
     pub inside: bool,
     begun: Instant,
     tried: Vec<SocketAddr>,

@@ -46,7 +46,7 @@ fn is_own(ip: IpAddr) -> bool {
 /// there is one.
 fn make_socket(port: &Shared, to: SocketAddr, client: Option<IpAddr>) -> io::Result<OwnedFd> {
     // A client's address is kept only towards pods, which are never the proxy itself.
-    if client.is_none() && port.listened.leads_back(port.protocol, to, || is_own(to.ip())) {
+    if client.is_none() && port.listened.reaches_proxy(port.protocol, to, || is_own(to.ip())) {
         return Err(Errno::LOOP.into());
     }
     let socket = tcp_socket(to)?;

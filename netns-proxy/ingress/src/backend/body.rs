@@ -21,7 +21,7 @@ const MAX_COPY_BYTES: usize = 1 << 20;
 /// buffer alive.
 const MIN_FRAME_BYTES: usize = 8 * 1024;
 
-type Polled = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
+type FramePoll = Poll<Option<Result<Frame<Bytes>, Refusal>>>;
 
 /// Data for a mirror; `None` is the end of the body.
 type Chunk = Option<(Bytes, OwnedSemaphorePermit)>;
@@ -46,12 +46,12 @@ pub(crate) enum RequestBody {
     #[default]
     Empty,
     Upload(Box<Upload>),
-    Buffered(Box<Buffered>),
+    Buffered(Box<BufferedBody>),
     Copy(mpsc::UnboundedReceiver<Chunk>),
 }
 
 /// A body that has been read from the client, completely or as far as there was room.
-pub(crate) struct Buffered {
+pub(crate) struct BufferedBody {
     reader: Reader,
     /// The part that the client has yet to send.
     rest: RequestBody,
@@ -131,7 +131,7 @@ impl RequestBody {
         if reader.remaining() > 0 {
             progress.lock().stage = Stage::AwaitsBackend;
             let rest = std::mem::take(self);
-            *self = Self::Buffered(Box::new(Buffered {
+            *self = Self::Buffered(Box::new(BufferedBody {
                 reader,
                 rest,
                 progress,
@@ -149,7 +149,7 @@ impl RequestBody {
 }
 
 impl Upload {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
+    fn poll(&mut self, cx: &mut Context<'_>) -> FramePoll {
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         if let Some(unread) = &mut self.unread
             && !matches!(polled, Poll::Ready(Some(_)))
@@ -204,8 +204,8 @@ impl Upload {
     }
 }
 
-impl Buffered {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
+impl BufferedBody {
+    fn poll(&mut self, cx: &mut Context<'_>) -> FramePoll {
         if self.reader.remaining() == 0 {
             return Pin::new(&mut self.rest).poll_frame(cx);
         }
@@ -231,7 +231,7 @@ impl Body for RequestBody {
     type Data = Bytes;
     type Error = Refusal;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> FramePoll {
         match &mut *self {
             Self::Empty => Poll::Ready(None),
             Self::Upload(upload) => upload.poll(cx),

@@ -45,10 +45,10 @@ const MAX_HASHED: usize = 8;
 /// No further backend is dialled after this many connect timeouts' worth of time.
 const CONNECT_BUDGET: u32 = 3;
 
-type Plain = Either<TcpStream, Box<dyn RemoteStream>>;
+type PlainStream = Either<TcpStream, Box<dyn RemoteStream>>;
 
 /// A connection to a backend.
-pub(crate) type Stream = Either<Plain, Box<TlsStream<Plain>>>;
+pub(crate) type Stream = Either<PlainStream, Box<TlsStream<PlainStream>>>;
 
 /// The timeouts for each [`Stage`] of a request before the response headers. `None` is no timeout.
 #[derive(Clone, Copy, Default)]
@@ -83,7 +83,7 @@ pub(crate) struct Call<'a> {
 }
 
 /// The connection that a response is arriving on.
-pub(crate) struct Held {
+pub(crate) struct ResponseConnection {
     /// `None` for a connection through the successor process, which is not pooled.
     backend: Option<(Lease, Key)>,
     sender: Sender,
@@ -91,7 +91,7 @@ pub(crate) struct Held {
     pub deadline: Option<Instant>,
 }
 
-impl Held {
+impl ResponseConnection {
     pub fn endpoint(&self) -> Option<SocketAddr> {
         self.backend.as_ref().map(|(lease, _)| lease.address())
     }
@@ -142,7 +142,7 @@ impl Call<'_> {
         body: &mut RequestBody,
         mut started: Instant,
         caller: &mut Caller,
-    ) -> Result<(Response<Incoming>, Held), Refusal> {
+    ) -> Result<(Response<Incoming>, ResponseConnection), Refusal> {
         let balancer = &self.group.balancer;
         let progress = body.progress();
         let is_replayable = body.is_end_stream() && head.method.is_idempotent();
@@ -205,7 +205,7 @@ impl Call<'_> {
             match outcome {
                 Ok(response) => {
                     balancer.succeeded(&lease);
-                    let held = Held {
+                    let held = ResponseConnection {
                         backend: Some((lease, key)),
                         sender,
                         deadline,
@@ -258,7 +258,7 @@ impl Call<'_> {
         &self,
         socket: TcpStream,
         request: Request<RequestBody>,
-    ) -> Result<(Response<Incoming>, Held), Refusal> {
+    ) -> Result<(Response<Incoming>, ResponseConnection), Refusal> {
         let stream = self.through_successor(socket, Some(self.alpn())).await?;
         let mut sender = handshake(stream, self.http2)
             .await
@@ -276,7 +276,7 @@ impl Call<'_> {
                 return Err(Refusal::BadGateway(fault));
             }
         };
-        let held = Held {
+        let held = ResponseConnection {
             backend: None,
             sender,
             deadline,

@@ -25,11 +25,11 @@ pub(crate) struct Group {
     epoch: AtomicU32,
     reach: Mutex<Reach>,
     is_h2c: AtomicBool,
-    ready: Mutex<Ready>,
+    ready: Mutex<ReadyAddresses>,
 }
 
 #[derive(Default)]
-struct Ready {
+struct ReadyAddresses {
     addresses: HashSet<SocketAddr>,
     /// The ready addresses by affinity token, built when the first affinity cookie arrives.
     by_token: Option<HashMap<Vec<u8>, SocketAddr>>,
@@ -43,7 +43,7 @@ impl Group {
     pub fn set(&self, group: &BackendGroup, reach: Reach) {
         *self.reach.lock() = reach;
         let ready = group.backends.iter().filter(|backend| !backend.terminating);
-        *self.ready.lock() = Ready {
+        *self.ready.lock() = ReadyAddresses {
             addresses: ready.map(|backend| backend.address).collect(),
             by_token: None,
         };
@@ -113,7 +113,7 @@ impl Group {
 
     /// Returns the ready endpoint that has this token.
     pub fn endpoint_of(&self, token: &[u8]) -> Option<SocketAddr> {
-        let Ready { addresses, by_token } = &mut *self.ready.lock();
+        let ReadyAddresses { addresses, by_token } = &mut *self.ready.lock();
         let index = || {
             addresses
                 .iter()

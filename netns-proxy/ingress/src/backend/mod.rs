@@ -11,9 +11,9 @@ mod spelling;
 pub use self::outside::is_permitted_outside;
 pub(crate) use self::{
     body::RequestBody,
-    call::{Call, Held, StageTimeouts, within},
+    call::{Call, ResponseConnection, StageTimeouts, within},
     caller::Caller,
     group::Group,
-    outside::Outside,
+    outside::OutsideResolver,
     pool::Pool,
 };

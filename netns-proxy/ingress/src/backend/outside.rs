@@ -38,14 +38,14 @@ struct Name {
     expires: Arc<tokio::sync::Mutex<Instant>>,
 }
 
-pub(crate) struct Outside {
+pub(crate) struct OutsideResolver {
     /// The cache, keyed by namespace, host and port, so that no namespace waits for a lookup in the queue of
     /// another.
     names: Mutex<LruCache<(String, String, u16), Name>>,
     lookups: Limiter,
 }
 
-impl Default for Outside {
+impl Default for OutsideResolver {
     fn default() -> Self {
         Self {
             names: Mutex::new(LruCache::unbounded()),
@@ -54,7 +54,7 @@ impl Default for Outside {
     }
 }
 
-impl Outside {
+impl OutsideResolver {
     /// Returns the permitted addresses of a server. Only those are dialled, so a name cannot change between
     /// check and use. Known addresses serve while they are looked up again, and if that fails.
     pub async fn resolve(&self, namespace: &str, host: &str, port: u16) -> Arc<Group> {

@@ -46,7 +46,7 @@ pub(super) struct Owner {
 pub(crate) struct Disk {
     directory: PathBuf,
     floor: Arc<dyn DiskFloor>,
-    ledger: Mutex<Ledger>,
+    usage: Mutex<DiskUsage>,
     operations: Limiter,
 }
 
@@ -55,14 +55,14 @@ impl Disk {
         Arc::new(Self {
             directory: config.buffer_dir.clone(),
             floor: Arc::clone(&config.buffer_floor),
-            ledger: Mutex::new(Ledger::new(config.buffer_bytes)),
+            usage: Mutex::new(DiskUsage::new(config.buffer_bytes)),
             operations: Limiter::new(Limits::new(MAX_OPERATIONS)),
         })
     }
 
     /// Returns the bytes in all files.
     pub fn held(&self) -> u64 {
-        self.ledger.lock().total
+        self.usage.lock().total
     }
 
     /// Creates a file, unless `expected` bytes would not fit now. It has no name, so the kernel removes it
@@ -78,7 +78,7 @@ impl Disk {
         let create = move || {
             let file = tempfile::tempfile_in(&disk.directory)?;
             let spare = disk.spare_bytes(&file)?;
-            disk.ledger.lock().check(&owner, expected, spare)?;
+            disk.usage.lock().check(&owner, expected, spare)?;
             let charge = Charge {
                 disk,
                 owner,
@@ -153,10 +153,7 @@ struct Charge {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.disk
-            .ledger
-            .lock()
-            .release(&self.owner, *self.bytes.get_mut());
+        self.disk.usage.lock().release(&self.owner, *self.bytes.get_mut());
     }
 }
 
@@ -173,7 +170,7 @@ impl BodyFile {
         let write = move || {
             let OpenFile { file, charge } = &*open;
             let spare = charge.disk.spare_bytes(file)?;
-            charge.disk.ledger.lock().take(&charge.owner, count, spare)?;
+            charge.disk.usage.lock().take(&charge.owner, count, spare)?;
             charge.bytes.fetch_add(count, Relaxed);
             file.write_all_at(&first, offset)?;
             file.write_all_at(&second, offset + first.len() as u64)
@@ -216,14 +213,14 @@ impl Drop for BodyFile {
 }
 
 /// The bytes in all files. A party that holds nothing has no entry.
-struct Ledger {
+struct DiskUsage {
     max_bytes: u64,
     total: u64,
     by_namespace: HashMap<Box<str>, u64>,
     by_client: HashMap<Holder, u64>,
 }
 
-impl Ledger {
+impl DiskUsage {
     fn new(max_bytes: u64) -> Self {
         Self {
             max_bytes,
@@ -283,35 +280,35 @@ mod tests {
 
     /// Takes single bytes from a file system that has `spare` bytes without the files, and returns their
     /// number.
-    fn flood(ledger: &mut Ledger, owner: &Owner, spare: u64) -> u64 {
-        let before = ledger.total;
-        while ledger.take(owner, 1, spare - ledger.total).is_ok() {}
-        ledger.total - before
+    fn flood(usage: &mut DiskUsage, owner: &Owner, spare: u64) -> u64 {
+        let before = usage.total;
+        while usage.take(owner, 1, spare - usage.total).is_ok() {}
+        usage.total - before
     }
 
     #[test]
     fn a_client_gets_a_third_of_the_budget_and_a_namespace_half() {
         // The first budget is the configured limit, and the second is half of the spare space.
         for (max_bytes, spare) in [(600, 1 << 40), (1 << 40, 1200)] {
-            let ledger = &mut Ledger::new(max_bytes);
-            assert_eq!(flood(ledger, &owner("red", 0), spare), 200);
-            assert_eq!(flood(ledger, &owner("green", 0), spare), 0);
-            let others = (1..100).map(|client| flood(ledger, &owner("red", client), spare));
+            let usage = &mut DiskUsage::new(max_bytes);
+            assert_eq!(flood(usage, &owner("red", 0), spare), 200);
+            assert_eq!(flood(usage, &owner("green", 0), spare), 0);
+            let others = (1..100).map(|client| flood(usage, &owner("red", client), spare));
             assert_eq!(others.sum::<u64>(), 100);
-            assert_eq!(flood(ledger, &owner("blue", 200), spare), 100);
+            assert_eq!(flood(usage, &owner("blue", 200), spare), 100);
         }
     }
 
     #[test]
     fn floods_of_many_namespaces_stay_within_the_budget_and_leave_no_entry() {
-        let ledger = &mut Ledger::new(u64::MAX);
+        let usage = &mut DiskUsage::new(u64::MAX);
         let owners = Vec::from_iter((0..50).map(|number| owner(&number.to_string(), number)));
-        let held = Vec::from_iter(owners.iter().map(|owner| flood(ledger, owner, 2000)));
-        assert!((900..=1000).contains(&ledger.total), "{}", ledger.total);
+        let held = Vec::from_iter(owners.iter().map(|owner| flood(usage, owner, 2000)));
+        assert!((900..=1000).contains(&usage.total), "{}", usage.total);
         for (owner, bytes) in owners.iter().zip(held) {
-            ledger.release(owner, bytes);
+            usage.release(owner, bytes);
         }
-        assert!(ledger.total == 0 && ledger.by_namespace.is_empty() && ledger.by_client.is_empty());
+        assert!(usage.total == 0 && usage.by_namespace.is_empty() && usage.by_client.is_empty());
     }
 
     #[test]
@@ -333,9 +330,9 @@ mod tests {
 
     #[test]
     fn nothing_fits_on_a_disk_without_spare_space_and_no_length_overflows() {
-        let mut ledger = Ledger::new(u64::MAX);
-        assert!(ledger.take(&owner("red", 0), 1, 0).is_err());
-        ledger.take(&owner("red", 0), 1, u64::MAX).unwrap();
-        assert!(ledger.check(&owner("red", 0), u64::MAX, u64::MAX).is_err());
+        let mut usage = DiskUsage::new(u64::MAX);
+        assert!(usage.take(&owner("red", 0), 1, 0).is_err());
+        usage.take(&owner("red", 0), 1, u64::MAX).unwrap();
+        assert!(usage.check(&owner("red", 0), u64::MAX, u64::MAX).is_err());
     }
 }

@@ -1,8 +1,8 @@
 //! The memory that the requests of a client may hold, from their first byte until their response begins.
 //!
-//! A connection holds a small allowance without taking a lock. The rest comes from a [`Ledger`], in which a
-//! client address may hold a part of what is free. So a lone client gets far more than a site needs, and a
-//! latecomer still finds room.
+//! A connection holds a small allowance without taking a lock. The rest comes from a [`MemoryBudget`], in
+//! which a client address may hold a part of what is free. So a lone client gets far more than a site needs,
+//! and a latecomer still finds room.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -19,12 +19,12 @@ use super::{
 };
 use crate::{config::MAX_HEADER_BYTES, refusal::Refusal};
 
-/// The bytes that a connection holds outside the ledger. They cover one usual request, and the descriptor
+/// The bytes that a connection holds outside the budgets. They cover one usual request, and the descriptor
 /// budget bounds their sum.
 const ALLOWANCE: usize = 8 * 1024;
-/// The bytes that a client may hold however full the ledger is. They cover a request with 16 KB of cookies.
+/// The bytes that a client may hold however full the budget is. They cover a request with 16 KB of cookies.
 const MIN_SHARE: usize = 64 * 1024;
-/// The bytes that a client may hold until the ledger is overdrawn by half. They cover the window of one
+/// The bytes that a client may hold until the budget is overdrawn by half. They cover the window of one
 /// HTTP/2 upload, or a few downloads, so that these go on during a flood from dozens of addresses.
 const RESERVED_SHARE: usize = STREAM_WINDOW as usize + 2 * MAX_HEADER_BYTES;
 /// The memory of a request or a response besides its head, and of a header besides its text.
@@ -33,22 +33,22 @@ const HEADER_BYTES: usize = 64;
 
 /// The memory accounting of all clients.
 pub(crate) struct Memory {
-    requests: Ledger,
-    /// The response heads and HTTP/2 data that clients have not read. Their ledger is separate, so that slow
+    requests: MemoryBudget,
+    /// The response heads and HTTP/2 data that clients have not read. Their budget is separate, so that slow
     /// downloads cause no request to be refused.
-    responses: Ledger,
+    responses: MemoryBudget,
     /// The buffers of HTTP/1 connections, which hyper never shrinks. Without room here, a connection closes
     /// after its response.
-    buffers: Ledger,
+    buffers: MemoryBudget,
     pub refused: ShedCounter,
 }
 
 impl Memory {
     pub fn new(size: usize) -> Self {
         Self {
-            requests: Ledger::new(size, 4),
-            responses: Ledger::new(size, 1),
-            buffers: Ledger::new(size / 4, 1),
+            requests: MemoryBudget::new(size, 4),
+            responses: MemoryBudget::new(size, 1),
+            buffers: MemoryBudget::new(size / 4, 1),
             refused: ShedCounter::new(
                 "skiff_ingress_memory_refusals_total",
                 "Requests, responses and connections that ended because their client held its share of memory",
@@ -58,20 +58,21 @@ impl Memory {
 
     /// Returns the bytes that all clients hold beyond their allowances.
     pub fn held(&self) -> usize {
-        let ledgers = [&self.requests, &self.responses, &self.buffers];
-        ledgers.iter().map(|ledger| ledger.held.lock().total).sum()
+        let budgets = [&self.requests, &self.responses, &self.buffers];
+        budgets.iter().map(|budget| budget.held.lock().total).sum()
     }
 }
 
-struct Ledger {
+/// The memory for one purpose, which all clients share.
+struct MemoryBudget {
     size: usize,
     /// A client may hold the free bytes divided by `divisor`.
     divisor: usize,
-    held: Mutex<Held>,
+    held: Mutex<MemoryUsage>,
 }
 
 #[derive(Default)]
-struct Held {
+struct MemoryUsage {
     total: usize,
     /// The bytes of each client. A client that holds nothing has no entry.
     by_client: HashMap<Holder, usize>,
@@ -85,7 +86,7 @@ pub(super) struct Payer {
     pub is_shared: bool,
 }
 
-impl Ledger {
+impl MemoryBudget {
     fn new(size: usize, divisor: usize) -> Self {
         Self {
             size,
@@ -131,14 +132,14 @@ pub(super) struct Account {
     input: usize,
     /// The number of HTTP/2 request bodies that may have data which no backend has taken.
     unread_bodies: usize,
-    /// The bytes charged to the ledger of requests for `waiting` and `input`.
+    /// The bytes charged to the budget of requests for `waiting` and `input`.
     charged: usize,
     /// The bytes of HTTP/2 response data that has not been written, plus `heads`.
     output: usize,
     /// An upper bound on the response heads that have not been written, and the largest of them.
     heads: usize,
     largest_head: usize,
-    /// The bytes charged to the ledger of buffers: the most that one request or response head has needed.
+    /// The bytes charged to the budget of buffers: the most that one request or response head has needed.
     buffers: usize,
 }
 

@@ -9,7 +9,7 @@ use super::{rate_limit::Slot, read_ahead::ReadAhead, send::BodyTimer};
 use crate::{
     Fault, Rule,
     access_log::Entry,
-    backend::{Call, Caller, Held},
+    backend::{Call, Caller, ResponseConnection},
     front::{OpenRequest, Worker},
     refusal::Refusal,
     routing::{Choice, Target},
@@ -25,7 +25,7 @@ pub(crate) struct Exchange {
     pub(super) hash: Option<u64>,
     pub(super) started: Instant,
     status: Option<StatusCode>,
-    pub(super) held: Option<Held>,
+    pub(super) held: Option<ResponseConnection>,
     pub(super) caller: Caller,
     /// Whether the request is a monitor's that found its Service asleep, which is no error of the route.
     pub(super) is_turned_away: bool,
@@ -157,7 +157,9 @@ impl Drop for Exchange {
             entry.service = self
                 .choice
                 .map(|choice| route.rule.backends[choice.index].service.clone());
-            entry.endpoint = entry.endpoint.or(self.held.as_ref().and_then(Held::endpoint));
+            entry.endpoint = entry
+                .endpoint
+                .or(self.held.as_ref().and_then(ResponseConnection::endpoint));
         }
         if let Some(held) = self.held.take() {
             held.release(&self.worker().pool, &self.target.groups[self.index()]);

@@ -9,7 +9,7 @@ use crate::{
     front::Client,
     peer::Origin,
     refusal::Refusal,
-    routing::{Routed, canonical_name},
+    routing::{RouteMatch, canonical_name},
 };
 
 pub(super) struct Facts {
@@ -52,7 +52,7 @@ impl Facts {
     }
 
     /// Routes `head` among the routes of this request's host and listener.
-    pub fn route(&self, client: &Client, head: &Parts) -> Result<Routed, Refusal> {
+    pub fn route(&self, client: &Client, head: &Parts) -> Result<RouteMatch, Refusal> {
         let ports = &client.proxy().ports;
         ports.route(client.peer.local, client.session.get(), &self.host(), head)
     }

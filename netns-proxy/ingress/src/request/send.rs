@@ -14,7 +14,7 @@ use tokio::time::{Sleep, sleep};
 use super::{Exchange, Facts, buffering};
 use crate::{
     Limits, Rule, Timeouts,
-    backend::{Call, Caller, Held, RequestBody, StageTimeouts, within},
+    backend::{Call, Caller, RequestBody, ResponseConnection, StageTimeouts, within},
     buffer::Writer,
     headers,
     refusal::Refusal,
@@ -102,7 +102,7 @@ async fn attempts(
     body: &mut RequestBody,
     started: Instant,
     caller: &mut Caller,
-) -> Result<((Response<Incoming>, Held), Option<Instant>), Refusal> {
+) -> Result<((Response<Incoming>, ResponseConnection), Option<Instant>), Refusal> {
     let end = finite(rule.limits.request).map(|limit| started + limit);
     let mut retries = 0;
     loop {

@@ -90,7 +90,7 @@ fn index(old: Option<&Arc<Tenants>>, routes: Vec<Arc<Route>>, registry: &mut Reg
 }
 
 /// A request's route, and the path that replaces its own.
-pub(crate) type Routed = (Arc<Target>, Option<String>);
+pub(crate) type RouteMatch = (Arc<Target>, Option<String>);
 
 /// The API by whose rules a table matches host names.
 #[derive(Clone, Copy, PartialEq)]
@@ -218,7 +218,7 @@ impl Router {
         }
     }
 
-    fn route(&self, name: &str, head: &Parts) -> Result<Routed, Refusal> {
+    fn route(&self, name: &str, head: &Parts) -> Result<RouteMatch, Refusal> {
         if self.matching == HostMatching::Gateway {
             return View::new(self.covering(name)).route(head);
         }
@@ -246,7 +246,7 @@ impl Router {
     }
 
     /// Routes a request as if the Ingress table had only the tenants of `namespace`.
-    fn route_alone(&self, namespace: &str, name: &str, head: &Parts) -> Result<Routed, Refusal> {
+    fn route_alone(&self, namespace: &str, name: &str, head: &Parts) -> Result<RouteMatch, Refusal> {
         let mut indexes = self.of_namespace(namespace, name);
         let mut view = View::new(once(indexes.next().ok_or(Refusal::NoRoute)?));
         // The nearest host with routes hides the broader routes of other namespaces, also of those in one
@@ -270,7 +270,7 @@ impl Router {
 }
 
 /// Returns `outcome`, or `None` if no route matched, which leaves the request to other routes.
-fn decided(outcome: Result<Routed, Refusal>) -> Option<Result<Routed, Refusal>> {
+fn decided(outcome: Result<RouteMatch, Refusal>) -> Option<Result<RouteMatch, Refusal>> {
     match outcome {
         Err(Refusal::NoRoute) => None,
         outcome => Some(outcome),

@@ -11,7 +11,7 @@ use http::request::Parts;
 use rustls::ServerConfig;
 
 use super::{
-    Routed, Table, Target, canonical_name,
+    RouteMatch, Table, Target, canonical_name,
     host_map::{HostMap, Map},
     paths::Paths,
 };
@@ -277,7 +277,7 @@ impl Ports {
         session: Option<&Session>,
         name: &str,
         head: &Parts,
-    ) -> Result<Routed, Refusal> {
+    ) -> Result<RouteMatch, Refusal> {
         let sites = self.sites.load();
         let port = self.port(&sites, local).ok_or(Refusal::NoRoute)?;
         let listener = port.listener(name);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use http::request::Parts;
 
 use super::{
-    Routed, Target,
+    RouteMatch, Target,
     paths::{Paths, Query},
 };
 use crate::{
@@ -46,7 +46,7 @@ impl<'a, I: Iterator<Item = &'a Paths> + Clone> View<'a, I> {
 
     /// Routes by the normalized path. The backend gets the client's spelling unless it could read that as a
     /// path of another route.
-    pub fn route(&self, head: &Parts) -> Result<Routed, Refusal> {
+    pub fn route(&self, head: &Parts) -> Result<RouteMatch, Refusal> {
         let query = Query::new(head);
         let routed = self.decide(&query);
         if query.steps.are_exhausted() {
@@ -91,7 +91,7 @@ impl<'a, I: Iterator<Item = &'a Paths> + Clone> View<'a, I> {
         })
     }
 
-    fn decide(&self, query: &Query<'_>) -> Result<Routed, Refusal> {
+    fn decide(&self, query: &Query<'_>) -> Result<RouteMatch, Refusal> {
         let select = |path: &[u8], reading| self.select(query, path, reading);
         let original = query.head.uri.path();
         if original.len() > MAX_PATTERN_INPUT && self.hosts.clone().any(Paths::has_patterns) {
