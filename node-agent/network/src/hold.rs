@@ -120,7 +120,7 @@ impl Hold {
             proxy,
             hosts: RwLock::default(),
         });
-        let is_forwarded = gate.egress.borrow().way != EgressMode::Sockets;
+        let is_forwarded = gate.egress.borrow().mode != EgressMode::Sockets;
         Self {
             readers: Mutex::new(Answerer::start(Arc::clone(&gate), sockets.logs, sockets.raw)),
             forward: Mutex::new(is_forwarded.then(|| Arc::new(Mutex::new(sockets.forward)))),
@@ -175,11 +175,11 @@ impl Dial for Gate {
                 None => Verdict::Ignore,
             };
         }
-        let way = self.egress.borrow().way;
-        if to.is_ipv6() || way == EgressMode::Sockets {
+        let mode = self.egress.borrow().mode;
+        if to.is_ipv6() || mode == EgressMode::Sockets {
             return self.outbound.dial(from, to, self.dial_host(to, None)).await;
         }
-        let masqueraded = way == EgressMode::Masquerade;
+        let masqueraded = mode == EgressMode::Masquerade;
         let source = masqueraded.then_some(self.uplink_address);
         self.dial_host(to, source).await
     }

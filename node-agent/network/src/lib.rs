@@ -73,8 +73,8 @@ use tracing::warn;
 pub use address::{DualRange, PodAddress};
 pub use address_changes::AddressChanges;
 pub use egress::{
-    MachineAccess, MachineRoute, OFFLINE_ADDRESS, Obstacle as EgressObstacle, Status as EgressStatus,
-    Way as EgressMode,
+    MachineAccess, MachineRoute, Mode as EgressMode, OFFLINE_ADDRESS, Obstacle as EgressObstacle,
+    Status as EgressStatus,
 };
 pub use features::NftablesFeature;
 pub use hold::HostAddresses;
@@ -303,7 +303,7 @@ impl PodNetwork {
         let hopper = |name| SharedThread::start(name, &node).map_err(Error::of("start a thread for pods"));
         let dialers = hopper("pods")?;
         let builders = hopper("attach")?;
-        let is_world_routed = egress.status().borrow().way != EgressMode::Sockets;
+        let is_world_routed = egress.status().borrow().mode != EgressMode::Sockets;
         let neighbours = run_in_host(&host, origin::HostNeighbours::open).await?;
         let network = Self {
             added,
@@ -376,7 +376,7 @@ impl PodNetwork {
 
     /// Returns the egress mode. IPv6 always uses sockets.
     pub fn egress(&self) -> EgressMode {
-        self.egress_status.borrow().way
+        self.egress_status.borrow().mode
     }
 
     /// Returns a watch of the egress status, which changes when a firewall appears on the host.

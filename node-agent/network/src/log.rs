@@ -61,7 +61,7 @@ impl LogSocket {
 /// Listens to groups.
 pub(crate) struct Log {
     socket: Netlink,
-    /// The same socket.
+    /// The log's socket, registered with the runtime.
     readable: AsyncFd<OwnedFd>,
     waiting: Mutex<VecDeque<LoggedPacket>>,
 }

@@ -210,12 +210,12 @@ impl PodNetwork {
         });
         let found = found.await.map_err(Error::of("find the MTU"))?;
         // Without a route to any of the hosts, Ethernet's MTU is assumed.
-        let way = found.unwrap_or(1500).min(65_000);
+        let path_mtu = found.unwrap_or(1500).min(65_000);
         let smallest = match self.config.pod_cidr.v6 {
             None => MIN_MTU,
             Some(_) => MIN_MTU_V6,
         };
-        Ok(way.saturating_sub(OVERHEAD_BYTES).max(smallest))
+        Ok(path_mtu.saturating_sub(OVERHEAD_BYTES).max(smallest))
     }
 
     /// Applies the current settings to the interfaces of all pods.

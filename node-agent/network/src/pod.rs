@@ -260,7 +260,11 @@ fn prepare(address: PodAddress, own_sysctls: &[String]) -> Result<(), Refused> {
     // As Kubernetes' container runtimes do: a container needs no capability for port 80 or ping.
     default("ipv4/ip_unprivileged_port_start", "0");
     // Only groups that are mapped into the user namespace may be named, so narrower ranges are tried next.
-    if !is_own(PING_GROUPS) && ["0 2147483647", "0 65535"].iter().all(|range| link::sysctl(PING_GROUPS, range).is_err()) {
+    if !is_own(PING_GROUPS)
+        && ["0 2147483647", "0 65535"]
+            .iter()
+            .all(|range| link::sysctl(PING_GROUPS, range).is_err())
+    {
         link::optional_sysctl(PING_GROUPS, "0 0");
     }
     for name in earlier_releases::POD_SYSCTLS {

@@ -54,7 +54,8 @@ impl PodNetwork {
                 .map_err(failed)?;
             let namespace = self.builders.namespace("stand-in", kept);
             let own = host::address(&self.config);
-            let close = move || nftables::replace(&own.all().map(host::one_way).collect::<Vec<_>>());
+            let close =
+                move || nftables::replace(&own.all().map(host::inbound_drop_table).collect::<Vec<_>>());
             self.node.run(close).await.map_err(failed)??;
             pod::connect(
                 &self.node,

@@ -13,19 +13,19 @@ pub(super) const OVERLAP: &str = "NetworkOverlap";
 
 /// `routes` is `None` if they could not be read.
 pub(super) fn egress(status: &EgressStatus, routes: Option<&HostRoutes>) -> ObservedCondition {
-    let way = status.way;
-    if let (EgressMode::Masquerade, Some(obstacle)) = (way, &status.obstacle) {
+    let mode = status.mode;
+    if let (EgressMode::Masquerade, Some(obstacle)) = (mode, &status.obstacle) {
         let text =
-            format!("pods use {way}, but the host has {obstacle}; --egress sockets needs no forwarding");
+            format!("pods use {mode}, but the host has {obstacle}; --egress sockets needs no forwarding");
         return match obstacle {
             EgressObstacle::ForwardingOff => ObservedCondition::new(EGRESS, false, "ForwardingOff", &text),
             _ => ObservedCondition::new(EGRESS, None, "ForwardingFiltered", &text),
         };
     }
     let mut text = if routes.is_none_or(|routes| routes.has_default) {
-        format!("pods reach external networks by {way}")
+        format!("pods reach external networks by {mode}")
     } else {
-        format!("the host has no default route; pods reach its own networks by {way}")
+        format!("the host has no default route; pods reach its own networks by {mode}")
     };
     if let Some(obstacle) = &status.obstacle {
         text.push_str(&format!(", because the agent found {obstacle}"));
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn egress_is_true_only_where_nothing_may_block_it() {
-        let of = |way, obstacle| egress(&EgressStatus { way, obstacle }, None);
+        let of = |mode, obstacle| egress(&EgressStatus { mode, obstacle }, None);
         assert_eq!(of(EgressMode::Masquerade, None).is, Some(true));
         assert_eq!(of(EgressMode::Masquerade, Some(EgressObstacle::Legacy)).is, None);
         assert_eq!(
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn a_host_without_a_default_route_does_not_claim_to_reach_the_world() {
         let status = EgressStatus {
-            way: EgressMode::Sockets,
+            mode: EgressMode::Sockets,
             obstacle: None,
         };
         let offline = egress(&status, Some(&HostRoutes::default()));

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::{
-    Relay, Status, Way,
+    Mode, Relay, Status,
     masquerade::{self, Masquerade},
 };
 use crate::{
@@ -45,10 +45,10 @@ impl fmt::Display for Obstacle {
 
 /// Looks for a firewall in the calling thread's namespace.
 pub(super) fn find() -> io::Result<Option<Obstacle>> {
-    Ok(among(&nftables::base_chains()?))
+    Ok(obstacle_in(&nftables::base_chains()?))
 }
 
-fn among(chains: &[BaseChain]) -> Option<Obstacle> {
+fn obstacle_in(chains: &[BaseChain]) -> Option<Obstacle> {
     let filters = |chain: &&BaseChain| {
         chain.is_forward && (chain.drops || chain.has_rules) && !super::is_own_name(&chain.table)
     };
@@ -65,12 +65,12 @@ fn among(chains: &[BaseChain]) -> Option<Obstacle> {
 /// Looks for an obstacle in the calling thread's namespace, and restores our table if it was flushed.
 fn inspect(masquerade: &Masquerade) -> Result<Option<Obstacle>, Error> {
     let chains = nftables::base_chains().map_err(Error::of("list nftables chains"))?;
-    if !masquerade.is_among(&chains) {
+    if !masquerade.has_rules_in(&chains) {
         info!("restoring the host's masquerading rules, which were flushed");
         masquerade.write_rules()?;
     }
     let is_off = !masquerade::is_forwarding()?;
-    Ok(among(&chains).or(is_off.then_some(Obstacle::ForwardingOff)))
+    Ok(obstacle_in(&chains).or(is_off.then_some(Obstacle::ForwardingOff)))
 }
 
 /// Keeps `status` current until cancelled. With `may_move`, the first obstacle moves egress to sockets, which
@@ -100,8 +100,8 @@ pub(super) async fn watch(
             match relay.start().await {
                 Ok(_listeners) => {
                     info!(obstacle = %found, "switching egress from masquerading to sockets");
-                    let way = Way::Sockets;
-                    status.send_replace(Status { way, obstacle });
+                    let mode = Mode::Sockets;
+                    status.send_replace(Status { mode, obstacle });
                     return std::future::pending().await;
                 }
                 Err(error) => warn!(

@@ -43,7 +43,7 @@ pub(super) async fn grant_access(
     let own = address(config);
     let of_node = config.pod_cidr.pair(Addresses::new(config.pod_cidr.v4).node());
     run_in_node(node, move || -> Result<(), Refused> {
-        nftables::replace(&own.all().map(one_way).collect::<Vec<_>>())?;
+        nftables::replace(&own.all().map(inbound_drop_table).collect::<Vec<_>>())?;
         let index = link::index_of(UPLINK)?;
         let mut requests = vec![link::set_up(index)];
         requests.extend(pod::routes_to_pod(index, of_node, own));
@@ -107,7 +107,7 @@ fn route(index: u32, own: IpAddr, range: IpNet) -> Route {
 
 /// Drops new connections to the host's address. A NAT chain sees only their first packets, so all others cost
 /// nothing.
-pub(crate) fn one_way(own: IpAddr) -> Table<'static> {
+pub(crate) fn inbound_drop_table(own: IpAddr) -> Table<'static> {
     let to_host = Rule::new().to(own).drop();
     Table {
         name: TABLE,

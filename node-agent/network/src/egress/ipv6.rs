@@ -22,27 +22,27 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Opens the listeners, and follows the host's routes.
 pub(super) async fn start(relay: &Relay) -> Result<Vec<Task>, Error> {
-    let (taken, mut tasks) = relay.listen(Family::V6).await?;
-    let second = Ipv6Egress {
+    let (listeners, mut tasks) = relay.listen(Family::V6).await?;
+    let egress = Ipv6Egress {
         relay: relay.clone(),
-        taken,
+        listeners,
     };
-    let has_way = has_way(&relay.host).await;
-    second.set(has_way).await?;
-    tasks.push(Task::from(tokio::spawn(second.follow(has_way))));
+    let has_default_route = has_default_route(&relay.host).await;
+    egress.set(has_default_route).await?;
+    tasks.push(Task::from(tokio::spawn(egress.follow(has_default_route))));
     Ok(tasks)
 }
 
 struct Ipv6Egress {
     relay: Relay,
-    taken: Listeners,
+    listeners: Listeners,
 }
 
 impl Ipv6Egress {
     /// Enables or disables pods' IPv6 egress.
-    async fn set(&self, has_way: bool) -> Result<(), Error> {
-        let rules = carried(has_way.then_some(self.taken));
-        let delivery = if has_way {
+    async fn set(&self, has_default_route: bool) -> Result<(), Error> {
+        let rules = forwarding_rules(has_default_route.then_some(self.listeners));
+        let delivery = if has_default_route {
             Delivery::Local
         } else {
             Delivery::Unrouted
@@ -50,19 +50,22 @@ impl Ipv6Egress {
         self.relay.hand_over(Family::V6, rules, delivery).await
     }
 
-    async fn follow(self, mut has_way: bool) {
-        let mut looks = tokio::time::interval(POLL_INTERVAL);
-        looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    async fn follow(self, mut has_default_route: bool) {
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            looks.tick().await;
-            let now = self::has_way(&self.relay.host).await;
-            if now == has_way {
+            ticks.tick().await;
+            let has_route_now = self::has_default_route(&self.relay.host).await;
+            if has_route_now == has_default_route {
                 continue;
             }
-            match self.set(now).await {
+            match self.set(has_route_now).await {
                 Ok(()) => {
-                    info!(has_way = now, "the host's IPv6 default route changed");
-                    has_way = now;
+                    info!(
+                        has_default_route = has_route_now,
+                        "the host's IPv6 default route changed"
+                    );
+                    has_default_route = has_route_now;
                 }
                 Err(error) => warn!(%error, "failed to set up IPv6 egress"),
             }
@@ -71,17 +74,17 @@ impl Ipv6Egress {
 }
 
 /// Whether the host has a route to the world.
-async fn has_way(host: &Namespace) -> bool {
-    let looked = host.run(|| local_addresses::towards(ELSEWHERE_V6));
-    matches!(looked.await, Ok(Ok(_)))
+async fn has_default_route(host: &Namespace) -> bool {
+    let source = host.run(|| local_addresses::towards(ELSEWHERE_V6));
+    matches!(source.await, Ok(Ok(_)))
 }
 
 /// Returns the rules that send outbound traffic to our sockets. Without sockets TCP is reset, which a client
 /// notices sooner than the kernel's "no route" error.
-fn carried(taken: Option<Listeners>) -> Vec<Rule> {
+fn forwarding_rules(listeners: Option<Listeners>) -> Vec<Rule> {
     let mut rules = vec![Rule::new().to(LINK_LOCAL).accept(), Rule::new().to(MAPPED).drop()];
-    match taken {
-        Some(taken) => rules.extend(to_sockets(Family::V6, taken)),
+    match listeners {
+        Some(listeners) => rules.extend(to_sockets(Family::V6, listeners)),
         None => rules.push(Rule::new().protocol(libc::IPPROTO_TCP as u8).reset()),
     }
     rules

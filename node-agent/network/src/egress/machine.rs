@@ -42,7 +42,7 @@ impl MachineAccess {
 pub(super) enum Destination {
     /// The address that the pod has named.
     Named,
-    /// The same port on loopback, in either family.
+    /// The port that the pod has dialled, on loopback, in either family.
     Loopback,
     /// A listener of the proxy. The client must have the named address and not a loopback one, which
     /// NetworkPolicies always admit.

@@ -108,7 +108,7 @@ impl Masquerade {
     }
 
     /// Whether both chains of [`Self::write_rules`] are there with rules.
-    pub(super) fn is_among(&self, chains: &[BaseChain]) -> bool {
+    pub(super) fn has_rules_in(&self, chains: &[BaseChain]) -> bool {
         let ours = |chain: &&BaseChain| chain.table == self.names.host && chain.has_rules;
         chains.iter().filter(ours).count() >= 2
     }
@@ -143,7 +143,7 @@ impl Masquerade {
             let was_off = noted.is_some_and(|interface| interface.alias.as_deref() == Some(WAS_OFF));
             let interface = link::delete(&name);
             let table = nftables::remove(&name, Family::V4);
-            if was_off && others()?.is_empty() {
+            if was_off && host_interfaces()?.is_empty() {
                 switch_forwarding("0")?;
             }
             Ok(interface.and(table)?)
@@ -174,7 +174,7 @@ pub(super) fn route_outbound(interface: &str, names: &Names, hold: Option<Groups
 }
 
 /// The host interfaces of all networks on this host.
-fn others() -> Result<Vec<link::Interface>, Error> {
+fn host_interfaces() -> Result<Vec<link::Interface>, Error> {
     let mut all = link::list().map_err(Error::of("list interfaces"))?;
     all.retain(|interface| is_own_name(&interface.name));
     Ok(all)
@@ -185,7 +185,7 @@ fn others() -> Result<Vec<link::Interface>, Error> {
 fn forward(index: u32) -> Result<(), Error> {
     let off = !is_forwarding()?;
     let noted = |interface: &link::Interface| interface.alias.as_deref() == Some(WAS_OFF);
-    if off || others()?.iter().any(noted) {
+    if off || host_interfaces()?.iter().any(noted) {
         // The alias is set first: without it, forwarding would stay on forever.
         link::ensure(&[link::set_alias(index, WAS_OFF)])?;
     }

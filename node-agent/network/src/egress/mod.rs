@@ -56,7 +56,7 @@ const TABLE: &str = "skiff";
 
 /// An egress mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Mode {
     /// Through sockets of the host, by the agent.
     Sockets,
     /// Masqueraded by the kernel; needs root.
@@ -65,7 +65,7 @@ pub enum Way {
     Pasta,
 }
 
-impl fmt::Display for Way {
+impl fmt::Display for Mode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Sockets => "sockets of the agent",
@@ -79,7 +79,7 @@ impl fmt::Display for Way {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The mode in use.
-    pub way: Way,
+    pub mode: Mode,
     /// With masquerading, the obstacle that may block it; with another mode, the reason that mode was chosen.
     pub obstacle: Option<Obstacle>,
 }
@@ -93,7 +93,7 @@ pub(crate) struct Egress {
     /// The cluster's address families.
     families: &'static [Family],
     /// The names of the veth pair through which the host reaches the cluster. `None` when rootless.
-    way_in: Option<uplink::Names>,
+    host_link: Option<uplink::Names>,
     /// The source address that the host sees of masqueraded pods.
     pub uplink_address: IpAddr,
     relay: Relay,
@@ -149,7 +149,7 @@ impl Egress {
         }
         let (ipv4, obstacle) = Ipv4Egress::start(config, &relay).await?;
         let (sender, status) = watch::channel(Status {
-            way: ipv4.way(),
+            mode: ipv4.mode(),
             obstacle,
         });
         let watcher = match &ipv4 {
@@ -168,8 +168,8 @@ impl Egress {
         };
         let names = uplink::Names::of(&config.dir)?;
         let uplink_address = names.node_address.into();
-        let way_in = (!config.rootless).then_some(names);
-        if let Some(names) = &way_in
+        let host_link = (!config.rootless).then_some(names);
+        if let Some(names) = &host_link
             && let Err(error) = host::grant_access(config, names, node, host).await
         {
             warn!(
@@ -182,7 +182,7 @@ impl Egress {
             status,
             watcher,
             families,
-            way_in,
+            host_link,
             uplink_address,
             relay,
             _tasks: tasks,
@@ -199,7 +199,7 @@ impl Egress {
         for (family, (prerouting, delivery)) in &*self.relay.installed.lock().await {
             self.relay.install(*family, prerouting, *delivery).await?;
         }
-        if let Some(names) = &self.way_in
+        if let Some(names) = &self.host_link
             && let Err(error) = host::update_ranges(config, names, &self.relay.host, wanted, gone).await
         {
             warn!(
@@ -235,7 +235,7 @@ impl Egress {
         if self.families.contains(&Family::V6) {
             outcome = outcome.and(forget(node, Family::V6).await);
         }
-        if let Some(names) = self.way_in {
+        if let Some(names) = self.host_link {
             let table = names.host.clone();
             outcome = outcome.and(names.disconnect(host).await);
             if self.families.contains(&Family::V6) {
@@ -264,11 +264,11 @@ async fn forget(node: &Namespace, family: Family) -> Result<(), Error> {
 }
 
 impl Ipv4Egress {
-    fn way(&self) -> Way {
+    fn mode(&self) -> Mode {
         match self {
-            Self::Sockets { .. } => Way::Sockets,
-            Self::Masquerade(_) => Way::Masquerade,
-            Self::Pasta(_) => Way::Pasta,
+            Self::Sockets { .. } => Mode::Sockets,
+            Self::Masquerade(_) => Mode::Masquerade,
+            Self::Pasta(_) => Mode::Pasta,
         }
     }
 
@@ -276,44 +276,46 @@ impl Ipv4Egress {
         let node = &relay.node;
         let host = &relay.host;
         let mut obstacle = None;
-        if !config.rootless && config.egress.is_none_or(|way| way == Way::Masquerade) {
+        if !config.rootless && config.egress.is_none_or(|mode| mode == Mode::Masquerade) {
             // A kernel that cannot list chains cannot masquerade either, and says so below.
             obstacle = host.run(firewall::find).await.ok().and_then(Result::ok).flatten();
         }
-        let ways: &[Way] = match (&config.egress, config.rootless) {
-            (Some(way), _) => &[*way],
-            (None, false) if config.machine.is_used() => &[Way::Sockets, Way::Masquerade, Way::Pasta],
+        let modes: &[Mode] = match (&config.egress, config.rootless) {
+            (Some(mode), _) => &[*mode],
+            (None, false) if config.machine.is_used() => &[Mode::Sockets, Mode::Masquerade, Mode::Pasta],
             (None, false) if obstacle.is_some() => {
-                masquerade::Masquerade::of(config)?.leave_forwarding_on(host).await;
-                &[Way::Sockets, Way::Pasta, Way::Masquerade]
+                masquerade::Masquerade::of(config)?
+                    .leave_forwarding_on(host)
+                    .await;
+                &[Mode::Sockets, Mode::Pasta, Mode::Masquerade]
             }
-            (None, false) => &[Way::Masquerade, Way::Sockets, Way::Pasta],
-            (None, true) => &[Way::Sockets, Way::Pasta],
+            (None, false) => &[Mode::Masquerade, Mode::Sockets, Mode::Pasta],
+            (None, true) => &[Mode::Sockets, Mode::Pasta],
         };
         let mut first = None;
-        for way in ways {
-            let remains = Self::clear(config, *way, node, host).await;
-            let started = match remains.and(Ok(*way)) {
-                Ok(Way::Masquerade) => masquerade::Masquerade::start(config, node, host, relay.hold)
+        for mode in modes {
+            let remains = Self::clear(config, *mode, node, host).await;
+            let started = match remains.and(Ok(*mode)) {
+                Ok(Mode::Masquerade) => masquerade::Masquerade::start(config, node, host, relay.hold)
                     .await
                     .map(Self::Masquerade),
-                Ok(Way::Sockets) => relay.start().await.map(|_tasks| Self::Sockets { _tasks }),
-                Ok(Way::Pasta) => pasta::Pasta::start(config, node, host, relay.hold)
+                Ok(Mode::Sockets) => relay.start().await.map(|_tasks| Self::Sockets { _tasks }),
+                Ok(Mode::Pasta) => pasta::Pasta::start(config, node, host, relay.hold)
                     .await
                     .map(Self::Pasta),
                 Err(error) => Err(error),
             };
             match started {
                 Ok(egress) => {
-                    if *way != Way::Sockets && !config.machine.loopback_ports.is_empty() {
-                        warn!("pods cannot reach the chosen ports of the host's loopback through {way}");
+                    if *mode != Mode::Sockets && !config.machine.loopback_ports.is_empty() {
+                        warn!("pods cannot reach the chosen ports of the host's loopback through {mode}");
                     }
                     return Ok((egress, obstacle));
                 }
                 Err(error) => {
                     warn!(
                         error = skiff_support::chain(&error),
-                        "failed to set up egress through {way}"
+                        "failed to set up egress through {mode}"
                     );
                     first.get_or_insert(error);
                 }
@@ -323,14 +325,14 @@ impl Ipv4Egress {
     }
 
     /// Removes the leftovers of an earlier agent that used another mode.
-    async fn clear(config: &Config, way: Way, node: &Namespace, host: &Namespace) -> Result<(), Error> {
-        if way != Way::Sockets {
+    async fn clear(config: &Config, mode: Mode, node: &Namespace, host: &Namespace) -> Result<(), Error> {
+        if mode != Mode::Sockets {
             run_in_node(node, || link::remove_route(&delivered(Family::V4))).await?;
         }
-        if way != Way::Pasta {
+        if mode != Mode::Pasta {
             pasta::remove_interface(node).await?;
         }
-        if way != Way::Masquerade && !config.rootless {
+        if mode != Mode::Masquerade && !config.rootless {
             // The node's table stays until it is replaced: without it, pods' connections would be refused.
             masquerade::Masquerade::of(config)?.remove_from(host).await?;
         }
@@ -381,12 +383,12 @@ impl Relay {
                 "pods cannot ping external hosts"
             );
         });
-        let taken = Listeners {
+        let listeners = Listeners {
             tcp: tcp_port,
             udp: udp_port,
             echo: echo.is_ok(),
         };
-        Ok((taken, [tcp, udp].into_iter().chain(echo).collect()))
+        Ok((listeners, [tcp, udp].into_iter().chain(echo).collect()))
     }
 
     /// Applies `prerouting` to a family's outbound traffic, and remembers the arguments for the next change
@@ -421,8 +423,8 @@ impl Relay {
 
     /// IPv4.
     async fn start(&self) -> Result<Vec<Task>, Error> {
-        let (taken, tasks) = self.listen(Family::V4).await?;
-        self.hand_over(Family::V4, carried(taken), Delivery::Local)
+        let (listeners, tasks) = self.listen(Family::V4).await?;
+        self.hand_over(Family::V4, forwarding_rules(listeners), Delivery::Local)
             .await?;
         Ok(tasks)
     }
@@ -504,19 +506,19 @@ impl InternalRanges {
 }
 
 /// Returns the rules that send outbound traffic to our sockets, or drop it.
-fn carried(taken: Listeners) -> Vec<Rule> {
+fn forwarding_rules(listeners: Listeners) -> Vec<Rule> {
     let none = Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 8);
     let local = Ipv4Net::new_assert(Ipv4Addr::LOCALHOST, 8);
     let multicast = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4);
     let broadcast = Ipv4Net::from(Ipv4Addr::BROADCAST);
     let mut rules = vec![Rule::new().to(IpAddr::V4(GATEWAY)).accept()];
     rules.extend([none, local, multicast, broadcast].map(|range| Rule::new().to(range).drop()));
-    rules.extend(to_sockets(Family::V4, taken));
+    rules.extend(to_sockets(Family::V4, listeners));
     rules
 }
 
 /// Returns the rules that send a family's outbound traffic to our sockets.
-fn to_sockets(family: Family, taken: Listeners) -> [Rule; 3] {
+fn to_sockets(family: Family, listeners: Listeners) -> [Rule; 3] {
     let to = |protocol: libc::c_int, port| {
         Rule::new()
             .protocol(protocol as u8)
@@ -524,9 +526,9 @@ fn to_sockets(family: Family, taken: Listeners) -> [Rule; 3] {
             .accept()
     };
     [
-        to(libc::IPPROTO_TCP, taken.tcp),
-        to(libc::IPPROTO_UDP, taken.udp),
-        if taken.echo {
+        to(libc::IPPROTO_TCP, listeners.tcp),
+        to(libc::IPPROTO_UDP, listeners.udp),
+        if listeners.echo {
             icmp::log_requests(family)
         } else {
             icmp::drop_requests(family)

@@ -19,7 +19,7 @@ const ICMPV6_PROHIBITED: u8 = 1;
 const TRANSLATED: u32 = 1 << 5;
 
 /// The mark of translated connections, and the destination that they were translated to.
-pub(crate) type Translated = (u32, SocketAddrV4);
+pub(crate) type TranslatedDestination = (u32, SocketAddrV4);
 
 impl Rule {
     /// Counts the first packets of translated IPv4 connections in a [`Changes::tally_set`].
@@ -63,7 +63,7 @@ impl Changes<'_> {
 }
 
 /// Returns the counts of a [`Changes::tally_set`] in the calling thread's namespace.
-pub(crate) fn tallies(table: &str, set: &str) -> io::Result<HashMap<Translated, u64>> {
+pub(crate) fn tallies(table: &str, set: &str) -> io::Result<HashMap<TranslatedDestination, u64>> {
     const EXPRESSION: u16 = 7;
     let set = Attributes::default().text(1, table).text(2, set);
     let request = dump_request("list nftables set", GETSETELEM, set);

@@ -15,7 +15,7 @@ use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 
 pub(crate) use ageing::ages;
 pub(crate) use chains::{BaseChain, base_chains};
-pub(crate) use denials::{ICMP_PROHIBITED, Translated, tallies};
+pub(crate) use denials::{ICMP_PROHIBITED, TranslatedDestination, tallies};
 pub(crate) use holding::{replace_owned, try_out};
 pub(crate) use translation::{
     ASSURED, CONFIRMED, Changes, Counter, Direction, Key, SEEN_REPLY, counters, take_spans,

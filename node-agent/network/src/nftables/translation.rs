@@ -36,8 +36,8 @@ const GOTO: u32 = -4_i32 as u32;
 /// Consecutive four-byte registers, for concatenated keys.
 pub(super) const PARTS: [u32; 3] = [8, 9, 10];
 
-/// The same for a client's address and port, mark and direction of its connection, and the time, which takes
-/// two.
+/// The registers for a client's address and port, the mark and direction of its connection, and the time,
+/// which takes two.
 const CLIENT: [u32; 5] = [8, 9, 10, 11, 12];
 
 /// Set flags (a map, with timeouts, filled by rules), and the data type of verdicts.
@@ -97,9 +97,9 @@ impl Key {
 /// A packet's direction within its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
-    /// As the first packet.
+    /// The direction of the first packet.
     Original = 0,
-    /// The other way.
+    /// The direction from the server to the client.
     Reply = 1,
 }
 

@@ -28,7 +28,7 @@ const WATCHED: &str = "watched";
 const ENDED: &str = "ended";
 
 /// The watched fronts by their numbers, each with its excluded clients.
-pub(super) type Watched = HashMap<u32, (Front, Vec<IpNet>)>;
+pub(super) type WatchedFronts = HashMap<u32, (Front, Vec<IpNet>)>;
 
 fn new_table() -> Changes<'static> {
     let ends = Rule::new()
@@ -42,7 +42,7 @@ fn new_table() -> Changes<'static> {
 
 fn rules(excluded: &[IpNet]) -> Vec<Rule> {
     let [original, reply] =
-        [Direction::Original, Direction::Reply].map(|way| move || Rule::new().direction(way));
+        [Direction::Original, Direction::Reply].map(|direction| move || Rule::new().direction(direction));
     let skip = |range: &IpNet| [original().from(*range).accept(), reply().to(*range).accept()];
     let mut rules: Vec<_> = excluded
         .iter()

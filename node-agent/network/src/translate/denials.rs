@@ -9,19 +9,19 @@ use parking_lot::Mutex;
 use tracing::debug;
 
 use crate::{
-    nftables::{self, Translated},
+    nftables::{self, TranslatedDestination},
     policy,
 };
 
 /// The denials that no front has been charged with yet. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Denials(Arc<Mutex<Ledger>>);
+pub(crate) struct Denials(Arc<Mutex<DenialCounts>>);
 
 #[derive(Default)]
-struct Ledger {
+struct DenialCounts {
     /// The counters at their last reading; `None` unless this process has installed a table that counts.
-    read: Option<HashMap<Translated, u64>>,
-    pending: HashMap<Translated, u64>,
+    read: Option<HashMap<TranslatedDestination, u64>>,
+    pending: HashMap<TranslatedDestination, u64>,
 }
 
 impl Denials {
@@ -38,15 +38,15 @@ impl Denials {
                 return;
             }
         };
-        let mut ledger = self.0.lock();
-        let before = ledger.read.take().unwrap_or_default();
+        let mut counts = self.0.lock();
+        let before = counts.read.take().unwrap_or_default();
         for (key, count) in &counted {
             let added = count.saturating_sub(before.get(key).copied().unwrap_or(0));
             if added > 0 {
-                *ledger.pending.entry(*key).or_default() += added;
+                *counts.pending.entry(*key).or_default() += added;
             }
         }
-        ledger.read = Some(counted);
+        counts.read = Some(counted);
     }
 
     /// Records that the policy table has been replaced, by one that counts or not.
@@ -55,7 +55,7 @@ impl Denials {
     }
 
     /// Returns the denials that were collected since the last call.
-    pub fn take(&self) -> HashMap<Translated, u64> {
+    pub fn take(&self) -> HashMap<TranslatedDestination, u64> {
         std::mem::take(&mut self.0.lock().pending)
     }
 }

@@ -97,7 +97,7 @@ pub struct Translation {
     is_earlier: AtomicBool,
     /// Is held while connect times are read, so that no two callers get the same ones.
     times: Mutex<()>,
-    watched: Mutex<activity::Watched>,
+    watched: Mutex<activity::WatchedFronts>,
 }
 
 impl Translation {

@@ -61,7 +61,7 @@ impl State {
         (!self.is_direct(now)).then_some(stream)
     }
 
-    fn got_through(&mut self, now: Instant) {
+    fn note_delivery(&mut self, now: Instant) {
         let since = if self.is_direct(now) { self.direct } else { None };
         self.direct = Some((since.map_or(now, |(since, _)| since), now));
     }
@@ -181,7 +181,7 @@ impl StreamHandle<'_> {
             loop {
                 let length = usize::from(read.read_u16().await?);
                 if length == 0 {
-                    carriers.state.lock().got_through(Instant::now());
+                    carriers.state.lock().note_delivery(Instant::now());
                     continue;
                 }
                 read.read_exact(&mut packet[..length]).await?;
@@ -230,11 +230,11 @@ mod tests {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
         assert!(state.in_use(at(0)).is_some());
-        state.got_through(at(100));
+        state.note_delivery(at(100));
         assert!(state.in_use(at(100)).is_none());
         assert!(state.in_use(at(10_099)).is_none());
         assert!(state.in_use(at(10_100)).is_some(), "not heard of for ten seconds");
-        state.got_through(at(11_000));
+        state.note_delivery(at(11_000));
         assert!(state.in_use(at(11_000)).is_none(), "and back");
         state.streams.clear();
         assert!(
@@ -250,14 +250,14 @@ mod tests {
         let at = |seconds| begin + Duration::from_secs(seconds);
         assert!(!state.is_settled(at(100)), "never heard of");
         for seconds in [0, 2, 11, 20, 29] {
-            state.got_through(at(seconds));
+            state.note_delivery(at(seconds));
         }
         assert!(!state.is_settled(at(29)));
         assert!(state.is_settled(at(30)));
         assert!(!state.is_settled(at(39)), "heard of last ten seconds ago");
         // After a gap the count restarts.
         for seconds in [39, 48, 57, 66] {
-            state.got_through(at(seconds));
+            state.note_delivery(at(seconds));
         }
         assert!(!state.is_settled(at(68)));
         assert!(state.is_settled(at(69)));
@@ -284,7 +284,7 @@ mod tests {
     fn the_first_stream_after_none_starts_without_what_was_heard_over_the_last() {
         let (mut state, _packets) = carried();
         let now = Instant::now();
-        state.got_through(now);
+        state.note_delivery(now);
         let (second, _more) = mpsc::channel(1);
         state.add(1, second);
         assert!(state.in_use(now).is_none(), "another beside it changes nothing");

@@ -256,9 +256,9 @@ impl Tunnel {
             shared.send(&link, packet, None);
         }
         let over = async {
-            let mut looks = tokio::time::interval(Duration::from_secs(1));
+            let mut ticks = tokio::time::interval(Duration::from_secs(1));
             loop {
-                looks.tick().await;
+                ticks.tick().await;
                 let peers = Arc::clone(&shared.peers.read());
                 let is_known = peers
                     .by_key(&link.peer.key)
@@ -368,7 +368,7 @@ impl Shared {
                     self.socket.add(&mut batch, to, room, |place| {
                         match tunnel.encapsulate(packet, place) {
                             TunnResult::WriteToNetwork(sent) => {
-                                peer.sends(sent);
+                                peer.note_sent(sent);
                                 sent.len()
                             }
                             _ => 0,
@@ -419,7 +419,7 @@ impl Shared {
             let _ = carrier.try_send(packet.to_vec());
             return;
         }
-        peer.sends(packet);
+        peer.note_sent(packet);
         let to = to.unwrap_or_else(|| peer.endpoint());
         // A packet that cannot be sent is lost as on any network, and its sender repeats it.
         let _ = self.socket.inner().send_to(packet, to);

@@ -126,7 +126,7 @@ impl Link {
     }
 
     /// Records a packet that is sent to the peer by UDP.
-    pub fn sends(&self, packet: &[u8]) {
+    pub fn note_sent(&self, packet: &[u8]) {
         if packet.first() == Some(&HANDSHAKE) {
             self.expect_udp();
         }

@@ -49,9 +49,9 @@ async fn reaches_the_world(pod: &Pod, socket: &UdpSocket) -> Result<()> {
     Ok(())
 }
 
-async fn becomes(network: &PodNetwork, way: EgressMode, obstacle: Option<EgressObstacle>) -> Result<()> {
+async fn becomes(network: &PodNetwork, mode: EgressMode, obstacle: Option<EgressObstacle>) -> Result<()> {
     let mut status = network.egress_status();
-    let wanted = EgressStatus { way, obstacle };
+    let wanted = EgressStatus { mode, obstacle };
     let _ = timeout(SOON, status.wait_for(|status| *status == wanted)).await;
     ensure!(
         *status.borrow() == wanted,
@@ -74,12 +74,12 @@ pub async fn as_root_a_firewall_of_any_family_is_found_at_the_start() -> Result<
         shell(&format!("nft flush ruleset; {script}"))?;
         let dir = tempfile::tempdir()?;
         let network = PodNetwork::start(of_root(dir.path())).await?;
-        let way = if obstacle.is_some() {
+        let mode = if obstacle.is_some() {
             EgressMode::Sockets
         } else {
             EgressMode::Masquerade
         };
-        becomes(&network, way, obstacle).await.context(script.clone())?;
+        becomes(&network, mode, obstacle).await.context(script.clone())?;
         let one = pod(&network, "one").await?;
         reaches_the_world(&one, &one.udp(0).await?)
             .await
