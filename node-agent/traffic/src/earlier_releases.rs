@@ -58,7 +58,9 @@ impl EarlierPorts {
         let mut claims = Vec::new();
         if let Some(open) = &self.ingress {
             for (greeting, address) in [(Greeting::Http, open.http), (Greeting::Tls, open.https)] {
-                let claim = |at: SocketAddr| Claim::new(Role::Ingress(greeting), Protocol::Tcp, Some(at.ip()), at.port());
+                let claim = |at: SocketAddr| {
+                    Claim::new(Role::Ingress(greeting), Protocol::Tcp, Some(at.ip()), at.port())
+                };
                 claims.push((ingress_owner(greeting), address.map(claim).into_iter().collect()));
             }
         }

@@ -166,7 +166,10 @@ impl Problems {
             Ok(saved) => saved.unwrap_or_default(),
             // The file is replaced, because it serves only to mark events as ended before they expire.
             Err(error) => {
-                debug!(error = skiff_support::chain(&error), "cannot read the open events");
+                debug!(
+                    error = skiff_support::chain(&error),
+                    "cannot read the open events"
+                );
                 OpenEvents::default()
             }
         };

@@ -123,7 +123,11 @@ fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<S
                     // The API does not validate the field. A port that is meant for one address must not
                     // listen on all.
                     Err(_) => {
-                        debug!(pod = pod::name(pod), host_ip = text, "ignoring a host port with an invalid hostIP");
+                        debug!(
+                            pod = pod::name(pod),
+                            host_ip = text,
+                            "ignoring a host port with an invalid hostIP"
+                        );
                         return None;
                     }
                 },

@@ -47,7 +47,9 @@ fn saved_ranges(run_dir: &Path) -> Option<DualRange> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
         Err(error) => Err(error.into()),
     };
-    ranges.inspect_err(|error| warn!(%error, ?path, "ignoring the saved podCIDRs")).ok()
+    ranges
+        .inspect_err(|error| warn!(%error, ?path, "ignoring the saved podCIDRs"))
+        .ok()
 }
 
 /// Returns the settings of the pod network. Waits until the node has podCIDRs.

@@ -13,7 +13,7 @@ use crate::{
     relay::ClusterDialer,
     services::{
         Table,
-        subscription::{Resolved, Services},
+        subscription::{ResolvedService, Services},
     },
 };
 
@@ -56,7 +56,7 @@ pub(super) struct Backends {
     dialer: Arc<ClusterDialer>,
     proxy: Proxy,
     /// The state of the Service that each group was made from.
-    applied: HashMap<ServicePort, Arc<Resolved>>,
+    applied: HashMap<ServicePort, Arc<ResolvedService>>,
 }
 
 impl Backends {
@@ -141,8 +141,8 @@ impl Backends {
     }
 }
 
-fn group(service: &Resolved, number: u16, protocol: &str) -> BackendGroup {
-    let Resolved::Ports(ports) = service else {
+fn group(service: &ResolvedService, number: u16, protocol: &str) -> BackendGroup {
+    let ResolvedService::Ports(ports) = service else {
         return BackendGroup::default();
     };
     let found = ports.iter().find(|(port, _)| {

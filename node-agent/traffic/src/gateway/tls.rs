@@ -14,14 +14,14 @@ use tracing::warn;
 const MAX_CACHED: usize = 1024;
 
 #[derive(PartialEq)]
-enum Parsed {
+enum ParsedPem {
     Certificate(Certificate),
     Roots(Roots),
 }
 
 #[derive(Default)]
 pub(super) struct Keyring {
-    items: HashMap<String, Parsed>,
+    items: HashMap<String, ParsedPem>,
     /// Backend TLS settings by policy and client certificate. Routes that share a value share their
     /// connections.
     backends: HashMap<(config::BackendTls, Option<String>), BackendTls>,
@@ -36,9 +36,9 @@ impl Keyring {
     pub fn set(&mut self, key: &str, item: Option<&Item>) -> bool {
         let parsed = match item {
             Some(Item::Certificate { chain, key }) => {
-                Some(Certificate::from_pem(chain.as_bytes(), key.as_bytes()).map(Parsed::Certificate))
+                Some(Certificate::from_pem(chain.as_bytes(), key.as_bytes()).map(ParsedPem::Certificate))
             }
-            Some(Item::Roots(pem)) => Some(Roots::from_pem(pem.as_bytes()).map(Parsed::Roots)),
+            Some(Item::Roots(pem)) => Some(Roots::from_pem(pem.as_bytes()).map(ParsedPem::Roots)),
             _ => None,
         };
         let parsed = parsed.and_then(|parsed| {
@@ -60,15 +60,15 @@ impl Keyring {
 
     fn certificate(&self, key: &str) -> Option<Certificate> {
         match self.items.get(key)? {
-            Parsed::Certificate(certificate) => Some(certificate.clone()),
-            Parsed::Roots(_) => None,
+            ParsedPem::Certificate(certificate) => Some(certificate.clone()),
+            ParsedPem::Roots(_) => None,
         }
     }
 
     fn roots(&self, key: &str) -> Option<Roots> {
         match self.items.get(key)? {
-            Parsed::Roots(roots) => Some(roots.clone()),
-            Parsed::Certificate(_) => None,
+            ParsedPem::Roots(roots) => Some(roots.clone()),
+            ParsedPem::Certificate(_) => None,
         }
     }
 

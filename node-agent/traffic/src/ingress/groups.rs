@@ -12,7 +12,7 @@ use skiff_ingress::{BackendGroup, Proxy};
 use super::translate::{GroupSource, Plan};
 use crate::{
     relay::ClusterDialer,
-    services::subscription::{Resolved, Services},
+    services::subscription::{ResolvedService, Services},
 };
 
 #[derive(Default)]
@@ -92,15 +92,15 @@ impl Groups {
 
     fn port(&self, source: &GroupSource) -> Option<&(ServicePort, BackendGroup)> {
         match &**self.services.get(&source.service)? {
-            Resolved::Ports(ports) => ports.iter().find(|(port, _)| port.port == source.port),
+            ResolvedService::Ports(ports) => ports.iter().find(|(port, _)| port.port == source.port),
             _ => None,
         }
     }
 }
 
-fn has_same_ports(old: &Resolved, new: &Resolved) -> bool {
+fn has_same_ports(old: &ResolvedService, new: &ResolvedService) -> bool {
     match (old, new) {
-        (Resolved::Ports(old), Resolved::Ports(new)) => old
+        (ResolvedService::Ports(old), ResolvedService::Ports(new)) => old
             .iter()
             .map(|(port, _)| port)
             .eq(new.iter().map(|(port, _)| port)),

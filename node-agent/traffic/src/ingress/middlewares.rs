@@ -27,7 +27,8 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The wait before asking again for a kind that the server does not offer, while an Ingress lacks a
 /// Middleware.
 const MISSING_DELAY: Duration = Duration::from_secs(5);
-/// The same wait while no Ingress lacks one. Few clusters have both groups.
+/// The wait before asking again for a kind that the server does not offer, while no Ingress lacks a
+/// Middleware. Few clusters have both groups.
 const UNUSED_DELAY: Duration = Duration::from_secs(600);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -223,7 +224,7 @@ impl Lookup for Watches {
 }
 
 /// An Ingress with the effect of its Middlewares. It is kept, because readers detect changes by pointer.
-struct Applied {
+struct EffectiveIngress {
     input: Arc<Source>,
     effect: Result<Redirect, Fault>,
     output: Arc<Source>,
@@ -233,7 +234,7 @@ pub(super) struct Middlewares {
     client: Client,
     watches: Option<Box<Watches>>,
     /// The Ingresses that name Middlewares, by their uid.
-    applied: BTreeMap<String, Applied>,
+    applied: BTreeMap<String, EffectiveIngress>,
     /// Whether any of those names a Middleware that does not exist.
     is_any_missing: bool,
 }
@@ -287,7 +288,7 @@ impl Middlewares {
             self.is_any_missing |= matches!(effect, Err(Fault::Missing(_)));
             let applied = match previous.remove(&input.uid) {
                 Some(known) if Arc::ptr_eq(&known.input, input) && known.effect == effect => known,
-                _ => Applied {
+                _ => EffectiveIngress {
                     input: Arc::clone(input),
                     output: Arc::new(input.with_middlewares(&effect)),
                     effect,

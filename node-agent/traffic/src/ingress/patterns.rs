@@ -28,7 +28,7 @@ pub(super) enum Error {
 }
 
 #[derive(Debug, Default)]
-struct Compiled {
+struct CompiledPatterns {
     by_text: HashMap<(String, Syntax), Result<Pattern, Error>>,
     /// Whether the expressions that the Ingress needs, or causes in others, have been compiled.
     is_prepared: bool,
@@ -37,7 +37,7 @@ struct Compiled {
 /// The cache of an Ingress's compiled expressions. Compiling takes far longer than translating. All caches
 /// compare equal.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Patterns(Arc<Mutex<Compiled>>);
+pub(super) struct Patterns(Arc<Mutex<CompiledPatterns>>);
 
 impl PartialEq for Patterns {
     fn eq(&self, _: &Self) -> bool {
@@ -80,6 +80,6 @@ impl Patterns {
 
     /// Frees the expressions of an Ingress that is no longer served.
     pub fn clear(&self) {
-        *self.0.lock() = Compiled::default();
+        *self.0.lock() = CompiledPatterns::default();
     }
 }

@@ -14,7 +14,7 @@ use std::{
 use skiff_ingress::{Host, RouteTable};
 
 use super::{
-    secrets::Loaded,
+    secrets::SecretState,
     source::Source,
     translate::{Inputs, Plan, translate},
 };
@@ -28,7 +28,7 @@ struct Shard {
     ingresses: Vec<Arc<Source>>,
     services: BTreeSet<String>,
     /// The Secrets that the Ingresses need, as the last translation saw them.
-    secrets: BTreeMap<String, Option<Loaded>>,
+    secrets: BTreeMap<String, Option<SecretState>>,
     is_stale: bool,
     /// The last translation, reduced to the routes and certificates of the shard's own hosts.
     plan: Plan,
@@ -185,7 +185,7 @@ impl Shards {
     }
 
     /// Marks the shards whose Secrets have changed as stale.
-    pub fn compare_secrets(&mut self, loaded: &BTreeMap<String, Loaded>) {
+    pub fn compare_secrets(&mut self, loaded: &BTreeMap<String, SecretState>) {
         for shard in &mut self.shards {
             shard.is_stale |= shard
                 .secrets

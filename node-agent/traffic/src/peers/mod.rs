@@ -250,7 +250,7 @@ async fn configure_peers(
             SocketAddr::new(own, opened.relay_port).to_string(),
         ),
     ];
-    if !roster.own_has(&wanted) {
+    if !roster.has_own_annotations(&wanted) {
         let annotations: std::collections::BTreeMap<_, _> = wanted.into_iter().collect();
         let body = json!({ "metadata": { "annotations": annotations } });
         Api::<Node>::all(context.node.client.clone())

@@ -123,7 +123,7 @@ impl Roster {
     }
 
     /// Whether this node's object has these annotations.
-    pub fn own_has(&self, annotations: &[(&str, String)]) -> bool {
+    pub fn has_own_annotations(&self, annotations: &[(&str, String)]) -> bool {
         self.nodes.get(&self.own).is_some_and(|entry| {
             annotations.iter().all(|(name, value)| {
                 let has = match *name {
@@ -222,8 +222,8 @@ mod tests {
             ([1; 32], "10.0.1.0/24")
         );
         assert_eq!(roster.relay_peers()[0].name, "b");
-        assert!(roster.own_has(&[(TUNNEL_ENDPOINT, "1.1.1.1:1".into())]));
-        assert!(!roster.own_has(&[(TUNNEL_ENDPOINT, "1.1.1.2:1".into())]));
+        assert!(roster.has_own_annotations(&[(TUNNEL_ENDPOINT, "1.1.1.1:1".into())]));
+        assert!(!roster.has_own_annotations(&[(TUNNEL_ENDPOINT, "1.1.1.2:1".into())]));
         assert!(roster.apply(Event::Delete(new)));
         assert!(roster.is_alone());
     }

@@ -10,7 +10,7 @@ use kube::{
 use serde::de::DeserializeOwned;
 
 /// Returns the value to cache for an object, if any.
-type Keep<K, V> = Box<dyn Fn(&K) -> Option<V> + Send>;
+type Summarize<K, V> = Box<dyn Fn(&K) -> Option<V> + Send>;
 
 /// The cached objects of one kind, by namespace and name. Dropping the cache ends the watch.
 pub(super) struct WatchCache<K, V> {
@@ -18,7 +18,7 @@ pub(super) struct WatchCache<K, V> {
     pub objects: BTreeMap<String, V>,
     listing: BTreeMap<String, V>,
     pub is_listed: bool,
-    keep: Keep<K, V>,
+    keep: Summarize<K, V>,
 }
 
 impl<K, V: PartialEq> WatchCache<K, V>

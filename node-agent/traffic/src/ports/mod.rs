@@ -43,11 +43,7 @@ pub use self::{
     registries::{UntrustedRegistry, check_saved_registry},
     rules::{Policy, RegistryServices},
 };
-use self::{
-    file::Saved,
-    registries::Trust,
-    table::Table,
-};
+use self::{file::Saved, registries::Trust, table::Table};
 use crate::{config::Config, earlier_releases::EarlierPorts, services};
 
 /// The owner of the claims that do not change while the process runs.

@@ -58,21 +58,21 @@ const TICK_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The addresses that this node is eligible to announce, each with the Service that gets its events.
-type Wanted = BTreeMap<Ipv4Addr, Arc<Service>>;
+type WantedAddresses = BTreeMap<Ipv4Addr, Arc<Service>>;
 
 /// The handle that sets the wanted addresses.
 pub(super) struct Announcer {
     by_service: BTreeMap<String, Ipv4Addr>,
     /// The Services that want each address, by name. Several may share one.
     by_address: BTreeMap<Ipv4Addr, BTreeMap<String, Arc<Service>>>,
-    wanted: watch::Sender<Wanted>,
+    wanted: watch::Sender<WantedAddresses>,
 }
 
 impl Announcer {
     /// Starts the announcer. The receiver resolves after the agent's stop, once the addresses have been
     /// released.
     pub fn start(context: Arc<Context>) -> (Self, oneshot::Receiver<()>) {
-        let (wanted, receiver) = watch::channel(Wanted::new());
+        let (wanted, receiver) = watch::channel(WantedAddresses::new());
         let (released, is_released) = oneshot::channel();
         if !context.config.rootless {
             let task = run(Arc::clone(&context), receiver, context.tasks.stop_token());
@@ -84,7 +84,7 @@ impl Announcer {
         (Self::new(wanted), is_released)
     }
 
-    fn new(wanted: watch::Sender<Wanted>) -> Self {
+    fn new(wanted: watch::Sender<WantedAddresses>) -> Self {
         Self {
             by_service: BTreeMap::new(),
             by_address: BTreeMap::new(),
@@ -163,7 +163,7 @@ enum Step {
 }
 
 /// Returns the steps that are due. No I/O.
-fn plan(wanted: &Wanted, state: &State, me: &str, now: Instant) -> Vec<(Ipv4Addr, Step)> {
+fn plan(wanted: &WantedAddresses, state: &State, me: &str, now: Instant) -> Vec<(Ipv4Addr, Step)> {
     let mut steps = Vec::new();
     for address in wanted.keys() {
         let lease = state.leases.get(address);
@@ -193,7 +193,7 @@ fn plan(wanted: &Wanted, state: &State, me: &str, now: Instant) -> Vec<(Ipv4Addr
     steps
 }
 
-async fn run(context: Arc<Context>, mut wanted: watch::Receiver<Wanted>, stop: CancellationToken) {
+async fn run(context: Arc<Context>, mut wanted: watch::Receiver<WantedAddresses>, stop: CancellationToken) {
     // The announcer waits until all Services are loaded. With only some, it would give up addresses that its
     // predecessor announced.
     stop.run_until_cancelled(succession::reached(Phase::Serving))
@@ -222,7 +222,7 @@ struct Node<'a> {
 
 impl Node<'_> {
     /// Runs until `stop`, or until no address is wanted or held.
-    async fn follow(&self, wanted: &mut watch::Receiver<Wanted>, stop: &CancellationToken) {
+    async fn follow(&self, wanted: &mut watch::Receiver<WantedAddresses>, stop: &CancellationToken) {
         let mut events = skiff_node_client::retry::watch(self.leases.clone(), watcher::Config::default());
         let mut state = State::default();
         let mut is_listed = false;
@@ -231,7 +231,7 @@ impl Node<'_> {
         loop {
             tokio::select! {
                 () = stop.cancelled() => {
-                    self.reconcile(&Wanted::new(), &mut state).await;
+                    self.reconcile(&WantedAddresses::new(), &mut state).await;
                     return;
                 }
                 changed = wanted.changed() => if changed.is_err() { return },
@@ -253,7 +253,7 @@ impl Node<'_> {
         }
     }
 
-    async fn reconcile(&self, wanted: &Wanted, state: &mut State) {
+    async fn reconcile(&self, wanted: &WantedAddresses, state: &mut State) {
         let steps = plan(wanted, state, &self.context.node.name, Instant::now());
         let before = &*state;
         let all = steps.into_iter().map(|(address, step)| async move {
@@ -408,7 +408,7 @@ impl State {
     }
 
     /// Records an outcome, and reports it in the log and as an event.
-    fn record(&mut self, step_outcome: StepOutcome, wanted: &Wanted, node: &Node<'_>) {
+    fn record(&mut self, step_outcome: StepOutcome, wanted: &WantedAddresses, node: &Node<'_>) {
         let me = &node.context.node.name;
         let events = &node.context.node.events;
         match step_outcome {
@@ -454,7 +454,7 @@ mod tests {
 
     const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
 
-    fn wanted() -> Wanted {
+    fn wanted() -> WantedAddresses {
         [(ADDRESS, Arc::default())].into()
     }
 
@@ -499,7 +499,7 @@ mod tests {
 
     #[test]
     fn a_shared_address_is_wanted_until_its_last_service_leaves() {
-        let (sender, wanted) = watch::channel(Wanted::new());
+        let (sender, wanted) = watch::channel(WantedAddresses::new());
         let mut announcer = Announcer::new(sender);
         let other = Ipv4Addr::new(192, 0, 2, 2);
         for (name, address, expected) in [
@@ -526,7 +526,7 @@ mod tests {
     #[test]
     fn what_is_no_longer_wanted_is_given_back_but_not_what_others_hold() {
         let start = Instant::now();
-        let steps = |state: &State| plan(&Wanted::new(), state, "me", start);
+        let steps = |state: &State| plan(&WantedAddresses::new(), state, "me", start);
         assert_eq!(steps(&answering(held_by("me", start))), [(ADDRESS, Step::Leave)]);
         assert_eq!(steps(&held_by("me", start)), [(ADDRESS, Step::Leave)]);
         assert_eq!(steps(&held_by("other", start)), []);

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The state that has been applied for Services.
-pub(super) struct Applied {
+pub(super) struct AppliedState {
     /// The names of the services in the proxy.
     proxied: BTreeSet<String>,
     health_ports: HealthPorts,
@@ -34,7 +34,7 @@ pub(super) struct Applied {
     notice: watch::Sender<Option<Notice>>,
 }
 
-impl Applied {
+impl AppliedState {
     pub fn new(context: &Arc<Context>, announcer: Announcer) -> Self {
         let notice = watch::Sender::default();
         context.tasks.spawn(annotation::publish(

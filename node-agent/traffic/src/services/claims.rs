@@ -12,7 +12,7 @@ use skiff_netns_proxy::{Backend, Protocol, Proxy};
 
 use super::{
     cache::ServiceCache,
-    convert::{self, NodeLocation, Proxied},
+    convert::{self, NodeLocation, ProxiedService},
 };
 use crate::{
     low_port_advice,
@@ -39,7 +39,7 @@ type Sockets = BTreeSet<(Protocol, SocketAddr)>;
 /// A changed Service whose claims have been made.
 pub(crate) struct Outcome {
     pub name: String,
-    pub proxied: Proxied,
+    pub proxied: ProxiedService,
     /// The reason why a LoadBalancer has not claimed all its ports at the node's address.
     refusal: Option<String>,
 }
@@ -64,7 +64,7 @@ pub(crate) async fn update(
     let mut outcomes = Vec::new();
     let declared = OnceLock::new();
     for name in names {
-        let mut proxied = Proxied::default();
+        let mut proxied = ProxiedService::default();
         let mut refusal = None;
         if let Some(service) = cache.services.get(&name) {
             proxied = convert::service(&name, service, &cache.slices_of(&name), &cache.location);
@@ -126,7 +126,7 @@ impl Outcome {
 struct Claimant<'a> {
     name: &'a str,
     service: &'a Service,
-    proxied: &'a Proxied,
+    proxied: &'a ProxiedService,
     location: &'a NodeLocation,
 }
 

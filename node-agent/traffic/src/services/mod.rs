@@ -48,7 +48,7 @@ use tracing::warn;
 
 pub use self::convert::owner_of;
 use self::{
-    announce::Announcer, apply::Applied, cache::ServiceCache, convert::NodeLocation, machine::Machine,
+    announce::Announcer, apply::AppliedState, cache::ServiceCache, convert::NodeLocation, machine::Machine,
     retry::Retries, selection::Selection,
 };
 use crate::{
@@ -171,7 +171,7 @@ struct ServiceLoop {
     table: Arc<Table>,
     cache: ServiceCache,
     selection: Selection,
-    applied: Applied,
+    applied: AppliedState,
     names: host_network::Names,
     retries: Retries,
     /// The Services of a list that is not complete yet.
@@ -210,7 +210,7 @@ async fn run(
         server: context.node.local_server(),
         ..NodeLocation::default()
     };
-    let applied = Applied::new(&context, announcer);
+    let applied = AppliedState::new(&context, announcer);
     let addresses = AddressChanges::subscribe()
         .inspect_err(|error| warn!(%error, "this machine's addresses are read only when the Node changes"))
         .ok();

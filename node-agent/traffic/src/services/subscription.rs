@@ -20,7 +20,7 @@ use super::{ServiceCache, convert};
 
 /// A Service as a backend.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Resolved {
+pub(crate) enum ResolvedService {
     Missing,
     /// The name that the Service stands for, and its ports.
     ExternalName(String, Vec<ServicePort>),
@@ -31,7 +31,7 @@ pub(crate) enum Resolved {
 }
 
 /// The requested Services by `namespace/name`. One that is absent has not been resolved yet.
-pub(crate) type Services = BTreeMap<String, Arc<Resolved>>;
+pub(crate) type Services = BTreeMap<String, Arc<ResolvedService>>;
 
 /// The Services that one subscriber follows.
 #[derive(Debug, Default)]
@@ -108,16 +108,16 @@ impl Subscription {
     }
 }
 
-fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> Resolved {
+fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> ResolvedService {
     let Some(spec) = cache.services.get(name).and_then(|service| service.spec.as_ref()) else {
-        return Resolved::Missing;
+        return ResolvedService::Missing;
     };
     if let Some(annotation) = crate::access::access_rule(&cache.services[name].metadata) {
-        return Resolved::Restricted(annotation);
+        return ResolvedService::Restricted(annotation);
     }
     if spec.type_.as_deref() == Some("ExternalName") {
         let host = spec.external_name.clone().unwrap_or_default();
-        return Resolved::ExternalName(host, spec.ports.clone().unwrap_or_default());
+        return ResolvedService::ExternalName(host, spec.ports.clone().unwrap_or_default());
     }
     let family: IpAddr = match spec.ip_families.iter().flatten().next() {
         Some(family) if family == "IPv6" => Ipv6Addr::UNSPECIFIED.into(),
@@ -139,5 +139,5 @@ fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> Re
             monitors: monitors.clone(),
         }),
     };
-    Resolved::Ports(ports.map(|port| (port.clone(), group(port))).collect())
+    ResolvedService::Ports(ports.map(|port| (port.clone(), group(port))).collect())
 }

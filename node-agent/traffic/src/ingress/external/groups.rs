@@ -13,7 +13,7 @@ use super::{
     service_of,
     verdict::{Fault, Restrictions},
 };
-use crate::services::subscription::{Resolved, Services};
+use crate::services::subscription::{ResolvedService, Services};
 
 /// The limit on the groups of one namespace, each of which may make every node ask its DNS server twice a
 /// minute.
@@ -46,7 +46,7 @@ type Verdict = Result<BackendGroup, Option<Fault>>;
 /// The current meaning of a name.
 enum Destination {
     Unknown,
-    Service(Arc<Resolved>),
+    Service(Arc<ResolvedService>),
     Addresses(Answer),
 }
 
@@ -72,7 +72,12 @@ impl Entry {
                 return Destination::Unknown;
             };
             // A Service is often named after the short host name that it stands for.
-            if *is_certain || !matches!(**service, Resolved::Missing | Resolved::ExternalName(..)) {
+            if *is_certain
+                || !matches!(
+                    **service,
+                    ResolvedService::Missing | ResolvedService::ExternalName(..)
+                )
+            {
                 self.lookup = None;
                 return Destination::Service(Arc::clone(service));
             }

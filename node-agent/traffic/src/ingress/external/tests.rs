@@ -9,7 +9,7 @@ use skiff_netns_proxy::Backend;
 use tokio::time::{Instant, timeout};
 
 use super::{groups::MAX_GROUPS, verdict::Fault, *};
-use crate::services::subscription::Resolved;
+use crate::services::subscription::ResolvedService;
 
 const OUTSIDE: &str = "203.0.113.7";
 
@@ -55,7 +55,7 @@ fn name(host: &str) -> ExternalName {
 }
 
 /// Returns a Service whose port 80 leads to port 8080 of these addresses.
-fn service(endpoints: &str) -> Resolved {
+fn service(endpoints: &str) -> ResolvedService {
     let backends = addresses(endpoints).into_iter().map(|address| Backend {
         address: (address, 8080).into(),
         terminating: false,
@@ -64,7 +64,7 @@ fn service(endpoints: &str) -> Resolved {
         backends: backends.collect(),
         ..BackendGroup::default()
     };
-    Resolved::Ports(vec![(
+    ResolvedService::Ports(vec![(
         from_value(json!({"port": 80, "targetPort": 8080})).unwrap(),
         group,
     )])
@@ -110,12 +110,15 @@ fn the_name_of_a_service_leads_to_its_endpoints_except_those_on_a_node() {
     );
     assert_eq!(verdict(service("192.0.2.1")), Err(Fault::Host));
     assert_eq!(verdict(service("10.43.0.1")), Err(Fault::Cluster));
-    assert_eq!(verdict(Resolved::Restricted("x".into())), Err(Fault::Restricted));
     assert_eq!(
-        verdict(Resolved::ExternalName("x".into(), vec![])),
+        verdict(ResolvedService::Restricted("x".into())),
+        Err(Fault::Restricted)
+    );
+    assert_eq!(
+        verdict(ResolvedService::ExternalName("x".into(), vec![])),
         Err(Fault::Chained)
     );
-    assert_eq!(verdict(Resolved::Ports(vec![])), Err(Fault::NoService));
+    assert_eq!(verdict(ResolvedService::Ports(vec![])), Err(Fault::NoService));
 }
 
 #[test]
@@ -256,7 +259,7 @@ async fn only_a_short_name_without_a_service_is_looked_up() {
     assert_eq!(fixture.update(), ["10.42.1.2:8080"; 2]);
     fixture
         .services
-        .insert("b/web".into(), Arc::new(Resolved::Missing));
+        .insert("b/web".into(), Arc::new(ResolvedService::Missing));
     assert_eq!(fixture.update(), ["", ""]);
     assert_eq!(fixture.resolve_to(OUTSIDE).await, [format!("{OUTSIDE}:80")]);
     assert_eq!(

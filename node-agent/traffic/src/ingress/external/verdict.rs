@@ -16,7 +16,7 @@ use super::{
     egress::{Egress, Peer},
     groups::MAX_GROUPS,
 };
-use crate::services::subscription::Resolved;
+use crate::services::subscription::ResolvedService;
 
 /// The limit on the addresses outside the cluster that one name leads to.
 const MAX_ADDRESSES: usize = 64;
@@ -74,12 +74,17 @@ impl Restrictions {
     }
 
     /// Returns the group of a name that stands for the Service `key`.
-    pub fn service(&self, name: &ExternalName, key: &str, service: &Resolved) -> Result<BackendGroup, Fault> {
+    pub fn service(
+        &self,
+        name: &ExternalName,
+        key: &str,
+        service: &ResolvedService,
+    ) -> Result<BackendGroup, Fault> {
         let ports = match service {
-            Resolved::Ports(ports) => ports,
-            Resolved::Missing => return Err(Fault::NoService),
-            Resolved::ExternalName(..) => return Err(Fault::Chained),
-            Resolved::Restricted(_) => return Err(Fault::Restricted),
+            ResolvedService::Ports(ports) => ports,
+            ResolvedService::Missing => return Err(Fault::NoService),
+            ResolvedService::ExternalName(..) => return Err(Fault::Chained),
+            ResolvedService::Restricted(_) => return Err(Fault::Restricted),
         };
         let found = ports.iter().find(|(port, _)| port.port == i32::from(name.port));
         let (port, group) = found.ok_or(Fault::NoService)?;

@@ -23,7 +23,7 @@ use tokio::{
 use tracing::debug;
 
 use super::{
-    CREDENTIALS, Credentials, Loaded,
+    CREDENTIALS, Credentials, SecretState,
     queue::{Queue, namespace_of},
     signal::{self, Signal},
 };
@@ -53,7 +53,7 @@ struct Loader {
     client: Client,
     /// The bucket of each wanted Secret.
     wanted: BTreeMap<String, u16>,
-    loaded: watch::Sender<BTreeMap<String, Loaded>>,
+    loaded: watch::Sender<BTreeMap<String, SecretState>>,
     /// The size of each certificate in use, and the sum for each namespace.
     sizes: HashMap<String, usize>,
     namespace_sizes: HashMap<String, usize>,
@@ -71,7 +71,7 @@ struct Loader {
 pub(super) async fn run(
     client: Client,
     mut wanted: watch::Receiver<BTreeSet<String>>,
-    loaded: watch::Sender<BTreeMap<String, Loaded>>,
+    loaded: watch::Sender<BTreeMap<String, SecretState>>,
 ) {
     let mut loader = Loader {
         client,
@@ -203,14 +203,14 @@ impl Loader {
             Ok(Some(secret)) => self.parse(key, &secret),
             Ok(None) => {
                 self.set_size(key, 0);
-                Loaded::Missing
+                SecretState::Missing
             }
         };
         self.loaded
             .send_if_modified(|loaded| loaded.insert(key.to_owned(), state).as_ref() != loaded.get(key));
     }
 
-    fn parse(&mut self, key: &str, secret: &Secret) -> Loaded {
+    fn parse(&mut self, key: &str, secret: &Secret) -> SecretState {
         let data = |name: &str| {
             let bytes = secret.data.as_ref().and_then(|data| data.get(name));
             bytes.map_or(&[][..], |bytes| &bytes.0)
@@ -233,12 +233,12 @@ impl Loader {
             )
         } else if key.ends_with(CREDENTIALS) {
             self.set_size(key, size);
-            return Loaded::Credentials(Credentials::of(secret));
+            return SecretState::Credentials(Credentials::of(secret));
         } else {
             match Certificate::from_pem(data("tls.crt"), data("tls.key")) {
                 Ok(certificate) => {
                     self.set_size(key, size);
-                    return Loaded::Valid(certificate.into());
+                    return SecretState::Valid(certificate.into());
                 }
                 Err(error) => chain(&error),
             }
@@ -247,9 +247,9 @@ impl Loader {
             .loaded
             .borrow()
             .get(key)
-            .and_then(Loaded::certificate)
+            .and_then(SecretState::certificate)
             .cloned();
-        Loaded::Invalid { error, previous }
+        SecretState::Invalid { error, previous }
     }
 
     fn set_size(&mut self, key: &str, size: usize) {

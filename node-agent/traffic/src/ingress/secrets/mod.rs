@@ -39,19 +39,19 @@ pub(super) fn credentials_key(secret: String) -> String {
 
 /// The state of one Secret.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) enum Loaded {
-    /// It does not exist, or has another type.
+pub(super) enum SecretState {
+    /// The Secret does not exist, or has another type.
     Missing,
     Valid(NamedCertificate),
     Credentials(Credentials),
-    /// It cannot be used. The certificate that it held before stays in service.
+    /// The Secret cannot be used. The certificate that it held before stays in service.
     Invalid {
         error: String,
         previous: Option<NamedCertificate>,
     },
 }
 
-impl Loaded {
+impl SecretState {
     pub fn certificate(&self) -> Option<&NamedCertificate> {
         match self {
             Self::Missing | Self::Credentials(_) => None,
@@ -64,7 +64,7 @@ impl Loaded {
 /// The handle of the task that reads the Secrets. Dropping it ends the task.
 pub(super) struct Secrets {
     wanted: watch::Sender<BTreeSet<String>>,
-    loaded: watch::Receiver<BTreeMap<String, Loaded>>,
+    loaded: watch::Receiver<BTreeMap<String, SecretState>>,
     next_batch: Instant,
 }
 
@@ -88,7 +88,7 @@ impl Secrets {
 
     /// Returns the Secrets by `namespace/name`. An absent one has not been read yet. The loader waits while
     /// the result is held.
-    pub fn loaded(&self) -> watch::Ref<'_, BTreeMap<String, Loaded>> {
+    pub fn loaded(&self) -> watch::Ref<'_, BTreeMap<String, SecretState>> {
         self.loaded.borrow()
     }
 

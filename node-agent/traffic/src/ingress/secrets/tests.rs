@@ -115,7 +115,7 @@ async fn wait_until(secrets: &mut Secrets, seconds: u64, condition: impl Fn(&Sec
 
 fn serves(secrets: &Secrets, leaf: &[u8]) -> bool {
     let loaded = secrets.loaded();
-    let named = loaded.get("blue/site").and_then(Loaded::certificate);
+    let named = loaded.get("blue/site").and_then(SecretState::certificate);
     named.is_some_and(|named| named.certificate.leaf() == leaf)
 }
 
@@ -183,7 +183,7 @@ async fn the_certificates_of_a_namespace_have_a_budget() {
     secrets.request((0..33).map(|number| format!("blue/{number}")).collect());
     wait_until(&mut secrets, 10, Secrets::is_complete).await;
     let loaded = secrets.loaded();
-    assert_eq!(loaded.values().filter_map(Loaded::certificate).count(), 31);
+    assert_eq!(loaded.values().filter_map(SecretState::certificate).count(), 31);
 }
 
 #[tokio::test(start_paused = true)]

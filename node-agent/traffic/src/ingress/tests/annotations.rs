@@ -21,7 +21,7 @@ fn with(key: &str, year: u32, words: &str, spec: Value) -> Source {
 fn alone(words: &str) -> Plan {
     plan(
         &[with("a/site", 2020, words, site("a.test", "/"))],
-        &[("a/gone#credentials", Loaded::Missing)],
+        &[("a/gone#credentials", SecretState::Missing)],
     )
 }
 

@@ -135,7 +135,7 @@ fn ingresses_without_a_record_keep_their_paths_and_a_forged_rank_gains_nothing()
 #[test]
 fn a_late_certificate_is_never_served_for_the_host_of_another_namespace() {
     let stolen = certificate("www.b.test");
-    let secrets = [("a/s", Loaded::Valid(stolen.clone().into()))];
+    let secrets = [("a/s", SecretState::Valid(stolen.clone().into()))];
     let named =
         |host: &str| json!({"rules": [{"host": "a.test"}], "tls": [{"secretName": "s", "hosts": [host]}]});
     let implied = |host: &str| json!({"rules": [{"host": host}], "tls": [{"secretName": "s"}]});
@@ -173,7 +173,7 @@ fn a_wildcard_with_only_a_certificate_leaves_the_routes_of_its_names_to_others()
     let wild = certificate("*.test");
     let spec = json!({"rules": [{"host": "*.test"}], "tls": [{"secretName": "s"}]});
     let all = [intruder("a.test", "/"), ingress("b/tls", 2020, spec)];
-    let plan = plan(&all, &[("b/s", Loaded::Valid(wild.clone().into()))]);
+    let plan = plan(&all, &[("b/s", SecretState::Valid(wild.clone().into()))]);
     assert_eq!(
         routes(&plan),
         [r#"a/old a.test Prefix("/") a/web:80"#, "b/tls *.test Reserved "]

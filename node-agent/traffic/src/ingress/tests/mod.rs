@@ -16,11 +16,11 @@ use skiff_netns_proxy::Backend;
 
 use super::{
     certificate::NamedCertificate,
-    secrets::Loaded,
+    secrets::SecretState,
     translate::{Plan, translate},
     *,
 };
-use crate::services::subscription::Resolved;
+use crate::services::subscription::ResolvedService;
 
 fn ingress(key: &str, year: u32, spec: Value) -> Source {
     annotated(key, year, json!({}), spec)
@@ -65,7 +65,7 @@ fn services() -> Services {
         (serde_json::from_value(port).unwrap(), group)
     };
     let web = || {
-        Resolved::Ports(vec![
+        ResolvedService::Ports(vec![
             port(json!({"name": "http", "port": 80}), "10.1.0.2:8080"),
             port(
                 json!({"name": "rpc", "port": 81, "appProtocol": "kubernetes.io/h2c"}),
@@ -81,11 +81,14 @@ fn services() -> Services {
     let all = [
         ("a/web", web()),
         ("b/web", web()),
-        ("a/guarded", Resolved::Restricted("konghq.com/plugins".into())),
-        ("a/gone", Resolved::Missing),
+        (
+            "a/guarded",
+            ResolvedService::Restricted("konghq.com/plugins".into()),
+        ),
+        ("a/gone", ResolvedService::Missing),
         (
             "a/alias",
-            Resolved::ExternalName("nas.example.test".into(), vec![alias]),
+            ResolvedService::ExternalName("nas.example.test".into(), vec![alias]),
         ),
     ];
     all.map(|(name, service)| (name.to_owned(), Arc::new(service)))
@@ -110,7 +113,7 @@ fn classes() -> class::Classes {
     .into()
 }
 
-fn plan(ingresses: &[Source], secrets: &[(&str, Loaded)]) -> Plan {
+fn plan(ingresses: &[Source], secrets: &[(&str, SecretState)]) -> Plan {
     let secrets: BTreeMap<_, _> = secrets
         .iter()
         .map(|(key, loaded)| ((*key).to_owned(), loaded.clone()))
@@ -284,10 +287,10 @@ fn a_namespace_cannot_replace_the_certificate_of_an_older_ingress_of_another() {
             site("a/differs", 2022, "*.wild.test", "plain"),
         ],
         &[
-            ("a/plain", Loaded::Valid(plain.clone().into())),
-            ("a/wild", Loaded::Valid(wild.clone().into())),
-            ("b/wild", Loaded::Valid(any.clone().into())),
-            ("b/any", Loaded::Valid(any.into())),
+            ("a/plain", SecretState::Valid(plain.clone().into())),
+            ("a/wild", SecretState::Valid(wild.clone().into())),
+            ("b/wild", SecretState::Valid(any.clone().into())),
+            ("b/any", SecretState::Valid(any.into())),
         ],
     );
     let served: Vec<_> = plan
@@ -313,16 +316,16 @@ fn a_namespace_cannot_replace_the_certificate_of_an_older_ingress_of_another() {
 fn an_unusable_secret_is_reported_and_its_previous_certificate_stays() {
     let tls = ["missing", "broken", "unread", "other"]
         .map(|name| json!({"secretName": name, "hosts": [format!("{name}.test")]}));
-    let broken = Loaded::Invalid {
+    let broken = SecretState::Invalid {
         error: "no key".into(),
         previous: Some(certificate("broken.test").into()),
     };
     let plan = plan(
         &[ingress("a/site", 2020, json!({"tls": tls}))],
         &[
-            ("a/missing", Loaded::Missing),
+            ("a/missing", SecretState::Missing),
             ("a/broken", broken),
-            ("a/other", Loaded::Valid(certificate("else.test").into())),
+            ("a/other", SecretState::Valid(certificate("else.test").into())),
         ],
     );
     let hosts: Vec<String> = plan
@@ -352,8 +355,8 @@ fn entries_without_hosts_share_the_rules_and_a_renamed_secret_leaves_no_gap() {
     let one = certificate("one.test");
     let two = certificate("two.test");
     let secrets = [
-        ("a/one", Loaded::Valid(one.clone().into())),
-        ("a/two", Loaded::Valid(two.clone().into())),
+        ("a/one", SecretState::Valid(one.clone().into())),
+        ("a/two", SecretState::Valid(two.clone().into())),
     ];
     let before = plan(&site("two"), &secrets);
     let expected = [(Host::parse("one.test"), one), (Host::parse("two.test"), two)];
@@ -415,7 +418,7 @@ fn an_ingress_over_a_limit_gets_one_event_and_no_routes_or_watches() {
 fn a_secret_gets_one_event_for_all_its_hosts() {
     let rules = ["1.test", "2.test", "3.test"].map(|host| json!({"host": host}));
     let spec = json!({"rules": rules, "tls": [{"secretName": "one"}, {"secretName": "two"}]});
-    let loaded = Loaded::Valid(certificate("else.test").into());
+    let loaded = SecretState::Valid(certificate("else.test").into());
     let plan = plan(
         &[ingress("a/site", 2020, spec)],
         &[("a/one", loaded.clone()), ("a/two", loaded)],

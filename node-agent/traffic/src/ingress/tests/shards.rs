@@ -9,7 +9,7 @@ use super::*;
 pub(super) fn update(
     shards: &mut Shards,
     all: &[Arc<Source>],
-    secrets: &[(&str, Loaded)],
+    secrets: &[(&str, SecretState)],
 ) -> Option<RouteTable> {
     let mut all = Vec::from_iter(all);
     crate::ingress::budget::enforce(&mut all);
@@ -65,7 +65,7 @@ fn random_ingress(number: usize, random: &mut StdRng) -> Arc<Source> {
 
 #[test]
 fn shards_give_the_table_of_a_whole_translation() {
-    let secrets = ["a/s", "b/s"].map(|key| (key, Loaded::Valid(certificate("*.test").into())));
+    let secrets = ["a/s", "b/s"].map(|key| (key, SecretState::Valid(certificate("*.test").into())));
     let by_host = |mut table: RouteTable| {
         table.routes.sort_by_key(|route| route.host.clone());
         table.certificates.sort_by_key(|(host, _)| host.clone());
@@ -116,10 +116,10 @@ fn a_change_keeps_other_routes_and_new_endpoints_translate_nothing() {
     let mut groups = Groups::default();
     let mut changed = services();
     groups.observe(services());
-    let Some(Resolved::Ports(ports)) = changed.get_mut("a/web").and_then(Arc::get_mut) else {
+    let Some(ResolvedService::Ports(ports)) = changed.get_mut("a/web").and_then(Arc::get_mut) else {
         panic!("a/web has ports");
     };
     ports[0].1.backends.clear();
-    changed.insert("b/web".to_owned(), Arc::new(Resolved::Missing));
+    changed.insert("b/web".to_owned(), Arc::new(ResolvedService::Missing));
     assert_eq!(groups.observe(changed), ["b/web"]);
 }

@@ -14,7 +14,7 @@ use skiff_ingress::BackendProtocol;
 use super::Translator;
 use crate::{
     ingress::{external::ExternalName, source::Source},
-    services::subscription::Resolved,
+    services::subscription::ResolvedService,
 };
 
 /// The Service port that the endpoints of a backend group come from.
@@ -30,7 +30,7 @@ pub(in crate::ingress) struct GroupSource {
 
 /// The reason why a reference has no group.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Unresolved {
+pub(super) enum ResolveFailure {
     Unavailable,
     Forbidden,
 }
@@ -43,7 +43,7 @@ impl<'a> Translator<'a> {
         ingress: &Source,
         backend: &IngressBackend,
         is_tls: bool,
-    ) -> Result<String, Unresolved> {
+    ) -> Result<String, ResolveFailure> {
         let Some(service) = &backend.service else {
             let message = "resource backends are not supported; use a Service".to_owned();
             return self.unavailable(ingress, "UnsupportedBackend", message);
@@ -65,20 +65,20 @@ impl<'a> Translator<'a> {
         ingress: &Source,
         key: &str,
         wanted: &ServiceBackendPort,
-    ) -> Result<Cow<'a, ServicePort>, Unresolved> {
+    ) -> Result<Cow<'a, ServicePort>, ResolveFailure> {
         let name = local_name(ingress, key).unwrap_or(key);
         let wanted_name = wanted.name.as_ref().filter(|name| !name.is_empty());
         let is_wanted = |port: &&ServicePort| match wanted_name {
             Some(_) => port.name.as_ref() == wanted_name,
             None => Some(port.port) == wanted.number,
         };
-        let found = match &**self.inputs.services.get(key).ok_or(Unresolved::Unavailable)? {
-            Resolved::Ports(ports) => ports
+        let found = match &**self.inputs.services.get(key).ok_or(ResolveFailure::Unavailable)? {
+            ResolvedService::Ports(ports) => ports
                 .iter()
                 .map(|(port, _)| port)
                 .find(is_wanted)
                 .map(Cow::Borrowed),
-            Resolved::ExternalName(_, ports) => {
+            ResolvedService::ExternalName(_, ports) => {
                 // As in ingress-nginx, the Service need not list a port that the Ingress gives by number.
                 let unlisted = |port| {
                     Cow::Owned(ServicePort {
@@ -89,16 +89,16 @@ impl<'a> Translator<'a> {
                 let listed = ports.iter().find(is_wanted).map(Cow::Borrowed);
                 listed.or(wanted.number.filter(|_| wanted_name.is_none()).map(unlisted))
             }
-            Resolved::Missing => {
+            ResolvedService::Missing => {
                 let message = format!("Service {name:?} does not exist");
                 return self.unavailable(ingress, "ServiceNotFound", message);
             }
-            Resolved::Restricted(annotations) => {
+            ResolvedService::Restricted(annotations) => {
                 let message = format!(
                     "the routes to Service {name:?} answer 403, because it has an access rule that is not supported: {annotations}"
                 );
                 self.warn(ingress, "UnsupportedAccessRule", message);
-                return Err(Unresolved::Forbidden);
+                return Err(ResolveFailure::Forbidden);
             }
         };
         if let Some(port) = found {
@@ -115,7 +115,7 @@ impl<'a> Translator<'a> {
     /// Adds a group to the plan. Another namespace gets a group of its own, so that its failures eject no
     /// backend of the owner's.
     pub(super) fn add_group(&mut self, ingress: &Source, service: String, port: &ServicePort) -> String {
-        if let Some(Resolved::ExternalName(host, _)) =
+        if let Some(ResolvedService::ExternalName(host, _)) =
             self.inputs.services.get(&service).map(|known| &**known)
         {
             return self.add_external(ingress, &service, host, port);
@@ -164,9 +164,9 @@ impl<'a> Translator<'a> {
         ingress: &Source,
         reason: &'static str,
         message: String,
-    ) -> Result<T, Unresolved> {
+    ) -> Result<T, ResolveFailure> {
         self.warn(ingress, reason, message);
-        Err(Unresolved::Unavailable)
+        Err(ResolveFailure::Unavailable)
     }
 }
 

@@ -11,7 +11,7 @@ use skiff_protocol::ingress::claims::Claim;
 use super::{Translator, describe, owners::wildcard_of};
 use crate::ingress::{
     certificate::NamedCertificate,
-    secrets::Loaded,
+    secrets::SecretState,
     source::{Source, Standing},
 };
 
@@ -28,7 +28,7 @@ struct Offer<'a> {
     secret: &'a str,
     host: Host,
     /// The state of the Secret; `None` until it has been read.
-    loaded: Option<&'a Loaded>,
+    loaded: Option<&'a SecretState>,
     /// Whether the hosts are guessed, because the `tls` entry lists none and has no certificate that would
     /// tell them.
     is_guess: bool,
@@ -67,7 +67,7 @@ impl<'a> Translator<'a> {
                 continue;
             }
             let Offer { host, loaded, .. } = offer;
-            let Some(named) = loaded.and_then(Loaded::certificate) else {
+            let Some(named) = loaded.and_then(SecretState::certificate) else {
                 if loaded.is_none() {
                     self.plan.awaited.insert(host);
                 }
@@ -95,19 +95,19 @@ impl<'a> Translator<'a> {
         for (secret, mut hosts) in ingress.secrets() {
             let loaded = self.inputs.secrets.get(&ingress.qualify(secret));
             match loaded {
-                Some(Loaded::Missing) => {
+                Some(SecretState::Missing) => {
                     let message = format!(
                         "Secret {secret:?} does not exist, or has neither type kubernetes.io/tls nor Opaque"
                     );
                     self.warn(ingress, "SecretNotFound", message);
                 }
-                Some(Loaded::Invalid { error, .. }) => {
+                Some(SecretState::Invalid { error, .. }) => {
                     let message = format!("Secret {secret:?} cannot be used: {error}");
                     self.warn(ingress, "InvalidCertificate", message);
                 }
-                Some(Loaded::Valid(_) | Loaded::Credentials(_)) | None => {}
+                Some(SecretState::Valid(_) | SecretState::Credentials(_)) | None => {}
             }
-            let certificate = loaded.and_then(Loaded::certificate);
+            let certificate = loaded.and_then(SecretState::certificate);
             let is_guess = hosts.is_empty() && certificate.is_none();
             if hosts.is_empty() {
                 hosts = implied_hosts(&rule_hosts, certificate);

@@ -35,7 +35,7 @@ use super::{
     class::{self, Classes},
     external::ExternalName,
     patterns::{Patterns, Syntax},
-    secrets::Loaded,
+    secrets::SecretState,
     source::Source,
 };
 use crate::{events::Problem, services::subscription::Services};
@@ -47,7 +47,7 @@ pub(super) const MAX_PROBLEMS: usize = 10;
 #[derive(Clone, Copy)]
 pub(super) struct Inputs<'a> {
     pub services: &'a Services,
-    pub secrets: &'a BTreeMap<String, Loaded>,
+    pub secrets: &'a BTreeMap<String, SecretState>,
     pub classes: &'a Classes,
     pub cluster_domain: &'a str,
 }

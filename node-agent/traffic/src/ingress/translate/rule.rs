@@ -9,13 +9,13 @@ use skiff_ingress::{
     Limits, PathRewrite, Roots, Rule, SubjectName, Upstream,
 };
 
-use super::{Translator, backends::Unresolved, owners::wildcard_of, table::Condition};
+use super::{Translator, backends::ResolveFailure, owners::wildcard_of, table::Condition};
 use crate::{
     ingress::{
-        secrets::{Credentials, Loaded, credentials_key},
+        secrets::{Credentials, SecretState, credentials_key},
         source::{Source, SourceRoute},
     },
-    services::subscription::Resolved,
+    services::subscription::ResolvedService,
 };
 
 /// The start of the paths that ingress-nginx serves without a login, by its default for `no-auth-locations`.
@@ -30,7 +30,7 @@ pub(super) struct Shared {
     guards: Option<Arc<Guards>>,
     tls: Option<BackendTls>,
     /// The reason why the routes must not reach a backend, if there is one.
-    failure: Option<Unresolved>,
+    failure: Option<ResolveFailure>,
 }
 
 impl<'a> Translator<'a> {
@@ -66,7 +66,7 @@ impl<'a> Translator<'a> {
             admits_challenges,
             adds_nginx_headers: self.has_nginx_defaults(ingress),
             guards: match failure {
-                Some(Unresolved::Forbidden) => Some(Arc::new(Guards::closed())),
+                Some(ResolveFailure::Forbidden) => Some(Arc::new(Guards::closed())),
                 _ => shared.guards.clone(),
             },
             filters,
@@ -87,7 +87,7 @@ impl<'a> Translator<'a> {
         &mut self,
         route: &SourceRoute<'a>,
         main: &'a Source,
-    ) -> (BackendRef, Option<Unresolved>) {
+    ) -> (BackendRef, Option<ResolveFailure>) {
         let ingress = route.standing.ingress;
         let settings = &main.settings;
         let shared = self.shared(main);
@@ -178,9 +178,9 @@ impl<'a> Translator<'a> {
         shared
     }
 
-    fn guards(&mut self, ingress: &Source) -> Result<Guards, Unresolved> {
+    fn guards(&mut self, ingress: &Source) -> Result<Guards, ResolveFailure> {
         if ingress.closure.is_some() {
-            return Err(Unresolved::Forbidden);
+            return Err(ResolveFailure::Forbidden);
         }
         let access = &ingress.settings.access;
         let mut guards = access.guards.clone();
@@ -212,7 +212,7 @@ impl<'a> Translator<'a> {
                     .inputs
                     .services
                     .get(&key)
-                    .is_none_or(|service| **service != Resolved::Missing))
+                    .is_none_or(|service| **service != ResolvedService::Missing))
             && let Some(external) = &mut guards.external
             && let AuthServer::Outside {
                 port, authority, tls, ..
@@ -236,7 +236,7 @@ impl<'a> Translator<'a> {
         Ok(guards)
     }
 
-    fn backend_tls(&mut self, ingress: &Source) -> Result<Option<BackendTls>, Unresolved> {
+    fn backend_tls(&mut self, ingress: &Source) -> Result<Option<BackendTls>, ResolveFailure> {
         let backend = &ingress.settings.backend;
         if !backend.is_tls {
             return Ok(None);
@@ -262,15 +262,15 @@ impl<'a> Translator<'a> {
         })))
     }
 
-    fn credentials(&mut self, ingress: &Source, name: &str) -> Result<&'a Credentials, Unresolved> {
+    fn credentials(&mut self, ingress: &Source, name: &str) -> Result<&'a Credentials, ResolveFailure> {
         let key = credentials_key(ingress.qualify(name));
-        match self.inputs.secrets.get(&key).ok_or(Unresolved::Unavailable)? {
-            Loaded::Credentials(credentials) => Ok(credentials),
-            Loaded::Invalid { error, .. } => {
+        match self.inputs.secrets.get(&key).ok_or(ResolveFailure::Unavailable)? {
+            SecretState::Credentials(credentials) => Ok(credentials),
+            SecretState::Invalid { error, .. } => {
                 let message = format!("Secret {name:?} cannot be used: {error}");
                 self.unavailable(ingress, "InvalidSecret", message)
             }
-            Loaded::Missing | Loaded::Valid(_) => {
+            SecretState::Missing | SecretState::Valid(_) => {
                 let message = format!(
                     "Secret {name:?} does not exist, or has neither type Opaque nor kubernetes.io/tls"
                 );

@@ -44,7 +44,7 @@ pub(crate) enum Reach<'a> {
     /// Like [`Self::Cluster`], but with all addresses of each endpoint, as in ingress-nginx. kube-proxy uses
     /// only the first.
     Routes(&'a NodeLocation),
-    /// Those on this node: traffic policy `Local`.
+    /// The endpoints on this node, for the traffic policy `Local`.
     Node(&'a NodeLocation),
     /// The endpoints on this node, or all for a TCP port that has no ready one here.
     NodeFirst(&'a NodeLocation),

@@ -39,7 +39,7 @@ use crate::sleep;
 
 /// A Service in the proxy's terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Proxied {
+pub(crate) struct ProxiedService {
     /// The proxy's services. Empty for headless and ExternalName Services, which exist only in DNS, and for
     /// those of another proxy.
     pub services: Vec<proxy::Service>,
@@ -96,16 +96,16 @@ pub(crate) fn service(
     service: &Service,
     slices: &[&EndpointSlice],
     location: &NodeLocation,
-) -> Proxied {
+) -> ProxiedService {
     let Some(spec) = service.spec.as_ref().filter(|_| !is_for_another_proxy(service)) else {
-        return Proxied::default();
+        return ProxiedService::default();
     };
     let addresses = cluster_ips(service);
     let Some(first) = addresses
         .first()
         .filter(|_| spec.type_.as_deref() != Some("ExternalName"))
     else {
-        return Proxied::default();
+        return ProxiedService::default();
     };
     let (addresses, second): (Vec<IpAddr>, Vec<IpAddr>) = addresses
         .iter()
@@ -275,7 +275,7 @@ pub(crate) fn service(
             let count = local_endpoints(&slices, location);
             (port, count.max(prefers_local.into()))
         });
-    Proxied { services, health }
+    ProxiedService { services, health }
 }
 
 /// Whether a pod on this host's network has bound the port itself.

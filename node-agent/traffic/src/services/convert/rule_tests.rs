@@ -49,7 +49,7 @@ fn here() -> NodeLocation {
     }
 }
 
-fn convert(changes: &Value, slices: &[Value]) -> Proxied {
+fn convert(changes: &Value, slices: &[Value]) -> ProxiedService {
     let slices = Vec::from_iter(slices.iter().map(slice));
     service("n/s", &web(changes), &Vec::from_iter(&slices), &here())
 }
@@ -150,7 +150,7 @@ fn endpoints_are_selected_as_by_kube_proxy() {
 
 /// Lists each way into a Service with its backends, and with the first addresses of the clients that may use
 /// it.
-fn entrances(proxied: &Proxied) -> String {
+fn entrances(proxied: &ProxiedService) -> String {
     let mut all = Vec::new();
     for service in &proxied.services {
         let Some(port) = service.ports.first() else {

@@ -25,7 +25,7 @@ fn slice() -> EndpointSlice {
     }))
 }
 
-fn only(proxied: Proxied) -> proxy::Service {
+fn only(proxied: ProxiedService) -> proxy::Service {
     let [service] = proxied.services.try_into().expect("one service");
     service
 }
@@ -338,7 +338,7 @@ fn a_headless_service_is_only_in_dns() {
     let object: Service = parse(json!({"spec": {"clusterIP": "None", "ports": [{"port": 80}]}}));
     assert_eq!(
         service("n/s", &object, &[&slice()], &NodeLocation::default()),
-        Proxied::default()
+        ProxiedService::default()
     );
     // Pods whose port of the same name has another number are in another slice; one is in both.
     let other: EndpointSlice = parse(json!({

@@ -7,7 +7,7 @@
 //! A Service stays selected until it is deleted, because the kernel's forwarding hides whether it is still
 //! used.
 
-mod asks;
+mod requests;
 mod saved;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -20,7 +20,7 @@ use skiff_protocol::endpoints::node_key;
 use tokio::sync::watch;
 use tracing::info;
 
-use self::asks::Asks;
+use self::requests::ClientRequests;
 use super::{ServiceCache, Table, convert};
 use crate::{context::Context, pod_network, sleep};
 
@@ -42,7 +42,7 @@ pub(super) struct Selection {
     has_selected: bool,
     /// Whether an earlier agent has left its pod network.
     has_predecessor: bool,
-    asks: Arc<Asks>,
+    requests: Arc<ClientRequests>,
     was_asked: bool,
     /// The requests whose endpoints are being applied.
     arrived: Vec<Arc<Fetch>>,
@@ -66,7 +66,7 @@ impl Selection {
             interest,
             has_selected: false,
             has_predecessor: skiff_pod_network::mount_point(&pod_network::dir(&context.config)).exists(),
-            asks: Arc::default(),
+            requests: Arc::default(),
             was_asked: false,
             arrived: Vec::new(),
         }
@@ -76,7 +76,7 @@ impl Selection {
     pub async fn next(&mut self) -> Option<Update> {
         tokio::select! {
             update = self.updates.next(), if self.has_selected => return update,
-            () = self.asks.arrived.notified() => self.was_asked = true,
+            () = self.requests.arrived.notified() => self.was_asked = true,
             Ok(()) = self.node_count.changed() => {
                 let large = self.context.config.on_demand_endpoints.unwrap_or(LARGE_CLUSTER);
                 // A cluster that hovers around the limit does not switch back and forth.
@@ -111,12 +111,12 @@ impl Selection {
             }
         };
 
-        let mut needed = std::mem::take(&mut *self.asks.services.lock());
+        let mut needed = std::mem::take(&mut *self.requests.services.lock());
         let is = |name: &str, test: fn(&Service) -> bool| {
             cache.services.get(name).is_some_and(|service| test(service))
         };
         needed.extend(dirty.iter().filter(|name| is(name, is_always_needed)).cloned());
-        if needs_all_names || self.asks.addresses.lock().len() == asks::MAX_ADDRESSES {
+        if needs_all_names || self.requests.addresses.lock().len() == requests::MAX_ADDRESSES {
             let candidates = cache.deferred.keys().chain(&*dirty);
             needed.extend(candidates.filter(|name| is(name, convert::is_headless)).cloned());
         }
@@ -154,7 +154,7 @@ impl Selection {
             self.selected.send_replace(new);
         }
         if std::mem::take(&mut self.was_asked) || has_changed {
-            for key in self.asks.addresses.lock().keys() {
+            for key in self.requests.addresses.lock().keys() {
                 Arc::make_mut(&mut keys).insert(key.clone());
             }
             self.interest.send_replace(Interest::Only(keys));
@@ -182,7 +182,7 @@ impl Selection {
                 self.arrived.push(fetch);
             }
         } else if !cache.deferred.contains_key(name) {
-            let fetch = self.asks.service(name.to_owned());
+            let fetch = self.requests.service(name.to_owned());
             let gate = proxy.gate(name);
             gate.defer(Arc::clone(&fetch));
             cache.deferred.insert(name.to_owned(), (fetch, gate));
@@ -192,7 +192,7 @@ impl Selection {
     /// Releases waiting clients. Call it once the Service proxy and DNS have the cache's state, and the
     /// subscriptions have published it.
     pub fn release(&mut self, cache: &ServiceCache) {
-        for (key, fetch) in &*self.asks.addresses.lock() {
+        for (key, fetch) in &*self.requests.addresses.lock() {
             if !fetch.is_released() && cache.covers(key) {
                 fetch.release();
             }
@@ -212,7 +212,7 @@ impl Selection {
 
     /// Returns the function by which DNS asks for the endpoints at the address of a pod or node.
     pub fn address_fetcher(&self) -> AddressFetcher {
-        let asks = Arc::clone(&self.asks);
+        let requests = Arc::clone(&self.requests);
         let services = self.context.config.service_cidr;
         let network = self
             .context
@@ -224,7 +224,7 @@ impl Selection {
             let may_be_endpoint =
                 is_node || network.upgrade()?.is_inside(address) && !services.contains(address);
             if may_be_endpoint {
-                asks.address(address)
+                requests.address(address)
             } else {
                 None
             }

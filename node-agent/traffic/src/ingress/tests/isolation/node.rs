@@ -58,7 +58,7 @@ pub struct Node {
     tls: Arc<ClientConfig>,
     backends: BTreeMap<String, SocketAddr>,
     services: Services,
-    secrets: BTreeMap<String, Loaded>,
+    secrets: BTreeMap<String, SecretState>,
 }
 
 fn listen() -> (SocketAddr, TcpListener) {
@@ -113,7 +113,7 @@ impl Node {
                 let port = serde_json::from_value(json!({"port": 80})).unwrap();
                 services.insert(
                     service.clone(),
-                    Arc::new(Resolved::Ports(vec![(port, BackendGroup::default())])),
+                    Arc::new(ResolvedService::Ports(vec![(port, BackendGroup::default())])),
                 );
                 backends.insert(service.clone(), address);
                 std::thread::spawn(move || {
@@ -129,14 +129,14 @@ impl Node {
             secrets.extend([
                 (
                     format!("{namespace}/tls"),
-                    Loaded::Valid(certificate("*.test").into()),
+                    SecretState::Valid(certificate("*.test").into()),
                 ),
                 (
                     format!("{namespace}/users#credentials"),
-                    Loaded::Credentials(users),
+                    SecretState::Credentials(users),
                 ),
-                (format!("{namespace}/gone"), Loaded::Missing),
-                (format!("{namespace}/gone#credentials"), Loaded::Missing),
+                (format!("{namespace}/gone"), SecretState::Missing),
+                (format!("{namespace}/gone#credentials"), SecretState::Missing),
             ]);
         }
         let connector = Arc::<Loopback>::default();
@@ -266,7 +266,7 @@ impl Node {
             return service.map_or_else(|| "closed".to_owned(), |(service, _)| service.clone());
         }
         let leaf = &session.peer_certificates().unwrap()[0][..];
-        let is_served = |loaded: &Loaded| {
+        let is_served = |loaded: &SecretState| {
             loaded
                 .certificate()
                 .is_some_and(|named| named.certificate.leaf() == leaf)

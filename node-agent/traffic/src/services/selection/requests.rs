@@ -12,19 +12,19 @@ use tokio::sync::Notify;
 pub(super) const MAX_ADDRESSES: usize = 1024;
 
 #[derive(Default)]
-pub(super) struct Asks {
+pub(super) struct ClientRequests {
     pub services: Mutex<Vec<String>>,
     /// The fetches for the addresses that clients have asked about, by subscription key.
     pub addresses: Mutex<HashMap<String, Arc<Fetch>>>,
     pub arrived: Arc<Notify>,
 }
 
-impl Asks {
+impl ClientRequests {
     pub fn service(self: &Arc<Self>, name: String) -> Arc<Fetch> {
-        let asks = Arc::clone(self);
+        let requests = Arc::clone(self);
         Fetch::new(move || {
-            asks.services.lock().push(name.clone());
-            asks.arrived.notify_one();
+            requests.services.lock().push(name.clone());
+            requests.arrived.notify_one();
         })
     }
 
