@@ -40,7 +40,10 @@ pub(crate) async fn report_in_use(context: Arc<Context>) {
         // A volume whose record cannot be read may be mounted.
         let is_unknown = |name: &&String| {
             let path = record::path(&context.data_dir, name);
-            context.unreadable.iter().any(|unreadable| path.starts_with(unreadable))
+            context
+                .unreadable
+                .iter()
+                .any(|unreadable| path.starts_with(unreadable))
         };
         let wanted: BTreeSet<_> = known
             .keys()

@@ -172,7 +172,14 @@ pub(crate) fn is_mounted(path: &Path) -> Result<bool, Error> {
 pub(crate) fn is_mounted_on_host(path: &Path) -> Result<bool, Error> {
     match is_mount_point(path) {
         // A rootless node cannot search the directory of a real kubelet, and neither can its drivers.
-        Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::NotADirectory) => Ok(false),
+        Err(error)
+            if matches!(
+                error.kind(),
+                ErrorKind::PermissionDenied | ErrorKind::NotADirectory
+            ) =>
+        {
+            Ok(false)
+        }
         outcome => outcome.map_err(Error::io("inspect", path)),
     }
 }
@@ -180,7 +187,9 @@ pub(crate) fn is_mounted_on_host(path: &Path) -> Result<bool, Error> {
 /// Returns the paths in a directory. A missing path and a file have none.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
     match fs::read_dir(dir) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(Vec::new()),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Ok(Vec::new())
+        }
         entries => entries?.map(|entry| Ok(entry?.path())).collect(),
     }
 }
@@ -223,7 +232,10 @@ mod tests {
     #[test]
     fn only_mount_points_count_as_mounted() {
         let paths = ["/proc", "/proc/self", "/nonexistent"];
-        assert_eq!(paths.map(|path| is_mounted(path.as_ref()).unwrap()), [true, false, false]);
+        assert_eq!(
+            paths.map(|path| is_mounted(path.as_ref()).unwrap()),
+            [true, false, false]
+        );
     }
 
     #[test]

@@ -59,12 +59,11 @@ pub async fn release(data_dir: &Path, stopped: &BTreeSet<String>) {
 /// Detaches the mounts that drivers have left. Takes at most ten seconds, but a hung filesystem keeps a
 /// blocking thread.
 pub async fn unmount_all(data_dir: &Path) {
-    let unmount = async |path: PathBuf| {
-        match on_host_path("", &path.clone(), move || detach(&path, 2)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => error.log("failed to unmount a CSI volume"),
-            Err(error) => warn!(%error, "failed to unmount a CSI volume"),
-        }
+    let unmount = async |path: PathBuf| match on_host_path("", &path.clone(), move || detach(&path, 2)).await
+    {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => error.log("failed to unmount a CSI volume"),
+        Err(error) => warn!(%error, "failed to unmount a CSI volume"),
     };
     join_all(paths(&Record::all(data_dir).0).into_iter().map(unmount)).await;
 }

@@ -104,8 +104,14 @@ impl<'a> Operation<'a> {
         let staged = self.driver.call("/csi.v1.Node/NodeStageVolume", &message).await;
         // A refusal says nothing about an earlier call. If the path cannot be removed, the step stays to be
         // undone.
-        if is_first && staged.as_ref().is_err_and(Error::is_final) && let Err(error) = record.remove_staging(place).await {
-            debug!(error = chain(&error), "failed to remove the path of a refused staging");
+        if is_first
+            && staged.as_ref().is_err_and(Error::is_final)
+            && let Err(error) = record.remove_staging(place).await
+        {
+            debug!(
+                error = chain(&error),
+                "failed to remove the path of a refused staging"
+            );
         }
         staged
     }
@@ -124,8 +130,14 @@ impl<'a> Operation<'a> {
         record.update(begin).await?;
         self.create(record.place(target)).await?;
         let published = self.driver.call(PUBLISH, &message).await;
-        if is_first && published.as_ref().is_err_and(Error::is_final) && let Err(error) = record.remove_target(target).await {
-            debug!(error = chain(&error), "failed to remove the path of a refused publication");
+        if is_first
+            && published.as_ref().is_err_and(Error::is_final)
+            && let Err(error) = record.remove_target(target).await
+        {
+            debug!(
+                error = chain(&error),
+                "failed to remove the path of a refused publication"
+            );
         }
         published
     }

@@ -75,7 +75,11 @@ pub fn await_tick(work: &Workspace) -> Result<()> {
 
 /// Checks that the tree has exactly the entries of the listing. Passes each to `visit`, with the content that
 /// the index had for it.
-pub fn verify(work: &Workspace, limits: &Limits, visit: &mut dyn FnMut(&Entry, Row) -> Result<()>) -> Result<()> {
+pub fn verify(
+    work: &Workspace,
+    limits: &Limits,
+    visit: &mut dyn FnMut(&Entry, Row) -> Result<()>,
+) -> Result<()> {
     let mut listing = Listing::open(work)?;
     let mut index = Index::open(work);
     let mut walk = work.tree.walk(limits);

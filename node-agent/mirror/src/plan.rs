@@ -119,14 +119,14 @@ impl Planner<'_> {
     fn remove(&mut self, old: Entry) -> Result<()> {
         self.plan.has_work = true;
         self.plan.removed_entries += 1;
-        if self.doom(&old)? {
+        if self.plan_removal(&old)? {
             self.out.write(&Record::Remove(old.path))?;
         }
         Ok(())
     }
 
     /// Accounts for an entry that is to be removed. Returns false if it is removed with its parent.
-    fn doom(&mut self, old: &Entry) -> Result<bool> {
+    fn plan_removal(&mut self, old: &Entry) -> Result<bool> {
         if old.kind == Kind::Mount {
             return Err(Error::unsupported(
                 &old.path,
@@ -147,7 +147,7 @@ impl Planner<'_> {
     fn compare(&mut self, entry: Entry, digest: u128, mut old: Option<Entry>) -> Result<()> {
         self.plan.total_bytes = self.plan.total_bytes.saturating_add(entry.bytes);
         if let Some(replaced) = old.take_if(|old| old.kind != entry.kind) {
-            self.doom(&replaced)?;
+            self.plan_removal(&replaced)?;
         }
         let row = old
             .as_ref()

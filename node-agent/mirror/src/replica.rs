@@ -148,7 +148,9 @@ impl Replica {
             self.lock.sync_all().on("sync", &self.dir)?;
             let work = Workspace::open(&self.dir, Seed(self.state.seed), Update::Atomic)?;
             // The tree is verified but not indexed, because the blocks may have been on disk over a reboot.
-            self.redo(&work, || index::verify(&work, &Limits::default(), &mut |_, _| Ok(())))?;
+            self.redo(&work, || {
+                index::verify(&work, &Limits::default(), &mut |_, _| Ok(()))
+            })?;
             clean(&work, None)?;
         }
         Ok(())

@@ -156,7 +156,10 @@ impl<'a> Source<'a> {
             + i128::from(now.tv_nsec)
             - i128::from(stat.stx_ctime.tv_nsec);
         let mut stamp = 0;
-        if self.tracks_writes && stat.stx_size == size && age >= self.control.limits.settle_time.as_nanos() as i128 {
+        if self.tracks_writes
+            && stat.stx_size == size
+            && age >= self.control.limits.settle_time.as_nanos() as i128
+        {
             // This read waits for a write in progress, which sets the time first and holds the inode's lock
             // until it ends. XFS waits for that lock in a read; ext4 and Btrfs do in the search for data,
             // with which every caller starts.

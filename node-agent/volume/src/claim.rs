@@ -21,7 +21,7 @@ use crate::{
     fsgroup::FsGroup,
     holds::{self, Hold},
     hostpath, nfs,
-    plugin::{self, Plugin, Ready, Request, Teardown},
+    plugin::{self, Plugin, ReadyVolume, Request, Teardown},
     provisioned::{self, admit},
 };
 
@@ -37,7 +37,7 @@ impl Plugin for Claim {
         volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some()
     }
 
-    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
         let (claim, read_only) = match &request.volume.persistent_volume_claim {
             Some(source) => (source.claim_name.clone(), source.read_only == Some(true)),
             None => (
@@ -60,7 +60,7 @@ impl Plugin for Claim {
         if let Some(source) = &spec.csi {
             let read_only = read_only || source.read_only == Some(true);
             let path = csi::publish(request, claim, name, spec).await?;
-            return Ok(Ready { path, read_only });
+            return Ok(ReadyVolume { path, read_only });
         }
         let is_exclusive = spec
             .access_modes
@@ -78,7 +78,7 @@ impl Plugin for Claim {
             }
             if let Some(source) = spec.local.as_ref().filter(|_| is_block) {
                 let path = block::local_device(request, &source.path).await?;
-                return Ok(Ready { path, read_only });
+                return Ok(ReadyVolume { path, read_only });
             }
             existing_path(request, &spec).await?
         };
@@ -89,7 +89,7 @@ impl Plugin for Claim {
         if let Some(group) = FsGroup::of(request.pod).filter(|_| spec.local.is_some() && !read_only) {
             apply_group(request, &name, &path, group).await?;
         }
-        Ok(Ready { path, read_only })
+        Ok(ReadyVolume { path, read_only })
     }
 
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     certificate::Certificates,
-    exposed::Exposed,
+    exposed::ExposedVolumes,
     local::{Store, stats::Stats},
     objects::Objects,
     propagation::HostMounts,
@@ -45,7 +45,7 @@ pub(crate) struct Context {
     /// The ServiceAccount tokens by pod UID, then by account, audience and lifetime.
     pub tokens: Mutex<HashMap<String, HashMap<String, Token>>>,
     pub certificates: Certificates,
-    pub exposed: Exposed,
+    pub exposed: ExposedVolumes,
     /// Starts the task that follows the host's `/var/log` and `/var/lib`.
     pub mirrors: std::sync::Once,
     /// The latest usage of provisioned and CSI volumes.

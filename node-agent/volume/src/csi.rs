@@ -18,7 +18,7 @@ use crate::{
     local::stats::Sample,
     mounted::{BindError, Mounted},
     payload,
-    plugin::{Plugin, Ready, Request, Teardown},
+    plugin::{Plugin, ReadyVolume, Request, Teardown},
 };
 
 pub(super) struct InlineCsi;
@@ -33,13 +33,13 @@ impl Plugin for InlineCsi {
         volume.csi.is_some()
     }
 
-    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
         let source = request.volume.csi.clone().unwrap_or_default();
         let hooks = PodVolume::new(request, None);
         let wanted = skiff_csi::Request::inline(Arc::clone(&hooks.pod), &request.volume.name, &source, hooks);
         let path = request.context.csi.publish(wanted, request.leaving).await?;
         let read_only = source.read_only == Some(true);
-        Ok(Ready { path, read_only })
+        Ok(ReadyVolume { path, read_only })
     }
 
     /// Does nothing, because the pod's directories hold nothing of a CSI volume. See

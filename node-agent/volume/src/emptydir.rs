@@ -15,7 +15,7 @@ use crate::{
     error::Error,
     fs::{mount_in_memory, resident_tmpfs},
     fsgroup::FsGroup,
-    plugin::{Plugin, Ready, Request, Teardown},
+    plugin::{Plugin, ReadyVolume, Request, Teardown},
 };
 
 pub(super) struct EmptyDir;
@@ -30,7 +30,7 @@ impl Plugin for EmptyDir {
         volume.empty_dir.is_some()
     }
 
-    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
         let source = request.volume.empty_dir.clone().unwrap_or_default();
         let path = request.scratch_dir();
         let medium = Medium::of(request, source.medium.as_deref().unwrap_or_default())?;
@@ -41,7 +41,7 @@ impl Plugin for EmptyDir {
             .await?;
         let path = crate::propagation::confine(request, path).await?;
         let read_only = false;
-        Ok(Ready { path, read_only })
+        Ok(ReadyVolume { path, read_only })
     }
 
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {

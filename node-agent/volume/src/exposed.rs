@@ -34,7 +34,7 @@ const PLUGINS: [&str; 7] = [
 
 /// The volumes that wait to be shown, by pod UID. `None` once a pod has mounted the directory, from when on
 /// volumes are shown at once.
-pub(crate) struct Exposed(Mutex<Option<HashMap<String, Vec<Entry>>>>);
+pub(crate) struct ExposedVolumes(Mutex<Option<HashMap<String, Vec<Entry>>>>);
 
 #[derive(PartialEq)]
 struct Entry {
@@ -46,13 +46,13 @@ struct Entry {
     source: PathBuf,
 }
 
-impl Default for Exposed {
+impl Default for ExposedVolumes {
     fn default() -> Self {
         Self(Mutex::new(Some(HashMap::new())))
     }
 }
 
-impl Exposed {
+impl ExposedVolumes {
     /// Shows a volume that is ready at `path`, now or later. If that volume contains the kubelet's `pods`
     /// directory, shows all waiting volumes too.
     pub async fn add(&self, request: &Request<'_>, path: &Path) {

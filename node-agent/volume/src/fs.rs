@@ -48,7 +48,10 @@ pub fn entries(dir: &Path) -> Vec<PathBuf> {
 
 /// Returns whether an error says that a directory does not exist.
 pub(crate) fn is_absent(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+    matches!(
+        error.kind(),
+        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+    )
 }
 
 /// Removes a directory if it is empty. A failure is only logged, because an empty directory does no harm.

@@ -17,7 +17,7 @@ use tracing::debug;
 
 use crate::{
     error::Error,
-    plugin::{Plugin, Ready, Request, Teardown},
+    plugin::{Plugin, ReadyVolume, Request, Teardown},
 };
 
 /// The time within which pods see a new entry of a mirrored directory.
@@ -35,14 +35,14 @@ impl Plugin for HostPath {
         volume.host_path.is_some()
     }
 
-    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
         let source = request.volume.host_path.clone().unwrap_or_default();
         let path = prepare(request, &source).await?;
         if request.is_bidirectional() {
             warn_unless_shared(request, &path).await?;
         }
         let read_only = false;
-        Ok(Ready { path, read_only })
+        Ok(ReadyVolume { path, read_only })
     }
 
     /// Containers bind the host's path directly, so there is nothing to undo.

@@ -11,7 +11,7 @@ use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     error::Error,
-    plugin::{Plugin, Ready, Request, Teardown},
+    plugin::{Plugin, ReadyVolume, Request, Teardown},
 };
 
 pub(super) struct ImageVolume;
@@ -26,7 +26,7 @@ impl Plugin for ImageVolume {
         volume.image.is_some()
     }
 
-    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
         let path = request.scratch_dir();
         let target = path.clone();
         let is_mounted = request.on_pod_dir(move || {
@@ -59,7 +59,7 @@ impl Plugin for ImageVolume {
         };
         request.on_pod_dir(mount).await?;
         let read_only = true;
-        Ok(Ready { path, read_only })
+        Ok(ReadyVolume { path, read_only })
     }
 
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {

@@ -15,7 +15,7 @@ use skiff_pod_spec::{expand::expand, path};
 use crate::{
     bind::{Access, Bind, Propagation},
     fs::attach,
-    plugin::Ready,
+    plugin::ReadyVolume,
     propagation::{HostMounts, holder, release},
     subpath,
 };
@@ -46,7 +46,7 @@ pub enum BindError {
 #[derive(Debug, Default)]
 pub struct Mounted {
     /// By volume name.
-    pub(crate) volumes: BTreeMap<String, Ready>,
+    pub(crate) volumes: BTreeMap<String, ReadyVolume>,
     /// Where sub-paths are bound.
     pub(crate) subpaths: PathBuf,
     pub(crate) holders: PathBuf,
@@ -55,7 +55,7 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    pub(crate) fn volume(&self, name: &str) -> Result<&Ready, BindError> {
+    pub(crate) fn volume(&self, name: &str) -> Result<&ReadyVolume, BindError> {
         self.volumes
             .get(name)
             .ok_or_else(|| BindError::UnknownVolume(name.to_owned()))

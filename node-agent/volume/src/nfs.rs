@@ -20,7 +20,7 @@ use crate::{
     error::Error,
     fs::{unblock, unmount},
     mounted::Mounted,
-    plugin::{Plugin, Ready, Request, Teardown},
+    plugin::{Plugin, ReadyVolume, Request, Teardown},
 };
 
 const HELPER: &str = "mount.nfs";
@@ -67,7 +67,7 @@ impl Plugin for Nfs {
         volume.nfs.is_some()
     }
 
-    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
         let source = request.volume.nfs.clone().unwrap_or_default();
         let read_only = false;
         mount(request, &source, "", read_only).await
@@ -95,7 +95,7 @@ pub(super) async fn mount(
     source: &NFSVolumeSource,
     options: &str,
     read_only: bool,
-) -> Result<Ready, Error> {
+) -> Result<ReadyVolume, Error> {
     if request.context.config.rootless {
         return Err(NfsError::Rootless.into());
     }
@@ -130,7 +130,7 @@ pub(super) async fn mount(
             return Err(NfsError::NotMounted.into());
         }
     }
-    Ok(Ready { path, read_only })
+    Ok(ReadyVolume { path, read_only })
 }
 
 /// Checks that the servers of a container's NFS volumes respond. A start that hangs on one cannot be

@@ -72,7 +72,7 @@ impl Request<'_> {
 
 /// A volume that containers can bind.
 #[derive(Clone, Debug)]
-pub(super) struct Ready {
+pub(super) struct ReadyVolume {
     pub path: PathBuf,
     pub read_only: bool,
 }
@@ -115,7 +115,7 @@ pub(super) trait Plugin: Sync {
     /// Prepares a volume. Runs again after a failure, and for running pods after each start of the agent. Any
     /// record of the volume exists by then. File operations go through [`Request::on_pod_dir`] or
     /// [`Request::on_host_path`].
-    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error>;
+    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error>;
 
     /// Undoes [`Plugin::set_up`], also one that failed or was interrupted at any step. Idempotent.
     ///

@@ -8,7 +8,7 @@ use crate::{
     hostpath::HostPath,
     image::ImageVolume,
     nfs::Nfs,
-    plugin::{Plugin, Ready, Request, Teardown, unsupported},
+    plugin::{Plugin, ReadyVolume, Request, Teardown, unsupported},
     projected::Projected,
     record,
 };
@@ -25,7 +25,7 @@ const PLUGINS: [&dyn Plugin; 7] = [
 ];
 
 /// Records a volume, and sets it up with the plugin for its kind.
-pub(crate) async fn set_up(request: &Request<'_>) -> Result<Ready, Error> {
+pub(crate) async fn set_up(request: &Request<'_>) -> Result<ReadyVolume, Error> {
     let plugin = PLUGINS.into_iter().find(|plugin| plugin.serves(request.volume));
     let plugin = plugin.ok_or_else(|| unsupported(request.volume))?;
     if plugin.needs_record() {

@@ -19,7 +19,7 @@ use crate::{
     fsgroup::FsGroup,
     objects::Freshness,
     payload,
-    plugin::{Plugin, Ready, Request, Teardown},
+    plugin::{Plugin, ReadyVolume, Request, Teardown},
 };
 
 /// The pause after a requested update. It bounds the API requests that a pod causes by changing all the time.
@@ -41,7 +41,7 @@ impl Plugin for Projected {
         false
     }
 
-    async fn set_up(&self, request: &Request<'_>) -> Result<Ready, Error> {
+    async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
         let path = request.scratch_dir();
         let files = payload::collect(request.context, request.pod, request.volume, Freshness::Latest);
         let files = request
@@ -62,7 +62,7 @@ impl Plugin for Projected {
         request.on_pod_dir(write).await?;
         let read_only = true;
         let path = crate::propagation::confine(request, path).await?;
-        Ok(Ready { path, read_only })
+        Ok(ReadyVolume { path, read_only })
     }
 
     async fn tear_down(&self, volume: &Teardown<'_>) -> Result<(), Error> {

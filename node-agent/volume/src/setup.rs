@@ -12,7 +12,7 @@ use crate::{
     error::Error,
     fs::tmpfs,
     mounted::Mounted,
-    plugin::{Ready, Request},
+    plugin::{ReadyVolume, Request},
     plugins,
 };
 
@@ -71,7 +71,7 @@ pub(crate) async fn set_up(
     })
 }
 
-async fn set_up_one(request: Request<'_>) -> Result<(String, Ready), SetUpFailure> {
+async fn set_up_one(request: Request<'_>) -> Result<(String, ReadyVolume), SetUpFailure> {
     let name = request.volume.name.clone();
     let ready = plugins::set_up(&request).await.map_err(|error| SetUpFailure {
         message: format!(

@@ -85,8 +85,8 @@ impl Source {
 }
 
 impl ReadSource for Source {
-    type Open = Unopened;
-    type Iter = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Unopened>>> + Send>;
+    type Open = UnopenedFile;
+    type Iter = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<UnopenedFile>>> + Send>;
 
     fn size(&self) -> RusticResult<Option<u64>> {
         Ok(None)
@@ -101,7 +101,7 @@ impl ReadSource for Source {
             Some(Ok(ReadSourceEntry {
                 path: saved_as,
                 node,
-                open: Some(Unopened {
+                open: Some(UnopenedFile {
                     source: source.clone(),
                     path,
                 }),
@@ -110,26 +110,26 @@ impl ReadSource for Source {
     }
 }
 
-pub(super) struct Unopened {
+pub(super) struct UnopenedFile {
     source: Source,
     path: PathBuf,
 }
 
-impl ReadSourceOpen for Unopened {
-    type Reader = BufReader<Opened>;
+impl ReadSourceOpen for UnopenedFile {
+    type Reader = BufReader<OpenFile>;
 
     fn open(self) -> RusticResult<Self::Reader> {
         let file = self.source.check(File::open(&self.path).at("read", &self.path));
         let file = file.ok_or_else(|| RusticError::new(ErrorKind::InputOutput, "the backup has failed"))?;
-        Ok(BufReader::with_capacity(BUFFER_BYTES, Opened(self, file)))
+        Ok(BufReader::with_capacity(BUFFER_BYTES, OpenFile(self, file)))
     }
 }
 
-pub(super) struct Opened(Unopened, File);
+pub(super) struct OpenFile(UnopenedFile, File);
 
-impl Read for Opened {
+impl Read for OpenFile {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let Self(Unopened { source, path }, file) = self;
+        let Self(UnopenedFile { source, path }, file) = self;
         source.backend.report_progress();
         source
             .check(file.read(buffer).at("read", path))

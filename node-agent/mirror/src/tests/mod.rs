@@ -20,9 +20,7 @@ use rustix::fs::{XattrFlags, setxattr};
 use tempfile::TempDir;
 
 use self::trees::{Mutator, Snapshot, snapshot};
-use crate::{
-    Control, Error, Pass, Replica, Summary, blocks::BLOCK, error::Result, limits::Limits, send,
-};
+use crate::{Control, Error, Pass, Replica, Summary, blocks::BLOCK, error::Result, limits::Limits, send};
 
 const MIB: u64 = 1 << 20;
 const SMALL_LIMITS: Limits = Limits {
@@ -148,15 +146,8 @@ impl Pair {
         thread::scope(|scope| {
             let up = io::pipe().unwrap();
             let down = io::pipe().unwrap();
-            let sender = scope.spawn(move || {
-                send(
-                    &self.source,
-                    pass,
-                    down.0.take(limits[0]),
-                    up.1,
-                    &test_control(),
-                )
-            });
+            let sender =
+                scope.spawn(move || send(&self.source, pass, down.0.take(limits[0]), up.1, &test_control()));
             let received = Replica::open(&self.dir).and_then(|mut replica| {
                 replica.receive(up.0.take(limits[1]), down.1, label, &test_control())
             });

@@ -248,7 +248,9 @@ fn a_pass_with_the_shipped_limits_is_exact() {
         let source = &pair.source;
         scope.spawn(move || send(source, Pass::Still, down.0, up.1, &Control::default()).unwrap());
         let mut replica = Replica::open(&pair.dir).unwrap();
-        replica.receive(up.0, down.1, Some("1"), &Control::default()).unwrap();
+        replica
+            .receive(up.0, down.1, Some("1"), &Control::default())
+            .unwrap();
     });
     pair.assert_equal();
 }

@@ -99,7 +99,11 @@ impl Store {
         content: Option<Content>,
     ) -> Result<(), StoreError> {
         let dir = &staging.dir;
-        for entry in list(dir).map_err(StoreError::Remove)?.iter().filter(|entry| **entry != staging.data()) {
+        for entry in list(dir)
+            .map_err(StoreError::Remove)?
+            .iter()
+            .filter(|entry| **entry != staging.data())
+        {
             tree::remove(entry).map_err(StoreError::Remove)?;
         }
         let recorded = match content {
