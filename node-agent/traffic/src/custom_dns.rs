@@ -64,7 +64,7 @@ pub(crate) fn start(context: &Context, network: &PodNetwork, dns: Arc<Dns>) {
 }
 
 /// Passes on each version of the ConfigMap, and an empty one if there is none.
-async fn follow(api: Api<ConfigMap>, apply: impl Fn(ConfigMap)) {
+pub(crate) async fn follow(api: Api<ConfigMap>, apply: impl Fn(ConfigMap)) {
     earlier_releases::wait_for_custom_dns(&api).await;
     let selector = format!("metadata.name={CONFIG_MAP}");
     let mut changes = retry::watch(api, watcher::Config::default().fields(&selector));
@@ -143,13 +143,6 @@ impl Loader {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        convert::Infallible,
-        sync::atomic::{AtomicUsize, Ordering},
-    };
-
-    use http::{Request, Response, StatusCode};
-    use kube::{Client, client::Body};
     use serde_json::{Value, json};
 
     use super::*;
@@ -185,25 +178,5 @@ mod tests {
         }
         assert_eq!(load(json!({})), (true, None));
         assert!(!loader.file.exists());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_older_server_is_asked_rarely() {
-        static REQUESTS: AtomicUsize = AtomicUsize::new(0);
-        let server = tower::service_fn(|_: Request<Body>| {
-            REQUESTS.fetch_add(1, Ordering::Relaxed);
-            let status = json!({"kind": "Status", "code": 403});
-            let mut response = Response::new(Body::from(status.to_string().into_bytes()));
-            *response.status_mut() = StatusCode::FORBIDDEN;
-            std::future::ready(Ok::<_, Infallible>(response))
-        });
-        let api = Api::namespaced(Client::new(server, ""), NAMESPACE);
-        let following = follow(api, |_| panic!("a refusal is no deletion"));
-        assert!(
-            tokio::time::timeout(FORBIDDEN_DELAY * 4, following)
-                .await
-                .is_err()
-        );
-        assert!((2..10).contains(&REQUESTS.load(Ordering::Relaxed)));
     }
 }

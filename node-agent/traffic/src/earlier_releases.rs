@@ -103,7 +103,11 @@ pub(crate) fn waiting_client(client: Client) -> Client {
                 drop(response);
                 if !is_logged {
                     is_logged = true;
-                    info!(%status, path = head.uri.path(), "the server does not offer Ingresses to this node; waiting for its upgrade");
+                    info!(
+                        %status,
+                        path = head.uri.path(),
+                        "the server does not offer Ingresses to this node; waiting for its upgrade"
+                    );
                 }
                 tokio::time::sleep(skiff_support::backoff::jittered(UNAVAILABLE_DELAY)).await;
             }
@@ -114,13 +118,19 @@ pub(crate) fn waiting_client(client: Client) -> Client {
 
 #[cfg(test)]
 mod tests {
-    use std::convert::Infallible;
+    use std::{
+        convert::Infallible,
+        sync::atomic::{AtomicUsize, Ordering},
+    };
 
     use http::Response;
     use k8s_openapi::api::networking::v1::Ingress;
+    use serde_json::json;
+    use skiff_protocol::names::custom_dns::NAMESPACE;
     use tokio::time::Instant;
 
     use super::*;
+    use crate::custom_dns::follow;
 
     #[tokio::test(start_paused = true)]
     async fn a_kind_that_the_server_does_not_offer_is_asked_for_slowly() {
@@ -138,5 +148,25 @@ mod tests {
         let list = api.list(&Default::default()).await.unwrap();
         assert!((40..=80).contains(&start.elapsed().as_secs()));
         assert_eq!(list.items[0].name_any(), "site");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_older_server_is_asked_rarely_for_custom_dns() {
+        static REQUESTS: AtomicUsize = AtomicUsize::new(0);
+        let server = tower::service_fn(|_: Request<Body>| {
+            REQUESTS.fetch_add(1, Ordering::Relaxed);
+            let status = json!({"kind": "Status", "code": 403});
+            let mut response = Response::new(Body::from(status.to_string().into_bytes()));
+            *response.status_mut() = StatusCode::FORBIDDEN;
+            std::future::ready(Ok::<_, Infallible>(response))
+        });
+        let api = Api::namespaced(Client::new(server, ""), NAMESPACE);
+        let following = follow(api, |_| panic!("a refusal is no deletion"));
+        assert!(
+            tokio::time::timeout(FORBIDDEN_DELAY * 4, following)
+                .await
+                .is_err()
+        );
+        assert!((2..10).contains(&REQUESTS.load(Ordering::Relaxed)));
     }
 }
