@@ -151,11 +151,18 @@ fn connected_pair() -> io::Result<[TcpStream; 2]> {
 }
 
 async fn receive(environment: Weak<Environment>, reader: UnixDatagram) {
-    while let Ok((text, socket)) = reader
-        .async_io(Interest::READABLE, || sockets::receive(&reader))
-        .await
-        && let Some(environment) = environment.upgrade()
-    {
+    loop {
+        let received = reader.async_io(Interest::READABLE, || sockets::receive(&reader));
+        let (text, socket) = match received.await {
+            Ok(message) => message,
+            Err(error) => {
+                warn!(%error, "failed to receive the held clients of predecessors");
+                return;
+            }
+        };
+        let Some(environment) = environment.upgrade() else {
+            return;
+        };
         if let Some(socket) = socket {
             adopt(&environment, &text, socket);
         } else if let Some(service) = text.strip_prefix(USED) {

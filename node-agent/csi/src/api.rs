@@ -93,8 +93,8 @@ impl Api {
         strings(&secret["data"]).into_iter().map(decode).collect()
     }
 
-    /// Waits until the object at `path` has another resource version. Returns `None` if the watch ends first.
-    /// A failed watch counts as ended, because the caller reads the object anyway.
+    /// Waits until the object at `path` has another resource version. Returns `None` if the watch ends or
+    /// fails first, and the caller then reads the object at its next interval.
     pub async fn changed(&self, namespace: &str, path: &str, version: &Value) -> Option<()> {
         let _permit = WATCHES.acquire(namespace).await;
         let (collection, name) = path.rsplit_once('/')?;

@@ -68,8 +68,8 @@ pub async fn unmount_all(data_dir: &Path) {
     join_all(paths(&Record::all(data_dir).0).into_iter().map(unmount)).await;
 }
 
-/// Returns the staging and publish paths that hold a mount or files, or that cannot be inspected. Also returns
-/// the records that cannot be read, because their paths are unknown. Blocks.
+/// Returns the staging and publish paths that hold a mount or files, or that cannot be inspected. Also
+/// returns the records that cannot be read, because their paths are unknown. Blocks.
 pub fn remains(data_dir: &Path) -> Vec<PathBuf> {
     let (records, mut remains) = Record::all(data_dir);
     for path in paths(&records) {

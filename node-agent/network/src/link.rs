@@ -511,8 +511,8 @@ pub(crate) fn use_given_ipv6() -> Result<(), Refused> {
     Ok(())
 }
 
-/// Sets a sysctl that the network works without, and only logs a failure. A kernel may lack the sysctl, as one
-/// without IPv6 does.
+/// Sets a sysctl that the network works without, and only logs a failure. A kernel may lack the sysctl, as
+/// one without IPv6 does.
 pub(crate) fn optional_sysctl(name: &str, value: &str) {
     if let Err(error) = sysctl(name, value) {
         tracing::debug!(%error, name, "failed to set an optional sysctl");

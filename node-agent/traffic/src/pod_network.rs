@@ -38,8 +38,8 @@ pub(crate) fn ranges_file(run_dir: &Path) -> PathBuf {
     run_dir.join("pod-cidr")
 }
 
-/// Reads the cached podCIDRs. A file that is unusable is logged and counts as absent, because the Node has the
-/// original.
+/// Reads the cached podCIDRs. A file that is unusable is logged and counts as absent, because the Node has
+/// the original.
 fn saved_ranges(run_dir: &Path) -> Option<DualRange> {
     let path = ranges_file(run_dir);
     let ranges = match std::fs::read_to_string(&path) {

@@ -58,7 +58,7 @@ impl Key {
 
     /// Returns the port in `file`, or the one that a new key gets.
     pub fn port_in(file: &Path) -> u16 {
-        // `load_or_generate` reports a file that cannot be read, and then no port is opened.
+        // `load_or_generate` reports a file that cannot be read, and the tunnel then stays closed.
         let saved = FORMAT.read::<KeyFile>(file).ok().flatten();
         saved.map_or(DEFAULT_PORT, |saved| saved.port)
     }

@@ -173,7 +173,7 @@ pub fn release_inherited(config: &Config, handover: &mut Handover) {
     let host = match std::fs::metadata("/proc/self/ns/net") {
         Ok(host) => host,
         Err(error) => {
-            tracing::warn!(%error, "cannot identify the host's network namespace; keeping inherited listeners");
+            tracing::warn!(%error, "cannot identify the network namespace of inherited listeners");
             return;
         }
     };

@@ -199,7 +199,7 @@ impl NodeDialer {
         let task = tokio::spawn(async move {
             loop {
                 sleep(RECONNECT_INTERVAL).await;
-                // The failure that began the reconnection has been reported, so those of the retries are not.
+                // A failure is not logged, because the loop repeats it while connections take the tunnel.
                 if let Ok(connection) = agent.connect(HANDSHAKE_TIMEOUT).await {
                     let _ = recycle.send(connection);
                     return;

@@ -65,7 +65,8 @@ impl Selection {
             selected,
             interest,
             has_selected: false,
-            has_predecessor: skiff_pod_network::mount_point(&pod_network::dir(&context.config)).exists(),
+            // If this cannot be told, all Services are followed, because any of them may be in use.
+            has_predecessor: skiff_pod_network::mount_point(&pod_network::dir(&context.config)).try_exists().unwrap_or(true),
             requests: Arc::default(),
             was_asked: false,
             arrived: Vec::new(),
