@@ -66,7 +66,9 @@ impl Selection {
             interest,
             has_selected: false,
             // If this cannot be told, all Services are followed, because any of them may be in use.
-            has_predecessor: skiff_pod_network::mount_point(&pod_network::dir(&context.config)).try_exists().unwrap_or(true),
+            has_predecessor: skiff_pod_network::mount_point(&pod_network::dir(&context.config))
+                .try_exists()
+                .unwrap_or(true),
             requests: Arc::default(),
             was_asked: false,
             arrived: Vec::new(),
