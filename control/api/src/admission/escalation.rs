@@ -74,7 +74,7 @@ pub(super) fn check(
         return Ok(());
     }
     let Some(wanted) = wanted else {
-        // A role that does not exist yet could come to allow anything.
+        // A role that does not exist yet, or cannot be read, could come to allow anything.
         let (plural, name) = &asked;
         let role = storage.resource(GROUP, "v1", plural).unwrap_or(resource);
         return Err(Status::not_found(role, name));

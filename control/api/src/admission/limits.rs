@@ -14,7 +14,7 @@ use crate::{
 /// The LimitRanges of a namespace.
 fn ranges(storage: &Storage, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
     match storage.resource("", "v1", "limitranges") {
-        Some(row) => storage.all_rules(row, namespace),
+        Some(row) => storage.all_or_error(row, namespace),
         None => Ok(Vec::new()),
     }
 }

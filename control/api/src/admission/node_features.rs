@@ -21,7 +21,7 @@ pub(super) fn check(storage: &Storage, resource: &Resource, new: &Value, old: &V
     if name.is_empty() || same(get(new, "spec.resources"), get(old, "spec.resources")) {
         return Ok(());
     }
-    let why = match storage.peek("", "nodes", "", name) {
+    let why = match storage.try_peek("", "nodes", "", name)? {
         Some(node) if list(&node, "status.declaredFeatures").contains(&POD_LEVEL_RESIZE.into()) => {
             return Ok(());
         }

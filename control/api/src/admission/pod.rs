@@ -95,7 +95,7 @@ pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> 
     } else if let Some((_, value)) = CRITICAL.iter().find(|(name, _)| *name == class) {
         (*value, Value::Null)
     } else {
-        let found = storage.peek("scheduling.k8s.io", "priorityclasses", "", &class);
+        let found = storage.try_peek("scheduling.k8s.io", "priorityclasses", "", &class)?;
         let Some(found) = found else {
             let why = format!("no PriorityClass with name {class} was found");
             return Err(attributes.forbidden(pod, &why));

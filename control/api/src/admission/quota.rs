@@ -232,10 +232,9 @@ impl Write<'_> {
             // A limit applies at once, before the controller has counted it.
             if !requested.keys().all(|name| used.contains_key(name)) {
                 let entries = self.entries(self.resource)?;
-                let objects: Vec<_> = entries
-                    .iter()
-                    .map(|entry| self.storage.parse(entry).unwrap_or_default())
-                    .collect();
+                // An unreadable object refuses the write, because its usage is unknown.
+                let objects = entries.iter().map(|entry| self.storage.parse(entry));
+                let objects: Vec<_> = objects.collect::<Result<_, _>>()?;
                 used.extend(evaluator.total(&quota, &objects, now));
             }
             let used = quota::charge(&quota, &used, &requested).map_err(forbidden)?;

@@ -4,6 +4,8 @@
 //! A user namespace can mount tmpfs, binds and FUSE, but no network filesystem or disk, and its capabilities
 //! do not count in the host's network namespace. Source: user_namespaces(7).
 
+use std::sync::Arc;
+
 use serde_json::Value;
 use skiff_formats::json::{flag, get, has, list, text};
 use skiff_protocol::names::node_feature::ROOTLESS;
@@ -67,18 +69,21 @@ pub(super) fn asks_for_own_users(spec: &Value) -> bool {
     spec["hostUsers"] == false
 }
 
-/// Returns whether a rootless node could run a pod with this spec. The answer is yes if the nodes cannot be
-/// read.
+/// Returns whether a rootless node could run a pod with this spec. The answer is yes if a Node that
+/// could run it cannot be read.
 pub(super) fn may_run_rootless(storage: &Storage, spec: &Value) -> bool {
-    let nodes = storage.resource("", "v1", "nodes");
-    let Some((_, nodes)) = nodes.and_then(|nodes| storage.all(nodes, "").ok()) else {
-        return true;
-    };
-    let name = text(spec, "nodeName");
-    match nodes.iter().find(|node| node["metadata"]["name"] == name) {
-        Some(named) => is_rootless(named),
-        None => nodes.iter().any(|node| is_rootless(node)),
+    match storage.try_peek("", "nodes", "", text(spec, "nodeName")) {
+        Ok(Some(named)) => is_rootless(&named),
+        Ok(None) => all_nodes(storage).is_none_or(|nodes| nodes.iter().any(|node| is_rootless(node))),
+        Err(_) => true,
     }
+}
+
+/// Returns all Nodes, or `None` if one of them cannot be read.
+fn all_nodes(storage: &Storage) -> Option<Vec<Arc<Value>>> {
+    storage
+        .all_or_error(storage.resource("", "v1", "nodes")?, "")
+        .ok()
 }
 
 fn is_rootless(node: &Value) -> bool {
@@ -111,9 +116,7 @@ fn root_warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<String> {
 }
 
 fn are_all_rootless(storage: &Storage) -> bool {
-    let nodes = storage.resource("", "v1", "nodes");
-    let nodes = nodes.and_then(|nodes| storage.all(nodes, "").ok());
-    nodes.is_some_and(|(_, nodes)| !nodes.is_empty() && nodes.iter().all(|node| is_rootless(node)))
+    all_nodes(storage).is_some_and(|nodes| !nodes.is_empty() && nodes.iter().all(|node| is_rootless(node)))
 }
 
 /// The fields of an object that need root, each with its reason.

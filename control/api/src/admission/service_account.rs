@@ -27,7 +27,7 @@ pub(super) fn admit(storage: &Storage, resource: &Resource, pod: &mut Value) -> 
     };
     spec.insert("serviceAccountName".into(), json!(name));
     spec.insert("serviceAccount".into(), json!(name));
-    let Some(account) = storage.peek("", "serviceaccounts", &namespace, &name) else {
+    let Some(account) = storage.try_peek("", "serviceaccounts", &namespace, &name)? else {
         let why = format!(
             "error looking up service account {namespace}/{name}: serviceaccount \"{name}\" not found"
         );

@@ -47,7 +47,7 @@ pub(super) fn mutate_create(
 /// Returns all StorageClasses. Fails if one is unreadable, because that one may stand in for an alias.
 pub(super) fn classes(storage: &Storage) -> Result<Vec<Arc<Value>>, Status> {
     match storage.any_version("storage.k8s.io", "storageclasses") {
-        Some(resource) => storage.all_rules(resource, ""),
+        Some(resource) => storage.all_or_error(resource, ""),
         None => Ok(Vec::new()),
     }
 }

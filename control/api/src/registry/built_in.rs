@@ -92,12 +92,10 @@ fn missing_ingress_class(registry: &Registry) -> Option<Value> {
     {
         return None;
     }
-    let (_, ingresses) = registry
-        .all(registry.any_version(NETWORKING, "ingresses")?, "")
-        .ok()?;
-    let is_default = ingresses
-        .iter()
-        .all(|object| ingress::class_name(object).is_some());
+    let ingresses = registry.all_or_error(registry.any_version(NETWORKING, "ingresses")?, "");
+    // An unreadable Ingress may name no class.
+    let is_default =
+        ingresses.is_ok_and(|all| all.iter().all(|object| ingress::class_name(object).is_some()));
     Some(
         json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
         "metadata": {"name": ingress::BUILT_IN_CLASS, "annotations": {(ingress::DEFAULT_ANNOTATION): is_default.to_string()}},

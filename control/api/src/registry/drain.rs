@@ -24,10 +24,18 @@ use crate::status::Status;
 const CONTROLLER_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 impl Registry {
-    /// Fails with 429 if the pod must keep running while a volume is copied.
+    /// Fails with 429 if the pod must keep running while a volume is copied, and with 500 if its Node, claim
+    /// or volume cannot be read to tell.
     pub(super) async fn hold_for_volumes(&self, pod: &Value) -> Result<(), Status> {
+        let claim_names: Vec<&str> = list(pod, "spec.volumes")
+            .iter()
+            .filter_map(|source| source["persistentVolumeClaim"]["claimName"].as_str())
+            .collect();
+        if claim_names.is_empty() {
+            return Ok(());
+        }
         let name = text(pod, "spec.nodeName");
-        let node = self.peek("", "nodes", "", name).unwrap_or_default();
+        let node = self.try_peek("", "nodes", "", name)?.unwrap_or_default();
         let is_ready = meta::has_condition(&node, "Ready", "True");
         if node["spec"]["unschedulable"] != true
             || !is_ready
@@ -35,10 +43,11 @@ impl Registry {
         {
             return Ok(());
         }
-        for source in list(pod, "spec.volumes") {
-            let claim_name = text(source, "persistentVolumeClaim.claimName");
-            if let Some(claim) = self.peek("", "persistentvolumeclaims", meta::namespace(pod), claim_name)
-                && let Some(volume) = self.peek("", "persistentvolumes", "", text(&claim, "spec.volumeName"))
+        for claim_name in claim_names {
+            if let Some(claim) =
+                self.try_peek("", "persistentvolumeclaims", meta::namespace(pod), claim_name)?
+                && let Some(volume) =
+                    self.try_peek("", "persistentvolumes", "", text(&claim, "spec.volumeName"))?
                 && text(&volume, "spec.claimRef.uid") == meta::uid(&claim)
                 && volume["metadata"]["labels"][NODE_LABEL] == name
                 && self.is_leaving(&volume).await?
@@ -54,6 +63,7 @@ impl Registry {
 
     /// Tells the controller of the drain. Returns whether the volume is being copied, or may be soon.
     async fn is_leaving(&self, volume: &Value) -> Result<bool, Status> {
+        // The controller moves no volume whose placement is invalid, so there is no copy to wait for.
         let placement =
             placement(volume).filter(|placement| placement.settings.follows_pod && placement.admits_pods());
         let (Some(placement), Some(resource)) = (placement, self.resource("", "v1", "persistentvolumes"))

@@ -130,7 +130,7 @@ impl Registry {
             return Ok(true);
         };
         let budgets: Vec<_> = self
-            .all_rules(resource, target.namespace)?
+            .all_or_error(resource, target.namespace)?
             .into_iter()
             .filter(|b| LabelSelector::from_object(b["spec"].get("selector")).is_ok_and(|s| s.matches(pod)))
             .collect();

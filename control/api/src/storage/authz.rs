@@ -82,6 +82,7 @@ impl Storage {
         let mut objects = Vec::new();
         for plural in KINDS {
             if let Some(resource) = self.resource(GROUP, "v1", plural) {
+                // RBAC only grants, so leaving out an unreadable role or binding permits nothing.
                 objects.extend(self.all(resource, "")?.1);
             }
         }
@@ -145,6 +146,7 @@ fn refusal_for(user: &User, what: &Attributes<'_>, why: &str) -> Status {
     Status::forbidden_for(what.group, what.resource, what.name, &text)
 }
 
+/// An unreadable object refers to nothing, so it gives a node no access.
 impl Graph for Storage {
     fn refers(&self, node: &str, resource: &str, namespace: &str, name: &str) -> bool {
         if resource == "podcertificaterequests" {
@@ -178,6 +180,7 @@ impl Graph for Storage {
     }
 
     fn pod_node(&self, namespace: &str, pod: &str) -> Option<String> {
+        // A node may try to write the status of an absent pod. For an unreadable pod that write fails too.
         let pod = self.peek("", "pods", namespace, pod)?;
         Some(meta::text(&pod, "spec.nodeName").to_owned())
     }
@@ -197,25 +200,32 @@ impl Graph for Storage {
 
     fn is_ingress_secret(&self, namespace: &str, name: &str) -> bool {
         const NETWORKING: &str = "networking.k8s.io";
-        let classes = self.any_version(NETWORKING, "ingressclasses");
-        let classes = classes
-            .and_then(|row| self.all(row, "").ok())
-            .unwrap_or_default()
-            .1;
-        let classes: Vec<_> = classes.iter().map(|class| ingress::Class::of(class)).collect();
-        let page = self.scan(skiff_store::key::prefix(NETWORKING, "ingresses", Some(namespace)));
-        let entries = page.map(|page| page.entries).unwrap_or_default();
+        let entries = |plural, namespace| {
+            // A scan fails only when the store is closed, and no entries grant nothing.
+            let page = self.scan(skiff_store::key::prefix(NETWORKING, plural, namespace));
+            page.map(|page| page.entries).unwrap_or_default()
+        };
+        let stored = entries("ingressclasses", None);
+        let readable: Vec<_> = stored.iter().filter_map(|entry| self.parse(entry).ok()).collect();
+        let classes: Vec<_> = readable.iter().map(|class| ingress::Class::of(class)).collect();
+        // An unreadable class may be the default, or own an alias. While there is one, only an Ingress that
+        // names a readable class is known to be served by the nodes.
+        let is_served = |named: Option<&str>| {
+            let is_known = readable.len() == stored.len()
+                || readable.iter().any(|class| Some(meta::name(class)) == named);
+            is_known && ingress::is_built_in(named, &classes)
+        };
         // Only the Ingresses whose JSON mentions the Secret are parsed.
         let needle = format!("\"secretName\":\"{name}\"");
         let keys = nginx::SECRETS.map(|name| [nginx::PREFIX, name].concat());
-        entries
+        entries("ingresses", Some(namespace))
             .iter()
             .filter(|entry| {
                 let mentions = |text: &str| memchr::memmem::find(&entry.value, text.as_bytes()).is_some();
                 mentions(name) && keys.iter().chain([&needle]).any(|text| mentions(text))
             })
             .filter_map(|entry| self.parse(entry).ok())
-            .filter(|object| ingress::is_built_in(ingress::class_name(object), &classes))
+            .filter(|object| is_served(ingress::class_name(object)))
             .any(|object| {
                 let mut values = keys
                     .iter()

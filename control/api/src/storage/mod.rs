@@ -223,12 +223,15 @@ impl Storage {
         &self.inner.metrics
     }
 
-    /// The stored object of a core resource, parsed, without a barrier: for admission and the like.
+    /// Returns the stored object of a built-in resource, parsed, without a read barrier.
+    ///
+    /// An unreadable object counts as absent, and the codec reports it. Use [`Storage::try_peek`] where an
+    /// absent object would permit something.
     pub(crate) fn peek(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.try_peek(group, plural, namespace, name).ok()?
     }
 
-    /// The same as [`Storage::peek`], for checks that must not take an unreadable object for an absent one.
+    /// Returns a stored object as [`Storage::peek`] does, but fails on an unreadable one.
     pub(crate) fn try_peek(
         &self,
         group: &str,

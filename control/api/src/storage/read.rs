@@ -334,7 +334,8 @@ impl Storage {
         })
     }
 
-    /// Every readable object of a resource as applied here, parsed.
+    /// Returns every readable object of a resource as applied here, parsed. The codec reports the others.
+    /// Use [`all_or_error`](Self::all_or_error) where a missing object would permit something.
     pub(crate) fn all(
         &self,
         resource: &Resource,
@@ -345,9 +346,13 @@ impl Storage {
         Ok((page.revision, values.collect()))
     }
 
-    /// Returns every object as [`all`](Self::all) does, but fails on an unreadable one, because leaving out a
-    /// rule would lift it.
-    pub(crate) fn all_rules(&self, resource: &Resource, namespace: &str) -> Result<Vec<Arc<Value>>, Status> {
+    /// Returns every object as [`all`](Self::all) does, but fails on an unreadable one. Checks need this,
+    /// because leaving out a rule would lift it.
+    pub(crate) fn all_or_error(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+    ) -> Result<Vec<Arc<Value>>, Status> {
         let page = self.scan(prefix(resource, namespace))?;
         page.entries.iter().map(|entry| self.parse(entry)).collect()
     }

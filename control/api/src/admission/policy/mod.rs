@@ -212,7 +212,8 @@ impl<R> Policy<R> {
         }
         let namespace = attributes
             .storage
-            .peek("", "namespaces", "", attributes.namespace)
+            .try_peek("", "namespaces", "", attributes.namespace)
+            .map_err(|status| InvocationError::Policy(status.into()))?
             .unwrap_or_default();
         Ok(Some(Invocation {
             resource,

@@ -73,7 +73,7 @@ fn stored(
         "" => {
             let selector = LabelSelector::from_object(get(reference, "selector"));
             let selector = selector.map_err(|error| Status::bad_request(error.to_string()))?;
-            let mut objects = storage.all_rules(resource, namespace)?;
+            let mut objects = storage.all_or_error(resource, namespace)?;
             objects.retain(|object| selector.matches(object));
             Ok(objects)
         }

@@ -67,7 +67,7 @@ pub(crate) fn request(
     mut object: Value,
 ) -> Result<Value, Status> {
     let account = registry
-        .peek("", "serviceaccounts", target.namespace, target.name)
+        .try_peek("", "serviceaccounts", target.namespace, target.name)?
         .ok_or_else(|| Status::not_found(target.resource, target.name))?;
     let spec = &object["spec"];
     let invalid = |field: &str, message: String| {
@@ -214,7 +214,7 @@ fn bind(
             .any_version("", plural)
             .ok_or_else(Status::no_such_path)?;
         let found = registry
-            .peek("", plural, namespace, name)
+            .try_peek("", plural, namespace, name)?
             .ok_or_else(|| Status::not_found(row, name))?;
         if !uid.is_empty() && uid != meta::uid(&found) {
             let why = format!(

@@ -78,7 +78,7 @@ pub(crate) async fn answer(
     if resource.plural == "nodes" {
         // The agent is reached through its tunnel, whatever scheme and port the name has.
         let (_, node, _) = proxy::parts(&info.name)?;
-        let row = app.registry.peek("", "nodes", "", node);
+        let row = app.registry.try_peek("", "nodes", "", node)?;
         row.ok_or_else(|| Status::not_found(resource, node))?;
         let to = percent_decode(info.rest.split('/').next().unwrap_or_default());
         if peer::KINDS.contains(&to.as_str())

@@ -3,7 +3,10 @@
 
 use serde_json::json;
 
-use super::{DEFAULT, MERGE, cluster, create};
+use super::{
+    DEFAULT, MERGE, cluster, create,
+    unreadable::{Damage, damage},
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bundle_is_admitted_only_where_host_paths_are() -> anyhow::Result<()> {
@@ -114,6 +117,12 @@ async fn host_users_false_warns_and_relaxes_nothing_where_a_node_is_rootless() -
     for name in ["", "rootless", "absent"] {
         assert_eq!(write(name, 0).await?.0, 403, "{name}");
         assert_eq!(write(name, 1000).await?, (201, true), "{name}");
+    }
+    // An unreadable Node may be rootless.
+    damage(&cluster, "core/nodes//rootless", Damage::Binary).await?;
+    assert_eq!(write("root", 0).await?, (201, false));
+    for name in ["", "rootless"] {
+        assert_eq!(write(name, 0).await?.0, 403, "{name}");
     }
     cluster.stop().await;
     Ok(())

@@ -1,9 +1,12 @@
 //! An unreadable object in the store harms nothing but itself, and can be deleted.
 
 use serde_json::{Value, json};
+use skiff_protocol::names::class_alias;
 
 use super::{DEFAULT, MERGE, RBAC, cluster, create, grant, named};
 use crate::support::{Cluster, Frames, eventually, put_raw};
+
+const NETWORKING: &str = "/apis/networking.k8s.io/v1";
 
 /// The ways in which an object can be unreadable.
 #[derive(Clone, Copy, Debug)]
@@ -391,6 +394,169 @@ async fn a_deleted_service_frees_its_address_and_port_and_no_others() -> anyhow:
     );
     assert_eq!(admin.post(&services, &service("next", 11)).await?.code, 422);
     create(&admin, &services, service("next", 20)).await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_does_not_take_an_unreadable_namespace_for_none() -> anyhow::Result<()> {
+    const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
+    let (cluster, admin) = cluster().await?;
+    create(&admin, &format!("{DEFAULT}/configmaps"), named("a")).await?;
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"],
+        "resources": ["configmaps"]});
+    let policy = json!({"metadata": {"name": "p"},
+        "spec": {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "true"}]}});
+    create(
+        &admin,
+        &format!("{ADMISSION}/validatingadmissionpolicies"),
+        policy,
+    )
+    .await?;
+    let binding =
+        json!({"metadata": {"name": "b"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
+    create(
+        &admin,
+        &format!("{ADMISSION}/validatingadmissionpolicybindings"),
+        binding,
+    )
+    .await?;
+    let map = format!("{DEFAULT}/configmaps/a");
+    assert_eq!(
+        admin.patch(&map, MERGE, &json!({"data": {"a": "1"}})).await?.code,
+        200
+    );
+
+    damage(&cluster, "core/namespaces//default", Damage::Binary).await?;
+    let refused = admin.patch(&map, MERGE, &json!({"data": {"a": "2"}})).await?;
+    assert_eq!(refused.code, 422, "{:?}", refused.body);
+    assert!(
+        refused.json()["message"]
+            .as_str()
+            .unwrap()
+            .contains("cannot be read")
+    );
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_quota_does_not_count_an_unreadable_pod_as_free() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let pods = format!("{DEFAULT}/pods");
+    let pod = |name: &str| {
+        let container = json!({"name": "c", "image": "i", "resources": {"requests": {"cpu": "1"}}});
+        json!({"metadata": {"name": name}, "spec": {"containers": [container]}})
+    };
+    create(&admin, &pods, pod("bad")).await?;
+    damage(&cluster, "core/pods/default/bad", Damage::WrongType).await?;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "1"}}});
+    create(&admin, &format!("{DEFAULT}/resourcequotas"), quota).await?;
+    assert_eq!(
+        admin.post(&pods, &pod("next")).await?.json()["reason"],
+        "StorageReadError"
+    );
+    assert_eq!(admin.delete(&format!("{pods}/bad"), &json!({})).await?.code, 200);
+    create(&admin, &pods, pod("next")).await?;
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_is_not_evicted_while_its_claim_or_node_is_unreadable() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let cordoned = json!({"metadata": {"name": "n1"}, "spec": {"unschedulable": true}});
+    create(&admin, "/api/v1/nodes", cordoned).await?;
+    let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    assert_eq!(
+        admin.patch("/api/v1/nodes/n1/status", MERGE, &ready).await?.code,
+        200
+    );
+    let pods = format!("{DEFAULT}/pods");
+    for (name, volume) in [
+        (
+            "bad-claim",
+            json!({"name": "v", "persistentVolumeClaim": {"claimName": "bad"}}),
+        ),
+        (
+            "other-claim",
+            json!({"name": "v", "persistentVolumeClaim": {"claimName": "other"}}),
+        ),
+        ("no-claim", json!({"name": "v", "emptyDir": {}})),
+    ] {
+        let spec =
+            json!({"nodeName": "n1", "volumes": [volume], "containers": [{"name": "c", "image": "i"}]});
+        create(&admin, &pods, json!({"metadata": {"name": name}, "spec": spec})).await?;
+    }
+    let evict = async |name: &str| admin.post(&format!("{pods}/{name}/eviction"), &named(name)).await;
+
+    put_raw(
+        &cluster.store,
+        "/registry/core/persistentvolumeclaims/default/bad",
+        "{",
+    )
+    .await?;
+    assert_eq!(evict("bad-claim").await?.json()["reason"], "StorageReadError");
+    damage(&cluster, "core/nodes//n1", Damage::Binary).await?;
+    assert_eq!(evict("other-claim").await?.json()["reason"], "StorageReadError");
+    assert_eq!(evict("no-claim").await?.code, 201);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_ingress_class_gives_nodes_no_secret_of_its_ingresses() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let node = cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))?;
+    let aliases = json!({"metadata": {"annotations": {(class_alias::ANNOTATION): "true"}}});
+    let built_in = format!("{NETWORKING}/ingressclasses/skiff");
+    assert_eq!(admin.patch(&built_in, MERGE, &aliases).await?.code, 200);
+    for class in ["skiff", "nginx"] {
+        create(&admin, &format!("{DEFAULT}/secrets"), named(class)).await?;
+        let spec = json!({"ingressClassName": class, "tls": [{"secretName": class}],
+            "defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}});
+        let ingress = json!({"metadata": {"name": class}, "spec": spec});
+        create(
+            &admin,
+            &format!("{NETWORKING}/namespaces/default/ingresses"),
+            ingress,
+        )
+        .await?;
+        assert_eq!(node.get(&format!("{DEFAULT}/secrets/{class}")).await?.code, 200);
+    }
+    put_raw(
+        &cluster.store,
+        "/registry/networking.k8s.io/ingressclasses//nginx",
+        "{",
+    )
+    .await?;
+    assert_eq!(node.get(&format!("{DEFAULT}/secrets/nginx")).await?.code, 403);
+    assert_eq!(node.get(&format!("{DEFAULT}/secrets/skiff")).await?.code, 200);
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_built_in_class_is_not_made_the_default_beside_an_unreadable_ingress() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let built_in = format!("{NETWORKING}/ingressclasses/skiff");
+    put_raw(
+        &cluster.store,
+        "/registry/networking.k8s.io/ingresses/default/bad",
+        "{",
+    )
+    .await?;
+    assert_eq!(admin.delete(&built_in, &json!({})).await?.code, 200);
+    let _second = Cluster::start_over(&cluster.store).await?;
+    eventually("the class exists again", async || {
+        Ok(admin.get(&built_in).await?.code == 200)
+    })
+    .await?;
+    let class = admin.get(&built_in).await?.json();
+    assert_eq!(
+        class["metadata"]["annotations"]["ingressclass.kubernetes.io/is-default-class"],
+        "false"
+    );
     cluster.stop().await;
     Ok(())
 }
