@@ -8,7 +8,7 @@ use skiff_auth::{Attributes, User};
 
 use crate::{
     app::App,
-    request::{header_text, subprotocols},
+    request::{query::percent_decode, subprotocols},
     status::Status,
     storage::Storage,
 };
@@ -69,6 +69,12 @@ pub(crate) async fn authenticate(
     Ok(verified.user.clone())
 }
 
+/// Reads the value of an `Impersonate-*` header. As in Kubernetes, it need not be ASCII.
+fn impersonation_text(value: &HeaderValue) -> Result<&str, Status> {
+    str::from_utf8(value.as_bytes())
+        .map_err(|_| Status::bad_request("an impersonation header is not valid UTF-8"))
+}
+
 /// Returns the effective user after `Impersonate-*`.
 ///
 /// # Errors
@@ -81,21 +87,20 @@ pub(crate) fn impersonate(
     if !headers.keys().any(|key| key.as_str().starts_with("impersonate-")) {
         return Ok(user);
     }
-    let text = |name: &str| header_text(headers, name).unwrap_or_default();
-    let name = text("impersonate-user");
-    let groups: Vec<&str> = headers
+    let first = |name: &str| headers.get(name).map_or(Ok(""), impersonation_text);
+    let name = first("impersonate-user")?;
+    let uid = first("impersonate-uid")?;
+    let groups = headers
         .get_all("impersonate-group")
         .iter()
-        .filter_map(|v| v.to_str().ok())
-        .collect();
-    let uid = text("impersonate-uid");
-    let extras: Vec<(String, &str)> = headers
-        .iter()
-        .filter_map(|(key, value)| {
-            let key = key.as_str().strip_prefix("impersonate-extra-")?;
-            Some((crate::request::query::percent_decode(key), value.to_str().ok()?))
-        })
-        .collect();
+        .map(impersonation_text);
+    let groups: Vec<&str> = groups.collect::<Result<_, _>>()?;
+    let mut extras = Vec::new();
+    for (key, value) in headers {
+        if let Some(key) = key.as_str().strip_prefix("impersonate-extra-") {
+            extras.push((percent_decode(key), impersonation_text(value)?));
+        }
+    }
     if name.is_empty() {
         return Err(Status::bad_request(
             "requested impersonation without specifying a user to impersonate",

@@ -273,3 +273,22 @@ async fn an_update_may_change_generate_name() -> anyhow::Result<()> {
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn impersonation_keeps_names_that_are_not_ascii() -> anyhow::Result<()> {
+    let cluster = Cluster::start().await?;
+    let headers = [
+        ("impersonate-user", "jörg"),
+        ("impersonate-group", "prüfer"),
+        ("impersonate-extra-team", "grün"),
+        ("content-type", "application/json"),
+    ];
+    let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+    let review = cluster.admin()?.send("POST", path, &headers, "{}").await?;
+    assert_eq!(
+        review.json()["status"]["userInfo"],
+        json!({"username": "jörg", "groups": ["prüfer", "system:authenticated"], "extra": {"team": ["grün"]}})
+    );
+    cluster.stop().await;
+    Ok(())
+}
