@@ -104,6 +104,8 @@ impl Selector {
         if self.is_empty() {
             return true;
         }
+        // The bytes were verified. If they did not parse, the object would not be selected, and so not
+        // deleted.
         let mut others = self.fields.requirements.iter().filter(|r| !is_metadata(&r.field));
         if others.clone().next().is_none() {
             let object = serde_json::from_slice::<Labelled<'_, IgnoredAny>>(bytes);

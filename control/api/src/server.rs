@@ -203,6 +203,7 @@ impl Server {
             }),
         );
         let ready_timeout = Duration::from_secs(5);
+        // A server without a quorum starts anyway, and `/readyz` tells when it is ready.
         let _ = tokio::time::timeout(ready_timeout, ready.wait_for(|r| *r)).await;
         Ok(Self {
             registry,

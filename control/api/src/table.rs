@@ -77,6 +77,7 @@ pub(crate) fn meta_version(beta: bool) -> &'static str {
 
 /// `PartialObjectMetadata` of an object.
 fn partial(bytes: &[u8], beta: bool) -> String {
+    // The bytes are a verified object, so they parse.
     let metadata = serde_json::from_slice::<Raw<'_>>(bytes).map_or("{}", |r| r.metadata.get());
     format!(
         "{{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"{}\",\"metadata\":{metadata}}}",
@@ -135,6 +136,7 @@ impl View {
     ) -> Bytes {
         if self.redacted {
             let bytes = redact::object(resource, bytes);
+            // The redacted JSON was written by this server, so it parses.
             let value = || serde_json::from_slice(&bytes).unwrap_or_default();
             return self.shaped(resource, &bytes, value, headers);
         }

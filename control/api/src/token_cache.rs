@@ -66,6 +66,7 @@ impl TokenCache {
 fn bound_objects_exist(storage: &Storage, verified: &Verified) -> bool {
     let request = &verified.request;
     let check = |plural: &str, namespace: &str, name: &str, uid: &str| {
+        // A token that is bound to an unreadable object is refused.
         let found = storage.peek("", plural, namespace, name);
         found.is_some_and(|object| uid.is_empty() || meta::uid(&object) == uid)
     };

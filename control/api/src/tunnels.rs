@@ -204,6 +204,7 @@ pub(crate) async fn drive<T>(
     });
     stop.run_until_cancelled(run).await;
     if stop.is_cancelled() {
+        // The server is stopping, so a failed close only drops the connection.
         let _ = poll_fn(|cx| connection.poll_close(cx)).await;
     }
 }

@@ -19,6 +19,8 @@ pub fn from_certificate(der: &[u8]) -> Result<User, CertificateError> {
         .filter(|cn| !cn.is_empty())
         .ok_or_else(|| CertificateError("has no common name".into()))?
         .to_owned();
+    // An organization that is not text is no group. The check of a CertificateSigningRequest reads it the
+    // same way.
     let mut groups: Vec<String> = subject
         .iter_organization()
         .filter_map(|o| o.as_str().ok())

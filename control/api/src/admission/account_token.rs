@@ -27,6 +27,7 @@ pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> 
     };
     let namespace = meta::namespace(secret);
     let account = noted("name");
+    // An unreadable account gets no token.
     let known = storage.peek("", "serviceaccounts", namespace, account);
     if known.is_none_or(|known| meta::uid(&known) != noted("uid")) {
         return Ok(());
@@ -41,6 +42,7 @@ pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> 
     };
     let tokens = storage.tokens();
     let now = meta::now();
+    // A token that does not decode or verify is of no use, so it is replaced.
     if let Ok(held) = STANDARD.decode(meta::text(secret, "data.token"))
         && let Ok(held) = std::str::from_utf8(&held)
         && let Ok(verified) = tokens.verify(held, now)

@@ -64,6 +64,7 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
         Operation::Create
             if runs(Plugin::CertificateSubjectRestriction)
                 && signer == CLIENT_SIGNER
+                // Validation refuses a request that does not parse.
                 && Request::of(object).is_ok_and(|request| request.is_in("system:masters")) =>
         {
             return refuse(format!(

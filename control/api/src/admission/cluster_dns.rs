@@ -68,6 +68,7 @@ pub(super) fn warning(attributes: &Attributes<'_>, policy: &Value) -> Option<Str
     if !resource.is("networking.k8s.io", "networkpolicies") || meta::deleting(policy) {
         return None;
     }
+    // A failed read, here or in `resolver_addresses`, affects only this warning.
     let system = storage.peek("", "namespaces", "", NAMESPACE)?;
     if is_covered(annotation(&system, POLICY_ANNOTATION)) {
         return None;

@@ -18,6 +18,8 @@ pub(super) fn newest(
     let Some(row) = storage.any_version(group, plural) else {
         return Ok(None);
     };
+    // An unreadable class cannot serve as the default, and must not stop the creation of claims and
+    // Ingresses.
     let classes = storage.all(row, "")?.1;
     let newest = classes
         .iter()

@@ -32,6 +32,7 @@ pub(super) fn check_admin_access(attributes: &Attributes<'_>, object: &Value) ->
     if resource.group != "resource.k8s.io" || resource.custom.is_some() {
         return Ok(());
     }
+    // An unreadable Namespace has no label, so it permits no admin access.
     let namespace = attributes
         .storage
         .peek("", "namespaces", "", meta::namespace(object));

@@ -43,6 +43,7 @@ pub(super) fn is_served(storage: &Storage, class: Option<&str>) -> Result<bool, 
     let Some(row) = storage.any_version(GROUP, "ingressclasses") else {
         return Ok(false);
     };
+    // An unreadable class is left out, as it is from the lists that the nodes read.
     let (_, classes) = storage.all(row, "")?;
     let classes: Vec<_> = classes.iter().map(|class| Class::of(class)).collect();
     Ok(is_built_in(class, &classes))

@@ -84,6 +84,7 @@ pub(super) fn check_pod_certificate(attributes: &Attributes<'_>, object: &Value)
     let namespace = meta::namespace(object);
     let spec = &object["spec"];
     let find = |plural, namespace, field| {
+        // An unreadable object has none of the values that are required below.
         let found = attributes.storage.peek("", plural, namespace, text(spec, field));
         found.unwrap_or_default()
     };

@@ -76,6 +76,7 @@ pub(super) fn resolve_priority(attributes: &Attributes<'_>, pod: &mut Value) -> 
         )
     };
     let (value, policy) = if class.is_empty() {
+        // An unreadable class is not the default, because it must not stop the creation of all pods.
         let default = match row {
             Some(row) => storage
                 .all(row, "")?

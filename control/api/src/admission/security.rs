@@ -94,6 +94,7 @@ fn check_namespace(
     let Some(pods) = storage.resource("", "v1", "pods").filter(|_| is_stricter) else {
         return Ok(Vec::new());
     };
+    // An unreadable pod costs only its warning.
     let pods = storage.all(pods, meta::name(new))?.1;
     Ok(policy
         .enforce

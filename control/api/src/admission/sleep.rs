@@ -72,6 +72,7 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
     }
     // Client-side apply sends no replicas if they are zero already.
     let applied = annotation(object, LAST_APPLIED).filter(|new| Some(*new) != annotation(old, LAST_APPLIED));
+    // An annotation that is not JSON states no replicas.
     let applied: Value = applied
         .and_then(|json| serde_json::from_str(json).ok())
         .unwrap_or_default();

@@ -19,6 +19,7 @@ pub(super) fn copy_labels(attributes: &Attributes<'_>, object: &mut Value) {
         "binding" if object["target"]["kind"] == "Node" => text(object, "target.name"),
         _ => return,
     };
+    // An unreadable Node has no labels to copy, like one that has not registered yet.
     let Some(node) = attributes.storage.peek("", "nodes", "", name) else {
         return;
     };

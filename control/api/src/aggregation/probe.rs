@@ -48,6 +48,7 @@ pub(super) async fn run(storage: &Storage, dialer: &Dialer, service: &ApiService
     check_endpoints(storage, &service.0["spec"]["service"], remote.port)?;
     let path = format!("/apis/{}/{}", service.group(), service.version());
     let attempts = async {
+        // Only the error of the last attempt is reported.
         for _ in 1..ATTEMPTS {
             if let Ok(document) = fetch(storage, dialer, &remote, &path).await {
                 return Ok(document);

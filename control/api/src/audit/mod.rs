@@ -235,6 +235,7 @@ impl Trail {
             self.end = Some(json!({"metadata": {}, "code": 200}));
             let pieces = std::mem::replace(pieces, Box::pin(stream::empty()));
             *response.body_mut() = Body::stream(pieces.inspect(move |_| {
+                // The closure owns the trail, so that the trail ends with the stream.
                 let _ = &self;
             }));
         }
@@ -261,6 +262,7 @@ impl Trail {
         let is_short = matches!(response.body(), Body::Full(Some(bytes)) if bytes.len() <= 1024)
             && !response.headers().contains_key(header::CONTENT_ENCODING);
         let may_be_status = code >= 400 || (is_short && matches!(self.info.verb, "create" | "delete"));
+        // A body that does not decode is left out of the event, which is still written.
         let answer = match response.body() {
             _ if !may_be_status && known.verdict.level < Level::RequestResponse => None,
             Body::Full(Some(bytes)) if response.headers().contains_key(header::CONTENT_ENCODING) => {

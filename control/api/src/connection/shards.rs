@@ -35,6 +35,7 @@ impl Shards {
     /// # Errors
     /// When a thread or file descriptor cannot be created.
     pub fn start(end: &CancellationToken) -> io::Result<Self> {
+        // One shard works on any machine.
         let processors = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         Self::with(processors.min(MAX_SHARDS), end)
     }

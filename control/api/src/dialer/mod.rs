@@ -76,6 +76,7 @@ impl Remote {
                 identity: None,
             };
         }
+        // Validation has refused a malformed URL. The default has no host, so it cannot be dialed.
         let url: Uri = meta::text(config, "url").parse().unwrap_or_default();
         Self {
             service: None,
@@ -205,6 +206,7 @@ impl Dialer {
             Backend::Host { host, port } => {
                 let stream = TcpStream::connect((host.trim_matches(['[', ']']), *port)).await;
                 let stream = stream.map_err(|error| unreachable(&backend.to_string(), &error))?;
+                // Without this option the connection is only slower.
                 let _ = stream.set_nodelay(true);
                 (Box::new(stream), Refusal::default())
             }

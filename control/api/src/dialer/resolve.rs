@@ -130,6 +130,7 @@ pub(crate) fn endpoint(
 ) -> Result<Backend, Status> {
     let namespace = meta::namespace(service);
     let name = meta::name(service);
+    // An unreadable slice or pod is no backend, and the others still serve.
     let slices = match storage.resource("discovery.k8s.io", "v1", "endpointslices") {
         Some(resource) => storage.all(resource, namespace)?.1,
         None => Vec::new(),

@@ -158,6 +158,7 @@ impl Discovery {
             }
             _ => return Ok(None),
         };
+        // A client that accepts none of the offered types gets JSON.
         let accepted = accept::negotiate(headers, accept::PLAIN).unwrap_or_else(|_| Accepted::default());
         let answer = Answer::new(200, value.to_string(), accepted);
         Ok(Some(answer.into_response(headers, query)))

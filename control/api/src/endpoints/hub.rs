@@ -98,6 +98,7 @@ async fn run(
     let prefix = prefix("discovery.k8s.io", "endpointslices", None);
     let page = storage.scan(prefix.clone())?;
     let mut watch = storage.store().watch(&prefix, page.revision)?;
+    // An unreadable slice leaves the index, as it leaves a watch. The codec reports it.
     let json = |entry: &Entry| storage.codec().plain(entry, entry.mod_revision).ok();
     let mut index = Index::default();
     for entry in page.entries {

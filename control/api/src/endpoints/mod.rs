@@ -47,6 +47,7 @@ pub(crate) async fn answer(hub: &Hub, call: Call) -> Result<Response<Body>, Stat
     let barrier = hub.storage.fresh(None);
     match subscription.revision {
         Some(seen) if seen <= store.revision() => {
+            // This member is as current as the node, so it can serve the node without a quorum.
             let _ = timeout(BARRIER_TIMEOUT, barrier).await;
         }
         _ => barrier.await?,

@@ -142,6 +142,7 @@ impl Peer {
                 tracing::debug!(%address, %error, "client certificate without a user");
                 Status::unauthorized()
             }),
+            // A certificate that does not parse has no user either, so its requests get 401.
             certificate: Certificate {
                 key: skiff_auth::authn::key_hash(leaf).unwrap_or_default(),
                 issuer: skiff_auth::authn::issuer_key(leaf).unwrap_or_default(),

@@ -40,6 +40,7 @@ impl Default for Sources {
 impl Sources {
     /// Returns the stored configuration, unless it is still `current`.
     pub fn changed(&self, storage: &Storage, current: Option<&Config>) -> Option<Config> {
+        // These reads fail only when the store is closed. The current configuration then stays.
         let objects = [self.0[0].get(storage).ok()?, self.0[1].get(storage).ok()?];
         let is_same = |config: &Config| {
             config
@@ -141,6 +142,7 @@ impl Schema {
             level_uid: uid(level)?,
             is_exempt: text(level, "spec.type") == "Exempt",
             distinguisher: Distinguisher::deserialize(&schema["spec"]["distinguisherMethod"]["type"]).ok(),
+            // A schema without rules matches no request, so it is left out.
             rules: Vec::deserialize(&schema["spec"]["rules"]).ok()?,
         })
     }

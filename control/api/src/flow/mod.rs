@@ -193,6 +193,7 @@ fn width(storage: &Storage, call: &Call) -> usize {
         return 1;
     };
     let selector = |name| call.query.get(name).unwrap_or_default();
+    // The handler refuses an invalid selector before it reads any object.
     let Ok(selector) = Selector::parse(selector("labelSelector"), selector("fieldSelector"), resource) else {
         return 1;
     };

@@ -52,6 +52,7 @@ pub(crate) async fn answer(
         let stop = app.stop.clone();
         // The relay runs on a shard, because this connection's thread carries Raft's heartbeats.
         app.shards.serve(async move {
+            // The upgrade fails only if the client has left.
             let Ok(io) = upgraded.await else { return };
             // Either side may disconnect at any time, which the other sees as the end of its stream.
             stop.run_until_cancelled(relay(TokioIo::new(io), stream)).await;

@@ -38,6 +38,7 @@ pub(crate) async fn answer(app: &App, call: Call) -> Result<Response<Body>, Stat
     let prefix = skiff_store::key::prefix("", "secrets", None);
     let now = store.revision();
     // A revision from the future is that of a store which has since been restored.
+    // If the watch cannot resume, the first line names no buckets, and the node reads its Secrets again.
     let resumed = after
         .filter(|after| *after <= now)
         .and_then(|after| Some((after, store.watch(&prefix, after).ok()?)));

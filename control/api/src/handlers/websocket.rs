@@ -85,6 +85,7 @@ impl Handshake {
                 .map(|name| (header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name))),
         );
         tokio::spawn(stop.run_until_cancelled_owned(async move {
+            // The upgrade fails only if the client has left.
             let Ok(upgraded) = self.upgrade.await else { return };
             let config = WebSocketConfig::default()
                 .max_message_size(Some(MAX_INCOMING))

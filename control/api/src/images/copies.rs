@@ -10,7 +10,7 @@ use http::Method;
 use prometheus_client::metrics::gauge::Gauge;
 use skiff_protocol::image::Pin;
 use tokio::time::{Instant, sleep};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::{
     ImageService,
@@ -58,7 +58,9 @@ pub(super) fn is_at_risk(service: &ImageService, image: &Image) -> bool {
 /// still has the blobs.
 pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String> {
     let sources = available(service, image);
-    let mut targets = holders::candidates(service).ok()?;
+    let mut targets = holders::candidates(service)
+        .inspect_err(|error| warn!(%error, "cannot list the nodes for a copy of an image"))
+        .ok()?;
     targets.retain(|node| !sources.contains(node));
     let pin = Pin {
         blobs: image.blobs.iter().cloned().collect(),
@@ -85,6 +87,7 @@ pub(crate) async fn maintain(service: &ImageService) {
     let mut audited = Instant::now();
     let mut failed = BTreeSet::new();
     loop {
+        // A failed watch costs only a pass that finds nothing to do.
         if let Ok(mut changes) = store.watch(catalog::PREFIX.as_bytes(), store.revision())
             && store.count(Image::PREFIX.as_bytes()) + store.count(Trash::PREFIX.as_bytes()) == 0
         {
@@ -169,7 +172,13 @@ async fn audit(service: &ImageService) -> Result<(), Status> {
             continue;
         }
         let pins = ask::<BTreeMap<String, usize>>(service, node, (Method::GET, PINS), &(), REQUEST_TIMEOUT);
-        let Ok(pins) = pins.await else { continue };
+        let pins = match pins.await {
+            Ok(pins) => pins,
+            Err(error) => {
+                debug!(%error, node, "cannot list a node's pinned images");
+                continue;
+            }
+        };
         for image in &images {
             let is_whole = pins
                 .get(&image.pin)
@@ -203,9 +212,12 @@ pub(super) async fn empty_trash(service: &ImageService) -> Result<u64, Status> {
     for (node, pins) in pins {
         if holders::is_ready(service, node) {
             let unpinned = ask::<u64>(service, node, (Method::DELETE, PINS), &pins, REQUEST_TIMEOUT).await;
-            if let Ok(bytes) = unpinned {
-                freed = bytes.saturating_add(freed);
-                continue;
+            match unpinned {
+                Ok(bytes) => {
+                    freed = bytes.saturating_add(freed);
+                    continue;
+                }
+                Err(error) => debug!(%error, node, "cannot unpin deleted images; they stay in the trash"),
             }
         }
         if holders::exists(service, node) {

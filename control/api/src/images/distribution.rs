@@ -73,6 +73,7 @@ pub(super) async fn answer(
             if let Some(mount) = call.query.get("mount") {
                 let digest = route::digest(mount)?;
                 let path = format!("/images/pushed/{digest}/0");
+                // If the blob cannot be mounted, the client uploads it.
                 if link.send(Method::HEAD, &path, Body::empty()).await.is_ok() {
                     return empty(created(&call.info.path, "/blobs/", digest));
                 }
@@ -144,7 +145,11 @@ async fn read_from(
 ) -> Option<Response<Body>> {
     let method = call.request.method();
     let path = format!("/images/pushed/{digest}/0");
-    let found = link.send(method.clone(), &path, Body::empty()).await.ok()?;
+    let found = link
+        .send(method.clone(), &path, Body::empty())
+        .await
+        .inspect_err(|error| tracing::debug!(%error, digest, "a node did not supply a blob"))
+        .ok()?;
     let mut response = Response::builder()
         .header(header::CONTENT_TYPE, media_type)
         .header(DIGEST_HEADER, digest);
@@ -155,6 +160,7 @@ async fn read_from(
         return response.body(Body::Incoming(found.into_body())).ok();
     }
     // The server verifies a manifest, because a client that asks by tag has no digest to verify.
+    // After a failed read the caller tries the next node.
     let manifest = Limited::new(found.into_body(), body::LIMIT)
         .collect()
         .await

@@ -82,6 +82,7 @@ pub(super) fn node_count(service: &ImageService) -> usize {
 
 pub(super) fn nodes(service: &ImageService) -> Result<impl Iterator<Item = Arc<Value>>, Status> {
     let entries = catalog::entries(service.storage.store(), key::prefix("", "nodes", None))?;
+    // An unreadable Node is not known to be ready, so it gets no work. Its copies stay recorded.
     Ok(entries
         .into_iter()
         .filter_map(|entry| service.storage.parse(&entry).ok()))
@@ -201,6 +202,7 @@ impl<'a> Link<'a> {
         if code.is_success() {
             return Ok(response);
         }
+        // The status code stands in for a reason that cannot be read.
         let reason: String = read_json(&self.node, response)
             .await
             .unwrap_or_else(|_| code.to_string());

@@ -71,6 +71,7 @@ pub(super) async fn put(
         image.pin = known.clone().unwrap_or_else(meta::new_uid);
         pin_first(service, &mut link, &image).await?;
         image.copies = [(link.node.clone(), true)].into();
+        // If the second copy fails now, `copies::maintain` makes it later.
         if let Ok(Some(node)) = tokio::time::timeout(COPY_TIMEOUT, copies::add(service, &image)).await {
             image.copies.insert(node, true);
         }

@@ -155,6 +155,7 @@ async fn delete_unused(
         .map(|image| image.digest.as_str())
         .collect();
     let prefix = memchr::memmem::Finder::new("sha256:");
+    // The stored bytes are searched, so an object that does not parse keeps its images too.
     for kind in user_prefixes(store)? {
         for entry in catalog::entries(store, kind)? {
             for start in prefix.find_iter(&entry.value) {

@@ -126,6 +126,7 @@ pub(super) async fn confirm(
 
 /// Returns the Docker configs in the pull secrets of a pod.
 fn logins(service: &ImageService, pod: &Value) -> Vec<String> {
+    // Without the login of an unreadable Secret, the witness can only fail to confirm the tag.
     let config = |reference: &Value| {
         let name = reference["name"].as_str()?;
         let secret = service.storage.peek("", "secrets", meta::namespace(pod), name)?;

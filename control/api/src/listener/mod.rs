@@ -131,6 +131,7 @@ async fn connection(
         let stream: BoxStream = if remote.is_node() {
             let (socket, session) = tls.get_ref();
             if session.alpn_protocol() == Some(b"h2") {
+                // Without this option the kernel only buffers more.
                 let _ = socket2::SockRef::from(&socket.stream).set_tcp_notsent_lowat(NODE_UNSENT);
             }
             Box::new(NodeSocket::new(tls, remote.clone()))
@@ -157,6 +158,7 @@ async fn handshake(
     timeout: Duration,
 ) -> io::Result<TlsStream<Metered>> {
     let stream = TcpStream::from_std(stream)?;
+    // These options fail only on a connection that is already broken, which the handshake reports.
     let _ = stream.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
     let stream = Metered::new(stream, slot.meter());
@@ -178,6 +180,7 @@ fn serve_relayed(Relayed(client, upgraded): Relayed, member: Arc<Peer>, app: &Ar
     ));
     let same = app.clone();
     app.shards.serve(async move {
+        // The upgrade fails only if the client has left.
         let Ok(io) = upgraded.await else { return };
         let serving = Box::pin(serve(Box::new(TokioIo::new(io)), remote, None, same.clone()));
         tokio::select! {

@@ -195,6 +195,7 @@ impl IssuerKeys {
     }
 
     fn client(&self) -> Result<Client, outside::Error> {
+        // A block that does not parse is not trusted, and the others still are.
         let authorities = match &self.issuer.authorities[..] {
             [] => Authorities::host(),
             pem => Authorities::only(CertificateDer::pem_slice_iter(pem).flatten().collect()),

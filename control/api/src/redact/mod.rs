@@ -103,8 +103,10 @@ pub(crate) fn object(resource: &Resource, json: &[u8]) -> Bytes {
         return Peer::parse(json).to_bytes();
     }
     if resource.is("", "services") {
+        // Services are redacted only to save bytes, so the whole object is a safe fallback.
         return service(json).unwrap_or_else(|_| json.to_vec()).into();
     }
+    // The JSON was verified. If it did not parse, nothing of the pod would be shown.
     let pod = pod(&serde_json::from_slice(json).unwrap_or_default());
     pod.to_string().into()
 }
@@ -217,6 +219,7 @@ struct PeerStatus<'a> {
 
 impl<'a> Peer<'a> {
     fn parse(json: &'a [u8]) -> Self {
+        // The JSON was verified. If it did not parse, nothing of the Node would be shown.
         serde_json::from_slice(json).unwrap_or_default()
     }
 

@@ -228,6 +228,7 @@ impl Registry {
         };
         let page = self.scan(super::key(slices, "default", "kubernetes"))?;
         for entry in page.entries.iter().filter(|entry| !wanted.contains(&entry.key)) {
+            // An unreadable slice stays, because it may not be the servers'.
             let Ok(live) = self.parse(entry) else { continue };
             if live["metadata"]["labels"][SERVICE_NAME] != "kubernetes" {
                 continue;

@@ -131,6 +131,7 @@ impl Registry {
                 .iter()
                 .find(|reference| flag(reference, "controller"))?;
             let of = self.kind(text(reference, "apiVersion"), text(reference, "kind"))?;
+            // An unreadable owner excuses no error.
             let owner = self.peek(
                 &of.group,
                 &of.plural,

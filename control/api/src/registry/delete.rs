@@ -207,6 +207,8 @@ impl Registry {
                 Some(Outcome::Written(committed, change)) => break (committed, change),
             }
         };
+        // The delete has succeeded. If its result cannot be read or converted, the answer has the planned
+        // state.
         let bytes = match committed.entries.into_iter().next().flatten() {
             Some(entry) => {
                 let entry = self.presented(resource, entry).await;

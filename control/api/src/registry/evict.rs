@@ -129,6 +129,7 @@ impl Registry {
         let Some(resource) = self.resource("policy", "v1", "poddisruptionbudgets") else {
             return Ok(true);
         };
+        // As in Kubernetes, a budget with an invalid selector matches no pod.
         let budgets: Vec<_> = self
             .all_or_error(resource, target.namespace)?
             .into_iter()

@@ -151,6 +151,8 @@ impl Registry {
         let services = self
             .any_version("", "services")
             .ok_or_else(Status::no_such_path)?;
+        // A Service or record that cannot be read wakes nothing, so its workloads count as abandoned and get
+        // their replicas back.
         let records = self
             .containing(services, namespace, RECORD)?
             .filter_map(|service| serde_json::from_str::<Record>(annotation(&service, RECORD)?).ok());

@@ -24,6 +24,7 @@ fn split(json: &[u8]) -> serde_json::Result<(Value, Vec<&RawValue>)> {
     let mut items = Vec::new();
     for (name, value) in members {
         if name == "items" {
+            // If `items` is not a list, it is parsed below like any other member.
             items = serde_json::from_str(value.get()).unwrap_or_default();
             if !items.is_empty() {
                 continue;
@@ -60,6 +61,7 @@ pub(super) fn to_yaml(json: &Bytes) -> Bytes {
         }
         Some(yaml)
     };
+    // After a failed conversion the client gets the JSON too.
     convert().map_or_else(|| json.clone(), Bytes::from)
 }
 

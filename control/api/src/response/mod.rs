@@ -205,6 +205,7 @@ fn compress(bytes: Bytes) -> (Bytes, bool) {
         flate2::write::GzEncoder::new(Vec::with_capacity(bytes.len() / 4), flate2::Compression::fast());
     match encoder.write_all(&bytes).and_then(|()| encoder.finish()) {
         Ok(out) => (out.into(), true),
+        // The uncompressed body is as good an answer.
         Err(_) => (bytes, false),
     }
 }

@@ -84,6 +84,7 @@ async fn wake(
                 message: text(state, "message").into(),
             });
         }
+        // An invalid record names nothing to wake. The policies are then checked against the running pods.
         let record = annotation(&service, RECORD).and_then(|json| serde_json::from_str::<Record>(json).ok());
         if let Some(client) = client
             && let Some(verdict) = policy::objection(registry, &service, record.as_ref(), client)?
@@ -135,7 +136,8 @@ async fn commit(registry: &Registry, namespace: &str, mut transition: Transition
                     message: status.message,
                 }
             }
-            Ok(Err(_)) | Err(_) => {}
+            Ok(Err(error)) => tracing::debug!(%error, namespace, "restoring replicas for a wake failed"),
+            Err(_) => tracing::debug!(namespace, "restoring replicas for a wake timed out"),
         }
         transition.restore.clear();
     }

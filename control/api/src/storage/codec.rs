@@ -214,6 +214,12 @@ impl Codec {
         Ok(value)
     }
 
+    /// Returns the [`value`](Self::value) of an entry whose [`bytes`](Self::bytes) have been read. Those were
+    /// verified, so parsing them does not fail.
+    pub(crate) fn verified_value(&self, entry: &Entry, revision: Revision) -> Arc<Value> {
+        self.value(entry, revision).unwrap_or_default()
+    }
+
     /// Returns the value of an entry that has just been written: `object`, with its new revision.
     pub(crate) fn stored(&self, entry: &Entry, mut object: Value, is_kept: bool) -> Arc<Value> {
         let revision = entry.mod_revision;

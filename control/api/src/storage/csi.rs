@@ -29,6 +29,7 @@ impl Storage {
     /// Returns the CSI volume of a claim. The volume must name the claim too, because a tenant can put any
     /// `volumeName` in a claim.
     pub(super) fn csi_volume(&self, namespace: &str, name: &str) -> Option<Arc<Value>> {
+        // An unreadable claim or volume gives a node no access to Secrets or tokens.
         let claim = self.peek("", "persistentvolumeclaims", namespace, name)?;
         let volume = self.peek("", "persistentvolumes", "", text(&claim, "spec.volumeName"))?;
         let is_bound = text(&volume, "spec.claimRef.uid") == meta::uid(&claim);

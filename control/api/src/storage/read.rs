@@ -164,6 +164,7 @@ impl Storage {
                 // The revision comes from a member that is ahead of this one, or does not exist.
                 let current =
                     tokio::time::timeout(FUTURE_REVISION_TIMEOUT, self.store().read_barrier()).await;
+                // After a timeout, the revision is refused below unless it has arrived meanwhile.
                 let current = current.unwrap_or(Ok(self.store().revision()))?;
                 if revision > current {
                     return Err(Status::too_large_version(revision, current));
@@ -268,7 +269,7 @@ impl Storage {
                     }
                     continue;
                 };
-                let parsed = || self.parse(&entry).unwrap_or_default();
+                let parsed = || self.codec().verified_value(&entry, entry.mod_revision);
                 if !selector.matches(resource, &bytes, parsed) {
                     range.after = Some(entry.key);
                     continue;

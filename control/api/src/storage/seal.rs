@@ -63,6 +63,8 @@ impl Seal {
 
     /// Returns the number of the current key; 0: the file key.
     fn newest(&self) -> u32 {
+        // If the number is damaged, the file key seals. Every member has that key, and a rotation overwrites
+        // no existing key.
         let entry = self.store.get(NEWEST);
         let number = entry.and_then(|entry| std::str::from_utf8(&entry.value).ok()?.parse().ok());
         number.unwrap_or(0)

@@ -135,6 +135,7 @@ impl Storage {
     /// reference's UID.
     pub fn workload(&self, namespace: &str, reference: &WorkloadRef) -> Option<Workload> {
         let resource = self.resource_of(reference)?;
+        // An unreadable workload cannot be scaled, so it counts as absent.
         let object = self
             .parse(&self.store().get(&key(&resource, namespace, &reference.name))?)
             .ok()?;

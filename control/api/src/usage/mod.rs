@@ -156,6 +156,7 @@ impl Usage {
             ..ListOptions::default()
         };
         let listed = self.storage.list(resource, namespace, &options).await?;
+        // A list has only readable objects.
         let parsed = listed.items.iter().map(|item| self.storage.parse(&item.entry));
         Ok(parsed.flatten().collect())
     }

@@ -82,13 +82,13 @@ impl Form {
         Arc::as_ptr(&self.resource).addr()
     }
 
-    /// Appends the frame for an object of the initial state.
+    /// Appends the frame for an object of the initial state. An unreadable one is left out, as in a list.
     pub(super) fn initial(&mut self, out: &mut BytesMut, entry: &Entry) {
         let codec = self.storage.codec();
         let Ok(bytes) = codec.bytes(&self.resource, entry, entry.mod_revision) else {
             return;
         };
-        let parsed = || self.storage.parse(entry).unwrap_or_default();
+        let parsed = || codec.verified_value(entry, entry.mod_revision);
         if self.selector.matches(&self.resource, &bytes, parsed) {
             let value = || (*parsed()).clone();
             let object = self.view.object(&self.resource, &bytes, value, self.columns);
@@ -103,14 +103,14 @@ impl Form {
         let read = codec.bytes(&self.resource, &event.entry, event.revision);
         let is_readable = read.is_ok();
         let now = read.unwrap_or_default();
-        let parse_now = || codec.value(&event.entry, event.revision).unwrap_or_default();
+        let parse_now = || codec.verified_value(&event.entry, event.revision);
         let before = event.previous.as_ref();
         let (is, was) = if self.selector.is_empty() && is_readable {
             (!event.deleted, before.is_some())
         } else {
             let is = is_readable && !event.deleted && self.selector.matches(&self.resource, &now, parse_now);
             let was = before.is_some_and(|entry| {
-                let parsed = || codec.value(entry, entry.mod_revision).unwrap_or_default();
+                let parsed = || codec.verified_value(entry, entry.mod_revision);
                 let bytes = codec.bytes(&self.resource, entry, entry.mod_revision);
                 match bytes {
                     Ok(bytes) => self.selector.matches(&self.resource, &bytes, parsed),
@@ -193,6 +193,7 @@ fn frame(protobuf: bool, kind: &str, object: &[u8]) -> Bytes {
 /// Appends a frame for an object that is given as JSON.
 fn append_frame(protobuf: bool, out: &mut BytesMut, kind: &str, object: &[u8]) {
     if protobuf {
+        // The JSON is a verified object or was written by this server, so it parses.
         let value = serde_json::from_slice(object).unwrap_or_default();
         let frame = protobuf::frame(kind, &value).or_else(|error| {
             tracing::error!(%error, "a stored object has no protobuf form");

@@ -189,6 +189,7 @@ impl Policy {
             .flat_map(|g| g.rules.iter())
             .collect();
         let mut combinations = 0_usize;
+        // A rule that does not parse is not held, so it counts as an escalation.
         let mut is_held = |rule: &Rule| {
             serde_json::from_value::<PolicyRule>(rule.clone()).is_ok_and(|rule| {
                 combinations = combinations.saturating_add(rule.combinations());
@@ -336,6 +337,7 @@ fn has(values: &[String], wanted: &str) -> bool {
 }
 
 fn rules_of(role: &Value) -> Vec<PolicyRule> {
+    // A rule that does not parse grants nothing.
     let rules = role["rules"].as_array().into_iter().flatten();
     rules
         .filter_map(|rule| PolicyRule::deserialize(rule).ok())

@@ -53,6 +53,7 @@ impl RuleScope<'_> {
                 _ => Output::Other,
             })
         });
+        // If the checker has panicked, the type is left to the evaluation, which fails on a wrong one.
         checked.unwrap_or(Ok(Output::Dynamic))
     }
 }

@@ -71,6 +71,7 @@ fn bundle_name(signer: &str, name: &str) -> Vec<String> {
 fn trust_anchors(bundle: &str) -> Result<(), String> {
     certificate::certificates(bundle.as_bytes())?;
     let mut seen = HashSet::new();
+    // `certificates` has refused a bundle that does not parse.
     for (i, block) in pem::parse_many(bundle).unwrap_or_default().iter().enumerate() {
         let parsed = x509_parser::parse_x509_certificate(block.contents());
         if !parsed.is_ok_and(|(_, certificate)| certificate.is_ca()) {

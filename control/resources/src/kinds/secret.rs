@@ -141,6 +141,7 @@ fn json_entry(errors: &mut Errors, object: &Value, key: &str) {
 /// certificate.
 fn key_pair_warning(data: &Value) -> Option<String> {
     const SWITCHED: &str = "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may have been switched";
+    // Data that does not decode has no blocks, which is reported below.
     let [certificates, keys] = ["tls.crt", "tls.key"].map(|key| {
         let bytes = STANDARD.decode(text(&data[key], "")).unwrap_or_default();
         pem::parse_many(bytes).unwrap_or_default()

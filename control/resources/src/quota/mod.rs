@@ -231,6 +231,7 @@ fn claim_usage(claim: &Value, provider: Option<&str>) -> Amounts {
         "spec.resources.requests.storage",
         "status.allocatedResources.storage",
     ];
+    // Validation has refused a size that is not a quantity.
     let sizes = sizes
         .iter()
         .filter_map(|path| Quantity::from_value(get(claim, path)?).ok());

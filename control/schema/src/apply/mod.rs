@@ -77,6 +77,7 @@ pub fn apply<'a>(
         None => (None, None),
     };
     let live = live.as_ref();
+    // As in Kubernetes, managed fields that do not decode count as empty.
     let mut entries = managers::parse(managed).unwrap_or_default();
     if entries.is_empty() && live.is_some() {
         let owned = scope.owned(compare(Some(&zero(layout)), live, shape).changed);
@@ -186,6 +187,7 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
         put_managed(new, stored());
         return;
     }
+    // As in Kubernetes, managed fields that do not decode count as empty.
     let mut entries = sent.or_else(|| managers::parse(stored())).unwrap_or_default();
     if entries.is_empty() && old.is_some() {
         return;
@@ -398,6 +400,7 @@ fn applied_by_client(live: Option<&Value>, shape: Shape<'_>, writer: &Writer<'_>
         .get("annotations")?
         .get(LAST_APPLIED)?
         .as_str()?;
+    // An annotation that is not JSON excuses no conflict.
     let applied = crate::parse_json(annotation.as_bytes()).ok()?;
     if applied.get("apiVersion")?.as_str()? != writer.api_version {
         return None;

@@ -154,6 +154,7 @@ impl Holder {
 /// Passes on the ranks of the same claims in the namespace, so that an Ingress can replace another ahead of
 /// waiting rivals.
 fn inherit(attributes: &Attributes<'_>, ranks: &mut HashMap<Claim<'_>, i64>) -> Result<(), Status> {
+    // An unreadable sibling passes on no rank, which leaves the new claims behind their rivals.
     let (_, siblings) = attributes
         .storage
         .all(attributes.resource, attributes.namespace)?;

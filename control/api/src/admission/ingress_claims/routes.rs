@@ -39,6 +39,7 @@ fn hostnames(storage: &Storage, namespace: &str, route: &Value) -> Vec<String> {
         };
         let namespace = reference["namespace"].as_str().unwrap_or(namespace);
         let key = skiff_store::key::object(GROUP, plural, namespace, text(reference, "name"));
+        // An unreadable parent has no listeners, like one that does not exist yet.
         let Some(parent) = storage
             .store()
             .get(&key)

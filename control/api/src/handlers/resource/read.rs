@@ -32,6 +32,7 @@ pub(super) async fn get(app: &App, call: Call, resource: &Resource) -> Result<Re
     let (accepted, mut view) = view(&call, resource)?;
     let at_least = parse_version(call.query.get("resourceVersion"))?;
     let object = app.registry.get(&target(&call.info, resource), at_least).await?;
+    // Only an object that is too deep for a list fails to parse here. A node then gets it redacted.
     let value = || (*app.registry.parse(&object.entry).unwrap_or_default()).clone();
     if let Some(node) = redact::restricted_node(&app.registry, &call, resource) {
         view.redacted = value()["spec"]["nodeName"] != node;

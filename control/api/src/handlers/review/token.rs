@@ -247,6 +247,7 @@ fn bind(
                 check_audiences(registry, user, target, &pod, &request.audiences)?;
             }
             request.pod = Some((name.to_owned(), meta::uid(&pod).to_owned()));
+            // The node in a pod-bound token is only informational, so an unreadable one is left out.
             if let Some(found) = registry.peek("", "nodes", "", node) {
                 request.node = Some((node.to_owned(), meta::uid(&found).to_owned()));
             }

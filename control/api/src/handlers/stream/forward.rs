@@ -165,6 +165,7 @@ pub(crate) async fn relay(
     let (mut from_node, mut to_node) = tokio::io::split(node);
     let up = async {
         let copied = tokio::io::copy(&mut from_client, &mut to_node).await;
+        // A failure in this direction means that one side has left. The other direction reports the outcome.
         let _ = to_node.shutdown().await;
         if copied.is_err() {
             let _ = tokio::io::copy(&mut from_client, &mut tokio::io::sink()).await;

@@ -37,7 +37,10 @@ impl Client {
     }
 
     fn from_query(query: &Query) -> Option<Self> {
-        let der = query.get("certificate").map(hex::decode).transpose().ok()?;
+        let der = match query.get("certificate") {
+            Some(encoded) => Some(hex::decode(encoded).ok()?),
+            None => None,
+        };
         Some(Self {
             address: query.get("address")?.parse().ok()?,
             certificate: der.map(CertificateDer::from),
@@ -81,7 +84,9 @@ pub(crate) async fn read(app: &App, call: &Call, client: &Client) -> Option<Resp
         let _permit = permit;
         stop.cancelled().await;
     };
-    let mut sender = skiff_http::connection::open_until(stream, stopped).await.ok()?;
+    let log = |error: &hyper::Error| tracing::debug!(%error, "relaying a read to the leader failed");
+    let opened = skiff_http::connection::open_until(stream, stopped).await;
+    let mut sender = opened.inspect_err(log).ok()?;
     let mut headers = forward::without_hops(call.request.headers());
     headers.remove(header::CONTENT_LENGTH);
     headers
@@ -91,7 +96,7 @@ pub(crate) async fn read(app: &App, call: &Call, client: &Client) -> Option<Resp
     *onward.uri_mut() = call.request.uri().path_and_query()?.as_str().parse().ok()?;
     *onward.headers_mut() = headers;
     let answered = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(onward)).await;
-    answered.ok()?.ok().map(forward::pass_back)
+    answered.ok()?.inspect_err(log).ok().map(forward::pass_back)
 }
 
 #[cfg(test)]

@@ -165,6 +165,7 @@ async fn log(app: &Arc<App>, node: &str, mut call: Call, path: &str) -> Result<R
             Message::binary(bytes)
         }
     };
+    // The response has begun, so a failed read can only end the stream.
     let pieces = response
         .into_body()
         .into_data_stream()

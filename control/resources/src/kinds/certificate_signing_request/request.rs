@@ -60,6 +60,7 @@ impl Request {
     /// # Errors
     /// As [`Request::parse`].
     pub fn of(object: &Value) -> Result<Self, RequestError> {
+        // Text that is not base64 becomes empty, and is refused as not PEM.
         Self::parse(&STANDARD.decode(text(object, "spec.request")).unwrap_or_default())
     }
 

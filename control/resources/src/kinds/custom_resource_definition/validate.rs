@@ -126,6 +126,7 @@ pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) 
 /// Whether the conversion webhook has a `caBundle` without any certificate. A definition may start with such
 /// a placeholder.
 fn has_unusable_bundle(crd: &Value) -> bool {
+    // A bundle that does not decode has no certificate.
     let bundle = STANDARD.decode(text(crd, CA_BUNDLE)).unwrap_or_default();
     let blocks = pem::parse_many(&bundle).unwrap_or_default();
     !bundle.is_empty()
