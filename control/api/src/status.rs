@@ -32,6 +32,7 @@ pub(crate) fn invalid_value(field: &str, detail: impl std::fmt::Display) -> Fiel
         reason: "FieldValueInvalid",
         field: field.to_owned(),
         message: format!("Invalid value: {detail}"),
+        rule: None,
     }
 }
 
@@ -195,6 +196,7 @@ impl Status {
                 reason,
                 field,
                 message,
+                rule: None,
             }],
         )
     }
@@ -536,11 +538,13 @@ mod tests {
                 reason: "FieldValueRequired",
                 field: "spec.a".into(),
                 message: "Required value".into(),
+                rule: None,
             },
             FieldError {
                 reason: "FieldValueInvalid",
                 field: "spec.b".into(),
                 message: "Invalid value: 3: must be less".into(),
+                rule: None,
             },
         ];
         let status = Status::invalid_kind("apps", "Deployment", "x", &errors);

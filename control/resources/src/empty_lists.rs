@@ -16,6 +16,7 @@ impl Resource {
                 reason,
                 field,
                 message: message.to_owned(),
+                rule: None,
             };
             fields.into_iter().map(error).collect()
         };

@@ -88,6 +88,25 @@ pub struct FieldError {
     pub field: String,
     /// The message after the path, e.g. `Required value` or `Invalid value: "a b": a lowercase RFC 1123 …`.
     pub message: String,
+    /// The rule that was broken, if it is one that the server may tolerate. Clients do not see it.
+    pub rule: Option<TolerableRule>,
+}
+
+/// A validation rule whose errors are tolerated in objects that earlier releases stored, or in their pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TolerableRule {
+    /// A container uses a volume that has errors of its own.
+    InvalidVolume,
+    /// An enumerated field holds the empty string.
+    EmptyChoice,
+    /// Two sources of a projected volume have the same path.
+    DuplicateProjectedPath,
+    /// A seccomp or AppArmor annotation disagrees with its field.
+    ProfileMismatch,
+    /// A key is in both `matchLabelKeys` and the label selector.
+    DuplicateLabelKey,
+    /// The pod-level resources are below those of the containers.
+    PodResourcesTooLow,
 }
 
 /// A printer column.

@@ -48,6 +48,7 @@ pub(super) fn check_admin_access(attributes: &Attributes<'_>, object: &Value) ->
                 message: format!(
                     "Forbidden: admin access to devices requires the `{LABEL}: true` label on the containing namespace"
                 ),
+                rule: None,
             };
             return Err(Status::invalid(resource, meta::name(object), &[error]));
         }

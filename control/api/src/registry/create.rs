@@ -89,6 +89,7 @@ impl Registry {
                 reason: "FieldValueRequired",
                 field: "metadata.name".into(),
                 message: "Required value: name or generateName is required".into(),
+                rule: None,
             };
             return Err(Status::invalid(resource, "", &[error]));
         }

@@ -351,6 +351,7 @@ fn invalid_metadata(target: &Target<'_>, field: &str, value: &Value, detail: &st
         reason: "FieldValueInvalid",
         field: format!("metadata.{field}"),
         message: format!("Invalid value: {value}: {detail}"),
+        rule: None,
     };
     Status::invalid(target.resource, target.name, &[error])
 }
@@ -375,6 +376,7 @@ fn refuse_new_finalizers(target: &Target<'_>, old: &Value, new: &Value) -> Resul
             "Forbidden: no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
             added.join(", ")
         ),
+        rule: None,
     };
     Err(Status::invalid(target.resource, target.name, &[error]))
 }

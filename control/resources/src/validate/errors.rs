@@ -3,19 +3,13 @@
 use serde_json::Value;
 
 use super::Path;
-use crate::{FieldError, value::get};
+use crate::{FieldError, TolerableRule, value::get};
 
 /// The most errors that a response lists. One more is kept, to tell that there were others.
 pub const MAX_ERRORS: usize = 100;
 
 /// The path of an error that refuses the operation whatever it changes, as Kubernetes prints it.
-pub(super) const OPERATION: &str = "[]";
-const INVALID_VOLUME: &str = "the volume is invalid";
-
-/// Whether an error only follows from another one, and so is tolerated whenever that one is.
-pub(super) fn is_consequence(error: &FieldError) -> bool {
-    error.reason == "FieldValueNotFound" && error.message.ends_with(INVALID_VOLUME)
-}
+pub(crate) const OPERATION: &str = "[]";
 
 /// The errors found so far.
 #[derive(Debug, Default)]
@@ -53,6 +47,15 @@ impl Errors {
         self.0.extend(errors.into_iter().take(room));
     }
 
+    /// Marks the errors that `report` adds as those of `rule`.
+    pub(crate) fn under_rule(&mut self, rule: TolerableRule, report: impl FnOnce(&mut Self)) {
+        let known = self.0.len();
+        report(self);
+        for error in &mut self.0[known..] {
+            error.rule = Some(rule);
+        }
+    }
+
     fn push(&mut self, reason: &'static str, path: &Path<'_>, title: &str, detail: &str) {
         if self.is_full() {
             return;
@@ -66,6 +69,7 @@ impl Errors {
                 path.to_string()
             },
             message: format!("{title}{colon}{detail}"),
+            rule: None,
         });
     }
 
@@ -112,7 +116,12 @@ impl Errors {
         let supported: Vec<String> = supported.iter().map(|s| format!("{s:?}")).collect();
         let title = format!("Unsupported value: {}", shown(value));
         let detail = format!("supported values: {}", supported.join(", "));
-        self.push("FieldValueNotSupported", path, &title, &detail);
+        let report = |errors: &mut Self| errors.push("FieldValueNotSupported", path, &title, &detail);
+        if value == "" {
+            self.under_rule(TolerableRule::EmptyChoice, report);
+        } else {
+            report(self);
+        }
     }
 
     /// Reports a duplicate.
@@ -133,12 +142,10 @@ impl Errors {
 
     /// Reports the use of a volume that has errors of its own. Kubernetes treats such a volume as absent.
     pub(crate) fn invalid_volume(&mut self, path: &Path<'_>, name: &str) {
-        self.push(
-            "FieldValueNotFound",
-            path,
-            &format!("Not found: {name:?}"),
-            INVALID_VOLUME,
-        );
+        let title = format!("Not found: {name:?}");
+        self.under_rule(TolerableRule::InvalidVolume, |errors| {
+            errors.push("FieldValueNotFound", path, &title, "the volume is invalid");
+        });
     }
 
     /// Reports an operation that this object does not support.

@@ -9,12 +9,9 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::{
-    MAX_ERRORS,
-    errors::{OPERATION, is_consequence},
-};
+use super::{MAX_ERRORS, errors::OPERATION};
 use crate::{
-    FieldError, Part, Strategy,
+    FieldError, Part, Strategy, TolerableRule,
     value::{carry, same},
 };
 
@@ -70,6 +67,11 @@ fn without_stored(
         errors.clear();
     }
     errors
+}
+
+/// Whether an error only follows from another one, and so is tolerated whenever that one is.
+pub(super) fn is_consequence(error: &FieldError) -> bool {
+    error.rule == Some(TolerableRule::InvalidVolume)
 }
 
 /// The identity of an error across an update.

@@ -139,6 +139,7 @@ async fn evict(app: &App, call: Call, resource: &Resource) -> Result<Response<Bo
             field: format!("deleteOptions.{UNSAFE_DELETE}"),
             message: "Invalid value: true: can not be set for pod eviction, try after removing the option"
                 .into(),
+            rule: None,
         };
         return Err(Status::invalid_kind("policy", "Eviction", target.name, &[error]));
     }

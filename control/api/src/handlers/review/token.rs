@@ -75,6 +75,7 @@ pub(crate) fn request(
             reason: "FieldValueInvalid",
             field: field.to_owned(),
             message,
+            rule: None,
         };
         Status::invalid_kind("authentication.k8s.io", "TokenRequest", target.name, &[error])
     };

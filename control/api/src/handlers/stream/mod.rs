@@ -295,6 +295,7 @@ fn log_options(pod: &str, query: &Query) -> Result<(), Status> {
             reason,
             field: field.to_owned(),
             message,
+            rule: None,
         });
     };
     for (field, least, words) in [

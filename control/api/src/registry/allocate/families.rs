@@ -42,6 +42,7 @@ fn invalid(field: &str, value: &Value, why: &str) -> FieldError {
         reason: "FieldValueInvalid",
         field: field.into(),
         message: format!("Invalid value: {value}: {why}"),
+        rule: None,
     }
 }
 

@@ -199,6 +199,7 @@ impl Registry {
                     format!("spec.ports[{index}].nodePort")
                 },
                 message: format!("Invalid value: {port}: {why}"),
+                rule: None,
             };
             return Err(Status::invalid(resource, &name, &[error]));
         }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{CONTAINER_LISTS, each_container};
 use crate::{
+    TolerableRule,
     validate::{Errors, Path, local_path},
     value::{entries, get, has, list_mut, set, text},
 };
@@ -120,10 +121,12 @@ pub(super) fn match_fields(errors: &mut Errors, path: &Path<'_>, pod: &Value) {
             && let Some(member) = mismatch(annotation, profile)
         {
             let noun = if member == "type" { member } else { "profile" };
-            errors.forbidden(
-                &path.field(field).field(member),
-                &format!("{module} {noun} in annotation and field must match"),
-            );
+            errors.under_rule(TolerableRule::ProfileMismatch, |errors| {
+                errors.forbidden(
+                    &path.field(field).field(member),
+                    &format!("{module} {noun} in annotation and field must match"),
+                );
+            });
         }
     };
     check(path, &pod["spec"], "seccomp", POD_SECCOMP, SECCOMP_FIELD);

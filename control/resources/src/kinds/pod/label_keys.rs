@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{PREFERRED, REQUIRED};
 use crate::{
+    TolerableRule,
     validate::{Errors, Path, fields, names},
     value::{entries, get_mut, has, list, list_mut, set, text},
 };
@@ -91,11 +92,13 @@ pub(super) fn validate(errors: &mut Errors, path: &Path<'_>, term: &Value) {
         if let Some(&i) = matched.get(key)
             && !selected.insert(key)
         {
-            errors.invalid(
-                &path.index(i),
-                key,
-                "exists in both matchLabelKeys and labelSelector",
-            );
+            errors.under_rule(TolerableRule::DuplicateLabelKey, |errors| {
+                errors.invalid(
+                    &path.index(i),
+                    key,
+                    "exists in both matchLabelKeys and labelSelector",
+                );
+            });
         }
     }
     for key in keys(term, MISMATCH) {

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::{claims, containers, os, scheduling, volumes};
 use crate::{
+    TolerableRule,
     kinds::pod::resources::{amounts, pod_requests},
     validate::{Errors, Path, fields, ip, labels, names, quantity},
     value::{entries, flag, get, has, int, list, text},
@@ -115,7 +116,9 @@ fn covers_containers(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
             .filter(|sum| quantity::exceeds(&name, **sum, request))
         {
             let detail = format!("must be greater than or equal to aggregate container requests of {sum}");
-            errors.invalid(&path.field("requests").key(&name), request.to_string(), &detail);
+            errors.under_rule(TolerableRule::PodResourcesTooLow, |errors| {
+                errors.invalid(&path.field("requests").key(&name), request.to_string(), &detail);
+            });
         }
     }
     let limits = amounts(get(spec, "resources.limits"));
@@ -126,7 +129,9 @@ fn covers_containers(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
                 .filter(|limit| quantity::exceeds(&name, own, **limit))
             {
                 let detail = format!("must be less than or equal to pod limits of {limit}");
-                errors.invalid(&path.key(&name).field("limits"), own.to_string(), &detail);
+                errors.under_rule(TolerableRule::PodResourcesTooLow, |errors| {
+                    errors.invalid(&path.key(&name).field("limits"), own.to_string(), &detail);
+                });
             }
         }
     });

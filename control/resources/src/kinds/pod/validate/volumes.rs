@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{super::defaults::source_names, env, spec::ids};
 use crate::{
+    TolerableRule,
     kinds::{cluster_trust_bundle, persistent_volume_claim::validate as claim, pod_certificate_request},
     validate::{
         Errors, Path, fields, file_mode, names, no_backsteps, quantity, required_text, volume_path,
@@ -279,7 +280,9 @@ fn projected(errors: &mut Errors, path: &Path<'_>, source: &Value) {
                     let is_object = matches!(name, "secret" | "configMap")
                         && text(source, "name").len() <= names::SUBDOMAIN_MAX;
                     let shown = if is_object { text(source, "name") } else { file };
-                    errors.invalid(path, shown, "conflicting duplicate paths");
+                    errors.under_rule(TolerableRule::DuplicateProjectedPath, |errors| {
+                        errors.invalid(path, shown, "conflicting duplicate paths");
+                    });
                 }
             }
             match name {
