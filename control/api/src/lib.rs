@@ -26,6 +26,7 @@ mod connection;
 mod conversion;
 mod dialer;
 mod discovery;
+mod earlier_releases;
 mod endpoints;
 mod filters;
 mod flow;

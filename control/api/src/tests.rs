@@ -20,7 +20,7 @@ const LAYERS: &[&str] = &[
     "metrics response",
     "request tunnels",
     "budget members selector",
-    "component front_proxy profile range recent status",
+    "component earlier_releases front_proxy profile range recent status",
 ];
 
 fn layer(module: &str) -> Option<usize> {

@@ -11,6 +11,7 @@
 pub mod age;
 pub mod class_alias;
 pub mod custom;
+mod earlier_releases;
 mod empty_lists;
 pub mod expression;
 pub mod kinds;

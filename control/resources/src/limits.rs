@@ -5,9 +5,10 @@ use std::borrow::Borrow;
 use serde_json::{Value, json};
 
 use crate::{
+    earlier_releases::whole_bytes,
     kinds::pod::resources::{self, Amounts, amounts},
     quantity::Quantity,
-    validate::quantity::{exceeds, whole_bytes},
+    validate::quantity::exceeds,
     value::{entries, get, get_mut, list, list_mut, make_object, text},
 };
 

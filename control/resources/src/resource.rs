@@ -8,9 +8,10 @@ use skiff_schema::Schema;
 use crate::{
     FieldError, Part, Strategy,
     custom::Custom,
-    kinds::pod::{self, defaults, pull_policy},
-    validate::{inherit, meta::path_prefix, ratchet},
-    value::{get, get_mut, text},
+    earlier_releases::ratchet,
+    kinds::pod,
+    validate::meta::path_prefix,
+    value::{get, text},
 };
 
 /// One served kind in one version. It owns everything that it describes, so that kinds can come and go at run
@@ -78,31 +79,6 @@ impl Resource {
         }
     }
 
-    /// Keeps the stored values whose default or rounding has changed since an earlier release. Call it before
-    /// the defaults of an update are set.
-    pub fn keep_former_defaults(&self, new: &mut Value, old: &Value) {
-        if let Some(ty) = skiff_schema::lookup(text(old, "apiVersion"), &self.kind) {
-            skiff_schema::keep_rounded_quantities(new, old, ty);
-        }
-        if let Some(path) = self.pod_spec()
-            && let (Some(new), Some(old)) = (get_mut(new, path), get(old, path))
-        {
-            pull_policy::keep_stored(new, old);
-        }
-    }
-
-    /// Adds the defaults that an earlier release did not store, so that an update does not count them as
-    /// changes. Copies only an object that lacks one.
-    pub fn with_newer_defaults(&self, mut stored: Arc<Value>) -> Arc<Value> {
-        if let Some(path) = self.pod_spec()
-            && get(&stored, path).is_some_and(defaults::lacks_newer)
-            && let Some(spec) = get_mut(Arc::make_mut(&mut stored), path)
-        {
-            defaults::newer(spec);
-        }
-        stored
-    }
-
     /// Validates an update, and tolerates stored invalid values that the update leaves unchanged.
     pub fn validate_update(&self, part: Part, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = if self.custom.is_some() {
@@ -119,14 +95,6 @@ impl Resource {
                 || !path_prefix(text(new, "metadata.generateName")).is_empty()
         });
         errors
-    }
-
-    /// Whether a new pod or workload has only faults that it inherits from `owner`, a stored object of the
-    /// resource `of`.
-    pub fn inherits_errors(&self, errors: &[FieldError], of: &Self, owner: &Value) -> bool {
-        self.pod_spec().is_some()
-            && of.pod_spec().is_some()
-            && inherit::are_inherited(errors, &of.strategy.validate(owner))
     }
 
     /// Returns the warnings for a write of `part` of an object in the stored shape.

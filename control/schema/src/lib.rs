@@ -15,12 +15,12 @@
 mod apply;
 mod canonical;
 mod decode;
+mod earlier_releases;
 mod facts;
 mod layout;
 mod literal;
 pub mod openapi;
 mod patch;
-mod rounded;
 pub mod structural;
 #[cfg(test)]
 mod tests;
@@ -29,10 +29,10 @@ mod verify;
 pub use apply::{apply, merge_configuration, track};
 pub use canonical::{canonicalize, is_canonical};
 pub use decode::{decode, decode_base64, double, prune};
+pub use earlier_releases::keep_rounded_quantities;
 pub use layout::{Layout, Schema};
 pub use literal::{Literal, parse_json};
 pub use patch::{json_patch, merge_patch, strategic_merge_patch};
-pub use rounded::keep_rounded_quantities;
 pub use verify::{MAX_DEPTH, is_surely_sound, verify, verify_alone};
 
 /// The Kubernetes version the types are from; `/version` says so.

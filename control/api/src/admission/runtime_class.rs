@@ -10,6 +10,7 @@ use skiff_resources::{
 
 use super::attributes::name_or_prefix;
 use crate::{
+    earlier_releases::is_same_overhead,
     status::Status,
     storage::{Storage, meta},
 };
@@ -75,17 +76,8 @@ fn set_overhead(class: &Value, pod: &mut Value) -> Result<(), Rejection> {
     let wanted = amounts(class, "overhead.podFixed");
     let own = amounts(pod, "spec.overhead");
     let has_amount = |(name, amount): (&String, &Value)| {
-        // Earlier releases stored bytes rounded up.
-        let parse = |value| {
-            Quantity::from_value(value).ok().map(|exact| {
-                if name == "cpu" {
-                    exact
-                } else {
-                    Quantity::units(exact.to_units())
-                }
-            })
-        };
-        own.get(name).is_some_and(|own| parse(own) == parse(amount))
+        own.get(name)
+            .is_some_and(|own| is_same_overhead(name, own, amount))
     };
     match (wanted.is_empty(), own.is_empty()) {
         (true, true) => {}

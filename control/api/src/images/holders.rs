@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout};
 use super::{ImageService, catalog, push::sha256};
 use crate::{
     dialer::{Holder, unreachable},
+    earlier_releases::lacks_cluster_images,
     response::Body,
     status::Status,
     storage::meta::{self, has_condition},
@@ -88,23 +89,15 @@ pub(super) fn nodes(service: &ImageService) -> Result<impl Iterator<Item = Arc<V
         .filter_map(|entry| service.storage.parse(&entry).ok()))
 }
 
-/// Whether a node runs a release without cluster images. The binary of 0.2.0 reports `0.2.0-dev`.
-fn is_outdated(node: &Value) -> bool {
-    matches!(
-        meta::text(node, "status.nodeInfo.containerRuntimeVersion"),
-        "skiff://0.1.0" | "skiff://0.2.0" | "skiff://0.2.0-dev"
-    )
-}
-
 pub(super) fn count_outdated(service: &ImageService) -> Result<usize, Status> {
-    Ok(nodes(service)?.filter(|node| is_outdated(node)).count())
+    Ok(nodes(service)?.filter(|node| lacks_cluster_images(node)).count())
 }
 
 /// Returns the ready nodes, best first. The order is stable, so that an image lands where its base layers
 /// are.
 pub(super) fn candidates(service: &ImageService) -> Result<Vec<String>, Status> {
     let mut nodes: Vec<_> = nodes(service)?
-        .filter(|node| has_condition(node, "Ready", "True") && !is_outdated(node))
+        .filter(|node| has_condition(node, "Ready", "True") && !lacks_cluster_images(node))
         .collect();
     nodes.sort_by_cached_key(|node| {
         (
@@ -269,20 +262,4 @@ async fn upgrade(stream: crate::members::BoxStream) -> hyper::Result<Option<Send
     }
     let upgraded = TokioIo::new(hyper::upgrade::on(response).await?);
     connection::open(upgraded).await.map(Some)
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn releases_are_recognized_by_the_versions_that_their_binaries_report() {
-        for (version, expected) in [("0.1.0", true), ("0.2.0-dev", true), ("0.3.0-dev", false)] {
-            let node =
-                json!({"status": {"nodeInfo": {"containerRuntimeVersion": format!("skiff://{version}")}}});
-            assert_eq!(is_outdated(&node), expected, "{version}");
-        }
-    }
 }

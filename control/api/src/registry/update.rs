@@ -16,7 +16,7 @@ use super::{
     meta,
     owners::{self, Stage},
 };
-use crate::{admission::Attributes, status::Status};
+use crate::{admission::Attributes, earlier_releases, status::Status};
 
 /// The fixed parameters of one update, across its attempts.
 struct Update<'a> {
@@ -183,7 +183,7 @@ impl Registry {
         let old = if resource.custom.is_some() {
             self.parse(&entry)?
         } else {
-            resource.with_newer_defaults(canonical::of(&stored))
+            resource.with_newer_defaults(earlier_releases::in_canonical_form(&stored))
         };
         update
             .preconditions
@@ -208,7 +208,7 @@ impl Registry {
             (is_same(&stored, &to_store), to_store)
         } else {
             let is_unchanged = is_same(&old, &new);
-            canonical::keep_stored_template(&stored, &old, &mut new);
+            earlier_releases::keep_stored_template(&stored, &old, &mut new);
             (is_unchanged, Cow::Borrowed(&new))
         };
         if is_unchanged {

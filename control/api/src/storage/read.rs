@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     budget::{Reservation, SMALL},
+    earlier_releases,
     request::query::{ListOptions, VersionMatch},
     selector::Selector,
     status::Status,
@@ -86,7 +87,7 @@ impl Storage {
             .ok_or_else(|| Status::not_found(target.resource, target.name))?;
         let entry = self.presented(target.resource, entry).await?;
         let bytes = match self.codec().bytes(target.resource, &entry, entry.mod_revision) {
-            Err(_) if unreadable::is_readable_alone(target.resource, &entry) => entry.value.clone(),
+            Err(_) if earlier_releases::is_readable_alone(target.resource, &entry) => entry.value.clone(),
             read => read?,
         };
         Ok(Object { entry, bytes })

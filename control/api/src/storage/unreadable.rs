@@ -145,15 +145,6 @@ pub(crate) fn without_managed_fields(json: &[u8]) -> Option<Value> {
     skiff_schema::parse_json(&serde_json::to_vec(&object).ok()?).ok()
 }
 
-/// Whether an entry's only fault is that it is too deep for a list or a watch event. Release 0.1.0 stored
-/// such objects and served them by name.
-pub(crate) fn is_readable_alone(resource: &Resource, entry: &Entry) -> bool {
-    let ty = resource.schema.ty();
-    resource.strategy.is_storage_form()
-        && skiff_schema::verify(&entry.value, ty).is_err()
-        && skiff_schema::verify_alone(&entry.value, ty).is_ok()
-}
-
 /// The uid in JSON that is well-formed, however deep.
 fn uid_in(json: &[u8]) -> Option<Cow<'_, str>> {
     #[derive(Deserialize)]

@@ -5,7 +5,6 @@ mod declared;
 mod defaults;
 mod fields;
 mod pods;
-mod ratchet;
 mod recorded;
 mod rows;
 mod updates;
@@ -17,7 +16,7 @@ use serde_json::Value;
 use crate::{Resource, find_kind};
 
 /// The row an object belongs to.
-fn row(object: &Value) -> &'static Resource {
+pub(crate) fn row(object: &Value) -> &'static Resource {
     let version = object["apiVersion"].as_str().unwrap();
     let kind = object["kind"].as_str().unwrap();
     find_kind(version, kind).unwrap_or_else(|| panic!("no row for {version} {kind}"))
@@ -41,7 +40,7 @@ fn shown(errors: Vec<crate::FieldError>) -> Vec<String> {
 }
 
 /// Returns a valid object of every stored kind.
-fn samples() -> Vec<Value> {
+pub(crate) fn samples() -> Vec<Value> {
     let text = include_str!("samples.json");
     serde_json::from_str(text).expect("samples are JSON")
 }

@@ -4,18 +4,17 @@ pub(crate) mod certificate;
 mod errors;
 pub(crate) mod expression;
 pub(crate) mod fields;
-pub(crate) mod inherit;
 pub mod labels;
 pub mod meta;
 pub mod names;
 mod path;
 pub mod quantity;
-pub(crate) mod ratchet;
 pub(crate) mod volume_source;
 pub(crate) mod webhook;
 
 use serde_json::Value;
 
+pub(crate) use errors::OPERATION;
 pub use errors::{Errors, MAX_ERRORS};
 pub use path::Path;
 

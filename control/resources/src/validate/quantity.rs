@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::{Errors, Path, names};
 use crate::{
+    earlier_releases::whole_bytes,
     kinds::resource_quota,
     quantity::{FORMAT_ERROR, Quantity},
     value::{entries, get},
@@ -19,19 +20,6 @@ pub fn amount(errors: &mut Errors, path: &Path<'_>, value: &Value) -> Option<Qua
         errors.invalid(path, quantity.to_string(), "must be greater than or equal to 0");
     }
     Some(quantity)
-}
-
-/// Rounds memory and storage up to whole bytes, for a comparison. Releases up to 0.2.0 stored `1.1Gi` that
-/// way, and it must still equal the exact `1.1Gi` of a manifest. They rounded nothing below 1Ki.
-pub(crate) fn whole_bytes(name: &str, amount: Quantity) -> Quantity {
-    if matches!(name, "memory" | "ephemeral-storage" | "storage")
-        && !amount.is_whole()
-        && amount.to_units() > 1024
-    {
-        Quantity::units(amount.to_units())
-    } else {
-        amount
-    }
 }
 
 /// Whether an amount of the resource `name` is above `bound`, in [`whole_bytes`].

@@ -16,7 +16,7 @@ fn refused(old: &Value, change: impl FnOnce(&mut Value)) -> Vec<String> {
     let mut new = old.clone();
     change(&mut new);
     PersistentVolumeClaim.prepare_update(Part::Main, &mut new, old);
-    let errors = crate::validate::ratchet::update(&PersistentVolumeClaim, Part::Main, &new, old);
+    let errors = crate::earlier_releases::ratchet::update(&PersistentVolumeClaim, Part::Main, &new, old);
     errors.into_iter().map(|error| error.field).collect()
 }
 

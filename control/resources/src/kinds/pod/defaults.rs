@@ -15,7 +15,7 @@ use crate::{
 };
 
 const FILE_MODE: i64 = 0o644;
-const FILE_KEY_REF: &str = "valueFrom.fileKeyRef";
+pub(crate) const FILE_KEY_REF: &str = "valueFrom.fileKeyRef";
 
 /// Defaults of a pod: those of its spec, and some that templates don't get.
 pub(crate) fn pod(object: &mut Value) {
@@ -71,7 +71,7 @@ fn pod_spec(spec: &mut Value) {
     set_default(spec, "terminationGracePeriodSeconds", 30);
     set_default(spec, "securityContext", json!({}));
     service_account(spec);
-    newer(spec);
+    file_key_refs(spec);
     for_each_container(spec, &CONTAINER_LISTS, container);
     for volume_source in list_mut(spec, "volumes") {
         volume(volume_source);
@@ -84,8 +84,8 @@ fn pod_spec(spec: &mut Value) {
     }
 }
 
-/// Sets the defaults of a pod spec that releases up to 0.2.0 did not store.
-pub(crate) fn newer(spec: &mut Value) {
+/// Sets the defaults of the `fileKeyRef`s in a pod spec.
+pub(crate) fn file_key_refs(spec: &mut Value) {
     for_each_container(spec, &CONTAINER_LISTS, |container| {
         for env in list_mut(container, "env") {
             if let Some(reference) = get_mut(env, FILE_KEY_REF) {
@@ -93,16 +93,6 @@ pub(crate) fn newer(spec: &mut Value) {
             }
         }
     });
-}
-
-/// Whether [`newer`] would change a pod spec.
-pub(crate) fn lacks_newer(spec: &Value) -> bool {
-    CONTAINER_LISTS
-        .iter()
-        .flat_map(|field| list(spec, field))
-        .flat_map(|container| list(container, "env"))
-        .filter_map(|env| get(env, FILE_KEY_REF))
-        .any(|reference| reference["optional"].is_null())
 }
 
 /// `serviceAccount` is the old name of `serviceAccountName`; both are always shown.

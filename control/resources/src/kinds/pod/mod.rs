@@ -24,7 +24,7 @@ use crate::{
     warn::each,
 };
 
-const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+pub(crate) const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 /// The paths of all container lists in a pod.
 pub const CONTAINER_PATHS: [&str; 3] = [
     "spec.initContainers",

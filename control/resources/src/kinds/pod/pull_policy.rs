@@ -1,12 +1,5 @@
 //! The default pull policy of an image.
 
-use std::collections::HashSet;
-
-use serde_json::Value;
-
-use super::CONTAINER_LISTS;
-use crate::value::{list, list_mut, set, text};
-
 const MAX_REPOSITORY_BYTES: usize = 255;
 
 /// Returns `Always` for a valid reference with the explicit or implied tag `latest`, and `IfNotPresent`
@@ -19,31 +12,7 @@ pub(super) fn default_for(image: &str) -> &'static str {
     }
 }
 
-/// Keeps the `Always` that releases up to 0.2.0 gave to an invalid reference, if an update repeats the image
-/// without a policy. Otherwise an unchanged manifest would start a rollout, or be refused for a pod or Job.
-/// Takes two pod specs, before defaults.
-pub(crate) fn keep_stored(new: &mut Value, old: &Value) {
-    let containers = CONTAINER_LISTS.map(|field| (field, "image", "imagePullPolicy"));
-    for (field, image, policy) in
-        containers
-            .into_iter()
-            .chain([("volumes", "image.reference", "image.pullPolicy")])
-    {
-        let stored: HashSet<(&str, &str)> = list(old, field)
-            .iter()
-            .filter(|item| text(item, policy) == "Always")
-            .map(|item| (text(item, "name"), text(item, image)))
-            .filter(|(_, image)| !image.is_empty() && is_latest(image) && !is_valid_latest(image))
-            .collect();
-        for item in list_mut(new, field) {
-            if text(item, policy).is_empty() && stored.contains(&(text(item, "name"), text(item, image))) {
-                set(item, policy, "Always");
-            }
-        }
-    }
-}
-
-fn is_latest(image: &str) -> bool {
+pub(crate) fn is_latest(image: &str) -> bool {
     let last = image.rsplit('/').next().unwrap_or_default();
     let name = last.split('@').next().unwrap_or_default();
     name.split_once(':')
@@ -51,7 +20,7 @@ fn is_latest(image: &str) -> bool {
 }
 
 /// Whether a reference has the form `[REGISTRY/]REPOSITORY[:latest][@DIGEST]`, and is not an image ID.
-fn is_valid_latest(image: &str) -> bool {
+pub(crate) fn is_valid_latest(image: &str) -> bool {
     let name = match image.split_once('@') {
         Some((name, digest)) if is_digest(digest) => name,
         _ => image,

@@ -3,7 +3,7 @@
 use serde_json::Value;
 use skiff_protocol::pod_resources::{self, Bound};
 
-use crate::{quantity::Quantity, validate::quantity::whole_bytes, value::list};
+use crate::{earlier_releases::whole_bytes, quantity::Quantity, value::list};
 
 /// Returns `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn qos_class(pod: &Value) -> &'static str {

@@ -9,9 +9,9 @@ use std::collections::HashMap;
 
 use serde_json::{Value, json};
 
-use super::{MAX_ERRORS, errors::OPERATION};
 use crate::{
     FieldError, Part, Strategy, TolerableRule,
+    validate::{MAX_ERRORS, OPERATION},
     value::{carry, same},
 };
 

@@ -2,8 +2,11 @@
 
 use serde_json::{Value, json};
 
-use super::{row, samples};
-use crate::{Part, value::set};
+use crate::{
+    Part,
+    tests::{row, samples},
+    value::set,
+};
 
 const CONTAINERS: &str = "spec.template.spec.containers";
 

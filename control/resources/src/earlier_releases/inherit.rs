@@ -4,11 +4,8 @@
 //! Only the errors with which releases up to 0.2.0 ran pods are inherited. Others are refused, because 0.1.0
 //! stored some templates unvalidated, and a node relies on valid names, paths and resources.
 
-use super::{
-    MAX_ERRORS,
-    ratchet::{is_consequence, steps},
-};
-use crate::{FieldError, TolerableRule};
+use super::ratchet::{is_consequence, steps};
+use crate::{FieldError, TolerableRule, validate::MAX_ERRORS};
 
 /// The fields whose errors are inherited, at any depth.
 const FIELDS: &[&str] = &[
@@ -39,7 +36,7 @@ const RULES: [TolerableRule; 3] = [
 ];
 
 /// Whether all errors of a new object come from its owner's template, which has the errors `of_owner`.
-pub(crate) fn are_inherited(errors: &[FieldError], of_owner: &[FieldError]) -> bool {
+pub(super) fn are_inherited(errors: &[FieldError], of_owner: &[FieldError]) -> bool {
     let is_inherited = |error: &FieldError| {
         let is_harmless = steps(&error.field).any(|step| FIELDS.contains(&step))
             || error.rule.is_some_and(|rule| RULES.contains(&rule));
