@@ -1,4 +1,7 @@
 //! A test that keeps the top-level modules in layers, so that their imports form no cycle.
+//!
+//! It searches the source text, because the compiler allows cycles within a crate, and Clippy cannot ban an
+//! import for some modules only. A crate for each layer would make their shared internals public.
 
 use std::{collections::BTreeSet, fs, path::Path};
 

@@ -204,6 +204,8 @@ fn every_field_is_classified() {
     );
 }
 
+/// Searches the source text for the honoured fields. They belong to the types of `k8s-openapi` or to untyped
+/// JSON, so neither the lint for unread fields nor a type can tell that no code reads one.
 #[test]
 fn every_field_behaves_as_classified_wherever_it_is_set() {
     let schemas = Schemas::published();

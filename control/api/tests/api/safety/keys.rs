@@ -33,6 +33,8 @@ fn collect(path: &Path, literal: &Regex, names: &mut BTreeSet<String>) -> Result
     Ok(())
 }
 
+/// Searches the source text, because keys are plain strings in JSON objects. No type can make a crate declare
+/// a new one, and no lint looks at the content of a literal.
 #[test]
 fn every_key_in_the_source_code_has_one_rule() -> Result<()> {
     // A literal that is tested as a prefix is not a key.
