@@ -50,20 +50,23 @@ pub(super) fn mutate(attributes: &Attributes<'_>, object: &mut Value) {
         } else if annotation(object, SLEEP_AFTER).is_none() {
             set_annotation(object, SCALES, None);
         }
-        return set_condition(object, condition(old));
+        set_condition(object, condition(old));
+        return;
     }
     if resource.strategy.scale().is_none() {
         return;
     }
     let saved = annotation(old, SAVED_REPLICAS);
     if attributes.operation == Operation::Update(Part::Status) {
-        return set_annotation(object, SAVED_REPLICAS, saved);
+        set_annotation(object, SAVED_REPLICAS, saved);
+        return;
     }
     if annotation(object, SAVED_REPLICAS).is_some_and(|written| Some(written) != saved) {
         // Saved replicas that a client supplies, as in an exported manifest, become `replicas` at once, so
         // that policies and webhooks judge them.
         if saved_replicas(object).is_some() && !attributes.storage.has_scalable_owner(object) {
-            return restore(resource, object);
+            restore(resource, object);
+            return;
         }
         set_annotation(object, SAVED_REPLICAS, saved);
     }

@@ -118,7 +118,10 @@ async fn connection(
 ) {
     let mut tls = match handshake(stream, &slot, &acceptor, app.timeouts.handshake).await {
         Ok(tls) => Box::new(tls),
-        Err(error) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
+        Err(error) => {
+            tracing::debug!(%peer, %error, "TLS handshake failed");
+            return;
+        }
     };
     let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first);
     let mut remote = Peer::of(certificate, peer);
@@ -138,7 +141,8 @@ async fn connection(
         } else {
             tls
         };
-        return serve(stream, remote, Some(slot), app).await;
+        serve(stream, remote, Some(slot), app).await;
+        return;
     };
     // A member's connection moves to its own runtime, because Raft's messages must not wait behind clients.
     let same = app.clone();
@@ -257,12 +261,12 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
             // Open watches would keep sending data to a client whose access is revoked.
             () = key.revoked(&revoking) => return,
             () = backlogs.stalled_for(timeouts.unread) => {
-                return tracing::debug!(%peer, "closed a connection with an unread response");
+                tracing::debug!(%peer, "closed a connection with an unread response"); return;
             }
             () = stop.cancelled(), if !is_closing => {}
             () = activity.idle_for(period) => {
                 if is_closing {
-                    return tracing::debug!(%peer, "closed an idle connection");
+                    tracing::debug!(%peer, "closed an idle connection"); return;
                 }
             }
         }

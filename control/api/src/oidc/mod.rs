@@ -115,7 +115,8 @@ impl Oidc {
     /// Keeps the issuers and their keys current, until the future is dropped.
     pub(crate) async fn follow(&self, storage: &Storage) {
         let Some((path, text)) = &self.file else {
-            return self.follow_keys().await;
+            self.follow_keys().await;
+            return;
         };
         let mut known = Some(text.clone());
         loop {

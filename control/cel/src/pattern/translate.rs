@@ -101,7 +101,10 @@ fn class(out: &mut String, rest: &mut &str) {
             .position(|pair| pair == b":]")
             .filter(|end| c == '[' && rest.starts_with(':') && *end > 0);
         let is_single = match (c, named) {
-            (']', _) if !is_first => return out.push(']'),
+            (']', _) if !is_first => {
+                out.push(']');
+                return;
+            }
             ('-', _) if can_start_range && !rest.starts_with(']') => {
                 out.push('-');
                 can_start_range = false;

@@ -281,8 +281,14 @@ fn attachment(errors: &mut Errors, spec: &Value, is_new: bool) {
         has(source, "inlineVolumeSpec"),
         has(source, "persistentVolumeName"),
     ) {
-        (true, true) => return errors.forbidden(&path, why),
-        (false, false) => return errors.required(&path, why),
+        (true, true) => {
+            errors.forbidden(&path, why);
+            return;
+        }
+        (false, false) => {
+            errors.required(&path, why);
+            return;
+        }
         _ => {}
     }
     fields::member(

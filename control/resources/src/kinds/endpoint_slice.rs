@@ -179,7 +179,8 @@ fn ports(errors: &mut Errors, ports: &[Value]) {
 
 fn hints(errors: &mut Errors, path: &Path<'_>, endpoint: &Value, field: &str, rule: metadata::NameRule) {
     if list(endpoint, field).len() > MAX_HINTS {
-        return fields::at_most(errors, path, endpoint, field, MAX_HINTS);
+        fields::at_most(errors, path, endpoint, field, MAX_HINTS);
+        return;
     }
     fields::unique(errors, path, endpoint, field, "name");
     fields::each(errors, path, endpoint, field, |errors, path, hint| {

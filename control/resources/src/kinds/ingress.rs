@@ -174,7 +174,8 @@ fn rule(errors: &mut Errors, path: &Path<'_>, rule: &Value) {
 fn route(errors: &mut Errors, path: &Path<'_>, route: &Value) {
     const TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
     let Some(kind) = route["pathType"].as_str() else {
-        return errors.required(&path.field("pathType"), "pathType must be specified");
+        errors.required(&path.field("pathType"), "pathType must be specified");
+        return;
     };
     let at = path.field("path");
     let url = text(route, "path");

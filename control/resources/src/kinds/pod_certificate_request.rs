@@ -127,7 +127,8 @@ fn status(errors: &mut Errors, new: &Value, old: &Value) {
     }
     if outcome(old).is_some() {
         let detail = "immutable after PodCertificateRequest is issued, denied, or failed";
-        return errors.invalid_without_value(&STATUS, detail);
+        errors.invalid_without_value(&STATUS, detail);
+        return;
     }
     fields::at_most(errors, &STATUS, status, "conditions", 1);
     fields::each(

@@ -53,7 +53,8 @@ fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {
     if let Some(before) = old.map(|old| list(old, "spec.cidrs")) {
         // An update may only add the second family.
         if cidrs.len() != before.len() && (before.len(), cidrs.len()) != (1, 2) {
-            return errors.invalid(&path, cidrs, "field is immutable");
+            errors.invalid(&path, cidrs, "field is immutable");
+            return;
         }
         for (i, (new, old)) in cidrs.iter().zip(before).enumerate() {
             errors.immutable(&path.index(i), Some(new), Some(old));
@@ -92,7 +93,8 @@ fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {
 fn parent(errors: &mut Errors, object: &Value) {
     let path = Path::root("spec.parentRef");
     let Some(parent) = get(object, "spec.parentRef") else {
-        return errors.required(&path, "");
+        errors.required(&path, "");
+        return;
     };
     fields::optional_name(errors, &path, parent, "group", names::dns1123_subdomain);
     fields::name(errors, &path, parent, "resource", names::path_segment);

@@ -115,7 +115,8 @@ impl Strategy for StorageClass {
 pub(super) fn parameters(errors: &mut Errors, class: &Value) {
     let path = Path::root("parameters");
     if entries(class, "parameters").count() > MAX_PARAMETERS {
-        return errors.too_long(&path, MAX_PARAMETERS);
+        errors.too_long(&path, MAX_PARAMETERS);
+        return;
     }
     if class["parameters"].get("").is_some() {
         errors.invalid(&path, "", "field can not be empty.");

@@ -178,9 +178,10 @@ fn identifiers(path: &Path, found: &mut BTreeSet<String>) {
         return;
     }
     if path.is_dir() {
-        return fs::read_dir(path)
-            .unwrap()
-            .for_each(|entry| identifiers(&entry.unwrap().path(), found));
+        for entry in fs::read_dir(path).unwrap() {
+            identifiers(&entry.unwrap().path(), found);
+        }
+        return;
     }
     let text = fs::read_to_string(path).unwrap();
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap().lines();

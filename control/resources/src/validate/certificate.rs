@@ -9,21 +9,25 @@ const MAX_SIGNER_NAME: usize = MAX_DOMAIN + 1 + 63 + 1 + 253;
 /// Requires a name of the form `example.com/signer-name`.
 pub(crate) fn signer_name(errors: &mut Errors, path: &Path<'_>, name: &str) {
     if name.is_empty() {
-        return errors.required(path, "");
+        errors.required(path, "");
+        return;
     }
     if name.len() > MAX_SIGNER_NAME {
-        return errors.too_long(path, MAX_SIGNER_NAME);
+        errors.too_long(path, MAX_SIGNER_NAME);
+        return;
     }
     if name == "kubernetes.io/legacy-unknown" {
-        return errors.invalid(
+        errors.invalid(
             path,
             name,
             "the legacy signerName is not allowed via this API version",
         );
+        return;
     }
     let Some((domain, rest)) = name.split_once('/').filter(|(_, rest)| !rest.contains('/')) else {
         let detail = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-        return errors.invalid(path, name, detail);
+        errors.invalid(path, name, detail);
+        return;
     };
     if domain.len() > MAX_DOMAIN {
         errors.too_long(path, MAX_DOMAIN);

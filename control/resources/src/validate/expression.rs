@@ -38,7 +38,8 @@ pub(crate) fn match_conditions(errors: &mut Errors, path: &Path<'_>, owner: &Val
     let path = path.field("matchConditions");
     let conditions = list(owner, "matchConditions");
     if conditions.len() > MAX_MATCH_CONDITIONS {
-        return errors.too_many(&path, conditions.len(), MAX_MATCH_CONDITIONS);
+        errors.too_many(&path, conditions.len(), MAX_MATCH_CONDITIONS);
+        return;
     }
     let mut seen = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {

@@ -133,7 +133,10 @@ fn fibre_channel(errors: &mut Errors, path: &Path<'_>, source: &Value) {
     let at = path.field("targetWWNs");
     let targets = list(source, "targetWWNs");
     match (targets, list(source, "wwids")) {
-        ([], []) => return errors.required(&at, "must specify either targetWWNs or wwids, but not both"),
+        ([], []) => {
+            errors.required(&at, "must specify either targetWWNs or wwids, but not both");
+            return;
+        }
         ([], _) => return,
         (_, []) => {}
         _ => errors.invalid(

@@ -26,7 +26,10 @@ fn url(errors: &mut Errors, path: &Path<'_>, url: &str) {
     };
     let parsed = match url.parse::<http::Uri>() {
         Ok(parsed) => parsed,
-        Err(error) => return invalid(url, &format!("url must be a valid URL: {error}")),
+        Err(error) => {
+            invalid(url, &format!("url must be a valid URL: {error}"));
+            return;
+        }
     };
     if parsed.scheme_str() != Some("https") {
         invalid(
@@ -71,7 +74,8 @@ pub(crate) fn service(errors: &mut Errors, path: &Path<'_>, service: &Value) {
         return;
     }
     let Some(segments) = url_path.strip_prefix('/') else {
-        return errors.invalid(&at, url_path, "must start with a '/'");
+        errors.invalid(&at, url_path, "must start with a '/'");
+        return;
     };
     for (index, segment) in segments
         .strip_suffix('/')
@@ -92,7 +96,8 @@ pub(crate) fn service(errors: &mut Errors, path: &Path<'_>, service: &Value) {
 /// `admissionReviewVersions` or `conversionReviewVersions`.
 pub(crate) fn review_versions(errors: &mut Errors, path: &Path<'_>, versions: &[Value]) {
     if versions.is_empty() {
-        return errors.required(path, "must specify one of v1, v1beta1");
+        errors.required(path, "must specify one of v1, v1beta1");
+        return;
     }
     let mut seen = HashSet::new();
     for (index, version) in versions.iter().enumerate() {

@@ -205,7 +205,10 @@ fn evaluate(
     };
     match policy.conditions.hold(input) {
         Ok(true) => {}
-        Err(error) if !policy.fails_open => return fail(0, error.to_string(), ""),
+        Err(error) if !policy.fails_open => {
+            fail(0, error.to_string(), "");
+            return;
+        }
         Ok(false) | Err(_) => return,
     }
     let mut budget = Budget::new(Budget::REQUEST);

@@ -71,7 +71,8 @@ impl Validator {
             && let Some(index) = items.iter().position(|item| !item.is_object() && !item.is_null())
         {
             let why = "must be an object for an array of list-type map";
-            return errors.invalid(&path.index(index), items[index].clone(), why);
+            errors.invalid(&path.index(index), items[index].clone(), why);
+            return;
         }
         let mut seen = HashSet::new();
         let mut reported = HashSet::new();

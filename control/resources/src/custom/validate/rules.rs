@@ -66,7 +66,8 @@ impl Validator {
         let root = Path::root("");
         if self.has_rules && errors.reasons().any(|reason| BLOCKING.contains(&reason)) {
             let why = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
-            return errors.invalid(&root, Value::Null, why);
+            errors.invalid(&root, Value::Null, why);
+            return;
         }
         // The reason for stopping early is in `errors`.
         let _ = self.run_rules(

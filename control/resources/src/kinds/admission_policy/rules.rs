@@ -110,7 +110,8 @@ pub(super) fn audit_annotations(errors: &mut Errors, path: &Path<'_>, policy: &V
     let annotations = list(policy, "spec.auditAnnotations");
     if annotations.len() > MAX_AUDIT_ANNOTATIONS {
         let why = format!("must not have more than {MAX_AUDIT_ANNOTATIONS} auditAnnotations");
-        return errors.invalid(&path, annotations, &why);
+        errors.invalid(&path, annotations, &why);
+        return;
     }
     let mut seen = HashSet::new();
     for (index, annotation) in annotations.iter().enumerate() {

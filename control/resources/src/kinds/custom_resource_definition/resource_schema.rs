@@ -94,7 +94,8 @@ fn declares(errors: &mut Errors, path: &Path<'_>, schema: &Value, at: &Path<'_>,
         return;
     }
     if schema.is_null() {
-        return errors.required(path, &format!("because it is defined in {at}"));
+        errors.required(path, &format!("because it is defined in {at}"));
+        return;
     }
     each_alternative(at, nested, &mut |at, nested| {
         declares(errors, path, schema, at, nested)

@@ -321,17 +321,19 @@ fn list_map(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
         );
     }
     if items.is_null() {
-        return errors.required(
+        errors.required(
             &path.field("items"),
             &format!("must have a schema if {LIST_TYPE} is map"),
         );
+        return;
     }
     if items["type"] != "object" {
-        return errors.invalid(
+        errors.invalid(
             &path.field("items.type"),
             text(items, "type"),
             &format!("must be object if parent array's {LIST_TYPE} is map"),
         );
+        return;
     }
     if keys.iter().collect::<HashSet<_>>().len() < keys.len() {
         errors.invalid(&path.field(LIST_KEYS), keys, "must not contain duplicate entries");
@@ -339,11 +341,12 @@ fn list_map(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
     let properties = path.field("items.properties");
     for key in keys.iter().filter_map(Value::as_str) {
         let Some(property) = items["properties"].get(key) else {
-            return errors.invalid(
+            errors.invalid(
                 &path.field(LIST_KEYS),
                 keys,
                 "entries must all be names of item properties",
             );
+            return;
         };
         if matches!(text(property, "type"), "array" | "object") {
             errors.invalid(

@@ -96,11 +96,12 @@ fn definition(errors: &mut Errors, crd: &Value, old: Option<&Value>) {
 pub(super) fn update(errors: &mut Errors, part: Part, new: &Value, old: &Value) {
     metadata::update(errors, new, old);
     if part == Part::Status {
-        return resource_names(
+        resource_names(
             errors,
             &Path::root("status.acceptedNames"),
             &new["status"]["acceptedNames"],
         );
+        return;
     }
     // Ratcheting passes the stored object as both `new` and `old` to learn its errors, which must include
     // those of its schemas.
@@ -348,7 +349,8 @@ fn conversion(errors: &mut Errors, conversion: &Value) {
             Some(config) => webhook::client_config(errors, &config_at, config),
             None => errors.required(&config_at, "required when strategy is set to Webhook"),
         }
-        return webhook::review_versions(errors, &versions_at, versions);
+        webhook::review_versions(errors, &versions_at, versions);
+        return;
     }
     for (at, is_set) in [(config_at, config.is_some()), (versions_at, !versions.is_empty())] {
         if is_set {
@@ -363,7 +365,8 @@ fn stored_versions(errors: &mut Errors, crd: &Value) {
     let stored = list(crd, "status.storedVersions");
     let versions = list(crd, "spec.versions");
     if stored.is_empty() {
-        return errors.invalid(&path, Value::Null, "must have at least one stored version");
+        errors.invalid(&path, Value::Null, "must have at least one stored version");
+        return;
     }
     if let Some(storage) = versions
         .iter()

@@ -63,10 +63,11 @@ pub(super) fn devices(errors: &mut Errors, path: &Path<'_>, claim: &Value) {
             .into_iter()
             .find(|field| has(constraint, field))
         else {
-            return errors.required(
+            errors.required(
                 path,
                 "exactly one of `matchAttribute` or `distinctAttribute` is required",
             );
+            return;
         };
         let at = path.field(field);
         let name = text(constraint, field);
@@ -151,16 +152,19 @@ fn selection(errors: &mut Errors, path: &Path<'_>, request: &Value) {
 
 fn selectors(errors: &mut Errors, path: &Path<'_>, object: &Value) {
     if list(object, "selectors").len() > MAX_ITEMS {
-        return fields::at_most(errors, path, object, "selectors", MAX_ITEMS);
+        fields::at_most(errors, path, object, "selectors", MAX_ITEMS);
+        return;
     }
     fields::each(errors, path, object, "selectors", |errors, path, selector| {
         let at = path.field("cel.expression");
         let source = text(selector, "cel.expression");
         if !has(selector, "cel") {
-            return errors.required(&path.field("cel"), "");
+            errors.required(&path.field("cel"), "");
+            return;
         }
         if source.len() > MAX_BYTES {
-            return errors.too_long(&at, MAX_BYTES);
+            errors.too_long(&at, MAX_BYTES);
+            return;
         }
         // Only device selectors have `cel.bind` and `includes`. The compiler lacks both, so such an
         // expression is not checked.
@@ -177,7 +181,8 @@ fn selectors(errors: &mut Errors, path: &Path<'_>, object: &Value) {
 
 pub(super) fn configuration(errors: &mut Errors, path: &Path<'_>, config: &Value) {
     if !has(config, "opaque") {
-        return errors.required(&path.field("opaque"), "");
+        errors.required(&path.field("opaque"), "");
+        return;
     }
     volume_source::driver(errors, path, config, "opaque.driver");
     match get(config, "opaque.parameters") {

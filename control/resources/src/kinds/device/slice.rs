@@ -71,7 +71,8 @@ pub(super) fn named_items(
 ) {
     fields::unique(errors, path, object, field, "name");
     if list(object, field).len() > max {
-        return fields::at_most(errors, path, object, field, max);
+        fields::at_most(errors, path, object, field, max);
+        return;
     }
     fields::each(errors, path, object, field, |errors, path, item| {
         fields::formatted(errors, path, item, "name", names::dns1123_label);

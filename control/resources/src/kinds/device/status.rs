@@ -69,7 +69,8 @@ pub(super) fn validate(errors: &mut Errors, claim: &Value) {
 /// Validates a new allocation. An existing one can only be removed.
 pub(super) fn change(errors: &mut Errors, new: &Value, old: &Value) {
     if let [after @ Some(_), before @ Some(_)] = [new, old].map(|claim| get(claim, "status.allocation")) {
-        return errors.immutable(&STATUS.field("allocation"), after, before);
+        errors.immutable(&STATUS.field("allocation"), after, before);
+        return;
     }
     let status = &new["status"];
     let known = RequestNames::of(&new["spec"]["devices"]);

@@ -253,7 +253,8 @@ fn capacity(errors: &mut Errors, path: &Path<'_>, capacity: &Value) {
 fn source(errors: &mut Errors, path: &Path<'_>, spec: &Value, volume_name: &str) {
     let mut sources = sources(spec);
     let Some((name, source)) = sources.next() else {
-        return errors.required(path, "must specify a volume type");
+        errors.required(path, "must specify a volume type");
+        return;
     };
     let at = path.field(name);
     match name {

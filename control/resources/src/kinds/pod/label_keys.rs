@@ -69,13 +69,14 @@ fn expressions(term: &Value, labels: &Value) -> impl Iterator<Item = Value> {
 /// Validates the keys of a term, which for a pod have been merged.
 pub(super) fn validate(errors: &mut Errors, path: &Path<'_>, term: &Value) {
     if !has(term, "labelSelector") {
-        return fields::forbid(
+        fields::forbid(
             errors,
             path,
             term,
             &[MATCH, MISMATCH],
             "must not be specified when labelSelector is not set",
         );
+        return;
     }
     for field in [MATCH, MISMATCH] {
         fields::each_name(errors, path, term, field, names::qualified_name);

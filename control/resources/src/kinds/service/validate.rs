@@ -332,13 +332,14 @@ fn load_balancer_status(errors: &mut Errors, service: &Value) {
     const FIELD: &str = "status.loadBalancer.ingress";
     let root = Path::root("");
     if text(service, "spec.type") != "LoadBalancer" {
-        return fields::forbid(
+        fields::forbid(
             errors,
             &root,
             service,
             &[FIELD],
             "may only be used when `spec.type` is 'LoadBalancer'",
         );
+        return;
     }
     fields::each(errors, &root, service, FIELD, |errors, path, ingress| {
         match text(ingress, "ip") {
