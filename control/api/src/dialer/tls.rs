@@ -31,6 +31,7 @@ impl Trust {
     pub(crate) fn of(ca_bundle: &str) -> Self {
         match ca_bundle {
             "" => Self::System,
+            // A bundle that does not decode has no certificate, so every handshake is refused.
             bundle => Self::Bundle(STANDARD.decode(bundle).unwrap_or_default().into()),
         }
     }

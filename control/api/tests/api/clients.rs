@@ -287,7 +287,8 @@ async fn impersonation_keeps_names_that_are_not_ascii() -> anyhow::Result<()> {
     let review = cluster.admin()?.send("POST", path, &headers, "{}").await?;
     assert_eq!(
         review.json()["status"]["userInfo"],
-        json!({"username": "jörg", "groups": ["prüfer", "system:authenticated"], "extra": {"team": ["grün"]}})
+        json!({"username": "jörg", "groups": ["prüfer", "system:authenticated"],
+            "extra": {"team": ["grün"]}})
     );
     cluster.stop().await;
     Ok(())

@@ -508,6 +508,10 @@ async fn a_pod_is_not_evicted_while_its_claim_or_node_is_unreadable() -> anyhow:
 async fn an_unreadable_ingress_class_gives_nodes_no_secret_of_its_ingresses() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
     let node = cluster.client(Some(&cluster.identity("system:node:n1", &["system:nodes"])?))?;
+    let read = async |name: &str| {
+        let path = format!("{DEFAULT}/secrets?fieldSelector=metadata.name%3D{name},type%3DOpaque");
+        anyhow::Ok(node.get(&path).await?.code)
+    };
     let aliases = json!({"metadata": {"annotations": {(class_alias::ANNOTATION): "true"}}});
     let built_in = format!("{NETWORKING}/ingressclasses/skiff");
     assert_eq!(admin.patch(&built_in, MERGE, &aliases).await?.code, 200);
@@ -522,7 +526,7 @@ async fn an_unreadable_ingress_class_gives_nodes_no_secret_of_its_ingresses() ->
             ingress,
         )
         .await?;
-        assert_eq!(node.get(&format!("{DEFAULT}/secrets/{class}")).await?.code, 200);
+        assert_eq!(read(class).await?, 200);
     }
     put_raw(
         &cluster.store,
@@ -530,8 +534,8 @@ async fn an_unreadable_ingress_class_gives_nodes_no_secret_of_its_ingresses() ->
         "{",
     )
     .await?;
-    assert_eq!(node.get(&format!("{DEFAULT}/secrets/nginx")).await?.code, 403);
-    assert_eq!(node.get(&format!("{DEFAULT}/secrets/skiff")).await?.code, 200);
+    assert_eq!(read("nginx").await?, 403);
+    assert_eq!(read("skiff").await?, 200);
     cluster.stop().await;
     Ok(())
 }
