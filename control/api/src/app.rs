@@ -43,7 +43,7 @@ pub(crate) struct App {
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) usage: Arc<Usage>,
-    pub(crate) watches: Arc<watch::Shared>,
+    pub(crate) watches: Arc<watch::SharedWatchCache>,
     pub(crate) shared_lists: Arc<crate::redact::SharedLists>,
     pub(crate) discovery: PerCatalog<Discovery>,
     pub(crate) openapi: PerCatalog<OpenApi>,

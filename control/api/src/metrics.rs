@@ -105,9 +105,9 @@ const BUCKETS: [f64; 14] = [
 ];
 
 /// Counts a running watch until it is dropped.
-pub(crate) struct Running(Gauge);
+pub(crate) struct WatchGuard(Gauge);
 
-impl Drop for Running {
+impl Drop for WatchGuard {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -188,14 +188,14 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn watch_started(&self, resource: &Resource) -> Running {
+    pub(crate) fn watch_started(&self, resource: &Resource) -> WatchGuard {
         let labels = WatchLabels {
             group: resource.group.clone(),
             resource: resource.plural.clone(),
         };
         let gauge = self.inner.watches.get_or_create_owned(&labels);
         gauge.inc();
-        Running(gauge)
+        WatchGuard(gauge)
     }
 
     pub(crate) fn register(&self, add: impl FnOnce(&mut Prometheus)) {

@@ -127,7 +127,7 @@ impl OpenApi {
         let resources = groups.get(name).ok_or_else(Status::no_such_path)?;
         let bytes = match built_in(storage, name, resources) {
             Some(document) => document.bytes.clone(),
-            None => off_loop(|| v3(storage, resources)),
+            None => run_blocking(|| v3(storage, resources)),
         };
         let document = Document {
             path: name.to_owned(),
@@ -151,8 +151,9 @@ impl OpenApi {
                 (&self.v2, openapi::v2, "application/json")
             };
         let resources: Vec<_> = self.catalog.resources().iter().map(Arc::as_ref).collect();
-        let document = cell
-            .get_or_init(|| off_loop(|| Document::new(String::new(), with_rows(storage, &resources, build))));
+        let document = cell.get_or_init(|| {
+            run_blocking(|| Document::new(String::new(), with_rows(storage, &resources, build)))
+        });
         cached(document, kind, headers)
     }
 
@@ -191,7 +192,7 @@ fn built_in(storage: &Storage, path: &str, resources: &[&Resource]) -> Option<&'
             .map(|(path, resources)| Document::new(path, v3(storage, &resources)))
             .collect()
     };
-    let documents = BUILT_IN.get_or_init(|| off_loop(build));
+    let documents = BUILT_IN.get_or_init(|| run_blocking(build));
     documents.iter().find(|document| document.path == path)
 }
 
@@ -211,7 +212,7 @@ fn v3_hash(storage: &Storage, path: &str, resources: &[&Resource]) -> String {
     openapi::hash(identity.as_bytes())
 }
 
-fn off_loop<T>(build: impl FnOnce() -> T) -> T {
+fn run_blocking<T>(build: impl FnOnce() -> T) -> T {
     match tokio::runtime::Handle::try_current().map(|h| h.runtime_flavor()) {
         Ok(tokio::runtime::RuntimeFlavor::MultiThread) => tokio::task::block_in_place(build),
         _ => build(),

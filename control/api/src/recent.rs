@@ -9,14 +9,14 @@ use std::{
 pub(crate) const OVERHEAD: usize = 128;
 
 /// A cache of the most recent items, bounded by weight.
-pub(crate) struct Recent<K, V> {
+pub(crate) struct RecentCache<K, V> {
     known: BTreeMap<K, (V, usize)>,
     order: VecDeque<K>,
     weight: usize,
     most: usize,
 }
 
-impl<K: Clone + Ord, V: Clone> Recent<K, V> {
+impl<K: Clone + Ord, V: Clone> RecentCache<K, V> {
     pub(crate) fn new(most: usize) -> Self {
         Self {
             known: BTreeMap::new(),
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn the_youngest_are_kept_up_to_a_weight() {
-        let mut recent = Recent::new(10 << 10);
+        let mut recent = RecentCache::new(10 << 10);
         for number in 0..100 {
             recent.put(number, number, 1 << 10);
             assert_eq!(recent.get(&number), Some(number));

@@ -27,7 +27,7 @@ pub struct Selector {
 }
 
 #[derive(Deserialize)]
-struct Labelled<'a, Spec> {
+struct SelectableFields<'a, Spec> {
     #[serde(borrow)]
     metadata: Metadata<'a>,
     spec: Option<Spec>,
@@ -108,12 +108,12 @@ impl Selector {
         // deleted.
         let mut others = self.fields.requirements.iter().filter(|r| !is_metadata(&r.field));
         if others.clone().next().is_none() {
-            let object = serde_json::from_slice::<Labelled<'_, IgnoredAny>>(bytes);
+            let object = serde_json::from_slice::<SelectableFields<'_, IgnoredAny>>(bytes);
             return object.is_ok_and(|object| self.matches_metadata(object.metadata, ""));
         }
         // Every node selects its pods this way, so they are not parsed whole.
         if resource.is("", "pods") && others.all(|r| r.field == "spec.nodeName") {
-            return serde_json::from_slice::<Labelled<'_, PodSpec>>(bytes).is_ok_and(|pod| {
+            return serde_json::from_slice::<SelectableFields<'_, PodSpec>>(bytes).is_ok_and(|pod| {
                 let node = pod.spec.and_then(|spec| spec.node_name);
                 self.matches_metadata(pod.metadata, &node.unwrap_or_default())
             });

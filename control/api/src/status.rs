@@ -12,7 +12,7 @@ use skiff_schema::PatchError;
 /// The longest message in a response, in bytes. Messages quote the request, which must not make the response
 /// large.
 const MAX_MESSAGE: usize = 32 << 10;
-/// The same for each text in the details.
+/// The longest text in the details of a response, in bytes.
 const MAX_DETAIL: usize = 1 << 10;
 
 /// Shortens a text to about `most` bytes. It keeps both ends: the reason usually follows the quoted value.

@@ -62,7 +62,7 @@ pub(crate) struct View {
 }
 
 #[derive(Deserialize)]
-struct Raw<'a> {
+struct RawMetadata<'a> {
     #[serde(borrow)]
     metadata: &'a RawValue,
 }
@@ -78,7 +78,7 @@ pub(crate) fn meta_version(beta: bool) -> &'static str {
 /// `PartialObjectMetadata` of an object.
 fn partial(bytes: &[u8], beta: bool) -> String {
     // The bytes are a verified object, so they parse.
-    let metadata = serde_json::from_slice::<Raw<'_>>(bytes).map_or("{}", |r| r.metadata.get());
+    let metadata = serde_json::from_slice::<RawMetadata<'_>>(bytes).map_or("{}", |r| r.metadata.get());
     format!(
         "{{\"kind\":\"PartialObjectMetadata\",\"apiVersion\":\"{}\",\"metadata\":{metadata}}}",
         meta_version(beta)

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use skiff_auth::token::Verified;
+use skiff_auth::token::VerifiedToken;
 use skiff_tasks::shares::Cache;
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 /// Caches tokens with a verified signature, because verifying costs more than the rest of a small request.
 /// The key is the whole token: hashing it would cost a tenth of such a request.
 pub(crate) struct TokenCache {
-    known: Mutex<Cache<Box<[u8]>, Arc<Verified>>>,
+    known: Mutex<Cache<Box<[u8]>, Arc<VerifiedToken>>>,
 }
 
 impl Default for TokenCache {
@@ -31,10 +31,10 @@ const TOKEN_IDLE_TIME: Duration = Duration::from_secs(600);
 
 impl TokenCache {
     /// Verifies a token's signature and validity period, and that its bound objects still exist.
-    pub(crate) async fn verify(&self, storage: &Storage, token: &[u8]) -> Result<Arc<Verified>, Status> {
+    pub(crate) async fn verify(&self, storage: &Storage, token: &[u8]) -> Result<Arc<VerifiedToken>, Status> {
         let now = meta::now();
         let known = self.known.lock().get(token).cloned();
-        let still = |v: &Arc<Verified>| v.expires_at > now && storage.tokens().has_key(&v.key_id);
+        let still = |v: &Arc<VerifiedToken>| v.expires_at > now && storage.tokens().has_key(&v.key_id);
         let verified = match known.filter(still) {
             Some(verified) => verified,
             None => {
@@ -63,7 +63,7 @@ impl TokenCache {
 
 /// Whether the service account, and the pod, secret or node that a token is bound to, exist with the same
 /// uid. The node in a pod-bound token is only informational.
-fn bound_objects_exist(storage: &Storage, verified: &Verified) -> bool {
+fn bound_objects_exist(storage: &Storage, verified: &VerifiedToken) -> bool {
     let request = &verified.request;
     let check = |plural: &str, namespace: &str, name: &str, uid: &str| {
         // A token that is bound to an unreadable object is refused.

@@ -48,7 +48,7 @@ pub(crate) fn holding(stream: impl Duplex + 'static, guard: impl Send + Unpin + 
     })
 }
 
-type Open = oneshot::Sender<Result<yamux::Stream, yamux::ConnectionError>>;
+type StreamRequest = oneshot::Sender<Result<yamux::Stream, yamux::ConnectionError>>;
 
 /// A tunnel is assumed to be alive for this long after the node's last answer.
 const LIVENESS_TTL: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 struct Tunnel {
     id: u64,
     /// Sends requests for streams to the task that drives the tunnel.
-    requests: mpsc::Sender<Open>,
+    requests: mpsc::Sender<StreamRequest>,
     /// When its node answered last.
     heard: Arc<Mutex<Instant>>,
     /// The permits for the tunnel's streams.
@@ -136,7 +136,7 @@ impl Tunnels {
         }
     }
 
-    pub(crate) fn add(&self, node: &str) -> (u64, mpsc::Receiver<Open>) {
+    pub(crate) fn add(&self, node: &str) -> (u64, mpsc::Receiver<StreamRequest>) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         let (requests, receiver) = mpsc::channel(16);
         let tunnel = Tunnel {
@@ -168,12 +168,12 @@ impl Tunnels {
 /// Runs a connection: nothing moves on its streams unless it is polled.
 pub(crate) async fn drive<T>(
     mut connection: yamux::Connection<T>,
-    mut requests: mpsc::Receiver<Open>,
+    mut requests: mpsc::Receiver<StreamRequest>,
     stop: &CancellationToken,
 ) where
     T: futures::AsyncRead + futures::AsyncWrite + Unpin,
 {
-    let mut waiting: Option<Open> = None;
+    let mut waiting: Option<StreamRequest> = None;
     let run = poll_fn(|cx| {
         loop {
             if waiting.is_none()

@@ -47,7 +47,7 @@ pub struct Request {
 
 /// A verified token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedToken {
     /// The user, with pod and node in `extra`.
     pub user: Arc<User>,
     /// The audiences of the token.
@@ -80,13 +80,13 @@ struct Claims {
     iss: String,
     jti: String,
     #[serde(rename = "kubernetes.io")]
-    kubernetes: Bound,
+    kubernetes: BoundClaims,
     nbf: i64,
     sub: String,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Bound {
+struct BoundClaims {
     namespace: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<Reference>,
@@ -201,12 +201,12 @@ impl Tokens {
         Ok(())
     }
 
-    /// Whether the key with this ID, as in [`Verified`], is accepted.
+    /// Whether the key with this ID, as in [`VerifiedToken`], is accepted.
     pub fn has_key(&self, id: &str) -> bool {
         self.keys.load().iter().any(|key| key.id == id)
     }
 
-    /// Whether the key with this ID, as in [`Verified`], signs new tokens.
+    /// Whether the key with this ID, as in [`VerifiedToken`], signs new tokens.
     pub fn signs_with(&self, id: &str) -> bool {
         self.keys.load()[0].id == id
     }
@@ -228,7 +228,7 @@ impl Tokens {
             iat: now,
             iss: self.issuer.clone(),
             jti: uuid::Uuid::new_v4().to_string(),
-            kubernetes: Bound {
+            kubernetes: BoundClaims {
                 namespace: request.namespace.clone(),
                 node: request.node.clone().map(Into::into),
                 pod: request.pod.clone().map(Into::into),
@@ -254,7 +254,7 @@ impl Tokens {
     ///
     /// # Errors
     /// `Expired`, or `Invalid` for anything that was not signed here.
-    pub fn verify(&self, token: &str, now: i64) -> Result<Verified, TokenError> {
+    pub fn verify(&self, token: &str, now: i64) -> Result<VerifiedToken, TokenError> {
         let mut validation = Validation::new(Algorithm::ES256);
         validation.set_issuer(&[&self.issuer]);
         validation.validate_aud = false;
@@ -306,7 +306,7 @@ impl Tokens {
             return Err(invalid("subject and service account differ"));
         }
         let user = Arc::new(user(&request, &claims.jti));
-        Ok(Verified {
+        Ok(VerifiedToken {
             user,
             audiences: claims.aud,
             request,

@@ -34,7 +34,7 @@ const TYPES: [&str; 13] = [
     "net",
 ];
 
-type Rewritten = Result<IdedExpr, CompileError>;
+type RewriteResult = Result<IdedExpr, CompileError>;
 
 pub(crate) fn compile(
     parsed: IdedExpr,
@@ -108,7 +108,7 @@ impl Rewriter<'_> {
         self.locals.iter().any(|local| local == name)
     }
 
-    fn rewrite(&mut self, expr: IdedExpr) -> Rewritten {
+    fn rewrite(&mut self, expr: IdedExpr) -> RewriteResult {
         self.nodes += 1;
         if let Some((Expr::Ident(name), field)) = selection(&expr.expr)
             && !self.is_local(name)
@@ -141,7 +141,7 @@ impl Rewriter<'_> {
     }
 
     /// Rewrites an expression whose value will be read or copied as a whole, so that it charges for its size.
-    fn operand(&mut self, expr: IdedExpr) -> Rewritten {
+    fn operand(&mut self, expr: IdedExpr) -> RewriteResult {
         let is_free = match &expr.expr {
             Expr::Literal(LiteralValue::String(text)) => text.inner().len() < 64,
             Expr::Literal(LiteralValue::Bytes(bytes)) => bytes.inner().len() < 64,
@@ -154,7 +154,7 @@ impl Rewriter<'_> {
         Ok(if is_free { expr } else { call("@copy", vec![expr]) })
     }
 
-    fn identifier(&mut self, name: String) -> Rewritten {
+    fn identifier(&mut self, name: String) -> RewriteResult {
         if !self.is_local(&name) {
             let global = name.trim_start_matches('.');
             if self.environment.names.contains(&global) {
@@ -166,7 +166,7 @@ impl Rewriter<'_> {
         Ok(node(Expr::Ident(name)))
     }
 
-    fn select(&mut self, mut select: SelectExpr) -> Rewritten {
+    fn select(&mut self, mut select: SelectExpr) -> RewriteResult {
         let is_variable = matches!(&select.operand.expr, Expr::Ident(name) if name == "variables");
         if is_variable && !self.is_local("variables") {
             let field = select.field;
@@ -187,7 +187,7 @@ impl Rewriter<'_> {
         })
     }
 
-    fn call(&mut self, mut expr: CallExpr) -> Rewritten {
+    fn call(&mut self, mut expr: CallExpr) -> RewriteResult {
         if let Some(target) = &mut expr.target {
             if let Some(expansion) = macros::expand(&expr.func_name, target, &mut expr.args) {
                 return self.rewrite(expansion);
@@ -261,7 +261,7 @@ impl Rewriter<'_> {
         Ok(())
     }
 
-    fn comprehension(&mut self, mut expr: Box<ComprehensionExpr>) -> Rewritten {
+    fn comprehension(&mut self, mut expr: Box<ComprehensionExpr>) -> RewriteResult {
         let range = self.operand(take(&mut expr.iter_range))?;
         expr.accu_init = self.operand(take(&mut expr.accu_init))?;
         self.locals.push(expr.accu_var.clone());
@@ -287,7 +287,7 @@ impl Rewriter<'_> {
     }
 
     /// Turns `Object{a: 1}` into `{'a': 1}`.
-    fn object_literal(&mut self, mut literal: StructExpr) -> Rewritten {
+    fn object_literal(&mut self, mut literal: StructExpr) -> RewriteResult {
         let name = literal.type_name.as_str();
         let is_patch = name == "JSONPatch";
         if !self.environment.object_literals || !(is_patch || name == "Object" || name.starts_with("Object."))

@@ -70,7 +70,7 @@ impl Layout<'_> {
         }
     }
 
-    /// The same for a parsed object; see [`prune`](crate::prune()).
+    /// Decodes an object that is already parsed; see [`prune`](crate::prune()).
     ///
     /// # Errors
     /// As [`decode`](Self::decode).

@@ -37,9 +37,9 @@ pub fn verify_alone(json: &[u8], ty: Option<Type>) -> Result<(), serde_json::Err
 /// Whether the JSON of an object would pass [`verify`], judged without serializing the object. May return
 /// false for an object that would pass.
 pub fn is_surely_sound(object: &Value, ty: Option<Type>) -> bool {
-    let root = Expect {
+    let root = ExpectedType {
         allows_floats: false,
-        ..Expect::root(ty, MAX_DEPTH)
+        ..ExpectedType::root(ty, MAX_DEPTH)
     };
     root.deserialize(object).is_ok()
 }
@@ -48,13 +48,13 @@ fn verify_to_depth(json: &[u8], ty: Option<Type>, max_depth: usize) -> Result<()
     // One check of the encoding is cheaper than one for each string.
     let json = std::str::from_utf8(json).map_err(serde_json::Error::custom)?;
     let mut source = serde_json::Deserializer::from_str(json);
-    Expect::root(ty, max_depth).deserialize(&mut source)?;
+    ExpectedType::root(ty, max_depth).deserialize(&mut source)?;
     source.end()
 }
 
 /// The expected type of one value.
 #[derive(Clone, Copy)]
-struct Expect {
+struct ExpectedType {
     shape: Shape,
     /// The innermost known field, for messages.
     field: &'static str,
@@ -68,7 +68,7 @@ struct Expect {
     allows_floats: bool,
 }
 
-impl Expect {
+impl ExpectedType {
     fn root(ty: Option<Type>, max_depth: usize) -> Self {
         Self {
             shape: ty.map_or(ANY, |ty| Shape::Object(ty.0)),
@@ -104,7 +104,7 @@ impl Expect {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Expect {
+impl<'de> DeserializeSeed<'de> for ExpectedType {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
@@ -112,7 +112,7 @@ impl<'de> DeserializeSeed<'de> for Expect {
     }
 }
 
-impl<'de> Visitor<'de> for Expect {
+impl<'de> Visitor<'de> for ExpectedType {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -187,26 +187,26 @@ impl<'de> Visitor<'de> for Expect {
 /// Reads a key and yields the expectation of its value. It holds the shape of the parent and the depth of the
 /// member.
 #[derive(Clone, Copy)]
-struct Key(Expect);
+struct Key(ExpectedType);
 
 impl<'de> DeserializeSeed<'de> for Key {
-    type Value = Expect;
+    type Value = ExpectedType;
 
-    fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<Expect, D::Error> {
+    fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<ExpectedType, D::Error> {
         source.deserialize_str(self)
     }
 }
 
 impl Visitor<'_> for Key {
-    type Value = Expect;
+    type Value = ExpectedType;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a key")
     }
 
-    fn visit_str<E: Error>(self, key: &str) -> Result<Expect, E> {
+    fn visit_str<E: Error>(self, key: &str) -> Result<ExpectedType, E> {
         check_key(key)?;
-        let mut member = Expect { shape: ANY, ..self.0 };
+        let mut member = ExpectedType { shape: ANY, ..self.0 };
         match self.0.shape {
             Shape::Object(of) | Shape::Granular(of) => {
                 if let Some(field) = of.field(key) {

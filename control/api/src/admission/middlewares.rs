@@ -8,13 +8,13 @@ use skiff_store::Entry;
 use crate::{status::Status, storage::Storage};
 
 /// The stored Middlewares. Only those that are looked up get parsed.
-struct Stored<'a> {
+struct StoredMiddlewares<'a> {
     storage: &'a Storage,
     /// The id, the namespace and the entry of each Middleware.
     entries: Vec<(String, String, Entry)>,
 }
 
-impl<'a> Stored<'a> {
+impl<'a> StoredMiddlewares<'a> {
     fn scan(storage: &'a Storage) -> Result<Self, Status> {
         let mut entries = Vec::new();
         for group in GROUPS {
@@ -30,7 +30,7 @@ impl<'a> Stored<'a> {
     }
 }
 
-impl Lookup for Stored<'_> {
+impl Lookup for StoredMiddlewares<'_> {
     fn find(&self, wanted: &str, scope: Option<&str>) -> impl Iterator<Item = (&str, Middleware)> {
         self.entries
             .iter()
@@ -49,7 +49,7 @@ pub(super) fn warning(
     namespace: &str,
     annotation: &str,
 ) -> Result<Option<String>, Status> {
-    let Err(fault) = traefik::resolve(&Stored::scan(storage)?, namespace, annotation) else {
+    let Err(fault) = traefik::resolve(&StoredMiddlewares::scan(storage)?, namespace, annotation) else {
         return Ok(None);
     };
     let catalog = storage.catalog();

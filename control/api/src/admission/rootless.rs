@@ -102,9 +102,9 @@ fn pod_spec_path(plural: &str) -> &'static str {
 
 fn root_warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<String> {
     let resource = attributes.resource;
-    let mut needs = Needs::of(&resource.plural, object).0;
+    let mut needs = RootRequirements::of(&resource.plural, object).0;
     if let Some(old) = attributes.old {
-        let known = Needs::of(&resource.plural, old).0;
+        let known = RootRequirements::of(&resource.plural, old).0;
         needs.retain(|need| !known.contains(need));
     }
     if needs.is_empty() || !are_all_rootless(attributes.storage) {
@@ -121,9 +121,9 @@ fn are_all_rootless(storage: &Storage) -> bool {
 
 /// The fields of an object that need root, each with its reason.
 #[derive(Default)]
-struct Needs(Vec<(String, &'static str)>);
+struct RootRequirements(Vec<(String, &'static str)>);
 
-impl Needs {
+impl RootRequirements {
     fn of(plural: &str, object: &Value) -> Self {
         let mut needs = Self::default();
         match plural {

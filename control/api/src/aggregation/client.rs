@@ -122,7 +122,7 @@ impl Extensions {
     /// Reads the `scale` subresource of an object, or replaces it with `new`.
     ///
     /// # Errors
-    /// Those of [`request`](Self::request).
+    /// The errors of [`request`](Self::request).
     pub async fn scale(
         &self,
         user: &User,

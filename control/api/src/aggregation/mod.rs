@@ -31,7 +31,7 @@ use crate::{
     dialer::{Remote, Trust},
     discovery::Extension,
     status::Status,
-    storage::{Derived, Storage, meta},
+    storage::{DerivedCache, Storage, meta},
 };
 
 const GROUP: &str = "apiregistration.k8s.io";
@@ -92,7 +92,7 @@ impl ApiService {
 
 /// The APIServices as this server sees them.
 pub(crate) struct Aggregator {
-    services: Derived<Vec<ApiService>>,
+    services: DerivedCache<Vec<ApiService>>,
     /// The `APIResourceList` of each APIService whose last probe passed, by name.
     discovered: RwLock<HashMap<String, Arc<Value>>>,
     /// The hash of the OpenAPI v3 document of each APIService that has one, by name.
@@ -106,7 +106,7 @@ pub(crate) struct Aggregator {
 impl Default for Aggregator {
     fn default() -> Self {
         Self {
-            services: Derived::new(GROUP, PLURAL, |objects| {
+            services: DerivedCache::new(GROUP, PLURAL, |objects| {
                 objects.iter().cloned().map(ApiService).collect()
             }),
             discovered: RwLock::default(),

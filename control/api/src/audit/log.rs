@@ -144,7 +144,7 @@ impl RotatingFile {
     }
 
     /// Truncates a partial line after a failed write, or the next event would be appended to it.
-    fn cut_back(&mut self, lines: &[u8]) -> io::Result<()> {
+    fn truncate_partial_line(&mut self, lines: &[u8]) -> io::Result<()> {
         let there = self.file.metadata()?.len().saturating_sub(self.size) as usize;
         let there = &lines[..there.min(lines.len())];
         let whole = there
@@ -204,7 +204,7 @@ impl Write for RotatingFile {
             self.rotate()?;
         }
         if let Err(error) = self.file.write_all(lines) {
-            self.cut_back(lines)?;
+            self.truncate_partial_line(lines)?;
             return Err(error);
         }
         self.size += lines.len() as u64;
@@ -266,7 +266,7 @@ mod tests {
         let mut log = RotatingFile::open(&path, rotation).unwrap();
         log.write_all(b"first\n").unwrap();
         log.file.write_all(b"second\nthi").unwrap();
-        log.cut_back(b"second\nthird\n").unwrap();
+        log.truncate_partial_line(b"second\nthird\n").unwrap();
         log.write_all(b"fourth\n").unwrap();
         assert_eq!(fs::read_to_string(&path).unwrap(), "first\nsecond\nfourth\n");
     }

@@ -119,11 +119,11 @@ const MAX_CANONICAL_BYTES: usize = 32 << 10;
 #[derive(Clone)]
 pub(crate) struct Tap {
     keeps_body: bool,
-    tapped: Arc<Mutex<Tapped>>,
+    tapped: Arc<Mutex<TapState>>,
 }
 
 #[derive(Default)]
-struct Tapped {
+struct TapState {
     body: Option<Bytes>,
     /// The fields of `objectRef` that come from the body.
     reference: serde_json::Map<String, Value>,
@@ -172,7 +172,7 @@ pub(crate) struct Trail {
     id: String,
     received: String,
     known: Mutex<Option<UserAudit>>,
-    tapped: Arc<Mutex<Tapped>>,
+    tapped: Arc<Mutex<TapState>>,
     annotations: AuditAnnotations,
     /// The outcome to log if the trail is dropped; `None` once it is logged.
     end: Option<Value>,

@@ -45,13 +45,13 @@ pub(crate) const HTTP1_BUFFER: usize = 128 << 10;
 /// The memory that requests without a known user hold, by client address.
 pub(crate) struct Strangers {
     requests: Allowance,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<WaitingRequests>,
     refusals: Allowance,
 }
 
 /// The requests that have been charged.
 #[derive(Default)]
-struct Waiting {
+struct WaitingRequests {
     /// The number of the latest request.
     latest: u64,
     clients: HashMap<String, Client>,
@@ -71,7 +71,7 @@ struct Eviction {
     waker: AtomicWaker,
 }
 
-impl Waiting {
+impl WaitingRequests {
     /// Frees the room of a request, unless that has happened already.
     fn remove(&mut self, address: &str, number: u64) -> Option<Arc<Eviction>> {
         let client = self.clients.get_mut(address)?;
@@ -101,14 +101,14 @@ impl Waiting {
 }
 
 /// The room of one waiting request, which is freed when this is dropped.
-struct Room<'a> {
+struct WaitingSlot<'a> {
     strangers: &'a Strangers,
     address: String,
     number: u64,
     eviction: Arc<Eviction>,
 }
 
-impl Drop for Room<'_> {
+impl Drop for WaitingSlot<'_> {
     fn drop(&mut self) {
         self.strangers.waiting.lock().remove(&self.address, self.number);
     }
@@ -181,8 +181,8 @@ impl Strangers {
     /// Runs `work`, and charges its sender from the first wait until the user is known.
     ///
     /// # Errors
-    /// Those of `work`, or 429 in place of a wait for which the sender's share has no room, or has none any
-    /// more.
+    /// The errors of `work`, or 429 in place of a wait for which the sender's share has no room, or has none
+    /// any more.
     pub(crate) async fn serve<T>(
         &self,
         sender: &Stranger,
@@ -195,7 +195,7 @@ impl Strangers {
                 room = None;
             } else if polled.is_pending() {
                 room = room.take().or_else(|| self.admit(sender));
-                let Some(Room { eviction, .. }) = &room else {
+                let Some(WaitingSlot { eviction, .. }) = &room else {
                     return Poll::Ready(Err(too_many()));
                 };
                 eviction.waker.register(cx.waker());
@@ -223,7 +223,7 @@ impl Strangers {
             .ok_or_else(too_many)
     }
 
-    fn admit(&self, sender: &Stranger) -> Option<Room<'_>> {
+    fn admit(&self, sender: &Stranger) -> Option<WaitingSlot<'_>> {
         let address = client(sender.address);
         let mut waiting = self.waiting.lock();
         let charge = loop {
@@ -241,7 +241,7 @@ impl Strangers {
         client
             .requests
             .insert(number, (sender.cost, charge, Arc::clone(&eviction)));
-        Some(Room {
+        Some(WaitingSlot {
             strangers: self,
             address,
             number,

@@ -24,13 +24,13 @@ const MAX_BYTES: usize = 32 << 20;
 const RESPONSE_BYTES: usize = 2 << 10;
 
 /// The anonymous connections of a listener.
-pub(crate) struct Anonymous {
+pub(crate) struct AnonymousConnections {
     limit: usize,
-    open: Mutex<Open>,
+    open: Mutex<OpenConnections>,
 }
 
 #[derive(Default)]
-struct Open {
+struct OpenConnections {
     /// The number of the latest connection.
     latest: u64,
     /// The tokens that close the connections, by number.
@@ -41,7 +41,7 @@ struct Open {
     bytes: usize,
 }
 
-impl Open {
+impl OpenConnections {
     fn remove(&mut self, number: u64) -> Option<CancellationToken> {
         self.bytes -= self.large.remove(&number).unwrap_or(0);
         self.all.remove(&number)
@@ -73,7 +73,7 @@ pub(crate) struct Slot(Arc<Meter>);
 
 /// Counts the memory of one connection, while that has its [`Slot`].
 pub(crate) struct Meter {
-    anonymous: Arc<Anonymous>,
+    anonymous: Arc<AnonymousConnections>,
     number: u64,
     has_slot: AtomicBool,
     usage: Mutex<Usage>,
@@ -95,7 +95,7 @@ impl Usage {
     }
 }
 
-impl Anonymous {
+impl AnonymousConnections {
     pub(crate) fn new(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
@@ -161,7 +161,7 @@ impl Meter {
         if self.is_anonymous()
             && let Body::Full(Some(bytes)) = body
         {
-            let unsent = Unsent(self.clone(), RESPONSE_BYTES + bytes.len());
+            let unsent = UnsentCharge(self.clone(), RESPONSE_BYTES + bytes.len());
             self.update(|usage| usage.unsent += unsent.1);
             body.keep_until_sent(unsent);
         }
@@ -181,9 +181,9 @@ impl Meter {
 }
 
 /// The bytes of one response in [`Usage::unsent`].
-struct Unsent(Arc<Meter>, usize);
+struct UnsentCharge(Arc<Meter>, usize);
 
-impl Drop for Unsent {
+impl Drop for UnsentCharge {
     fn drop(&mut self) {
         self.0.update(|usage| usage.unsent -= self.1);
     }
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn the_oldest_connection_that_is_still_anonymous_makes_room() {
-        let anonymous = Anonymous::new(2);
+        let anonymous = AnonymousConnections::new(2);
         let (slot, authenticated) = anonymous.add();
         drop(slot);
         let open = [(); 3].map(|()| anonymous.add());
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn the_oldest_connection_with_much_input_or_unsent_output_makes_room() {
-        let anonymous = Anonymous::new(10);
+        let anonymous = AnonymousConnections::new(10);
         let open = [(); 5].map(|()| anonymous.add());
         let [prober, authenticated, reader, sender, newest] = open.each_ref().map(|(slot, _)| slot.meter());
         let [(_prober, spared), (slot, left), rest @ ..] = open;

@@ -81,20 +81,20 @@ impl Backlog {
                 state.progress = Instant::now();
             }
         }
-        Ok(Bytes::from_owner(Tracked(bytes, self.clone())))
+        Ok(Bytes::from_owner(TrackedFrame(bytes, self.clone())))
     }
 }
 
 /// A frame that reports when the connection has sent it.
-struct Tracked(Bytes, Backlog);
+struct TrackedFrame(Bytes, Backlog);
 
-impl AsRef<[u8]> for Tracked {
+impl AsRef<[u8]> for TrackedFrame {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
 }
 
-impl Drop for Tracked {
+impl Drop for TrackedFrame {
     fn drop(&mut self) {
         let mut state = self.1.0.lock();
         state.progress = Instant::now();

@@ -16,10 +16,10 @@ const MAX_IDLE_PER_KEY: usize = 32;
 
 /// The backend, the name in its certificate, who must have signed that, and our client certificate.
 pub(super) type Key = (Backend, String, Trust, Option<Identity>);
-type Idle = HashMap<Key, Vec<(SendRequest<Body>, Instant)>>;
+type IdleConnections = HashMap<Key, Vec<(SendRequest<Body>, Instant)>>;
 
 #[derive(Default)]
-pub(super) struct Pool(Arc<Mutex<Idle>>);
+pub(super) struct Pool(Arc<Mutex<IdleConnections>>);
 
 impl Pool {
     /// Takes the connection that was used last.

@@ -179,7 +179,7 @@ fn hash(bytes: impl AsRef<[u8]>) -> u64 {
 /// Returns the terms of a slice; `None` if it belongs to no Service.
 fn terms(json: &[u8]) -> Option<Box<[Term]>> {
     #[derive(Deserialize)]
-    struct Stored<'a> {
+    struct StoredSlice<'a> {
         metadata: Metadata,
         #[serde(borrow)]
         endpoints: Option<Vec<Endpoint<'a>>>,
@@ -203,7 +203,7 @@ fn terms(json: &[u8]) -> Option<Box<[Term]>> {
         #[serde(borrow, default, rename = "nodeName")]
         node: Cow<'a, str>,
     }
-    let Stored { metadata, endpoints } = serde_json::from_slice(json).ok()?;
+    let StoredSlice { metadata, endpoints } = serde_json::from_slice(json).ok()?;
     let mut terms = BTreeSet::from([hash(format!(
         "{}/{}",
         metadata.namespace, metadata.labels.service

@@ -44,7 +44,11 @@ impl Line {
     pub fn compressed(&self) -> &Part {
         self.compressed.get_or_init(|| {
             let mut line = Vec::new();
-            self.append(&mut line, reduced(&self.json).as_deref().unwrap_or(&self.json));
+            // If the slice cannot be reduced, the agent gets all of it.
+            self.append(
+                &mut line,
+                without_bookkeeping(&self.json).as_deref().unwrap_or(&self.json),
+            );
             COMPRESSOR.lock().compress(&line)
         })
     }
@@ -58,7 +62,7 @@ impl Line {
 
 /// Removes the bookkeeping of a slice and the UIDs of its pods. Those are random, so they would be most of
 /// the compressed line.
-fn reduced(json: &[u8]) -> serde_json::Result<Vec<u8>> {
+fn without_bookkeeping(json: &[u8]) -> serde_json::Result<Vec<u8>> {
     let mut slice: Value = serde_json::from_slice(json)?;
     keep(
         slice.get_mut("metadata"),

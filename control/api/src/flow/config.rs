@@ -14,7 +14,7 @@ use skiff_resources::value::{get, int, text};
 use super::seats::{Limits, Queuing};
 use crate::{
     request::RequestInfo,
-    storage::{Derived, Storage},
+    storage::{DerivedCache, Storage},
 };
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
@@ -26,13 +26,13 @@ const MAX_HAND_SIZE: usize = 16;
 type Objects = Arc<Vec<Arc<Value>>>;
 
 /// The stored configuration.
-pub(super) struct Sources([Derived<Vec<Arc<Value>>>; 2]);
+pub(super) struct Sources([DerivedCache<Vec<Arc<Value>>>; 2]);
 
 impl Default for Sources {
     fn default() -> Self {
         Self(
             ["flowschemas", "prioritylevelconfigurations"]
-                .map(|plural| Derived::new(GROUP, plural, <[_]>::to_vec)),
+                .map(|plural| DerivedCache::new(GROUP, plural, <[_]>::to_vec)),
         )
     }
 }

@@ -67,9 +67,9 @@ impl Class {
 }
 
 /// A place in a queue, or the seats of a running request. Dropping it gives them up.
-pub(crate) struct Permit(Held);
+pub(crate) struct Permit(PermitKind);
 
-enum Held {
+enum PermitKind {
     Level(Arc<Mutex<Seats>>, Ticket),
     Heartbeat(heartbeat::Seats, heartbeat::Seat),
 }
@@ -77,8 +77,8 @@ enum Held {
 impl Drop for Permit {
     fn drop(&mut self) {
         match &self.0 {
-            Held::Level(seats, ticket) => seats.lock().leave(ticket),
-            Held::Heartbeat(seats, seat) => seats.leave(seat),
+            PermitKind::Level(seats, ticket) => seats.lock().leave(ticket),
+            PermitKind::Heartbeat(seats, seat) => seats.leave(seat),
         }
     }
 }
@@ -131,7 +131,7 @@ impl FlowControl {
         let metrics = self.metrics(storage);
         if let Some(seat) = self.heartbeats.enter(call) {
             metrics.dispatched(schema);
-            return Ok(Some(Permit(Held::Heartbeat(self.heartbeats.clone(), seat))));
+            return Ok(Some(Permit(PermitKind::Heartbeat(self.heartbeats.clone(), seat))));
         }
         let refuse = |reason| {
             metrics.rejected(schema, reason);
@@ -145,7 +145,7 @@ impl FlowControl {
         let width = width(storage, call);
         let tenant = tenant(call);
         let admission = self.seats.lock().enter(&schema.level, flow, tenant, width);
-        let permit = |ticket| Permit(Held::Level(self.seats.clone(), ticket));
+        let permit = |ticket| Permit(PermitKind::Level(self.seats.clone(), ticket));
         let permit = match admission {
             Admission::Exempt => return Ok(None),
             Admission::Refused(reason) => return Err(refuse(reason)),

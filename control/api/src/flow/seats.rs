@@ -50,7 +50,7 @@ pub(super) struct Ticket {
     tenant: u64,
     width: usize,
     is_on_reserve: bool,
-    /// Its queue and its number there, if it had to wait.
+    /// The request's queue and its number there, if it had to wait.
     place: Option<(u64, u64)>,
 }
 

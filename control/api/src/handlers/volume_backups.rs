@@ -80,7 +80,10 @@ async fn access(
         ))
     })?;
     if wants_names {
-        let names = admitting(app, namespace).await?.into_iter().map(|(name, _)| name);
+        let names = usable_repositories(app, namespace)
+            .await?
+            .into_iter()
+            .map(|(name, _)| name);
         return response::json(&Vec::from_iter(names));
     }
     let name = repository(&placement, &request).ok_or_else(|| {
@@ -177,7 +180,10 @@ fn repository(placement: &Placement, request: &AccessRequest) -> Option<String> 
 }
 
 /// Returns the repositories that a namespace may use. One whose Secret is invalid has no definition.
-async fn admitting(app: &App, namespace: &str) -> Result<Vec<(String, Option<Definition>)>, Status> {
+async fn usable_repositories(
+    app: &App,
+    namespace: &str,
+) -> Result<Vec<(String, Option<Definition>)>, Status> {
     let secrets = app
         .registry
         .any_version("", "secrets")
@@ -236,7 +242,7 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
     let mut listing = Listing::default();
     let mut definitions = Vec::new();
     if only.is_empty() {
-        for (name, definition) in admitting(app, &namespace).await? {
+        for (name, definition) in usable_repositories(app, &namespace).await? {
             match definition {
                 Some(definition) => definitions.push((name, definition)),
                 None => listing.problems.push((name, "its Secret is invalid".into())),
@@ -272,8 +278,8 @@ async fn list_one(
 ) -> Result<Listing, Status> {
     // A namespace has one place in the repository's queue, however often it asks.
     let turns = (
-        turn(format!("{name}/{namespace}"), 1).await?,
-        turn(name.clone(), LISTINGS_PER_REPOSITORY).await?,
+        wait_for_turn(format!("{name}/{namespace}"), 1).await?,
+        wait_for_turn(name.clone(), LISTINGS_PER_REPOSITORY).await?,
     );
     let listed = spawn_blocking(move || {
         let _turns = turns;
@@ -284,7 +290,7 @@ async fn list_one(
     listed.await.map_err(Status::internal)
 }
 
-async fn turn(queue: String, places: usize) -> Result<OwnedSemaphorePermit, Status> {
+async fn wait_for_turn(queue: String, places: usize) -> Result<OwnedSemaphorePermit, Status> {
     static QUEUES: Mutex<BTreeMap<String, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
     QUEUES.lock().retain(|_, queue| Arc::strong_count(queue) > 1);
     let queue = Arc::clone(

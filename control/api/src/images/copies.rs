@@ -135,7 +135,7 @@ async fn repair(
         }
         if let Some(node) = add(service, &image).await {
             let is_whole = true;
-            note(service, &image, &node, is_whole).await?;
+            record_copy(service, &image, &node, is_whole).await?;
             info!(node, digest = image.digest, "copied an image");
         } else {
             failed.insert(attempt);
@@ -145,7 +145,7 @@ async fn repair(
 }
 
 /// Records the state of a copy, unless the image has changed.
-async fn note(service: &ImageService, seen: &Image, node: &str, is_whole: bool) -> Result<(), Status> {
+async fn record_copy(service: &ImageService, seen: &Image, node: &str, is_whole: bool) -> Result<(), Status> {
     catalog::update(service.storage.store(), |edit| {
         let current = edit.get::<Image>(&seen.digest)?;
         let Some(mut image) = current.filter(|image| image.pin == seen.pin && image.blobs == seen.blobs)
@@ -190,7 +190,7 @@ async fn audit(service: &ImageService) -> Result<(), Status> {
                     is_whole,
                     "a node's copy of an image has changed"
                 );
-                note(service, image, node, is_whole).await?;
+                record_copy(service, image, node, is_whole).await?;
             }
         }
     }

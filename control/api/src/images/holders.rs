@@ -37,9 +37,9 @@ const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
 /// The nodes that did not answer lately. They stay Ready for a while, and each request would wait for them.
 #[derive(Default)]
-pub(super) struct Unreachable(Mutex<HashMap<String, Instant>>);
+pub(super) struct UnreachableNodes(Mutex<HashMap<String, Instant>>);
 
-impl Unreachable {
+impl UnreachableNodes {
     fn set_failed(&self, node: &str, has_failed: bool) {
         let mut nodes = self.0.lock();
         nodes.retain(|name, since| name != node && since.elapsed() < PENALTY);
@@ -112,7 +112,7 @@ pub(super) fn candidates(service: &ImageService) -> Result<Vec<String>, Status> 
 
 /// A transfer stream to a node.
 pub(super) struct Link<'a> {
-    unreachable: &'a Unreachable,
+    unreachable: &'a UnreachableNodes,
     pub node: String,
     /// A digest of the user, since a name may not fit into a header.
     tenant: String,

@@ -27,7 +27,7 @@ pub(crate) use self::{
     distribution::failure,
     route::{authorize, is_distribution, is_ours, prepare},
 };
-use self::{holders::Unreachable, route::Route};
+use self::{holders::UnreachableNodes, route::Route};
 use crate::{
     dialer::Dialer,
     request::{Call, body},
@@ -40,7 +40,7 @@ use crate::{
 pub(crate) struct ImageService {
     storage: Storage,
     dialer: Arc<Dialer>,
-    unreachable: Unreachable,
+    unreachable: UnreachableNodes,
     /// Whether the distribution API answers other machines.
     is_exposed: bool,
 }
@@ -50,7 +50,7 @@ impl ImageService {
         Self {
             storage,
             dialer,
-            unreachable: Unreachable::default(),
+            unreachable: UnreachableNodes::default(),
             is_exposed,
         }
     }

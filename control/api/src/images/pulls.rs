@@ -44,7 +44,7 @@ impl Record for Tag {
 /// The readers and holders of an image, stored under `REPOSITORY@DIGEST`. Both lists have their oldest entry
 /// first.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-struct Pulled {
+struct PullRecord {
     /// See [`Tag::namespace`].
     namespace: String,
     /// The fingerprints of the credentials with which a registry has served this digest.
@@ -54,11 +54,11 @@ struct Pulled {
     added: Timestamp,
 }
 
-impl Record for Pulled {
+impl Record for PullRecord {
     const PREFIX: &'static str = "/skiff-image-pulls/digests/";
 }
 
-impl Pulled {
+impl PullRecord {
     fn add_node(&mut self, node: &str, now: Timestamp) {
         let is_recent = now.duration_since(self.added).abs() < NODE_TURNOVER;
         if (self.nodes.len() < MAX_NODES || !is_recent) && push_new(&mut self.nodes, node, MAX_NODES) {
@@ -97,7 +97,7 @@ pub(super) async fn report(service: &ImageService, node: &str, report: &PullRepo
     let digests: Vec<&String> = digests.take_while(|digest| is_digest(digest)).collect();
     let note_pull = |edit: &mut Edit| {
         digests.iter().try_for_each(|digest| {
-            note(store, edit, report, digest, |pulled| {
+            record_digest(store, edit, report, digest, |pulled| {
                 pulled.nodes.retain(|known| holders::exists(service, known));
                 pulled.add_node(node, Timestamp::now());
                 if let Some(grant) = &access.granted {
@@ -140,14 +140,14 @@ pub(super) async fn recall(service: &ImageService, recall: &Recall) -> Result<Op
     let Some(digest) = digest_of(store, &recall.name)? else {
         return Ok(None);
     };
-    let pulled = catalog::get::<Pulled>(store, &with_digest(&recall.name, &digest))?;
-    let is_granted = |pulled: &Pulled| {
+    let pulled = catalog::get::<PullRecord>(store, &with_digest(&recall.name, &digest))?;
+    let is_granted = |pulled: &PullRecord| {
         pulled
             .grants
             .iter()
             .any(|grant| recall.fingerprints.contains(grant))
     };
-    let Some(Pulled { mut nodes, .. }) = pulled.filter(is_granted) else {
+    let Some(PullRecord { mut nodes, .. }) = pulled.filter(is_granted) else {
         return Ok(None);
     };
     nodes.retain(|node| !holders::is_lost(service, node));
@@ -176,21 +176,21 @@ fn digest_of(store: &Store, name: &str) -> Result<Option<String>, Status> {
 }
 
 /// Changes or creates the record of a digest in the report's repository.
-fn note(
+fn record_digest(
     store: &Store,
     edit: &mut Edit,
     report: &PullReport,
     digest: &str,
-    change: impl FnOnce(&mut Pulled),
+    change: impl FnOnce(&mut PullRecord),
 ) -> Result<(), Status> {
     let name = with_digest(&report.name, digest);
-    let known = edit.get::<Pulled>(&name)?;
+    let known = edit.get::<PullRecord>(&name)?;
     if known.is_none() {
-        make_room::<Pulled>(store, edit)?;
+        make_room::<PullRecord>(store, edit)?;
     }
-    let mut pulled = known.clone().unwrap_or_else(|| Pulled {
+    let mut pulled = known.clone().unwrap_or_else(|| PullRecord {
         namespace: report.namespace.clone(),
-        ..Pulled::default()
+        ..PullRecord::default()
     });
     change(&mut pulled);
     if known.as_ref() != Some(&pulled) {
@@ -207,13 +207,13 @@ async fn revoke(store: &Store, PullReport { name, access, .. }: &PullReport) -> 
     }
     catalog::update(store, |edit| {
         let requested = digest_of(store, name)?.map(|digest| with_digest(name, &digest));
-        for (image, listed) in catalog::list::<Pulled>(store, &with_digest(name, ""))? {
+        for (image, listed) in catalog::list::<PullRecord>(store, &with_digest(name, ""))? {
             let is_refused = |grant: &String| {
                 access.denied.contains(grant)
                     || (requested.as_ref() == Some(&image) && access.not_found.contains(grant))
             };
             if listed.grants.iter().any(is_refused)
-                && let Some(mut pulled) = edit.get::<Pulled>(&image)?
+                && let Some(mut pulled) = edit.get::<PullRecord>(&image)?
             {
                 pulled.grants.retain(|grant| !is_refused(grant));
                 edit.put(&image, &pulled)?;
@@ -226,7 +226,7 @@ async fn revoke(store: &Store, PullReport { name, access, .. }: &PullReport) -> 
 
 /// The field that both kinds of records have.
 #[derive(Deserialize)]
-struct Owned {
+struct RecordOwner {
     namespace: String,
 }
 
@@ -238,7 +238,9 @@ fn make_room<R: Record>(store: &Store, edit: &mut Edit) -> Result<(), Status> {
     let mut entries = catalog::entries(store, R::PREFIX)?;
     entries.sort_by_key(|entry| entry.mod_revision);
     let owned = entries.iter().map(|entry| {
-        let owner = serde_json::from_slice(&entry.value).map(|owned: Owned| owned.namespace);
+        // An unreadable record is of no use to any pull. It counts for no namespace, so it displaces no
+        // tenant's.
+        let owner = serde_json::from_slice(&entry.value).map(|owned: RecordOwner| owned.namespace);
         (owner.unwrap_or_default(), &entry.key[R::PREFIX.len()..])
     });
     for name in surplus(owned) {
@@ -275,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_full_list_takes_a_new_node_only_now_and_then() {
-        let mut pulled = Pulled::default();
+        let mut pulled = PullRecord::default();
         let now = Timestamp::now();
         for node in 0..100 {
             pulled.add_node(&node.to_string(), now);

@@ -25,7 +25,7 @@ const TURN_BYTES: usize = 16 << 10;
 /// prolong it.
 static TURNS: Semaphore = Semaphore::const_new(8);
 
-pub(super) struct Metered {
+pub(super) struct MeteredStream {
     pub(super) stream: TcpStream,
     meter: Arc<Meter>,
     /// The bytes that are left of the current turn.
@@ -34,7 +34,7 @@ pub(super) struct Metered {
     next_turn: Option<oneshot::Receiver<()>>,
 }
 
-impl Metered {
+impl MeteredStream {
     pub(super) fn new(stream: TcpStream, meter: Arc<Meter>) -> Self {
         Self {
             stream,
@@ -61,7 +61,7 @@ fn queue_for_turn() -> oneshot::Receiver<()> {
     begun
 }
 
-impl AsyncRead for Metered {
+impl AsyncRead for MeteredStream {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -89,7 +89,7 @@ impl AsyncRead for Metered {
     }
 }
 
-impl AsyncWrite for Metered {
+impl AsyncWrite for MeteredStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }

@@ -21,20 +21,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
 use tokio_util::task::TaskTracker;
 
-use metered::Metered;
+use metered::MeteredStream;
 use node_socket::NodeSocket;
 
 use crate::{
     app::App,
     budget::strangers::{HTTP1_BUFFER, HTTP2_WINDOW},
     connection::{
-        anonymous::{Anonymous, Slot},
+        anonymous::{AnonymousConnections, Slot},
         backlog::Backlogs,
         shards,
         timeouts::{Activity, Hold},
     },
     filters::{self, Peer},
-    handlers::stream::leader::{Client, Relayed},
+    handlers::stream::leader::{Client, RelayedConnection},
     members::BoxStream,
     tunnels::holding,
 };
@@ -75,7 +75,7 @@ pub(crate) fn connection_share() -> usize {
 /// Serves the connections of a listener until the server stops.
 pub(crate) async fn accept(listener: TcpListener, acceptor: TlsAcceptor, app: Arc<App>, tasks: TaskTracker) {
     let stop = app.stop.clone();
-    let anonymous = Anonymous::new(connection_share());
+    let anonymous = AnonymousConnections::new(connection_share());
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => return,
@@ -160,12 +160,12 @@ async fn handshake(
     slot: &Slot,
     acceptor: &TlsAcceptor,
     timeout: Duration,
-) -> io::Result<TlsStream<Metered>> {
+) -> io::Result<TlsStream<MeteredStream>> {
     let stream = TcpStream::from_std(stream)?;
     // These options fail only on a connection that is already broken, which the handshake reports.
     let _ = stream.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
-    let stream = Metered::new(stream, slot.meter());
+    let stream = MeteredStream::new(stream, slot.meter());
     let handshake = acceptor.accept_with(stream, |tls| tls.set_buffer_limit(Some(TLS_BUFFER)));
     tokio::time::timeout(timeout, handshake).await?
 }
@@ -177,7 +177,7 @@ fn register_here(stream: &mut TcpStream) -> io::Result<()> {
 }
 
 /// Serves a client that another member relays, for as long as the relaying server is a member.
-fn serve_relayed(Relayed(client, upgraded): Relayed, member: Arc<Peer>, app: &Arc<App>) {
+fn serve_relayed(RelayedConnection(client, upgraded): RelayedConnection, member: Arc<Peer>, app: &Arc<App>) {
     let remote = Arc::new(Peer::of(
         client.certificate.as_ref(),
         SocketAddr::new(client.address, 0),
@@ -222,7 +222,7 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
             if answer.status() == http::StatusCode::SWITCHING_PROTOCOLS {
                 remote.is_upgraded.store(true, Ordering::Relaxed);
             }
-            if let Some(relayed) = answer.extensions_mut().remove::<Relayed>() {
+            if let Some(relayed) = answer.extensions_mut().remove::<RelayedConnection>() {
                 serve_relayed(relayed, remote, &app);
             }
             if let Some(meter) = &meter {
@@ -261,12 +261,14 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
             // Open watches would keep sending data to a client whose access is revoked.
             () = key.revoked(&revoking) => return,
             () = backlogs.stalled_for(timeouts.unread) => {
-                tracing::debug!(%peer, "closed a connection with an unread response"); return;
+                tracing::debug!(%peer, "closed a connection with an unread response");
+                return;
             }
             () = stop.cancelled(), if !is_closing => {}
             () = activity.idle_for(period) => {
                 if is_closing {
-                    tracing::debug!(%peer, "closed an idle connection"); return;
+                    tracing::debug!(%peer, "closed an idle connection");
+                    return;
                 }
             }
         }

@@ -17,7 +17,7 @@ use skiff_socket::DeadPeerDetector;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
-use super::Metered;
+use super::MeteredStream;
 use crate::filters::Peer;
 
 /// How long a node may leave data unacknowledged. A running agent closes its end sooner, and one on a paused
@@ -26,13 +26,13 @@ const DEAD_PEER_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// A connection from a node.
 pub(super) struct NodeSocket {
-    tls: Box<TlsStream<Metered>>,
+    tls: Box<TlsStream<MeteredStream>>,
     peer: Arc<Peer>,
     detector: DeadPeerDetector,
 }
 
 impl NodeSocket {
-    pub(super) fn new(tls: Box<TlsStream<Metered>>, peer: Arc<Peer>) -> Self {
+    pub(super) fn new(tls: Box<TlsStream<MeteredStream>>, peer: Arc<Peer>) -> Self {
         let detector = DeadPeerDetector::new(DEAD_PEER_TIMEOUT);
         Self { tls, peer, detector }
     }

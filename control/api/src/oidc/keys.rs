@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde_json::Value;
 use skiff_auth::{
     User,
-    oidc::{Authenticator, Issuer, KeySet, OidcError, Unverified},
+    oidc::{Authenticator, Issuer, KeySet, OidcError, UnverifiedToken},
 };
 use skiff_http::outside::{self, Client, Deadline, Options};
 use skiff_socket::tls::Authorities;
@@ -76,7 +76,7 @@ enum FetchError {
 
 /// The state after the latest fetch.
 #[derive(Default)]
-struct Fetched {
+struct FetchState {
     /// The number of the last fetch that has ended.
     count: u64,
     /// From the last fetch that succeeded.
@@ -89,7 +89,7 @@ pub(super) struct Attempt {
     verdict: Result<User, OidcError>,
     /// The number of the first fetch that begins after the token's arrival.
     next: u64,
-    fetched: watch::Receiver<Fetched>,
+    fetched: watch::Receiver<FetchState>,
 }
 
 /// The keys of one issuer.
@@ -97,7 +97,7 @@ pub(super) struct IssuerKeys {
     issuer: Issuer,
     /// Counts the fetches that have begun.
     begun: AtomicU64,
-    fetched: watch::Sender<Fetched>,
+    fetched: watch::Sender<FetchState>,
     wanted: Notify,
 }
 
@@ -112,7 +112,7 @@ impl IssuerKeys {
     }
 
     /// Verifies one of this issuer's tokens with the known keys.
-    pub(super) fn attempt(&self, authenticator: &Authenticator, token: &Unverified<'_>) -> Attempt {
+    pub(super) fn attempt(&self, authenticator: &Authenticator, token: &UnverifiedToken<'_>) -> Attempt {
         Attempt {
             // A fetch that is under way may have been answered before the key was published.
             next: self.begun.load(Ordering::SeqCst) + 1,
@@ -121,7 +121,7 @@ impl IssuerKeys {
         }
     }
 
-    fn verify(&self, authenticator: &Authenticator, token: &Unverified<'_>) -> Result<User, OidcError> {
+    fn verify(&self, authenticator: &Authenticator, token: &UnverifiedToken<'_>) -> Result<User, OidcError> {
         let keys = self.fetched.borrow().keys.clone();
         authenticator.verify(token, &keys, meta::now())
     }
@@ -151,7 +151,7 @@ impl IssuerKeys {
                 return Some(Err(VerifyError::Timeout));
             }
             let is_last = fetched.borrow().count >= next;
-            verdict = self.verify(authenticator, &Unverified::parse(token)?);
+            verdict = self.verify(authenticator, &UnverifiedToken::parse(token)?);
             if is_last {
                 break;
             }

@@ -15,7 +15,10 @@ use futures::future::{join, join_all};
 pub use skiff_auth::oidc::{ALGORITHMS, Rules};
 use skiff_auth::{
     User,
-    oidc::{Anonymous, Authenticator, Configuration, FileError, Unverified, has_certificate, is_issuer_url},
+    oidc::{
+        AnonymousAccess, Authenticator, Configuration, FileError, UnverifiedToken, has_certificate,
+        is_issuer_url,
+    },
 };
 
 use crate::storage::Storage;
@@ -67,7 +70,7 @@ pub enum ConfigError {
 /// The authenticators in force.
 pub(crate) struct Oidc {
     issuers: ArcSwap<Vec<(Authenticator, Arc<IssuerKeys>)>>,
-    anonymous: Anonymous,
+    anonymous: AnonymousAccess,
     /// The AuthenticationConfiguration, with the content that it had at the start.
     file: Option<(PathBuf, Vec<u8>)>,
 }
@@ -94,8 +97,8 @@ impl Oidc {
     /// Whether a request for this path may come without credentials.
     pub(crate) fn allows_anonymous(&self, path: &str) -> bool {
         match &self.anonymous {
-            Anonymous::Everywhere => true,
-            Anonymous::Only(paths) => paths.iter().any(|allowed| allowed == path),
+            AnonymousAccess::Everywhere => true,
+            AnonymousAccess::Only(paths) => paths.iter().any(|allowed| allowed == path),
         }
     }
 
@@ -103,7 +106,7 @@ impl Oidc {
     pub(crate) async fn verify(&self, token: &[u8]) -> Option<Result<User, VerifyError>> {
         let issuers = self.issuers.load_full();
         let (authenticator, keys, attempt) = {
-            let parsed = Unverified::parse(token)?;
+            let parsed = UnverifiedToken::parse(token)?;
             let (authenticator, keys) = issuers
                 .iter()
                 .find(|(authenticator, _)| authenticator.recognizes(&parsed))?;

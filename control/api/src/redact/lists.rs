@@ -12,7 +12,7 @@ use sha2::{Digest as _, Sha256};
 use skiff_resources::Resource;
 
 use crate::{
-    recent::Recent,
+    recent::RecentCache,
     response::gzip::{self, Compressor, Part},
     storage::{List, Object, Storage, api_version_of},
 };
@@ -23,17 +23,17 @@ const CACHE_BYTES: usize = 4 << 20;
 const RUN_ITEMS: usize = 64;
 
 /// The compressed runs, by their [`fingerprint`].
-pub(crate) struct SharedLists(Mutex<Recent<[u8; 32], Part>>);
+pub(crate) struct SharedLists(Mutex<RecentCache<[u8; 32], Part>>);
 
 impl Default for SharedLists {
     fn default() -> Self {
-        Self(Mutex::new(Recent::new(CACHE_BYTES)))
+        Self(Mutex::new(RecentCache::new(CACHE_BYTES)))
     }
 }
 
 impl SharedLists {
     /// Whether a redacted list is one that all nodes read, and is long enough to gain from compression.
-    pub(crate) fn suits(resource: &Resource, list: &List) -> bool {
+    pub(crate) fn is_worth_sharing(resource: &Resource, list: &List) -> bool {
         (resource.is("", "nodes") || resource.is("", "services")) && list.items.len() >= RUN_ITEMS / 2
     }
 

@@ -218,11 +218,11 @@ impl Registry {
             wanted.insert(target.key());
             put(self, &target, object).await?;
         }
-        self.drop_slices_but(&wanted).await
+        self.delete_other_slices(&wanted).await
     }
 
     /// Deletes the slices of servers on ports that no server has any more.
-    async fn drop_slices_but(&self, wanted: &BTreeSet<bytes::Bytes>) -> Result<(), Status> {
+    async fn delete_other_slices(&self, wanted: &BTreeSet<bytes::Bytes>) -> Result<(), Status> {
         let Some(slices) = self.resource("discovery.k8s.io", "v1", "endpointslices") else {
             return Ok(());
         };
@@ -260,7 +260,7 @@ async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Res
             if object["metadata"]["annotations"].is_null() && !annotations.is_null() {
                 meta::metadata(&mut object).insert("annotations".into(), annotations.clone());
             }
-            if says_the_same(&live, &object) {
+            if has_same_content(&live, &object) {
                 return Ok(());
             }
             for field in ["uid", "creationTimestamp", "managedFields"] {
@@ -284,7 +284,7 @@ async fn put(registry: &Registry, target: &Target<'_>, mut object: Value) -> Res
     Ok(())
 }
 
-fn says_the_same(a: &Value, b: &Value) -> bool {
+fn has_same_content(a: &Value, b: &Value) -> bool {
     ["/subsets", "/endpoints", "/ports", "/metadata/annotations"]
         .iter()
         .all(|field| a.pointer(field) == b.pointer(field))

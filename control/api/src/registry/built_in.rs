@@ -191,7 +191,8 @@ async fn mark_range_ready(registry: &Registry) -> Result<(), Status> {
     }
 }
 
-/// It has no selector and no endpoints: every node answers at this address itself.
+/// Returns the Service of cluster DNS. It has no selector and no endpoints: every node answers at this
+/// address itself.
 fn dns_service(ranges: DualRange) -> Value {
     let address = Ipv4Addr::from_bits(ranges.v4.network().to_bits().saturating_add(DNS_OFFSET));
     let (key, value) = cluster_dns::LABEL;

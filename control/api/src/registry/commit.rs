@@ -123,7 +123,7 @@ impl<'a> Attempts<'a> {
 pub struct Written {
     /// The object as it goes on the wire.
     pub bytes: Bytes,
-    /// The same, parsed.
+    /// The object, parsed.
     pub value: Arc<Value>,
     /// Whether the object is new.
     pub created: bool,

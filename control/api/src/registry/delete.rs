@@ -28,7 +28,7 @@ use crate::{
 /// The propagation policy for the dependents of a deleted object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Propagation {
-    /// They lose their owner and stay.
+    /// The dependents lose their owner and stay.
     Orphan,
     /// The dependents are deleted after their owner.
     Background,

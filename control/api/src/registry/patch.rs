@@ -35,7 +35,7 @@ pub enum PatchFormat {
 const ACCEPTED: &str = "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml, \
                         application/strategic-merge-patch+json";
 
-/// The same for a custom resource, which has no patch strategies.
+/// The patch formats of a custom resource, which has no patch strategies.
 const ACCEPTED_BY_CUSTOM: &str =
     "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
 
@@ -58,9 +58,9 @@ impl PatchFormat {
 /// A patch as sent.
 #[derive(Clone, Debug)]
 pub struct Patch {
-    /// Its format.
+    /// The format of the patch.
     pub format: PatchFormat,
-    /// Its text.
+    /// The text of the patch.
     pub body: Bytes,
     /// `force`: take fields from other managers (server-side apply).
     pub force: bool,

@@ -11,12 +11,12 @@ use crate::{
 
 /// A request between the two phases of admission.
 #[must_use = "the validating phase has not run"]
-pub(crate) struct Mutated<'a> {
+pub(crate) struct MutatedPayload<'a> {
     chain: &'a Chain,
     attributes: Attributes<'a>,
 }
 
-impl Mutated<'_> {
+impl MutatedPayload<'_> {
     /// Runs the validating phase. Returns the context for the writes that follow, which webhooks and policies
     /// do not see again.
     pub(crate) async fn validate(self, body: &Value, old: Option<&Value>) -> Result<RequestContext, Status> {
@@ -34,7 +34,7 @@ impl Mutated<'_> {
 
 impl Registry {
     /// Passes the body of a subresource through both phases of admission, and returns the result of
-    /// [`Mutated::validate`].
+    /// [`MutatedPayload::validate`].
     pub(crate) async fn admit_payload(
         &self,
         ctx: &RequestContext,
@@ -56,7 +56,7 @@ impl Registry {
         (operation, subresource): (Operation, &'a str),
         body: &mut Value,
         old: Option<&'a Value>,
-    ) -> Result<Mutated<'a>, Status> {
+    ) -> Result<MutatedPayload<'a>, Status> {
         let resource = target.resource;
         let row = resource.subresources.iter().find(|row| row.name == subresource);
         let kind = resource.kind_of(row.ok_or_else(Status::no_such_path)?);
@@ -81,7 +81,7 @@ impl Registry {
             ..Attributes::create(self, ctx, resource, target.namespace)
         };
         self.admission.mutate(&attributes, body).await?;
-        Ok(Mutated {
+        Ok(MutatedPayload {
             chain: &self.admission,
             attributes,
         })

@@ -28,7 +28,7 @@ struct Update<'a> {
 }
 
 /// An admitted update that is ready to be committed.
-struct Planned {
+struct PlannedUpdate {
     old: Arc<Value>,
     new: Value,
     warnings: Vec<String>,
@@ -127,7 +127,7 @@ impl Registry {
             match outcome {
                 None => {}
                 Some(Outcome::Nothing(written)) => return Ok(written),
-                Some(Outcome::Written(committed, Planned { new, warnings, .. })) => {
+                Some(Outcome::Written(committed, PlannedUpdate { new, warnings, .. })) => {
                     let entry = committed.entries.into_iter().next().flatten();
                     return Written::stored(self, target.resource, entry, new, Effect::Updated, warnings)
                         .await;
@@ -175,7 +175,7 @@ impl Registry {
         update: &Update<'_>,
         entry: Result<Entry, Status>,
         change: &mut impl FnMut(&Arc<Value>) -> Result<Value, Status>,
-    ) -> Result<Plan<Written, Planned>, Status> {
+    ) -> Result<Plan<Written, PlannedUpdate>, Status> {
         let entry = entry?;
         let resource = update.target.resource;
         let stored = self.parse(&entry)?;
@@ -237,7 +237,7 @@ impl Registry {
             txn.ops.push(Op::Put(entry.key, value));
         }
         allocation.into_txn(&mut txn);
-        Ok(Plan::Write(txn, Planned { old, new, warnings }))
+        Ok(Plan::Write(txn, PlannedUpdate { old, new, warnings }))
     }
 
     /// Runs defaults, field tracking, admission and the strategy over a changed object. Returns the warnings,

@@ -30,17 +30,17 @@ impl Body {
     /// Keeps `charge` until the connection has sent or dropped the bytes of a buffered body, which may be
     /// after it has dropped the body.
     pub(crate) fn keep_until_sent(&mut self, charge: impl Send + 'static) {
-        struct Charged<T> {
+        struct ChargedBytes<T> {
             bytes: Bytes,
             _charge: T,
         }
-        impl<T> AsRef<[u8]> for Charged<T> {
+        impl<T> AsRef<[u8]> for ChargedBytes<T> {
             fn as_ref(&self) -> &[u8] {
                 &self.bytes
             }
         }
         if let Self::Full(Some(bytes)) = self {
-            *bytes = Bytes::from_owner(Charged {
+            *bytes = Bytes::from_owner(ChargedBytes {
                 bytes: std::mem::take(bytes),
                 _charge: charge,
             });

@@ -120,12 +120,12 @@ pub(crate) fn with_type(
     let mut response = plain(Body::full(bytes), content_type);
     *response.status_mut() = StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     if encoded {
-        say_gzip(&mut response);
+        mark_as_gzip(&mut response);
     }
     response
 }
 
-fn say_gzip(response: &mut Response<Body>) {
+fn mark_as_gzip(response: &mut Response<Body>) {
     let out = response.headers_mut();
     out.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     out.insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
@@ -139,7 +139,7 @@ pub(crate) fn stream(
 ) -> Response<Body> {
     let mut response = plain(Body::stream(pieces), content_type);
     if gzip {
-        say_gzip(&mut response);
+        mark_as_gzip(&mut response);
     }
     response
 }
@@ -176,7 +176,7 @@ pub(crate) fn pieces(size: usize, pieces: impl Iterator<Item = Bytes> + Send + '
 }
 
 /// Whether this client gets the stored JSON bytes unchanged.
-pub(crate) fn is_sent_as_it_is(headers: &HeaderMap, query: &Query) -> bool {
+pub(crate) fn is_sent_unchanged(headers: &HeaderMap, query: &Query) -> bool {
     !takes_gzip(headers) && !wants_pretty(headers, query)
 }
 

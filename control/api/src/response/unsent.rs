@@ -11,25 +11,25 @@ use tokio_util::task::AbortOnDropHandle;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A value that is consumed in chunks, and dropped when the consumer stalls.
-pub(crate) struct Unsent<T> {
-    held: Arc<Mutex<Held<T>>>,
+pub(crate) struct UnsentValue<T> {
+    held: Arc<Mutex<UnsentState<T>>>,
     _timer: AbortOnDropHandle<()>,
 }
 
-struct Held<T> {
+struct UnsentState<T> {
     rest: Option<T>,
     taken: Instant,
 }
 
-impl<T: Send + 'static> Unsent<T> {
+impl<T: Send + 'static> UnsentValue<T> {
     /// Needs a running tokio runtime.
     #[expect(clippy::disallowed_methods, reason = "the task is the timer of one response")]
     pub(crate) fn new(all: T) -> Self {
-        let held = Arc::new(Mutex::new(Held {
+        let held = Arc::new(Mutex::new(UnsentState {
             rest: Some(all),
             taken: Instant::now(),
         }));
-        let timer = tokio::spawn(let_go(held.clone()));
+        let timer = tokio::spawn(drop_when_stalled(held.clone()));
         Self {
             held,
             _timer: AbortOnDropHandle::new(timer),
@@ -44,7 +44,7 @@ impl<T: Send + 'static> Unsent<T> {
     }
 }
 
-async fn let_go<T>(held: Arc<Mutex<Held<T>>>) {
+async fn drop_when_stalled<T>(held: Arc<Mutex<UnsentState<T>>>) {
     loop {
         let end = held.lock().taken + STALL_TIMEOUT;
         sleep_until(end).await;
@@ -64,7 +64,7 @@ mod tests {
     async fn who_takes_nothing_for_a_minute_gets_no_more() {
         let all: Arc<[u32]> = Arc::new([1, 2, 3]);
         let rest = (all.clone(), 0..3);
-        let unsent = Unsent::new(rest);
+        let unsent = UnsentValue::new(rest);
         let take = || unsent.take(|(all, places)| places.next().map(|place| all[place]));
         for expected in [1, 2] {
             tokio::time::sleep(STALL_TIMEOUT * 9 / 10).await;

@@ -74,12 +74,12 @@ impl Catalog {
 }
 
 /// The current catalog, readable without a lock and watchable.
-pub(super) struct Published {
+pub(super) struct CurrentCatalog {
     current: ArcSwap<Catalog>,
     changes: watch::Sender<Arc<Catalog>>,
 }
 
-impl Default for Published {
+impl Default for CurrentCatalog {
     fn default() -> Self {
         let catalog = Arc::new(Catalog::new(0, Vec::new()));
         Self {
@@ -89,7 +89,7 @@ impl Default for Published {
     }
 }
 
-impl Published {
+impl CurrentCatalog {
     pub(super) fn current(&self) -> Arc<Catalog> {
         self.current.load_full()
     }
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_custom_resource_may_share_its_name_with_a_built_in_one_and_is_freed_when_replaced() {
-        let published = Published::default();
+        let published = CurrentCatalog::default();
         let mut changes = published.subscribe();
         let mut custom = skiff_resources::find("", "v1", "pods").unwrap().clone();
         custom.group = "example.com".into();

@@ -19,10 +19,10 @@ use super::{
     file_key::{FileKeys, KeyError},
     meta,
     outline::{Outline, Selection},
-    parsed::{Origin, Parsed},
+    parsed::{Origin, ParsedCache},
     seal::Seal,
     unreadable::{self, Findings, Location},
-    verified::Verified,
+    verified::VerificationCache,
 };
 use crate::status::{Status, invalid_value};
 
@@ -48,9 +48,9 @@ enum DecodeError {
 /// Encodes, seals, opens and parses.
 pub(crate) struct Codec {
     pub(crate) seal: Seal,
-    pub(super) parsed: Parsed,
+    pub(super) parsed: ParsedCache,
     pub(crate) findings: Findings,
-    verified: Verified,
+    verified: VerificationCache,
     store: Store,
 }
 
@@ -62,9 +62,9 @@ impl Codec {
         };
         Ok(Self {
             seal: Seal::new(keys, store.clone()),
-            parsed: Parsed::default(),
+            parsed: ParsedCache::default(),
             findings: Findings::default(),
-            verified: Verified::default(),
+            verified: VerificationCache::default(),
             store,
         })
     }

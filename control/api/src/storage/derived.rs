@@ -11,7 +11,7 @@ use crate::status::Status;
 
 /// Caches the value, and computes it again when any object has changed. It is as current as this member's
 /// store.
-pub(crate) struct Derived<T> {
+pub(crate) struct DerivedCache<T> {
     group: &'static str,
     plural: &'static str,
     compute: fn(&[Arc<Value>]) -> T,
@@ -20,7 +20,7 @@ pub(crate) struct Derived<T> {
     cached: RwLock<Option<(Vec<Revision>, Arc<T>)>>,
 }
 
-impl<T> Derived<T> {
+impl<T> DerivedCache<T> {
     /// `compute` gets the readable objects of a built-in resource, sorted by name.
     pub(crate) fn new(group: &'static str, plural: &'static str, compute: fn(&[Arc<Value>]) -> T) -> Self {
         Self {

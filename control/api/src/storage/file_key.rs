@@ -39,7 +39,7 @@ pub enum KeyError {
     Length {
         /// The file.
         path: PathBuf,
-        /// Its length.
+        /// The length of the file.
         length: usize,
     },
 }

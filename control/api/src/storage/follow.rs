@@ -111,7 +111,7 @@ impl Follower {
             .listed
             .by_ref()
             .map(StoredEntry::into_entry)
-            .filter(|entry| is_told(entry, wanted));
+            .filter(|entry| is_delivered(entry, wanted));
         let next: Vec<_> = listed.take(LIST_BATCH).collect();
         let json = next
             .iter()
@@ -125,8 +125,9 @@ impl Follower {
 
     /// Converts a store event to a change.
     fn change(&self, event: &Event) -> Option<Change> {
-        let is_told = |entry| is_told(entry, self.wanted);
-        if !event.deleted && !is_told(&event.entry) && !event.previous.as_ref().is_some_and(is_told) {
+        let is_delivered = |entry| is_delivered(entry, self.wanted);
+        if !event.deleted && !is_delivered(&event.entry) && !event.previous.as_ref().is_some_and(is_delivered)
+        {
             return None;
         }
         let Some(json) = self.json(&event.entry, event.revision) else {
@@ -147,6 +148,6 @@ impl Follower {
     }
 }
 
-fn is_told(entry: &Entry, wanted: fn(&str) -> bool) -> bool {
+fn is_delivered(entry: &Entry, wanted: fn(&str) -> bool) -> bool {
     Seal::is_sealed(&entry.value) || std::str::from_utf8(&entry.value).is_ok_and(wanted)
 }

@@ -35,11 +35,11 @@ use tokio::sync::watch;
 
 use authz::Authorizer;
 pub use catalog::Catalog;
-use catalog::Published;
+use catalog::CurrentCatalog;
 pub(crate) use codec::{Codec, is_secret, wire};
 pub(crate) use custom::Converter;
 use custom::Definitions;
-pub(crate) use derived::Derived;
+pub(crate) use derived::DerivedCache;
 pub use file_key::{FORMER_SECRETS_KEYS, KeyError};
 pub use follow::{Change, Follower};
 pub use key::Target;
@@ -76,7 +76,7 @@ struct Inner {
     profile: Profile,
     front_proxy: ArcSwap<FrontProxy>,
     metrics: Metrics,
-    catalog: Published,
+    catalog: CurrentCatalog,
     definitions: Definitions,
     converter: OnceLock<Arc<dyn Converter>>,
     authorizer: Authorizer,
@@ -93,7 +93,7 @@ impl Storage {
             profile,
             front_proxy: ArcSwap::default(),
             metrics: Metrics::default(),
-            catalog: Published::default(),
+            catalog: CurrentCatalog::default(),
             definitions: Definitions::default(),
             converter: OnceLock::new(),
             authorizer: Authorizer::default(),

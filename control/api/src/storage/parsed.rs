@@ -32,18 +32,18 @@ impl Origin {
 
 /// One revision for each key.
 #[derive(Default)]
-pub(crate) struct Parsed(Mutex<Inner>);
+pub(crate) struct ParsedCache(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
     known: HashMap<Bytes, CacheEntry>,
     /// The recent objects, indexed by [`Origin`].
-    recent: [Recent; 2],
+    recent: [RecentQueue; 2],
     sweep_at: usize,
 }
 
 #[derive(Default)]
-struct Recent {
+struct RecentQueue {
     /// The insertions with their lengths as JSON, oldest first.
     queue: VecDeque<(Bytes, Revision, usize)>,
     bytes: usize,
@@ -63,7 +63,7 @@ impl CacheEntry {
     }
 }
 
-impl Parsed {
+impl ParsedCache {
     pub fn get(&self, key: &Bytes, revision: Revision) -> Option<Arc<Value>> {
         let inner = self.0.lock();
         let known = inner.known.get(key)?;
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn an_object_is_held_until_its_next_revision_or_until_others_need_the_room() {
-        let parsed = Parsed::default();
+        let parsed = ParsedCache::default();
         let put = |key: &'static str, revision| {
             let value = Arc::new(Value::from(revision));
             parsed.put(

@@ -23,13 +23,13 @@ use crate::{
 
 /// The part of an object that [`Storage::list_metadata`] returns.
 #[derive(Serialize, Deserialize)]
-struct Deletable {
-    metadata: DeletableMetadata,
+struct DeletionView {
+    metadata: DeletionMetadata,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct DeletableMetadata {
+struct DeletionMetadata {
     namespace: Option<String>,
     name: Option<String>,
     uid: Option<String>,
@@ -93,7 +93,7 @@ impl Storage {
         Ok(Object { entry, bytes })
     }
 
-    /// The same as [`Storage::get`], parsed.
+    /// Reads one object as [`Storage::get`] does, and parses it.
     ///
     /// # Errors
     /// See [`Storage::get`].
@@ -130,7 +130,7 @@ impl Storage {
     ) -> Result<Vec<Arc<Value>>, Status> {
         let read = |entry: &Entry| {
             let json = self.codec().plain(entry, entry.mod_revision).ok()?;
-            let object: Deletable = serde_json::from_slice(&json).ok()?;
+            let object: DeletionView = serde_json::from_slice(&json).ok()?;
             serde_json::to_value(object).ok().map(Arc::new)
         };
         self.list_as(resource, namespace, read).await

@@ -45,7 +45,7 @@ pub(crate) struct Seal {
 }
 
 /// An opened value: the plaintext, and the offset of the revision.
-pub(crate) type Opened = (usize, Vec<u8>);
+pub(crate) type Plaintext = (usize, Vec<u8>);
 
 impl Seal {
     pub(crate) fn new(file: FileKeys, store: Store) -> Self {
@@ -101,7 +101,7 @@ impl Seal {
     }
 
     /// Whether the newest key is a cluster key that is sealed with the current file key.
-    fn is_of_present_file(&self) -> bool {
+    fn is_sealed_by_present_file(&self) -> bool {
         let entry = self.store.get(key_of(self.newest()).as_ref());
         entry.is_some_and(|entry| self.file.is_present(&entry.key, &entry.value))
     }
@@ -129,7 +129,7 @@ impl Seal {
     }
 
     /// Opens the value of an entry.
-    pub(crate) fn open(&self, entry: &Entry) -> Option<Opened> {
+    pub(crate) fn open(&self, entry: &Entry) -> Option<Plaintext> {
         let (number, rest) = parse(&entry.value)?;
         let (at, sealed) = rest.split_first_chunk::<4>()?;
         let plain = match number {
@@ -221,7 +221,7 @@ impl Storage {
     /// As [`Storage::rotate_secrets_key`].
     pub async fn seal_by_present_file(&self) -> Result<(), Status> {
         self.fresh(None).await?;
-        if !self.seal().is_of_present_file() {
+        if !self.seal().is_sealed_by_present_file() {
             return self.rotate_secrets_key().await.map(drop);
         }
         self.seal_secrets(self.seal().newest()).await.map(drop)
@@ -324,7 +324,7 @@ mod tests {
         let second = member("second");
         let gone = member("gone");
         let old = first.seal(b"s", b"old", 0).unwrap();
-        assert!(!first.is_of_present_file());
+        assert!(!first.is_sealed_by_present_file());
 
         let next = first.file.close(NEXT_FILE, &[2; 32]).unwrap();
         write(&store, Op::Put(Bytes::from_static(NEXT_FILE), plain(next))).await;
@@ -333,7 +333,7 @@ mod tests {
         let sealed = first.file.close(&record, &[3; 32]).unwrap();
         write(&store, Op::Put(record, plain(sealed))).await;
         write(&store, Op::Put(Bytes::from_static(NEWEST), plain("1"))).await;
-        assert!(first.is_of_present_file());
+        assert!(first.is_sealed_by_present_file());
         let new = first.seal(b"s", b"new", 0).unwrap();
         let entry = |value: &Bytes| Entry {
             key: Bytes::from_static(b"s"),

@@ -16,7 +16,7 @@ const MAX_PROPOSED_BYTES: usize = 8 << 10;
 
 /// Verdicts by a keyed hash of the object's key. Losing one only costs another verification.
 #[derive(Default)]
-pub(crate) struct Verified {
+pub(crate) struct VerificationCache {
     hasher: RandomState,
     /// The two newest sound revisions, oldest first: a watch event has the object before and after.
     sound: Mutex<HashMap<u64, [Revision; 2]>>,
@@ -26,7 +26,7 @@ pub(crate) struct Verified {
     proposed: Mutex<VecDeque<(u64, Value)>>,
 }
 
-impl Verified {
+impl VerificationCache {
     pub(crate) fn contains(&self, key: &[u8], revision: Revision) -> bool {
         let hash = self.hasher.hash_one(key);
         let sound = self.sound.lock();
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_recent_proposal_vouches_only_for_its_own_bytes() {
-        let verified = Verified::default();
+        let verified = VerificationCache::default();
         let value = Value {
             bytes: "ab".into(),
             revision_at: Some(1),

@@ -43,7 +43,7 @@ pub(crate) struct Usage {
 struct Version {
     group: &'static str,
     name: &'static str,
-    /// Its `APIResourceList`.
+    /// The `APIResourceList` of the version.
     resources: Arc<Value>,
 }
 

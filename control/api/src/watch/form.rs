@@ -7,7 +7,7 @@ use serde_json::Value;
 use skiff_resources::Resource;
 use skiff_store::{Entry, Event, Revision};
 
-use super::shared::{FeedKey, FrameKey, Shared};
+use super::shared::{FeedKey, FrameKey, SharedWatchCache};
 use crate::{
     redact,
     request::{accept::Shape, protobuf, query::ListOptions},
@@ -20,7 +20,7 @@ use crate::{
 /// The form of a watch's frames.
 pub(super) struct Form {
     storage: Storage,
-    shared: Arc<Shared>,
+    shared: Arc<SharedWatchCache>,
     resource: Arc<Resource>,
     selector: Selector,
     view: View,
@@ -33,7 +33,7 @@ pub(super) struct Form {
 impl Form {
     pub(super) fn new(
         storage: Storage,
-        shared: Arc<Shared>,
+        shared: Arc<SharedWatchCache>,
         resource: Arc<Resource>,
         selector: Selector,
         view: View,

@@ -19,7 +19,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use form::Form;
-pub(crate) use shared::Shared;
+pub(crate) use shared::SharedWatchCache;
 use shared::{Feed, Span};
 
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
     request::query::ListOptions,
     response::{
         gzip::{self, Part},
-        unsent::Unsent,
+        unsent::UnsentValue,
     },
     selector::Selector,
     status::Status,
@@ -63,15 +63,15 @@ pub(crate) struct Request {
 }
 
 /// A started watch.
-pub(crate) struct Started<S> {
+pub(crate) struct StartedWatch<S> {
     /// The watch's frames, in chunks.
     pub(crate) pieces: S,
     /// Whether the chunks are compressed with gzip.
     pub(crate) gzip: bool,
 }
 
-struct Running {
-    shared: Arc<Shared>,
+struct RunningWatch {
+    shared: Arc<SharedWatchCache>,
     form: Form,
     /// The feed, which this watcher shares with those that get identical frames.
     feed: Option<Arc<Feed>>,
@@ -79,7 +79,7 @@ struct Running {
     compressed: Option<gzip::Stream>,
     bookmarks: bool,
     /// The initial state, until it is sent.
-    initial: Option<Unsent<(std::vec::IntoIter<StoredEntry>, Reservation)>>,
+    initial: Option<UnsentValue<(std::vec::IntoIter<StoredEntry>, Reservation)>>,
     /// Bookmark to send after `initial`.
     initial_end: Option<Revision>,
     watch: Result<skiff_store::Watch, Status>,
@@ -89,7 +89,7 @@ struct Running {
     alarm: Pin<Box<Sleep>>,
     stopped: BoxFuture<'static, ()>,
     ended: bool,
-    _count: crate::metrics::Running,
+    _count: crate::metrics::WatchGuard,
 }
 
 /// Starts a watch. Its frames end with the timeout, with an `ERROR` frame, or when the server stops.
@@ -99,10 +99,10 @@ struct Running {
 /// in Kubernetes.
 pub(crate) async fn start(
     storage: &Storage,
-    shared: &Arc<Shared>,
+    shared: &Arc<SharedWatchCache>,
     request: Request,
     stop: CancellationToken,
-) -> Result<Started<impl Stream<Item = Bytes> + Send + use<>>, Status> {
+) -> Result<StartedWatch<impl Stream<Item = Bytes> + Send + use<>>, Status> {
     let Request {
         resource,
         namespace,
@@ -162,7 +162,7 @@ pub(crate) async fn start(
     let feed = form.feed(&prefix, &options);
     let feed = feed.map(|key| shared.join(key));
     // Secrets are not compressed, because the compressed length could leak their content.
-    let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(Shared::is_compressed);
+    let gzip = gzip && !is_secret(resource) && feed.as_ref().is_some_and(SharedWatchCache::is_compressed);
     let watch = match (&node, filter) {
         (Some(node), _) => storage.store().watch_indexed(&prefix, node, after),
         (_, Some(filter)) => storage.store().watch_filtered(filter, after),
@@ -170,13 +170,13 @@ pub(crate) async fn start(
         _ => storage.store().watch_in_rounds(&prefix, after),
     };
     let now = Instant::now();
-    let mut running = Running {
+    let mut running = RunningWatch {
         shared: shared.clone(),
         feed,
         compressed: gzip.then(gzip::Stream::default),
         form,
         bookmarks: options.bookmarks,
-        initial: (!initial.is_empty()).then(|| Unsent::new((initial.into_iter(), reservation))),
+        initial: (!initial.is_empty()).then(|| UnsentValue::new((initial.into_iter(), reservation))),
         initial_end: (options.send_initial_events == Some(true) && options.bookmarks).then_some(after),
         watch: watch.map_err(Status::from),
         deadline: now + timeout,
@@ -194,7 +194,7 @@ pub(crate) async fn start(
         };
         Some((piece, running))
     });
-    Ok(Started { pieces, gzip })
+    Ok(StartedWatch { pieces, gzip })
 }
 
 /// Resolves when the server stops, or the definition of a custom resource has changed or gone.
@@ -212,7 +212,7 @@ fn stopped(storage: &Storage, resource: &Arc<Resource>, stop: CancellationToken)
     })
 }
 
-impl Running {
+impl RunningWatch {
     async fn next(&mut self) -> Option<Bytes> {
         if self.ended {
             return None;
@@ -246,7 +246,7 @@ impl Running {
                 }
                 // The alarm is polled before the changes, because an endless flow of them would starve it.
                 () = &mut self.alarm => {
-                    let bookmark = self.alarmed()?;
+                    let bookmark = self.handle_alarm()?;
                     return Some(self.own(bookmark));
                 }
                 changed = watch.changed() => changed,
@@ -368,7 +368,7 @@ impl Running {
     }
 
     /// Handles the timer: ends the watch at its deadline, or sends a bookmark.
-    fn alarmed(&mut self) -> Option<Bytes> {
+    fn handle_alarm(&mut self) -> Option<Bytes> {
         let now = Instant::now();
         self.ended = now >= self.deadline;
         if !self.bookmarks {

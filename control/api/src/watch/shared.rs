@@ -21,7 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use skiff_store::Revision;
 
 use crate::{
-    recent::Recent,
+    recent::RecentCache,
     response::gzip::{Compressor, Part},
 };
 
@@ -59,7 +59,7 @@ pub(super) struct Span {
 }
 
 /// Spans by their feed and the revision after which they begin.
-type Spans = Mutex<Recent<(u64, Revision), Span>>;
+type Spans = Mutex<RecentCache<(u64, Revision), Span>>;
 
 /// Identifies a frame of a change.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,32 +71,32 @@ pub(super) struct FrameKey {
     pub(super) key: Bytes,
 }
 
-/// Shared by all watches.
-pub(crate) struct Shared {
+/// The cache that all watches share.
+pub(crate) struct SharedWatchCache {
     feeds: Mutex<HashMap<FeedKey, Weak<Feed>>>,
     next_feed: AtomicU64,
     plain: Spans,
     /// The compressed spans. They have their own cache, because plain spans are ten times as large and far
     /// cheaper to rebuild.
     compressed: Spans,
-    frames: Mutex<Recent<FrameKey, Bytes>>,
+    frames: Mutex<RecentCache<FrameKey, Bytes>>,
     compressor: Mutex<Compressor>,
 }
 
-impl Default for Shared {
+impl Default for SharedWatchCache {
     fn default() -> Self {
         Self {
             feeds: Mutex::default(),
             next_feed: AtomicU64::new(0),
-            plain: Mutex::new(Recent::new(SPANS)),
-            compressed: Mutex::new(Recent::new(SPANS)),
-            frames: Mutex::new(Recent::new(FRAMES)),
+            plain: Mutex::new(RecentCache::new(SPANS)),
+            compressed: Mutex::new(RecentCache::new(SPANS)),
+            frames: Mutex::new(RecentCache::new(FRAMES)),
             compressor: Mutex::default(),
         }
     }
 }
 
-impl Shared {
+impl SharedWatchCache {
     /// Adds a watcher, and returns its feed.
     pub(super) fn join(&self, key: FeedKey) -> Arc<Feed> {
         let mut feeds = self.feeds.lock();
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn who_watches_the_same_is_in_one_feed_as_long_as_somebody_does() {
-        let shared = Shared::default();
+        let shared = SharedWatchCache::default();
         let one = shared.join(key(b"/a/"));
         let two = shared.join(key(b"/a/"));
         assert!(Arc::ptr_eq(&one, &two));
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_span_is_kept_for_the_feed_it_was_made_for_only() {
-        let shared = Shared::default();
+        let shared = SharedWatchCache::default();
         let feed = shared.join(key(b"/a/"));
         shared.keep(&feed, 7, false, &span(9, 10));
         assert!(
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn who_is_out_of_step_is_told_where_it_can_share_again() {
-        let shared = Shared::default();
+        let shared = SharedWatchCache::default();
         let feeds = [b"/a/", b"/a/", b"/b/", b"/b/"].map(|prefix| shared.join(key(prefix)));
         let [feed, _, other, _] = &feeds;
         shared.keep(feed, 10, true, &span(20, 10));
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn a_frame_is_made_once() {
-        let shared = Shared::default();
+        let shared = SharedWatchCache::default();
         let made = std::cell::Cell::new(0);
         let get = |revision, kind| {
             let key = FrameKey {

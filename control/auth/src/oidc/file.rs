@@ -38,7 +38,7 @@ pub enum FileError {
 
 /// The requests that may come without credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Anonymous {
+pub enum AnonymousAccess {
     /// Any request may be anonymous, and is then subject to RBAC.
     #[default]
     Everywhere,
@@ -52,7 +52,7 @@ pub struct Configuration {
     /// One authenticator for each issuer.
     pub authenticators: Vec<Authenticator>,
     /// The requests that may come without credentials.
-    pub anonymous: Anonymous,
+    pub anonymous: AnonymousAccess,
 }
 
 impl Configuration {
@@ -93,7 +93,7 @@ impl Configuration {
     }
 }
 
-fn read_anonymous(anonymous: &Field<'_>) -> Result<Anonymous, FileError> {
+fn read_anonymous(anonymous: &Field<'_>) -> Result<AnonymousAccess, FileError> {
     let [enabled, conditions] = anonymous.members(["enabled", "conditions"])?;
     enabled.ensure(
         enabled.value.is_null() || enabled.value.is_boolean(),
@@ -110,9 +110,9 @@ fn read_anonymous(anonymous: &Field<'_>) -> Result<Anonymous, FileError> {
         "must be true if there are conditions",
     )?;
     if is_enabled && paths.is_empty() {
-        return Ok(Anonymous::Everywhere);
+        return Ok(AnonymousAccess::Everywhere);
     }
-    Ok(Anonymous::Only(paths))
+    Ok(AnonymousAccess::Only(paths))
 }
 
 fn read_authenticator(entry: &Field<'_>, own_issuer: &str) -> Result<Authenticator, FileError> {

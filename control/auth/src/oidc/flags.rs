@@ -22,7 +22,7 @@ pub struct Rules {
     pub groups_prefix: String,
     /// Claims that must have these string values.
     pub required_claims: Vec<(String, String)>,
-    /// Those of [`ALGORITHMS`](super::ALGORITHMS) that are accepted.
+    /// The accepted signing algorithms, out of [`ALGORITHMS`](super::ALGORITHMS).
     pub signing_algs: Vec<String>,
 }
 

@@ -3,7 +3,7 @@
 use jsonwebtoken::{Algorithm, DecodingKey};
 use serde_json::Value;
 
-use super::{OidcError, Unverified};
+use super::{OidcError, UnverifiedToken};
 
 /// The supported signature algorithms. None is symmetric: the keys are public.
 pub const ALGORITHMS: [&str; 8] = [
@@ -36,7 +36,7 @@ impl KeySet {
     }
 
     /// Checks the signature with the key that the token names, or with every key if it names none.
-    pub(super) fn verify(&self, token: &Unverified<'_>, algorithm: &str) -> Result<(), OidcError> {
+    pub(super) fn verify(&self, token: &UnverifiedToken<'_>, algorithm: &str) -> Result<(), OidcError> {
         let algorithm: Algorithm = algorithm.parse().map_err(|_| OidcError::Algorithm)?;
         let wanted = token.header["kid"].as_str().filter(|id| !id.is_empty());
         let mut fault = OidcError::UnknownKey;

@@ -15,7 +15,7 @@ use std::marker::PhantomData;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::Value;
 
-pub use file::{Anonymous, Configuration, FileError};
+pub use file::{AnonymousAccess, Configuration, FileError};
 pub use flags::Rules;
 pub use keys::{ALGORITHMS, KeySet};
 use mapping::Mapping;
@@ -67,7 +67,7 @@ pub enum OidcError {
     /// A claim is missing or wrong.
     #[error("claim {claim:?} {fault}")]
     Claim {
-        /// Its name.
+        /// The name of the claim.
         claim: String,
         /// The rest of the sentence.
         fault: &'static str,
@@ -75,7 +75,7 @@ pub enum OidcError {
     /// A CEL expression has failed, has a result of the wrong type, or is a rule that does not hold.
     #[error("expression '{expression}' failed: {why}")]
     Expression {
-        /// Its source text.
+        /// The source text of the expression.
         expression: String,
         /// The cause, or the rule's message.
         why: String,
@@ -86,7 +86,7 @@ pub enum OidcError {
 ///
 /// Its claims can take a hundred times the memory of its text, and anyone can send one. It is not `Send`, so
 /// that no request can keep it while it waits.
-pub struct Unverified<'a> {
+pub struct UnverifiedToken<'a> {
     header: Value,
     claims: Value,
     /// The encoded header and claims.
@@ -95,7 +95,7 @@ pub struct Unverified<'a> {
     _not_send: PhantomData<*const ()>,
 }
 
-impl<'a> Unverified<'a> {
+impl<'a> UnverifiedToken<'a> {
     /// Parses a JWT; `None` for any other token.
     pub fn parse(token: &'a [u8]) -> Option<Self> {
         let token = std::str::from_utf8(token)
@@ -116,7 +116,7 @@ impl<'a> Unverified<'a> {
 
 impl Authenticator {
     /// Whether a token names this issuer.
-    pub fn recognizes(&self, token: &Unverified<'_>) -> bool {
+    pub fn recognizes(&self, token: &UnverifiedToken<'_>) -> bool {
         token.claims["iss"] == *self.issuer.url
     }
 
@@ -124,7 +124,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// Any [`OidcError`]. Only `UnknownKey` depends on how recent `keys` is.
-    pub fn verify(&self, token: &Unverified<'_>, keys: &KeySet, now: i64) -> Result<User, OidcError> {
+    pub fn verify(&self, token: &UnverifiedToken<'_>, keys: &KeySet, now: i64) -> Result<User, OidcError> {
         // First, so that a token that cannot be valid never causes a request to the issuer.
         self.check_claims(&token.claims, now as f64)?;
         let algorithm = self

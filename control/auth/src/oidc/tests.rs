@@ -38,7 +38,7 @@ fn token(key: &EncodingKey, algorithm: Algorithm, id: Option<&str>, changes: &Va
 /// The name and groups of the user, or the error.
 fn judge(rules: &Rules, keys: &KeySet, token: &str) -> String {
     let authenticator = Authenticator::from(rules.clone());
-    let token = Unverified::parse(token.as_bytes()).filter(|token| authenticator.recognizes(token));
+    let token = UnverifiedToken::parse(token.as_bytes()).filter(|token| authenticator.recognizes(token));
     match token.map(|token| authenticator.verify(&token, keys, NOW)) {
         None => "foreign".into(),
         Some(Ok(user)) => format!("{} {}", user.name, user.groups.join(" ")),
@@ -179,7 +179,7 @@ fn a_file_maps_claims_to_a_user_or_refuses_them() {
         let configuration = parse(&file(&case["entry"])).unwrap();
         for pair in case["users"].as_array().unwrap() {
             let token = token(&key, Algorithm::ES256, Some("a"), &pair[0]);
-            let token = Unverified::parse(token.as_bytes()).unwrap();
+            let token = UnverifiedToken::parse(token.as_bytes()).unwrap();
             let user = configuration.authenticators[0].verify(&token, &keys, NOW);
             assert_eq!(
                 json!(user.as_ref().ok()),

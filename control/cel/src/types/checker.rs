@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{CompileError, parse, unescape};
 
-type Inferred<'a> = Result<Type<'a>, CompileError>;
+type InferenceResult<'a> = Result<Type<'a>, CompileError>;
 
 pub(super) struct Checker<'a> {
     source: &'a str,
@@ -28,7 +28,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    pub fn infer(&mut self, expr: &'a IdedExpr) -> Inferred<'a> {
+    pub fn infer(&mut self, expr: &'a IdedExpr) -> InferenceResult<'a> {
         let outer = (self.variables.len(), self.allows_mixing);
         let inferred = match &expr.expr {
             Expr::Literal(literal) => literals::type_of(literal),
@@ -81,7 +81,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Returns the type of a literal's elements, given that of the `earlier` ones.
-    fn element(&mut self, earlier: &Type<'a>, expr: &'a IdedExpr, is_optional: bool) -> Inferred<'a> {
+    fn element(&mut self, earlier: &Type<'a>, expr: &'a IdedExpr, is_optional: bool) -> InferenceResult<'a> {
         let found = self.infer(expr)?;
         let found = match found.parts() {
             (OPTIONAL, [inner]) if is_optional => inner,
@@ -97,7 +97,7 @@ impl<'a> Checker<'a> {
             .ok_or_else(|| self.mismatch(earlier, found))
     }
 
-    fn field(&self, operand: &Type<'a>, name: &str) -> Inferred<'a> {
+    fn field(&self, operand: &Type<'a>, name: &str) -> InferenceResult<'a> {
         match (operand, operand.parts()) {
             (_, (OPTIONAL, [inner])) => self.optional_field(inner, name),
             (_, ("dyn", _)) => Ok(operand.clone()),
@@ -114,7 +114,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Returns the type of `operand.?name`, which is optional only once, even if the operand is optional.
-    fn optional_field(&self, operand: &Type<'a>, name: &str) -> Inferred<'a> {
+    fn optional_field(&self, operand: &Type<'a>, name: &str) -> InferenceResult<'a> {
         match operand.parts() {
             (OPTIONAL, [inner]) => self.optional_field(inner, name),
             _ => Ok(self.field(operand, name)?.optional()),
@@ -134,7 +134,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn comprehension(&mut self, expr: &'a ComprehensionExpr) -> Inferred<'a> {
+    fn comprehension(&mut self, expr: &'a ComprehensionExpr) -> InferenceResult<'a> {
         let range = self.infer(&expr.iter_range)?;
         let [key, value] = self.entries(&range)?;
         let item = if range.parts().0 == "map" { key } else { value };
@@ -168,7 +168,7 @@ impl<'a> Checker<'a> {
         exprs.iter().map(|expr| self.infer(expr)).collect()
     }
 
-    fn call(&mut self, call: &'a CallExpr) -> Inferred<'a> {
+    fn call(&mut self, call: &'a CallExpr) -> InferenceResult<'a> {
         let name = call.func_name.as_str();
         self.allows_mixing |= name == "format";
         let target = call.target.as_deref().map(|target| &target.expr);
@@ -199,7 +199,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn overloaded(&mut self, call: &'a CallExpr) -> Inferred<'a> {
+    fn overloaded(&mut self, call: &'a CallExpr) -> InferenceResult<'a> {
         let mut name = call.func_name.clone();
         let mut arguments = Vec::new();
         if let Some(target) = &call.target {

@@ -56,7 +56,7 @@ pub(super) fn resolve<'a>(name: &str, arguments: &[Type<'a>]) -> Option<Type<'a>
     };
     let results = overloads.iter().filter_map(|signature| {
         let (result, parameters) = signature.split_last()?;
-        let mut bound = Bound {
+        let mut bound = TypeBindings {
             a: Type::Unknown,
             b: Type::Unknown,
         };
@@ -71,12 +71,12 @@ pub(super) fn resolve<'a>(name: &str, arguments: &[Type<'a>]) -> Option<Type<'a>
 }
 
 /// The types that `A` and `B` stand for in one call.
-struct Bound<'a> {
+struct TypeBindings<'a> {
     a: Type<'a>,
     b: Type<'a>,
 }
 
-impl<'a> Bound<'a> {
+impl<'a> TypeBindings<'a> {
     fn bind_all(&mut self, parameters: &[Type<'a>], arguments: &[Type<'a>]) -> Option<()> {
         if parameters.len() != arguments.len() {
             return None;

@@ -25,9 +25,9 @@ use strategy::CustomStrategy;
 pub struct Definition {
     /// Name of the CustomResourceDefinition.
     pub name: String,
-    /// Its uid.
+    /// The uid of the definition.
     pub uid: String,
-    /// Its generation.
+    /// The generation of the definition.
     pub generation: i64,
     /// The `apiVersion` in which objects are written to the store.
     pub storage_api_version: String,
@@ -40,7 +40,7 @@ pub struct Definition {
 /// The part of a [`Resource`] that only custom ones have.
 #[derive(Clone, Debug)]
 pub struct Custom {
-    /// Its definition.
+    /// The definition of the resource.
     pub definition: Arc<Definition>,
     /// Clients can use this version. Controllers use the storage version even if they cannot.
     pub served: bool,

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::review::Virtual;
+use super::review::VirtualKind;
 use crate::{
     Column, Strategy,
     validate::{Errors, Path, fields, labels},
@@ -76,11 +76,11 @@ impl Strategy for AccessReview {
     }
 
     fn columns(&self) -> &'static [Column] {
-        Virtual.columns()
+        VirtualKind.columns()
     }
 
     fn cells(&self, object: &Value, now: i64) -> Vec<Value> {
-        Virtual.cells(object, now)
+        VirtualKind.cells(object, now)
     }
 }
 

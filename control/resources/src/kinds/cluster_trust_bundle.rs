@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::declared::Declared;
+use super::declared::DeclaredStrategy;
 use crate::{
     print::{self, AGE, NAME, column},
     validate::{Errors, Path, certificate, labels, names},
@@ -15,7 +15,7 @@ const MAX_BUNDLE: usize = 1 << 20;
 const SIGNER: &str = "spec.signerName";
 const BUNDLE: &str = "spec.trustBundle";
 
-pub(crate) const TRUST_BUNDLE: Declared = Declared {
+pub(crate) const TRUST_BUNDLE: DeclaredStrategy = DeclaredStrategy {
     // `check` has the rest of the rule, which depends on the signer.
     name_rule: names::path_segment,
     // Protobuf clients send an absent signer as an empty one.
@@ -33,7 +33,7 @@ pub(crate) const TRUST_BUNDLE: Declared = Declared {
         AGE,
     ],
     cells: |object| vec![print::text_or(object, SIGNER, "<none>")],
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
 fn check(errors: &mut Errors, object: &Value, old: Option<&Value>) {

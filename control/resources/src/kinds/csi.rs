@@ -5,7 +5,7 @@ use std::collections::{HashMap, HashSet};
 
 use serde_json::{Value, json};
 
-use super::{declared::Declared, persistent_volume, storage_class};
+use super::{declared::DeclaredStrategy, persistent_volume, storage_class};
 use crate::{
     print::{self, AGE, NAME, column},
     validate::{Errors, Path, counter, fields, labels, names, quantity, required_text, volume_source},
@@ -14,7 +14,7 @@ use crate::{
 
 const SPEC: Path<'static> = Path::root("spec");
 
-pub(crate) const DRIVER: Declared = Declared {
+pub(crate) const DRIVER: DeclaredStrategy = DeclaredStrategy {
     name_rule: names::dns1123_subdomain,
     has_generation: true,
     starts_at_one: false,
@@ -73,10 +73,10 @@ pub(crate) const DRIVER: Declared = Declared {
             print::joined(list(spec, "volumeLifecycleModes"), "", "<none>"),
         ]
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
-pub(crate) const NODE: Declared = Declared {
+pub(crate) const NODE: DeclaredStrategy = DeclaredStrategy {
     validate: |errors, object, old| {
         unchanged_drivers(errors, object, old.unwrap_or(&Value::Null));
         fields::unique(errors, &SPEC, &object["spec"], "drivers", "name");
@@ -88,10 +88,10 @@ pub(crate) const NODE: Declared = Declared {
         AGE,
     ],
     cells: |object| vec![list(object, "spec.drivers").len().into()],
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
-pub(crate) const STORAGE_CAPACITY: Declared = Declared {
+pub(crate) const STORAGE_CAPACITY: DeclaredStrategy = DeclaredStrategy {
     validate: |errors, object, _| {
         labels::selector(errors, &Path::root("nodeTopology"), get(object, "nodeTopology"));
         fields::formatted(
@@ -108,10 +108,10 @@ pub(crate) const STORAGE_CAPACITY: Declared = Declared {
     immutable: &["nodeTopology", "storageClassName"],
     columns: print::PLAIN,
     cells: |object| vec![text(object, "metadata.creationTimestamp").into()],
-    ..Declared::NAMESPACED
+    ..DeclaredStrategy::NAMESPACED
 };
 
-pub(crate) const VOLUME_ATTACHMENT: Declared = Declared {
+pub(crate) const VOLUME_ATTACHMENT: DeclaredStrategy = DeclaredStrategy {
     status: Some(|errors, object| {
         for field in ["attachError", "detachError"] {
             fields::member(
@@ -121,7 +121,7 @@ pub(crate) const VOLUME_ATTACHMENT: Declared = Declared {
                 field,
                 |errors, path, error| {
                     counter(errors, path, error, "errorCode");
-                    fields::no_longer(errors, path, error, "message", 1024);
+                    fields::max_length(errors, path, error, "message", 1024);
                 },
             );
         }
@@ -147,10 +147,10 @@ pub(crate) const VOLUME_ATTACHMENT: Declared = Declared {
             flag(object, "status.attached").into(),
         ]
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
-pub(crate) const VOLUME_ATTRIBUTES_CLASS: Declared = Declared {
+pub(crate) const VOLUME_ATTRIBUTES_CLASS: DeclaredStrategy = DeclaredStrategy {
     validate: |errors, object, old| {
         fields::name(errors, &Path::root(""), object, "driverName", |name| {
             names::qualified_name(&name.to_lowercase())
@@ -170,7 +170,7 @@ pub(crate) const VOLUME_ATTRIBUTES_CLASS: Declared = Declared {
     },
     columns: &[NAME, column("DriverName", "string", "The CSI driver."), AGE],
     cells: |object| vec![text(object, "driverName").into()],
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
 fn driver_defaults(object: &mut Value) {

@@ -1,4 +1,4 @@
-//! [`Declared`]: the strategy of a kind whose rules fit a few switches and functions.
+//! [`DeclaredStrategy`]: the strategy of a kind whose rules fit a few switches and functions.
 
 use serde_json::Value;
 
@@ -13,8 +13,8 @@ use crate::{
     value::text,
 };
 
-/// A strategy as a constant. Start from [`Declared::CLUSTER`] or [`Declared::NAMESPACED`].
-pub(crate) struct Declared {
+/// A strategy as a constant. Start from [`DeclaredStrategy::CLUSTER`] or [`DeclaredStrategy::NAMESPACED`].
+pub(crate) struct DeclaredStrategy {
     pub(crate) scope: Scope,
     pub(crate) name_rule: NameRule,
     /// `metadata.generation` counts the changes of `spec`.
@@ -47,7 +47,7 @@ pub(crate) struct Conversion {
     pub(crate) from_storage: fn(&mut Value),
 }
 
-impl Declared {
+impl DeclaredStrategy {
     pub(crate) const CLUSTER: Self = Self {
         scope: Scope::Cluster,
         name_rule: names::dns1123_subdomain,
@@ -71,7 +71,7 @@ impl Declared {
     };
 }
 
-impl Strategy for Declared {
+impl Strategy for DeclaredStrategy {
     fn to_storage(&self, object: &mut Value) {
         if let Some(conversion) = &self.conversion {
             (conversion.to_storage)(object);

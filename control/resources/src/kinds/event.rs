@@ -94,17 +94,17 @@ impl Strategy for Event {
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         self.validate_metadata(errors, object);
-        about(errors, object);
+        validate_involved_object(errors, object);
         details(errors, object, self.modern);
         if self.modern {
-            modern(errors, object);
+            validate_events_v1(errors, object);
         }
     }
 
     fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
         self.validate_metadata(errors, new);
         metadata::update(errors, new, old);
-        about(errors, new);
+        validate_involved_object(errors, new);
         details(errors, new, self.modern);
         if self.modern {
             // Only the series of an events.k8s.io/v1 Event may change.
@@ -248,7 +248,7 @@ fn source(event: &Value) -> String {
 
 /// Requires the involved object to be in the event's namespace; events of cluster-scoped objects are in
 /// `default` or `kube-system`. An event with `eventTime` may refer to another namespace.
-fn about(errors: &mut Errors, event: &Value) {
+fn validate_involved_object(errors: &mut Errors, event: &Value) {
     let own = text(event, "metadata.namespace");
     let theirs = text(event, "involvedObject.namespace");
     let path = Path::root("involvedObject.namespace");
@@ -262,7 +262,7 @@ fn about(errors: &mut Errors, event: &Value) {
 }
 
 /// Validates a new events.k8s.io/v1 Event, with the field names of that version.
-fn modern(errors: &mut Errors, event: &Value) {
+fn validate_events_v1(errors: &mut Errors, event: &Value) {
     if get(event, "eventTime").is_none() {
         errors.required(&Path::root("eventTime"), "");
     }

@@ -8,7 +8,7 @@ pub use skiff_protocol::ingress::class::{
     BUILT_IN_CLASS, BUILT_IN_CONTROLLER, CLASS_ANNOTATION, DEFAULT_ANNOTATION,
 };
 
-use super::declared::Declared;
+use super::declared::DeclaredStrategy;
 use crate::{
     print::{self, AGE, NAME, column},
     validate::{self, Errors, Path, fields, names},
@@ -60,7 +60,7 @@ pub fn is_built_in(named: Option<&str>, classes: &[Class<'_>]) -> bool {
     rules::is_built_in(named, classes.iter().map(|class| (class.name, class.fields)))
 }
 
-pub(crate) const INGRESS: Declared = Declared {
+pub(crate) const INGRESS: DeclaredStrategy = DeclaredStrategy {
     has_generation: true,
     status: Some(status),
     validate: ingress,
@@ -74,10 +74,10 @@ pub(crate) const INGRESS: Declared = Declared {
         AGE,
     ],
     cells,
-    ..Declared::NAMESPACED
+    ..DeclaredStrategy::NAMESPACED
 };
 
-pub(crate) const INGRESS_CLASS: Declared = Declared {
+pub(crate) const INGRESS_CLASS: DeclaredStrategy = DeclaredStrategy {
     has_generation: true,
     defaults: |object| {
         if let Some(parameters) = get_mut(object, "spec.parameters") {
@@ -107,7 +107,7 @@ pub(crate) const INGRESS_CLASS: Declared = Declared {
         });
         vec![text(object, "spec.controller").into(), parameters.into()]
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
 fn class_annotation(object: &Value) -> Option<&str> {
@@ -271,7 +271,7 @@ fn cells(object: &Value) -> Vec<Value> {
 }
 
 fn class(errors: &mut Errors, spec: &Value) {
-    fields::no_longer(errors, &SPEC, spec, "controller", MAX_CONTROLLER_BYTES);
+    fields::max_length(errors, &SPEC, spec, "controller", MAX_CONTROLLER_BYTES);
     fields::name(errors, &SPEC, spec, "controller", |name| {
         match name.split_once('/') {
             Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {

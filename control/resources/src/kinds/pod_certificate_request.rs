@@ -4,7 +4,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::Value;
 use x509_parser::prelude::{FromDer as _, X509CertificationRequest};
 
-use super::declared::Declared;
+use super::declared::DeclaredStrategy;
 use crate::{
     print::{AGE, NAME, column},
     validate::{Errors, Path, certificate, fields, names, required_text, volume_path},
@@ -26,7 +26,7 @@ const KEY_TYPES: [&str; 6] = [
     "RSA4096",
 ];
 
-pub(crate) const REQUEST: Declared = Declared {
+pub(crate) const REQUEST: DeclaredStrategy = DeclaredStrategy {
     status: Some(|_, _| {}),
     status_change: status,
     defaults: |object| {
@@ -62,7 +62,7 @@ pub(crate) const REQUEST: Declared = Declared {
             .map(Value::from)
             .collect()
     },
-    ..Declared::NAMESPACED
+    ..DeclaredStrategy::NAMESPACED
 };
 
 fn outcome(object: &Value) -> Option<&str> {

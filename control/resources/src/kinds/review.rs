@@ -8,9 +8,9 @@ use crate::{
 };
 
 /// A request in the form of an object.
-pub(crate) struct Virtual;
+pub(crate) struct VirtualKind;
 
-impl Strategy for Virtual {
+impl Strategy for VirtualKind {
     fn columns(&self) -> &'static [Column] {
         PLAIN
     }

@@ -5,23 +5,23 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value;
 
-use super::declared::Declared;
+use super::declared::DeclaredStrategy;
 use crate::{
     print::{self, AGE, NAME, column},
     validate::{Errors, Path, fields, names},
     value::{get, list, text},
 };
 
-pub(crate) const SERVICE_CIDR: Declared = Declared {
+pub(crate) const SERVICE_CIDR: DeclaredStrategy = DeclaredStrategy {
     // Kubernetes does not validate the conditions of a ServiceCIDR.
     status: Some(|_, _| {}),
     validate: ranges,
     columns: &[NAME, column("CIDRs", "string", "The ranges of cluster IPs."), AGE],
     cells: |object| vec![print::joined(list(object, "spec.cidrs"), "", "")],
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
-pub(crate) const IP_ADDRESS: Declared = Declared {
+pub(crate) const IP_ADDRESS: DeclaredStrategy = DeclaredStrategy {
     name_rule: |name| match name.parse::<IpAddr>() {
         Ok(address) if address.to_string() == name => Vec::new(),
         Ok(address) => vec![format!("must be in canonical form (\"{address}\")")],
@@ -44,7 +44,7 @@ pub(crate) const IP_ADDRESS: Declared = Declared {
         parts.retain(|part| !part.is_empty());
         vec![parts.join("/").into()]
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
 fn ranges(errors: &mut Errors, object: &Value, old: Option<&Value>) {

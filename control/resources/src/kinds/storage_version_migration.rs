@@ -1,13 +1,13 @@
 //! StorageVersionMigration.
 
-use super::declared::Declared;
+use super::declared::DeclaredStrategy;
 use crate::{
     print::{AGE, NAME, column},
     validate::{Path, fields, names},
     value::text,
 };
 
-pub(crate) const MIGRATION: Declared = Declared {
+pub(crate) const MIGRATION: DeclaredStrategy = DeclaredStrategy {
     status: Some(fields::conditions),
     validate: |errors, object, _| {
         let path = Path::root("spec.resource");
@@ -28,5 +28,5 @@ pub(crate) const MIGRATION: Declared = Declared {
         let name = format!("{}.{}", text(resource, "resource"), text(resource, "group"));
         vec![name.trim_end_matches('.').into()]
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };

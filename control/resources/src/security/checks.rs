@@ -337,7 +337,7 @@ fn host_process(pod: &Value) -> Option<Violation> {
 }
 
 /// Describes the containers that add capabilities beyond the allowed ones, and those capabilities.
-fn adding<'a>(pod: &'a Value, allowed: &[&str]) -> Option<String> {
+fn capability_violations<'a>(pod: &'a Value, allowed: &[&str]) -> Option<String> {
     let wrong = |container: &'a Value| {
         let added = list(container, "securityContext.capabilities.add")
             .iter()
@@ -376,7 +376,10 @@ fn added_capabilities(pod: &Value) -> Option<Violation> {
         "SETUID",
         "SYS_CHROOT",
     ];
-    Some(violation("non-default capabilities", adding(pod, &DEFAULT)?))
+    Some(violation(
+        "non-default capabilities",
+        capability_violations(pod, &DEFAULT)?,
+    ))
 }
 
 fn host_paths(pod: &Value) -> Option<Violation> {
@@ -416,7 +419,7 @@ fn capabilities(pod: &Value) -> Option<Violation> {
     });
     let wrong: Vec<String> = keeping
         .into_iter()
-        .chain(adding(pod, &["NET_BIND_SERVICE"]))
+        .chain(capability_violations(pod, &["NET_BIND_SERVICE"]))
         .collect();
     (!wrong.is_empty()).then(|| violation("unrestricted capabilities", wrong.join("; ")))
 }
@@ -450,7 +453,7 @@ fn volume_types(pod: &Value) -> Option<Violation> {
 }
 
 /// Returns the containers that leave a field unset which the pod does not set either.
-fn leaving_open<'a>(pod: &'a Value, field: &str) -> Option<Violators<'a>> {
+fn containers_without<'a>(pod: &'a Value, field: &str) -> Option<Violators<'a>> {
     let is_open = |of: &Value| get(of, "securityContext").is_none_or(|context| !has(context, field));
     get(pod, "spec").filter(|spec| is_open(spec))?;
     Violators::among(containers(pod), is_open)
@@ -464,7 +467,7 @@ fn non_root(pod: &Value) -> Option<Violation> {
     let detail = match setters(pod, no) {
         Some(by) => format!("{by} must not set securityContext.runAsNonRoot=false"),
         None => {
-            let found = leaving_open(pod, "runAsNonRoot")?;
+            let found = containers_without(pod, "runAsNonRoot")?;
             format!(
                 "pod or {} must set securityContext.runAsNonRoot=true",
                 found.containers()
@@ -481,7 +484,7 @@ fn root_user(pod: &Value) -> Option<Violation> {
 
 fn chosen_seccomp(pod: &Value) -> Option<Violation> {
     seccomp(pod).or_else(|| {
-        let found = leaving_open(pod, "seccompProfile")?.containers();
+        let found = containers_without(pod, "seccompProfile")?.containers();
         let detail = format!(
             "pod or {found} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\""
         );

@@ -66,7 +66,7 @@ impl Requirement {
         &self.key
     }
 
-    /// How it compares.
+    /// The operator of the requirement.
     pub fn operator(&self) -> Operator {
         self.operator
     }

@@ -34,7 +34,7 @@ static TABLE: LazyLock<Vec<Arc<Resource>>> = LazyLock::new(|| {
 
 fn rows() -> Vec<Resource> {
     vec![
-        row(CORE, "Binding", "bindings", kinds::review::Virtual).verbs(CREATE),
+        row(CORE, "Binding", "bindings", kinds::review::VirtualKind).verbs(CREATE),
         row(
             CORE,
             "ComponentStatus",
@@ -278,7 +278,7 @@ fn rows() -> Vec<Resource> {
             AUTHENTICATION,
             "SelfSubjectReview",
             "selfsubjectreviews",
-            kinds::review::Virtual,
+            kinds::review::VirtualKind,
         )
         .cluster()
         .verbs(CREATE),
@@ -286,7 +286,7 @@ fn rows() -> Vec<Resource> {
             AUTHENTICATION,
             "TokenReview",
             "tokenreviews",
-            kinds::review::Virtual,
+            kinds::review::VirtualKind,
         )
         .cluster()
         .verbs(CREATE),
@@ -309,7 +309,7 @@ fn rows() -> Vec<Resource> {
             AUTHORIZATION,
             "SelfSubjectRulesReview",
             "selfsubjectrulesreviews",
-            kinds::review::Virtual,
+            kinds::review::VirtualKind,
         )
         .cluster()
         .verbs(CREATE),

@@ -1,4 +1,4 @@
-//! Validation and cells of the kinds that have a `Declared` strategy.
+//! Validation and cells of the kinds that have a `DeclaredStrategy` strategy.
 
 use serde_json::{Value, json};
 

@@ -14,9 +14,9 @@ use crate::{
 const MAX_MATCH_CONDITIONS: usize = 64;
 
 /// The result types that an expression may have, and their name in an error. None means any.
-pub(crate) type Expected = (&'static [Output], &'static str);
+pub(crate) type ResultTypes = (&'static [Output], &'static str);
 
-pub(crate) const BOOL: Expected = (&[Output::Bool], "bool");
+pub(crate) const BOOL: ResultTypes = (&[Output::Bool], "bool");
 
 /// Checks that an expression compiles, and that its syntax does not rule out the expected type.
 pub(crate) fn compiles(
@@ -24,7 +24,7 @@ pub(crate) fn compiles(
     path: &Path<'_>,
     source: &str,
     (scope, usage): (&Scope<'_>, Usage),
-    (outputs, name): Expected,
+    (outputs, name): ResultTypes,
 ) {
     match scope.compile(source, usage).map(|program| program.output()) {
         Err(error) => errors.invalid(path, source, &format!("compilation failed: {error}")),

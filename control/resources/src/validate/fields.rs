@@ -142,7 +142,7 @@ pub(crate) fn formatted(errors: &mut Errors, path: &Path<'_>, object: &Value, fi
 }
 
 /// Limits the length of a string, in bytes.
-pub(crate) fn no_longer(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, max: usize) {
+pub(crate) fn max_length(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str, max: usize) {
     if text(object, field).len() > max {
         errors.too_long(&path.field(field), max);
     }
@@ -169,7 +169,7 @@ pub(crate) fn standard_conditions(errors: &mut Errors, path: &Path<'_>, owner: &
         super::counter(errors, path, condition, "observedGeneration");
         required_text(errors, path, condition, "lastTransitionTime");
         name(errors, path, condition, "reason", names::condition_reason);
-        no_longer(errors, path, condition, "reason", 1024);
-        no_longer(errors, path, condition, "message", 32 << 10);
+        max_length(errors, path, condition, "reason", 1024);
+        max_length(errors, path, condition, "message", 32 << 10);
     });
 }

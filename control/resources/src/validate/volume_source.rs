@@ -98,7 +98,7 @@ pub(crate) fn check(
 /// Validates the name of a driver in `field`.
 pub(crate) fn driver(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str) {
     super::required_text(errors, path, object, field);
-    fields::no_longer(errors, path, object, field, names::LABEL_MAX);
+    fields::max_length(errors, path, object, field, names::LABEL_MAX);
     fields::formatted(errors, path, object, field, |name| {
         names::dns1123_subdomain(&name.to_lowercase())
     });

@@ -33,25 +33,27 @@ impl Delta {
 
 /// Returns the `fieldsV1` of the manager that creates these members. The result equals that of [`compare`]
 /// with `zero`, but needs no intermediate sets.
-pub(super) fn made<'a>(
+pub(super) fn created_fields<'a>(
     members: impl Iterator<Item = (&'a String, &'a Value)>,
     zero: &Value,
     shape: Shape<'_>,
 ) -> Map<String, Value> {
-    let mut made = Map::new();
+    let mut fields = Map::new();
     for (name, value) in members {
-        if let Some(below) = made_value(value, zero.get(name), shape.member(name).0) {
-            made.insert(field_edge(name), below.into());
+        if let Some(below) = created_value_fields(value, zero.get(name), shape.member(name).0) {
+            fields.insert(field_edge(name), below.into());
         }
     }
-    made
+    fields
 }
 
-fn made_value(value: &Value, zero: Option<&Value>, shape: Shape<'_>) -> Option<Map<String, Value>> {
+fn created_value_fields(value: &Value, zero: Option<&Value>, shape: Shape<'_>) -> Option<Map<String, Value>> {
     let mut below = match (shape.node(value), value) {
         _ if zero == Some(value) => return None,
-        (Node::Object, Value::Object(object)) => made(object.iter(), zero.unwrap_or(&Value::Null), shape),
-        (Node::Items(list), Value::Array(items)) => made_items(items, list),
+        (Node::Object, Value::Object(object)) => {
+            created_fields(object.iter(), zero.unwrap_or(&Value::Null), shape)
+        }
+        (Node::Items(list), Value::Array(items)) => created_item_fields(items, list),
         _ => Map::new(),
     };
     if zero.is_none() && !below.is_empty() {
@@ -66,13 +68,13 @@ fn made_value(value: &Value, zero: Option<&Value>, shape: Shape<'_>) -> Option<M
     (!is_struct || !below.is_empty()).then_some(below)
 }
 
-fn made_items(items: &[Value], list: List<'_>) -> Map<String, Value> {
-    let mut made = Map::new();
+fn created_item_fields(items: &[Value], list: List<'_>) -> Map<String, Value> {
+    let mut fields = Map::new();
     for (edge, item) in item_edges(list, items).into_iter().flatten().zip(items) {
-        let below = made_value(item, None, list.items).filter(|_| !made.contains_key(&edge));
-        made.insert(edge, below.unwrap_or_default().into());
+        let below = created_value_fields(item, None, list.items).filter(|_| !fields.contains_key(&edge));
+        fields.insert(edge, below.unwrap_or_default().into());
     }
-    made
+    fields
 }
 
 /// Compares `old` with `new`.

@@ -176,7 +176,7 @@ pub(super) fn is_reset(managed: Option<&Value>) -> bool {
 }
 
 /// Subtracts `set` from every entry, and drops the entries that become empty.
-pub(super) fn give_up(entries: &mut Vec<Entry>, set: &FieldSet) {
+pub(super) fn subtract_from_all(entries: &mut Vec<Entry>, set: &FieldSet) {
     for entry in entries.iter_mut() {
         entry.set.subtract(set);
     }

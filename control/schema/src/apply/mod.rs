@@ -17,12 +17,12 @@ mod walk;
 use serde_json::Value;
 
 use crate::{FieldConflict, Layout, PatchError, Writer};
-use compare::{compare, made};
+use compare::{compare, created_fields};
 pub use configuration::merge_configuration;
 use managers::{Entry, Operation};
 use set::FieldSet;
 use topology::Shape;
-use walk::Emptied;
+use walk::EmptyMember;
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The manager whose annotation of client-side apply is honoured and kept up to date.
@@ -112,8 +112,8 @@ pub fn apply<'a>(
     if !force {
         refuse_conflicts(&entries, &changed, live, shape, writer)?;
     }
-    managers::give_up(&mut entries, &changed);
-    managers::give_up(&mut entries, &removed);
+    managers::subtract_from_all(&mut entries, &changed);
+    managers::subtract_from_all(&mut entries, &removed);
     if live == Some(&merged) {
         mine.time = last.and_then(|last| last.time);
     } else {
@@ -161,7 +161,7 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
     let stored = || copy.or_else(|| stored.cloned());
     let sent = sent.filter(|_| writer.subresource.is_empty() && !is_reset);
     if old.is_none() && sent.is_none() && writer.subresource.is_empty() {
-        let managed = made_by(writer, new, &zero(layout), scope);
+        let managed = managed_fields_of_new(writer, new, &zero(layout), scope);
         put_managed(new, managed);
         return;
     }
@@ -201,8 +201,8 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
             mine.time = before.time;
         }
     }
-    managers::give_up(&mut entries, &changed);
-    managers::give_up(&mut entries, &removed);
+    managers::subtract_from_all(&mut entries, &changed);
+    managers::subtract_from_all(&mut entries, &removed);
     mine.set.subtract(&removed);
     mine.set.add(changed);
     if !mine.set.is_empty() {
@@ -214,7 +214,12 @@ pub fn track<'a>(old: Option<&Value>, new: &mut Value, layout: impl Into<Layout<
 
 /// Returns the `managedFields` of a new object, whose writer owns every ownable field. A comparison with
 /// `zero` gives the same at several times the cost.
-fn made_by(writer: &Writer<'_>, object: &Value, zero: &Value, scope: Scope<'_>) -> Option<Value> {
+fn managed_fields_of_new(
+    writer: &Writer<'_>,
+    object: &Value,
+    zero: &Value,
+    scope: Scope<'_>,
+) -> Option<Value> {
     let shape = scope.shape;
     let is_left_out = |name: &str| {
         ["apiVersion", "kind", "metadata"].contains(&name)
@@ -222,11 +227,11 @@ fn made_by(writer: &Writer<'_>, object: &Value, zero: &Value, scope: Scope<'_>) 
             || scope.ignored.contains(&name)
     };
     let members = object.as_object()?.iter();
-    let mut fields = made(members.filter(|(name, _)| !is_left_out(name)), zero, shape);
+    let mut fields = created_fields(members.filter(|(name, _)| !is_left_out(name)), zero, shape);
     if let Some(Value::Object(metadata)) = object.get("metadata") {
         let (shape, _) = shape.member("metadata");
         let is_unowned = |name: &str| UNOWNED_METADATA.iter().any(|edge| edge[2..] == *name);
-        let owned = made(
+        let owned = created_fields(
             metadata.iter().filter(|(name, _)| !is_unowned(name)),
             &Value::Null,
             shape,
@@ -304,7 +309,7 @@ impl<'a> Scope<'a> {
         set
     }
 
-    /// The same without the fields that have no owner.
+    /// Returns the [`written`](Self::written) fields of a set, without those that have no owner.
     fn owned(self, set: FieldSet) -> FieldSet {
         let mut set = self.written(set);
         set.member = false;
@@ -331,19 +336,19 @@ fn without_former(merged: Value, last: &FieldSet, held: &FieldSet, shape: Shape<
     let everything = all(&merged);
     // This removes all previously applied fields, then restores the fields that have an owner, and then those
     // that were never applied but were removed with a parent.
-    let bare = left(walk::remove(&merged, &last, shape, Emptied::Null));
+    let bare = left(walk::remove(&merged, &last, shape, EmptyMember::Null));
     let mut unowned = everything.clone();
     unowned.subtract(&all(&bare));
     unowned.subtract(&held);
-    let owned = left(walk::remove(&merged, &unowned, shape, Emptied::Null));
+    let owned = left(walk::remove(&merged, &unowned, shape, EmptyMember::Null));
     let mut gone = everything;
     gone.subtract(&all(&owned));
     // Decoding a built-in object drops the null of an emptied struct and keeps its parent. A custom object
     // would be refused for that null.
     let emptied = if matches!(shape, Shape::BuiltIn(_)) {
-        Emptied::Null
+        EmptyMember::Null
     } else {
-        Emptied::Removed
+        EmptyMember::Removed
     };
     left(walk::remove(&merged, &gone.intersection(&last), shape, emptied))
 }

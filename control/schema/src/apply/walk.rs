@@ -160,14 +160,19 @@ fn merge_items(old: &[Value], new: &[Value], list: List<'_>) -> Value {
 
 /// The treatment of a member that [`remove`] leaves empty.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Emptied {
+pub(super) enum EmptyMember {
     /// The member becomes null, and so still counts as a field of its parent.
     Null,
     Removed,
 }
 
 /// `value` without the members and items in `doomed`; `None`: nothing is left.
-pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape<'_>, emptied: Emptied) -> Option<Value> {
+pub(super) fn remove(
+    value: &Value,
+    doomed: &FieldSet,
+    shape: Shape<'_>,
+    emptied: EmptyMember,
+) -> Option<Value> {
     match (shape.node(value), value) {
         (Node::Object, Value::Object(object)) => {
             let mut left = Map::new();
@@ -176,7 +181,7 @@ pub(super) fn remove(value: &Value, doomed: &FieldSet, shape: Shape<'_>, emptied
                     None => Some(value.clone()),
                     Some(below) if below.member => None,
                     Some(below) => remove(value, below, shape.member(name).0, emptied)
-                        .or((emptied == Emptied::Null).then_some(Value::Null)),
+                        .or((emptied == EmptyMember::Null).then_some(Value::Null)),
                 };
                 if let Some(kept) = kept {
                     left.insert(name.clone(), kept);

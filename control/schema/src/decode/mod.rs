@@ -41,8 +41,8 @@ pub fn decode(json: &[u8], ty: Option<Type>) -> Result<(Value, Vec<StrictError>)
     findings.finish(value)
 }
 
-/// The same as [`decode`] for a value that is already parsed (YAML bodies, patch results). Running it twice
-/// changes nothing more.
+/// Does what [`decode`] does, to a value that is already parsed (YAML bodies, patch results). Running it
+/// twice changes nothing more.
 ///
 /// # Errors
 /// As [`decode`]; `value` is null then.

@@ -11,7 +11,7 @@ const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
 /// The part of a [`Row`] that only a custom resource has.
 #[derive(Clone, Debug)]
 pub struct CustomRow<'a> {
-    /// Its `openAPIV3Schema`.
+    /// The `openAPIV3Schema` of the resource.
     pub schema: &'a Value,
     /// The kind of its list.
     pub list_kind: &'a str,

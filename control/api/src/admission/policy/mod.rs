@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     status::{Cause, Status},
-    storage::{Derived, Storage, meta},
+    storage::{DerivedCache, Storage, meta},
 };
 
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -122,16 +122,16 @@ impl Binding {
 }
 
 /// The stored policies and bindings of one kind.
-struct Stored<R> {
-    policies: Derived<Vec<Policy<R>>>,
-    bindings: Derived<Vec<Binding>>,
+struct PolicyCache<R> {
+    policies: DerivedCache<Vec<Policy<R>>>,
+    bindings: DerivedCache<Vec<Binding>>,
 }
 
-impl<R: Rules> Stored<R> {
+impl<R: Rules> PolicyCache<R> {
     fn new(policies: &'static str, bindings: &'static str) -> Self {
         Self {
-            policies: Derived::new(GROUP, policies, Policy::all).failing_closed(),
-            bindings: Derived::new(GROUP, bindings, Binding::all).failing_closed(),
+            policies: DerivedCache::new(GROUP, policies, Policy::all).failing_closed(),
+            bindings: DerivedCache::new(GROUP, bindings, Binding::all).failing_closed(),
         }
     }
 

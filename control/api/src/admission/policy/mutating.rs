@@ -10,7 +10,7 @@ use skiff_resources::{
 };
 use skiff_schema::PatchError;
 
-use super::{Binding, Invocation, InvocationError, Policy, Rules, Snapshot, Stored, forbidden};
+use super::{Binding, Invocation, InvocationError, Policy, PolicyCache, Rules, Snapshot, forbidden};
 use crate::{
     admission::{
         Attributes,
@@ -73,11 +73,11 @@ pub(in crate::admission) struct Reinvocations {
 }
 
 /// The configured mutating policies.
-pub(in crate::admission) struct MutatingPolicies(Stored<Mutations>);
+pub(in crate::admission) struct MutatingPolicies(PolicyCache<Mutations>);
 
 impl MutatingPolicies {
     pub(in crate::admission) fn new() -> Self {
-        Self(Stored::new(
+        Self(PolicyCache::new(
             "mutatingadmissionpolicies",
             "mutatingadmissionpolicybindings",
         ))

@@ -7,7 +7,7 @@ use skiff_resources::{
     value::{list, text},
 };
 
-use super::{Binding, Invocation, Policy, Rules, Snapshot, Stored, forbidden};
+use super::{Binding, Invocation, Policy, PolicyCache, Rules, Snapshot, forbidden};
 use crate::{
     admission::{
         Attributes,
@@ -99,11 +99,11 @@ impl Verdict {
 }
 
 /// The configured validating policies.
-pub(in crate::admission) struct ValidatingPolicies(Stored<Validations>);
+pub(in crate::admission) struct ValidatingPolicies(PolicyCache<Validations>);
 
 impl ValidatingPolicies {
     pub(in crate::admission) fn new() -> Self {
-        Self(Stored::new(
+        Self(PolicyCache::new(
             "validatingadmissionpolicies",
             "validatingadmissionpolicybindings",
         ))

@@ -16,7 +16,7 @@ use super::{
 use crate::{
     dialer::{Dialer, Remote},
     status::Status,
-    storage::Derived,
+    storage::DerivedCache,
 };
 use call::Failure;
 
@@ -117,8 +117,8 @@ impl Webhook {
 
 /// The configured webhooks.
 pub(super) struct Webhooks {
-    mutating: Derived<Vec<Webhook>>,
-    validating: Derived<Vec<Webhook>>,
+    mutating: DerivedCache<Vec<Webhook>>,
+    validating: DerivedCache<Vec<Webhook>>,
     dialer: Arc<Dialer>,
 }
 
@@ -134,8 +134,10 @@ pub(super) struct Passes {
 impl Webhooks {
     pub(super) fn new(dialer: Arc<Dialer>) -> Self {
         Self {
-            mutating: Derived::new(GROUP, "mutatingwebhookconfigurations", Webhook::all).failing_closed(),
-            validating: Derived::new(GROUP, "validatingwebhookconfigurations", Webhook::all).failing_closed(),
+            mutating: DerivedCache::new(GROUP, "mutatingwebhookconfigurations", Webhook::all)
+                .failing_closed(),
+            validating: DerivedCache::new(GROUP, "validatingwebhookconfigurations", Webhook::all)
+                .failing_closed(),
             dialer,
         }
     }

@@ -83,7 +83,7 @@ pub(super) fn view(call: &Call, resource: &Resource) -> Result<(Accepted, View),
     let offer = Offer {
         transforms: !review::is_review(resource),
         protobuf: accept::header(headers).contains(protobuf::MEDIA_TYPE)
-            && protobuf::knows(&api_version_of(resource), &resource.kind),
+            && protobuf::can_encode(&api_version_of(resource), &resource.kind),
     };
     let accepted = accept::negotiate(headers, offer)?;
     let view = View {

@@ -98,7 +98,7 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
     if is_large
         && accepted.format == Format::Json
         && view.is_plain()
-        && response::is_sent_as_it_is(headers, &call.query)
+        && response::is_sent_unchanged(headers, &call.query)
     {
         let (size, pieces) = list
             .in_wire_form(resource)
@@ -110,7 +110,7 @@ pub(super) async fn list(app: &App, call: Call, resource: &Arc<Resource>) -> Res
         && matches!(view.shape, Shape::Object)
         && accepted.format == Format::Json
         && response::takes_gzip(headers)
-        && SharedLists::suits(resource, &list);
+        && SharedLists::is_worth_sharing(resource, &list);
     let shared = is_shared.then(|| app.shared_lists.clone());
     let storage = (*app.registry).clone();
     let resource = resource.clone();

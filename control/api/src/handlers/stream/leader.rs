@@ -50,7 +50,7 @@ impl Client {
 
 /// A response extension that asks the listener to serve the upgraded stream as a client's connection.
 #[derive(Clone)]
-pub(crate) struct Relayed(pub(crate) Client, pub(crate) OnUpgrade);
+pub(crate) struct RelayedConnection(pub(crate) Client, pub(crate) OnUpgrade);
 
 /// Accepts the stream of a member that relays a read.
 pub(crate) fn accept(mut call: Call) -> Result<Response<Body>, Status> {
@@ -59,7 +59,7 @@ pub(crate) fn accept(mut call: Call) -> Result<Response<Body>, Status> {
     let mut response = switching(CLIENT_PROTOCOL);
     response
         .extensions_mut()
-        .insert(Relayed(client, hyper::upgrade::on(&mut call.request)));
+        .insert(RelayedConnection(client, hyper::upgrade::on(&mut call.request)));
     Ok(response)
 }
 

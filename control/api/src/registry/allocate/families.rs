@@ -49,14 +49,14 @@ fn invalid(field: &str, value: &Value, why: &str) -> FieldError {
 /// Sets the policy and families of a Service, in a cluster whose primary family is IPv4. Removes the
 /// addresses that it gives up; the allocator adds new ones.
 pub(super) fn settle(is_dual: bool, old: Option<&Value>, new: &mut Value) -> Result<(), Vec<FieldError>> {
-    if new["spec"]["type"] == "ExternalName" || prefers_as_before(old, new) {
+    if new["spec"]["type"] == "ExternalName" || still_prefers_dual_stack(old, new) {
         return Ok(());
     }
     let policy = chosen_policy(old, new);
     new["spec"]["ipFamilyPolicy"] = json!(policy);
     let mut errors = Vec::new();
     if let Some(old) = old {
-        errors.extend(take_away(&policy, old, new));
+        errors.extend(remove_secondary_address(&policy, old, new));
     }
     errors.extend(too_many(&policy, new));
     errors.extend(infer(is_dual, new));
@@ -78,7 +78,7 @@ fn refuse(errors: Vec<FieldError>) -> Result<(), Vec<FieldError>> {
 
 /// Whether a Service prefers dual-stack and that is unchanged. It then keeps its families, even if the
 /// cluster has gained or lost one.
-fn prefers_as_before(old: Option<&Value>, new: &Value) -> bool {
+fn still_prefers_dual_stack(old: Option<&Value>, new: &Value) -> bool {
     old.is_some_and(|old| {
         policy(old) == Some(PREFER)
             && policy(new) == Some(PREFER)
@@ -98,7 +98,7 @@ fn chosen_policy(old: Option<&Value>, new: &Value) -> String {
 }
 
 /// Removes the secondary address for a single-stack policy. No other policy may give it up.
-fn take_away(policy: &str, old: &Value, new: &mut Value) -> Vec<FieldError> {
+fn remove_secondary_address(policy: &str, old: &Value, new: &mut Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (field, what) in [
         (

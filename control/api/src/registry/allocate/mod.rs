@@ -287,7 +287,7 @@ impl Registry {
         let range = self.service_range(families::family_of(address));
         let why = match (address.parse::<IpAddr>(), range) {
             (Err(_), _) | (_, None) => "must be a valid IP address".to_owned(),
-            (Ok(ip), Some(range)) if !usable(range).contains(&bits(ip)) => format!(
+            (Ok(ip), Some(range)) if !assignable_addresses(range).contains(&bits(ip)) => format!(
                 "failed to allocate IP {address}: the provided IP ({address}) is not in the valid range. The range \
                  of valid IPs is {range}"
             ),
@@ -306,7 +306,7 @@ impl Registry {
     fn free_address(&self, family: &str) -> Result<String, Status> {
         let full = || Status::internal("failed to allocate a serviceIP: range is full");
         let range = self.service_range(family).ok_or_else(full)?;
-        let (first, last) = usable(range).into_inner();
+        let (first, last) = assignable_addresses(range).into_inner();
         let reserved = ((last.saturating_sub(first) + 1) / 16).clamp(0, 256);
         let text = |ip: u128| match range {
             // The cast is lossless, because the number came from an IPv4 address.
@@ -346,7 +346,7 @@ fn bits(address: IpAddr) -> u128 {
 
 /// Returns the assignable addresses of a range: all but the network address and, for IPv4, the broadcast
 /// address.
-fn usable(range: IpNet) -> std::ops::RangeInclusive<u128> {
+fn assignable_addresses(range: IpNet) -> std::ops::RangeInclusive<u128> {
     let last = bits(range.broadcast());
     let last = match range {
         IpNet::V4(_) => last.saturating_sub(1),

@@ -99,7 +99,7 @@ impl Registry {
     /// Replaces the Scale of an object.
     ///
     /// # Errors
-    /// Those of an update.
+    /// The errors of an update.
     pub async fn update_scale(
         &self,
         ctx: &RequestContext,
@@ -115,7 +115,7 @@ impl Registry {
     /// Patches the Scale of an object.
     ///
     /// # Errors
-    /// Those of a patch.
+    /// The errors of a patch.
     pub async fn patch_scale(
         &self,
         ctx: &RequestContext,

@@ -7,7 +7,7 @@ use super::{Error, Field, Kind, MAGIC, MESSAGES, META, Message, Shape, by_name, 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
 /// Whether objects of a kind can be written.
-pub(crate) fn knows(api_version: &str, kind: &str) -> bool {
+pub(crate) fn can_encode(api_version: &str, kind: &str) -> bool {
     find(api_version, kind).is_some()
 }
 
@@ -369,7 +369,7 @@ mod tests {
             row.strategy.to_storage(&mut sample);
             row.strategy.default(&mut sample);
             row.strategy.from_storage(&mut sample);
-            assert!(knows(&version, &kind), "{version} {kind}");
+            assert!(can_encode(&version, &kind), "{version} {kind}");
             let read = decode(&encode(&sample).unwrap(), &version, &kind).unwrap();
             skiff_schema::canonicalize(&mut sample, skiff_schema::lookup(&version, &kind).unwrap());
             assert_eq!(read, sample, "{version} {kind}");
@@ -380,7 +380,7 @@ mod tests {
             } else {
                 format!("{}/{}", row.group, row.version)
             };
-            assert!(knows(&version, &row.kind), "{version} {}", row.kind);
+            assert!(can_encode(&version, &row.kind), "{version} {}", row.kind);
         }
     }
 
@@ -410,9 +410,9 @@ mod tests {
 
     #[test]
     fn kinds_of_other_groups_are_not_known_whatever_they_are_called() {
-        assert!(knows("apps/v1", "Deployment"));
-        assert!(knows("rbac.authorization.k8s.io/v1", "Role"));
-        assert!(!knows("apps.example.org/v1", "Deployment"));
-        assert!(!knows("example.org/v1", "Widget"));
+        assert!(can_encode("apps/v1", "Deployment"));
+        assert!(can_encode("rbac.authorization.k8s.io/v1", "Role"));
+        assert!(!can_encode("apps.example.org/v1", "Deployment"));
+        assert!(!can_encode("example.org/v1", "Widget"));
     }
 }

@@ -18,13 +18,13 @@ use skiff_schema::MAX_DEPTH;
 
 #[cfg(test)]
 pub(crate) use encode::encode;
-pub(crate) use encode::{encode_with_items, frame, knows};
+pub(crate) use encode::{can_encode, encode_with_items, frame};
 use generated::MESSAGES;
 
 /// The media type.
 pub(crate) const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 const MAGIC: &[u8] = b"k8s\0";
-/// Where the types of the meta group are.
+/// The package of the types of the meta group.
 const META: &str = "apimachinery.pkg.apis.meta.v1";
 
 /// A type of the table.
@@ -62,15 +62,15 @@ enum Kind {
     Items,
     /// An index of [`MESSAGES`].
     Message(u16),
-    /// The same for a message whose JSON is the value of its last present field (`JSONSchemaPropsOrBool` and
-    /// the like).
+    /// An index of [`MESSAGES`], for a message whose JSON is the value of its last present field
+    /// (`JSONSchemaPropsOrBool` and the like).
     Union(u16),
 }
 
 /// Why a body cannot be decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
-    /// It does not begin with `k8s\0`.
+    /// The body does not begin with `k8s\0`.
     #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     Magic,
     /// The body is truncated, or is not valid protobuf for its type.

@@ -25,16 +25,16 @@ const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The definitions behind the catalog, by store key.
 #[derive(Default)]
 pub(in crate::storage) struct Definitions {
-    loaded: RwLock<HashMap<Bytes, Arc<Loaded>>>,
+    loaded: RwLock<HashMap<Bytes, Arc<LoadedDefinition>>>,
     /// Held while loading, so that an older state cannot replace a newer one.
     loading: Mutex<()>,
 }
 
 /// One definition.
-struct Loaded {
+struct LoadedDefinition {
     revision: Revision,
     terminating: bool,
-    /// None until it is established.
+    /// `None` until the definition is established.
     source: Option<Source>,
     resources: Vec<Arc<Resource>>,
 }
@@ -110,7 +110,7 @@ impl Storage {
     }
 
     /// The definition under a key as this member stores it now.
-    fn definition(&self, key: &Bytes) -> Option<Arc<Loaded>> {
+    fn definition(&self, key: &Bytes) -> Option<Arc<LoadedDefinition>> {
         let loaded = || self.inner.definitions.loaded.read().get(key).cloned();
         let known = loaded();
         if known.as_ref().map(|known| known.revision) == self.store().get(key).map(|entry| entry.mod_revision)
@@ -167,7 +167,7 @@ impl Storage {
 
     /// A change of the status alone keeps the resources, and with them the open watches. An unreadable
     /// definition serves nothing.
-    fn load_definition(&self, entry: &Entry, known: Option<&Arc<Loaded>>) -> Loaded {
+    fn load_definition(&self, entry: &Entry, known: Option<&Arc<LoadedDefinition>>) -> LoadedDefinition {
         let crd = self.parse(entry).unwrap_or_default();
         let names = &crd["status"]["acceptedNames"];
         let group = meta::text(&crd, "spec.group");
@@ -187,7 +187,7 @@ impl Storage {
             Some(known) if known.source == source => known.resources.clone(),
             _ => custom::resources(&crd),
         };
-        Loaded {
+        LoadedDefinition {
             revision: entry.mod_revision,
             terminating,
             source,

@@ -35,9 +35,9 @@ pub(crate) struct Validator {
     list_type: ListType,
     checks: Vec<Check>,
     rules: Vec<Rule>,
-    /// It or something below it has rules.
+    /// Whether this schema or one below it has rules.
     has_rules: bool,
-    /// It or something below it is a set, a list map or an embedded resource.
+    /// Whether this schema or one below it is a set, a list map or an embedded resource.
     has_extensions: bool,
     /// The CEL type of a string or number.
     scalar: Scalar,

@@ -9,7 +9,7 @@ use crate::{
     expression::{Scope, Usage},
     validate::{
         Errors, Path,
-        expression::{BOOL, Expected, compiles},
+        expression::{BOOL, ResultTypes, compiles},
         fields, names,
     },
     value::{get, has, list, text},
@@ -24,7 +24,7 @@ fn required(
     path: &Path<'_>,
     (owner, field): (&Value, &str),
     environment: (&Scope<'_>, Usage),
-    expected: Expected,
+    expected: ResultTypes,
 ) {
     match text(owner, field) {
         source if source.trim().is_empty() => {
@@ -122,7 +122,7 @@ pub(super) fn audit_annotations(errors: &mut Errors, path: &Path<'_>, policy: &V
         if text(annotation, "valueExpression").trim().len() > MAX_VALUE_EXPRESSION {
             errors.too_long(&path.field("valueExpression"), MAX_VALUE_EXPRESSION);
         } else {
-            let expected: Expected = (&[Output::String, Output::Null], "one of [string null_type]");
+            let expected: ResultTypes = (&[Output::String, Output::Null], "one of [string null_type]");
             required(
                 errors,
                 &path,
@@ -138,7 +138,7 @@ pub(super) fn audit_annotations(errors: &mut Errors, path: &Path<'_>, policy: &V
 }
 
 pub(super) fn mutations(errors: &mut Errors, path: &Path<'_>, spec: &Value, scope: &Scope<'_>) {
-    const TYPES: [(&str, &str, Expected); 2] = [
+    const TYPES: [(&str, &str, ResultTypes); 2] = [
         (
             "ApplyConfiguration",
             "applyConfiguration",

@@ -38,7 +38,7 @@ pub struct Request {
 /// Why a request is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// It is not PEM, or PEM of something else.
+    /// The request is not PEM, or PEM of something else.
     #[error("PEM block type must be CERTIFICATE REQUEST")]
     NotPem,
     /// The DER does not parse.

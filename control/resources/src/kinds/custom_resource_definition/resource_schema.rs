@@ -72,7 +72,7 @@ pub(super) fn meta_fields(errors: &mut Errors, path: &Path<'_>, schema: &Value, 
 }
 
 /// Refuses `$schema` at any depth. Kubernetes reports it at the root.
-pub(super) fn no_dialect(errors: &mut Errors, path: &Path<'_>, root: &Value) {
+pub(super) fn forbid_schema_keyword(errors: &mut Errors, path: &Path<'_>, root: &Value) {
     let mut is_found = false;
     walk(path, root, &mut |_, schema| is_found |= has(schema, "$schema"));
     if is_found {

@@ -83,7 +83,7 @@ pub(super) fn root(errors: &mut Errors, path: &Path<'_>, schema: &Value) {
             crate::validate::required_text(errors, &path.field("default"), default, field);
         }
     }
-    resource_schema::no_dialect(errors, path, schema);
+    resource_schema::forbid_schema_keyword(errors, path, schema);
     resource_schema::complete(errors, path, schema);
     node(errors, path, schema, AT_ROOT, Correlation::Possible);
 }

@@ -6,7 +6,7 @@ mod status;
 
 use serde_json::Value;
 
-use super::declared::Declared;
+use super::declared::DeclaredStrategy;
 use crate::{
     print::{AGE, NAME, column},
     validate::{Path, fields, meta},
@@ -15,13 +15,13 @@ use crate::{
 
 const SPEC: Path<'static> = Path::root("spec");
 
-pub(crate) const CLASS: Declared = Declared {
+pub(crate) const CLASS: DeclaredStrategy = DeclaredStrategy {
     has_generation: true,
     validate: |errors, object, _| claim::class(errors, &SPEC, &object["spec"]),
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
-pub(crate) const CLAIM: Declared = Declared {
+pub(crate) const CLAIM: DeclaredStrategy = DeclaredStrategy {
     status: Some(status::validate),
     status_change: status::change,
     defaults: |object| {
@@ -54,20 +54,20 @@ pub(crate) const CLAIM: Declared = Declared {
             states.join(",").into()
         }]
     },
-    ..Declared::NAMESPACED
+    ..DeclaredStrategy::NAMESPACED
 };
 
-pub(crate) const CLAIM_TEMPLATE: Declared = Declared {
+pub(crate) const CLAIM_TEMPLATE: DeclaredStrategy = DeclaredStrategy {
     defaults: |object| default_requests(list_mut(object, "spec.spec.devices.requests")),
     validate: |errors, object, _| {
         meta::template(errors, &SPEC, &object["spec"]);
         fields::member(errors, &SPEC, &object["spec"], "spec.devices", claim::devices);
     },
     immutable: &["spec"],
-    ..Declared::NAMESPACED
+    ..DeclaredStrategy::NAMESPACED
 };
 
-pub(crate) const SLICE: Declared = Declared {
+pub(crate) const SLICE: DeclaredStrategy = DeclaredStrategy {
     has_generation: true,
     validate: |errors, object, _| slice::spec(errors, &SPEC, &object["spec"]),
     immutable: &["spec.driver", "spec.nodeName", "spec.pool.name"],
@@ -84,10 +84,10 @@ pub(crate) const SLICE: Declared = Declared {
             ["spec.nodeName", "spec.driver", "spec.pool.name"].map(|path| Value::from(text(object, path))),
         )
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
-pub(crate) const TAINT_RULE: Declared = Declared {
+pub(crate) const TAINT_RULE: DeclaredStrategy = DeclaredStrategy {
     has_generation: true,
     status: Some(fields::conditions),
     validate: |errors, object, _| slice::taint(errors, &SPEC.field("taint"), &object["spec"]["taint"]),
@@ -101,7 +101,7 @@ pub(crate) const TAINT_RULE: Declared = Declared {
     cells: |object| {
         Vec::from(["key", "value", "effect"].map(|field| Value::from(text(&object["spec"]["taint"], field))))
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
 fn default_requests(requests: &mut [Value]) {

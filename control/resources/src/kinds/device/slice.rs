@@ -81,7 +81,7 @@ pub(super) fn named_items(
 }
 
 pub(super) fn pool_name(errors: &mut Errors, path: &Path<'_>, object: &Value, field: &str) {
-    fields::no_longer(errors, path, object, field, names::SUBDOMAIN_MAX);
+    fields::max_length(errors, path, object, field, names::SUBDOMAIN_MAX);
     fields::name(errors, path, object, field, |name| {
         name.split('/')
             .flat_map(names::dns1123_subdomain)
@@ -120,8 +120,8 @@ fn device(errors: &mut Errors, path: &Path<'_>, device: &Value) {
             entries(attribute, "").count(),
             "exactly one value must be specified",
         );
-        fields::no_longer(errors, &at, attribute, "string", MAX_VALUE_BYTES);
-        fields::no_longer(errors, &at, attribute, "version", MAX_VALUE_BYTES);
+        fields::max_length(errors, &at, attribute, "string", MAX_VALUE_BYTES);
+        fields::max_length(errors, &at, attribute, "version", MAX_VALUE_BYTES);
         fields::optional_name(errors, &at, attribute, "version", |version| {
             Vec::from_iter(
                 semver::Version::parse(version)

@@ -110,8 +110,8 @@ fn reference(errors: &mut Errors, path: &Path<'_>, device: &Value) {
 }
 
 fn network(errors: &mut Errors, path: &Path<'_>, data: &Value) {
-    fields::no_longer(errors, path, data, "interfaceName", 256);
-    fields::no_longer(errors, path, data, "hardwareAddress", 128);
+    fields::max_length(errors, path, data, "interfaceName", 256);
+    fields::max_length(errors, path, data, "hardwareAddress", 128);
     fields::at_most(errors, path, data, "ips", 16);
     fields::distinct(errors, path, data, "ips");
     fields::each_name(errors, path, data, "ips", |address| {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 pub use built_in::built_in;
 
-use super::declared::Declared;
+use super::declared::DeclaredStrategy;
 use crate::{
     print::{self, AGE, NAME, column},
     validate::{Errors, Path, counter, fields, names, required_text},
@@ -28,7 +28,7 @@ const VERBS: [&str; 10] = [
     "watch",
 ];
 
-pub(crate) const FLOW_SCHEMA: Declared = Declared {
+pub(crate) const FLOW_SCHEMA: DeclaredStrategy = DeclaredStrategy {
     has_generation: true,
     status: Some(fields::conditions),
     defaults: |object| {
@@ -72,10 +72,10 @@ pub(crate) const FLOW_SCHEMA: Declared = Declared {
             dangling.map_or("?", |condition| text(condition, "status")).into(),
         ]
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
-pub(crate) const PRIORITY_LEVEL: Declared = Declared {
+pub(crate) const PRIORITY_LEVEL: DeclaredStrategy = DeclaredStrategy {
     has_generation: true,
     status: Some(fields::conditions),
     defaults: level_defaults,
@@ -109,7 +109,7 @@ pub(crate) const PRIORITY_LEVEL: Declared = Declared {
             number(queuing, "queueLengthLimit"),
         ]
     },
-    ..Declared::CLUSTER
+    ..DeclaredStrategy::CLUSTER
 };
 
 fn flow_schema(errors: &mut Errors, spec: &Value, name: &str) {

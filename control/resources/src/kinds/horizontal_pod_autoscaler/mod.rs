@@ -6,7 +6,7 @@ mod validate;
 
 use serde_json::{Value, json};
 
-use super::declared::{Conversion, Declared};
+use super::declared::{Conversion, DeclaredStrategy};
 use crate::{
     print::{AGE, NAME, column},
     value::{get_mut, int, list, make_object, set, set_default, text},
@@ -22,7 +22,7 @@ const SOURCES: [(&str, &str); 5] = [
 ];
 const DEFAULT_CPU_PERCENT: i64 = 80;
 
-pub(crate) const V2: Declared = Declared {
+pub(crate) const V2: DeclaredStrategy = DeclaredStrategy {
     has_generation: true,
     status: Some(validate::status),
     defaults,
@@ -37,10 +37,10 @@ pub(crate) const V2: Declared = Declared {
         AGE,
     ],
     cells,
-    ..Declared::NAMESPACED
+    ..DeclaredStrategy::NAMESPACED
 };
 
-pub(crate) const V1: Declared = Declared {
+pub(crate) const V1: DeclaredStrategy = DeclaredStrategy {
     conversion: Some(Conversion {
         to_storage: v1::to_v2,
         from_storage: v1::from_v2,

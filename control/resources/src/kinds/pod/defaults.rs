@@ -9,7 +9,7 @@ use super::{CONTAINER_LISTS, pull_policy, resources};
 use crate::{
     quantity,
     value::{
-        entries, flag, get, get_mut, int, list, list_mut, make_object, set, set_default, set_default_int,
+        entries, flag, get_mut, int, list, list_mut, make_object, set, set_default, set_default_int,
         set_default_text, text,
     },
 };

@@ -29,7 +29,7 @@ pub fn pod_requests(spec: &Value) -> Amounts {
     total(spec, "requests")
 }
 
-/// The same over limits.
+/// Sums a pod's limits, as [`pod_requests`] sums its requests.
 pub fn pod_limits(spec: &Value) -> Amounts {
     total(spec, "limits")
 }

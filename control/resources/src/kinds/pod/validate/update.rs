@@ -114,7 +114,7 @@ fn main(errors: &mut Errors, new: &Value, old: &Value) {
         narrowed_nodes(errors, new, old);
     }
     tolerations(errors, new, old);
-    if !same(get(&munged(new, old), "spec"), get(old, "spec")) {
+    if !same(get(&with_old_mutable_fields(new, old), "spec"), get(old, "spec")) {
         errors.forbidden(
             &SPEC,
             "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)",
@@ -124,7 +124,7 @@ fn main(errors: &mut Errors, new: &Value, old: &Value) {
 
 /// Returns the new pod with its mutable fields reset to the old values. Any remaining difference is
 /// forbidden.
-fn munged(new: &Value, old: &Value) -> Value {
+fn with_old_mutable_fields(new: &Value, old: &Value) -> Value {
     let mut munged = new.clone();
     for field in ["spec.containers", "spec.initContainers"] {
         let before = list(old, field);
