@@ -444,13 +444,8 @@ fn retire_unassigned(status: &mut Status) {
                     .retired
                     .iter()
                     .any(|retired| retired.id == copy.id && retired.node == *node);
-            // Release 0.3.0 left a standby copy unassigned if it might be the last copy. Only the time of
-            // such a copy is known, so it is not retired.
-            let is_comparable = copy
-                .content
-                .as_ref()
-                .is_none_or(|content| !content.lineage.is_unrecorded());
-            let is_updated = is_comparable && matches!(copy.kind, CopyKind::Incoming | CopyKind::Standby);
+            let is_updated = !crate::earlier_releases::may_be_last_copy(copy)
+                && matches!(copy.kind, CopyKind::Incoming | CopyKind::Standby);
             if is_updated && !is_known && placement.retired.len() < MAX_RETIRED {
                 placement.retired.push(Retired {
                     id: copy.id,

@@ -21,6 +21,7 @@
 //! the volume, and a *holder* is a member that only stores a copy.
 
 pub mod controller;
+mod earlier_releases;
 pub mod gaps;
 pub mod inventory;
 pub mod node;

@@ -200,6 +200,7 @@ impl Stray {
             claim: claim.into(),
             namesake: Namesake {
                 volume: volume.into(),
+                // The text is empty for a directory that records no succession.
                 succession: succession.parse().ok(),
             },
         })

@@ -65,7 +65,8 @@ pub enum Relative {
 }
 
 impl Status {
-    /// Reads the annotations of a PersistentVolume. An invalid report counts as none.
+    /// Reads the annotations of a PersistentVolume. An invalid report counts as none, which permits no
+    /// deletion, and its node writes it again. The API server refuses such a report from a node.
     pub fn of_volume(owner: &str, annotations: &BTreeMap<String, String>) -> Result<Self, InvalidRecord> {
         let report = |key: &String| {
             Some((

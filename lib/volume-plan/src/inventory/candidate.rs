@@ -3,6 +3,8 @@
 use jiff::Timestamp;
 use skiff_protocol::volume::{Content, CopyKind, HeldCopy, Id, Lineage, Provenance, Status, Succession};
 
+use crate::earlier_releases::{are_compared_by_time, is_old_standby};
+
 /// A complete copy that could become the volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
@@ -117,11 +119,7 @@ impl Candidate {
         if self.namesake() != other.namesake() {
             return other.has_history() && self.lineage.covers(&other.lineage);
         }
-        // An agent of release 0.3.0 stores no lineage with its standby copy, even if the owner and its
-        // backups have one. Such a copy and a backup are compared by time.
-        let is_by_time =
-            |standby: &Self, backup: &Self| standby.is_old_standby() && backup.kind == CopyKind::Backup;
-        if is_by_time(self, other) || is_by_time(other, self) {
+        if are_compared_by_time(self, other) {
             return self.time >= other.time;
         }
         self.lineage.covers(&other.lineage)
@@ -142,7 +140,7 @@ impl Candidate {
         // A standby copy without a lineage may be a copy of this very volume, sent to an agent that has
         // dropped the lineage.
         self.namesake().is_none()
-            && (self.lineage.is_unverified() || self.is_old_standby() || own.is_far_ahead_of(&self.lineage))
+            && (self.lineage.is_unverified() || is_old_standby(self) || own.is_far_ahead_of(&self.lineage))
     }
 
     /// Returns the entry of [`skiff_protocol::volume::Placement::abandoned`] that gives this candidate up.
@@ -162,9 +160,5 @@ impl Candidate {
     /// Whether the lineage can be compared with those of other volumes.
     fn has_history(&self) -> bool {
         self.lineage.clone().in_other_volume().is_some()
-    }
-
-    fn is_old_standby(&self) -> bool {
-        self.kind == CopyKind::Standby && self.lineage.is_unrecorded()
     }
 }

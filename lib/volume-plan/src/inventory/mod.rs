@@ -10,16 +10,17 @@ mod verdict;
 
 use std::collections::BTreeSet;
 
-use skiff_protocol::volume::{
-    Content, CopyKind, HeldCopy, Id, Lineage, MAX_ABANDONED, Provenance, SourceKind, Status, UnknownSource,
-};
+use skiff_protocol::volume::{CopyKind, Id, Lineage, MAX_ABANDONED, SourceKind, Status, UnknownSource};
 
 pub use self::{
     backups::{ALL_REPOSITORIES, Backups, NoLatest, Scope},
     candidate::{Candidate, backup_id},
     verdict::{Remedy, State, Verdict},
 };
-use crate::node::{Disk, Occasion};
+use crate::{
+    earlier_releases,
+    node::{Disk, Occasion},
+};
 
 /// The first-hand knowledge of a caller.
 #[derive(Clone, Copy, Debug)]
@@ -102,22 +103,9 @@ impl<'a> Inventory<'a> {
             self.own = self.volume().map(|volume| volume.lineage.clone());
             self.unknown.extend(disk.unknown.iter().cloned());
         }
-        // An agent of release 0.3.0 reports only the seal of its standby copy.
         for standby in &status.placement.standbys {
-            if let Some(seal) = status.seal(standby)
-                && !status.reports_copies(&standby.node)
-            {
-                let copy = HeldCopy {
-                    kind: CopyKind::Standby,
-                    id: standby.id,
-                    content: Some(Content {
-                        lineage: Lineage::of_old_copy(seal.time),
-                        time: seal.time,
-                    }),
-                    provenance: Provenance::default(),
-                };
-                self.copies.extend(Candidate::of(&standby.node, &copy, status));
-            }
+            self.copies
+                .extend(earlier_releases::sealed_standby(status, standby));
         }
         let mut nodes = status.nodes();
         nodes.extend(status.reports.keys().map(String::as_str));
