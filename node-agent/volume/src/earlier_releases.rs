@@ -15,11 +15,11 @@ pub(crate) fn lineage_of_copy(seal: Seal, epoch: u64) -> Lineage {
 
 /// Describes the files of a volume, or of one that was set aside, whose directory records no timeline.
 pub(crate) fn content_of_directory(volume: &Volume, role: Role) -> Result<Content, StoreError> {
-    let seal = volume.installed()?.map(|installed| installed.seal);
-    let time = seal
-        .or_else(|| Some(volume.label()?.seal))
-        .unwrap_or_default()
-        .time;
+    let seal = match volume.installed()? {
+        Some(installed) => Some(installed.seal),
+        None => volume.label()?.map(|label| label.seal),
+    };
+    let time = seal.unwrap_or_default().time;
     let lineage = match role {
         Role::Owner => Lineage::of_old_volume(),
         Role::Other => Lineage::of_old_directory(time),

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use skiff_mirror::Replica;
-use skiff_node_agent::volumes::{CopyKind, Owner, Store, Volume};
+use skiff_node_agent::volumes::{CopyKind, Owner, Store, StoreError, Volume};
 use skiff_protocol::volume::Seal;
 use skiff_support::remedy;
 
@@ -31,8 +31,9 @@ pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
     // would look for root's directories.
     let _pinned = match command {
         LocalVolumeCommand::Import { .. } | LocalVolumeCommand::Delete { .. } => {
+            let agent = paths.data.join("agent");
             ensure!(
-                paths.data.join("agent").exists(),
+                agent.try_exists().with_context(|| format!("inspect {agent:?}"))?,
                 "{:?} holds no node: start one first",
                 paths.data
             );
@@ -82,6 +83,7 @@ fn list(store: &Store, format: Option<Format>) -> Result<()> {
         let owner = match store.owner(&volume) {
             Ok(Owner::ThisNode) => "thisNode",
             Ok(Owner::OtherNode) => "otherNode",
+            // An unreadable description has been warned of above.
             Ok(Owner::Unknown) | Err(_) => "unknown",
         };
         let copy = volume.copy_of().map(|(_, kind, _)| kind.word());
@@ -101,13 +103,35 @@ fn list(store: &Store, format: Option<Format>) -> Result<()> {
     Ok(())
 }
 
+/// The effect of a command on the volume that the user names.
+#[derive(Clone, Copy, PartialEq)]
+enum Access {
+    Read,
+    Destroy,
+}
+
 /// Returns the volume name for a volume name or a `NAMESPACE/CLAIM`.
-fn resolve(store: &Store, given: &str) -> Result<String> {
+fn resolve(store: &Store, given: &str, access: Access) -> Result<String> {
     if given.starts_with("pvc-") && !given.contains('/') {
         return Ok(given.to_owned());
     }
-    let mut volumes = visible(store)?;
-    volumes.retain(|volume| volume.info().is_ok_and(|info| info.claim == given));
+    let mut volumes = Vec::new();
+    for volume in visible(store)? {
+        match volume.info() {
+            Ok(info) if info.claim == given => volumes.push(volume),
+            Ok(_) | Err(StoreError::Missing(_)) => {}
+            // The user may mean this volume, and must not lose another one of the same claim's name instead.
+            Err(error) if access == Access::Destroy && volume.copy_of().is_none() => {
+                return Err(error).with_context(|| {
+                    format!(
+                        "cannot tell which volume {given} has; give a NAME from {}",
+                        remedy!("volume list")
+                    )
+                });
+            }
+            Err(error) => eprintln!("skiff: warning: {}", skiff_support::chain(&error)),
+        }
+    }
     // A copy may be out of date or the only data left, so the user must give its own name.
     let copies: Vec<_> = volumes
         .extract_if(.., |volume| volume.copy_of().is_some())
@@ -131,8 +155,8 @@ fn resolve(store: &Store, given: &str) -> Result<String> {
     }
 }
 
-fn find(store: &Store, given: &str) -> Result<Volume> {
-    let name = resolve(store, given)?;
+fn find(store: &Store, given: &str, access: Access) -> Result<Volume> {
+    let name = resolve(store, given, access)?;
     let Some(volume) = store.find(&name)? else {
         visible(store)?;
         bail!("this node has no volume {name}; see {}", remedy!("volume list"));
@@ -141,7 +165,7 @@ fn find(store: &Store, given: &str) -> Result<Volume> {
 }
 
 fn delete(store: &Store, given: &str, yes: bool) -> Result<()> {
-    let volume = find(store, given)?;
+    let volume = find(store, given, Access::Destroy)?;
     if !yes {
         say!("{}", describe(&volume));
         output::confirm_change("Delete this volume's files?")?;
@@ -153,7 +177,7 @@ fn delete(store: &Store, given: &str, yes: bool) -> Result<()> {
 
 fn adopt(store: &Store, dir: &Path, yes: bool) -> Result<()> {
     ensure!(dir.is_dir(), "{dir:?} is not a directory");
-    let volumes = Volume::all_in(dir);
+    let volumes = Volume::all_in(dir)?;
     volumes.iter().for_each(|volume| say!("{}", describe(volume)));
     let question = match volumes.is_empty() {
         true => {
@@ -197,14 +221,14 @@ fn open_copy(copy: &Volume) -> Result<Replica> {
 }
 
 fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
-    let volume = find(store, given)?;
+    let volume = find(store, given, Access::Read)?;
     let name = &volume.name;
     if store.is_in_use(name) {
         eprintln!("skiff: warning: a pod uses {name}, so the archive may be inconsistent");
     }
     // Without the pin, a move that ended meanwhile would delete the files, and the archive would silently
-    // lack them.
-    let _pinned = volume.pin();
+    // lack them. A volume that cannot be pinned, as on a filesystem without locks, must still be exported.
+    let _pinned = or_warn(volume.pin());
     let _replica = match volume.copy_of() {
         Some((_, CopyKind::Incoming | CopyKind::Standby, _)) => Some(open_copy(&volume)?),
         _ => None,
@@ -224,23 +248,19 @@ fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
         return write(&mut io::stdout().lock());
     }
     let target = output::regular_file(file, "use - to write to standard output")?;
-    let parent = target
-        .parent()
-        .and_then(|dir| Path::new(".").join(dir).canonicalize().ok());
-    ensure!(
-        parent.is_none_or(|dir| volume
-            .path()
-            .canonicalize()
-            .is_ok_and(|root| !dir.starts_with(root))),
-        "{file:?} is inside the volume"
-    );
+    // A directory that cannot be resolved fails the creation of the file.
+    if let Some(Ok(dir)) = target.parent().map(|dir| Path::new(".").join(dir).canonicalize()) {
+        let root = volume.path();
+        let root = root.canonicalize().with_context(|| format!("resolve {root:?}"))?;
+        ensure!(!dir.starts_with(root), "{file:?} is inside the volume");
+    }
     output::save(&target, |unfinished| write(unfinished.as_file_mut()))?;
     say!("exported {name} to {}", file.display());
     Ok(())
 }
 
 fn import(store: &Store, given: &str, file: &Path, replace: bool, no_xattrs: bool) -> Result<()> {
-    let name = resolve(store, given)?;
+    let name = resolve(store, given, Access::Destroy)?;
     let input: Box<dyn Read> = if file == "-" {
         ensure!(
             !io::stdin().is_terminal(),
@@ -257,9 +277,10 @@ fn import(store: &Store, given: &str, file: &Path, replace: bool, no_xattrs: boo
         Store::import
     };
     import(store, &name, BufReader::with_capacity(BUFFER, input), replace)?;
-    match is_new {
-        true => say!("imported {name} as a new volume on this node"),
-        false => say!("imported {name}"),
+    if is_new {
+        say!("imported {name} as a new volume on this node");
+    } else {
+        say!("imported {name}");
     }
     Ok(())
 }

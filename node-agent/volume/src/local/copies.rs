@@ -250,7 +250,8 @@ impl Store {
             .iter()
             .map(|dir| dir.join(format!("{IMPORTED}{name}")))
         {
-            // A fill or import locks the directory before it puts anything there.
+            // A fill or import locks the directory before it puts anything there. A directory that cannot be
+            // opened, listed or locked stays, and only wastes space until the next sweep.
             if !is_filling
                 && let Ok(lock) = File::open(&staging)
                 && !entries(&staging).is_empty()

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     Store, StoreError,
     files::{read, write, write_new},
+    store::may_exist,
 };
 
 pub(crate) const RECORD: &str = "volume-dirs.json";
@@ -79,9 +80,11 @@ impl Store {
     }
 
     fn check_outside(&self, dir: &Path) -> Result<(), StoreError> {
+        let real_dir = dir.canonicalize().map_err(StoreError::io("resolve", dir))?;
+        // The run directory may not exist yet. A path that cannot be resolved is no parent of one that can.
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let mut managed = [&self.data_dir, &self.run_dir].into_iter();
-        if let Some(parent) = managed.find(|parent| real(dir).starts_with(real(parent))) {
+        if let Some(parent) = managed.find(|parent| real_dir.starts_with(real(parent))) {
             let dir = dir.to_owned();
             let parent = parent.clone();
             return Err(StoreError::Nested { dir, parent });
@@ -114,17 +117,20 @@ impl Store {
         let Some(Marker { owner, .. }) = read(&dir.join(MARKER))? else {
             return Ok(false);
         };
-        let inode = |dir: &Path| fs::metadata(dir).map(|found| (found.dev(), found.ino())).ok();
+        // A data directory that cannot be inspected or read counts as the original, which protects its
+        // volumes.
+        let inode = |dir: &Path| fs::metadata(dir).map(|found| (found.dev(), found.ino()));
+        let is_own = matches!((inode(&owner), inode(&self.data_dir)), (Ok(one), Ok(other)) if one == other);
         let lists_it = || recorded(&owner).map_or(true, |dirs| dirs.iter().any(|known| known == dir));
-        Ok(inode(&owner) != inode(&self.data_dir) && lists_it())
+        Ok(!is_own && lists_it())
     }
 
-    /// Returns whether the node has ever had a volume or a `--volume-dir`. Touches no other disk, which might
-    /// hang.
+    /// Returns whether the node has ever had a volume or a `--volume-dir`. A data directory that cannot be
+    /// inspected may have. Touches no other disk, which might hang.
     pub fn may_have_volumes(&self) -> bool {
         ["volumes", RECORD]
             .iter()
-            .any(|name| self.data_dir.join(name).symlink_metadata().is_ok())
+            .any(|name| may_exist(&self.data_dir.join(name)))
     }
 
     /// Returns the directory for new volumes.

@@ -38,6 +38,8 @@ impl Binding {
         let spec = volume.spec.as_ref();
         let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.clone());
         let claim_uid = spec.and_then(|spec| spec.claim_ref.as_ref()?.uid.clone());
+        // The first value, `true`, counts as 0. So does any other text, and the lowest number permits the
+        // least.
         let serial = volume
             .annotations()
             .get(CREATED)

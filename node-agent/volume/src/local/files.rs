@@ -36,6 +36,12 @@ pub enum StoreError {
     /// Files could not be deleted.
     #[error(transparent)]
     Remove(io::Error),
+    /// A directory could not be listed. The cause names it.
+    #[error("list a directory")]
+    List(#[source] io::Error),
+    /// The state of an incoming or standby copy could not be read.
+    #[error(transparent)]
+    Replica(skiff_mirror::Error),
     /// One of the store's own files is corrupt or newer.
     #[error(transparent)]
     Format(FormatError),

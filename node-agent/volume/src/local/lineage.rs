@@ -42,7 +42,7 @@ pub struct Label {
 }
 
 impl Label {
-    /// Parses the label of a replica.
+    /// Parses the label of a replica. A replica with any other label counts as incomplete.
     pub fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
     }
@@ -64,10 +64,24 @@ pub enum Role {
 }
 
 impl Volume {
-    /// Returns the label of an incoming or standby copy. One whose state is unreadable counts as incomplete,
-    /// so that it can be discarded.
-    pub fn label(&self) -> Option<Label> {
-        Label::parse(&Replica::label_of(&self.dir).ok()??)
+    /// Returns the label of an incoming or standby copy. One whose state is corrupt can never be used. It
+    /// counts as incomplete, so that it can be discarded.
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read, or is of a newer format. The copy may then be complete.
+    pub fn label(&self) -> Result<Option<Label>, StoreError> {
+        match Replica::label_of(&self.dir) {
+            Ok(label) => Ok(label.as_deref().and_then(Label::parse)),
+            Err(skiff_mirror::Error::Io { source, .. })
+                if matches!(
+                    source.kind(),
+                    io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+                ) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(StoreError::Replica(error)),
+        }
     }
 
     /// Describes the directory for a report. `role` and the placement's `epoch` matter only for a directory
@@ -81,9 +95,11 @@ impl Volume {
             None => (protocol::CopyKind::Volume, VOLUME_ID, self.content(role)?),
             Some((_, CopyKind::Aside, id)) => (protocol::CopyKind::Aside, id, self.content(Role::Other)?),
             Some((_, CopyKind::Incoming, id)) => {
-                (protocol::CopyKind::Incoming, id, self.label().map(of_label))
+                (protocol::CopyKind::Incoming, id, self.label()?.map(of_label))
             }
-            Some((_, CopyKind::Standby, id)) => (protocol::CopyKind::Standby, id, self.label().map(of_label)),
+            Some((_, CopyKind::Standby, id)) => {
+                (protocol::CopyKind::Standby, id, self.label()?.map(of_label))
+            }
         };
         Ok(HeldCopy {
             kind,
@@ -118,8 +134,9 @@ impl Volume {
     }
 
     /// Returns whether this release has recorded a lineage for the directory.
-    pub(crate) fn has_lineage(&self) -> bool {
-        matches!(read(&self.dir), Ok(Some(_)))
+    pub(crate) fn has_lineage(&self) -> Result<bool, StoreError> {
+        let content = read(&self.dir).map_err(StoreError::io("read the lineage of", &self.dir))?;
+        Ok(content.is_some())
     }
 
     /// Begins a new generation, because the files may change from now on. The caller holds the store's lock.
@@ -134,7 +151,7 @@ impl Volume {
         let mut lineage = self
             .lineage()?
             .ok_or_else(|| StoreError::Missing(self.name.clone()))?;
-        if !self.has_lineage() {
+        if !self.has_lineage()? {
             lineage.tenure = Id(rand::random());
         }
         // If the write fails, it may still have taken effect. The next generation then begins a new timeline.
@@ -321,7 +338,7 @@ mod tests {
                 .lineage
                 .covers(&old_backup)
         );
-        assert!(lineage(&volume).covers(&old_backup) && !volume.has_lineage());
+        assert!(lineage(&volume).covers(&old_backup) && !volume.has_lineage().unwrap());
         assert!(store.fork(&volume).unwrap().covers(&old_backup));
     }
 
@@ -360,5 +377,23 @@ mod tests {
         assert!(volume.lineage().unwrap().is_none());
         symlink(volume.path(), volume.path()).unwrap();
         assert!(volume.lineage().is_err());
+    }
+
+    #[test]
+    fn a_copy_is_incomplete_if_its_state_is_corrupt_but_not_if_that_cannot_be_read() {
+        let (_dir, store, _) = filled();
+        let pinned = store
+            .pin_copy(NAME, CopyKind::Standby, Id(1), &Default::default())
+            .unwrap();
+        let copy = &pinned.volume;
+        let state = copy.dir().join("mirror/state.json");
+        fs::create_dir_all(state.parent().unwrap()).unwrap();
+        for corrupt in ["", "{", "corrupt"] {
+            fs::write(&state, corrupt).unwrap();
+            assert!(copy.held(Role::Other, 0).unwrap().content.is_none());
+        }
+        fs::remove_file(&state).unwrap();
+        symlink(&state, &state).unwrap();
+        assert!(matches!(copy.held(Role::Other, 0), Err(StoreError::Replica(_))));
     }
 }

@@ -57,6 +57,7 @@ impl Store {
         let id = self.id()?;
         let path = self.data_dir.join(FILE);
         let found = fs::metadata(&path).map_err(StoreError::io("inspect", &path))?;
+        // Not every filesystem records the time of creation.
         let born = found
             .created()
             .ok()
@@ -71,6 +72,8 @@ impl Store {
     /// disk, nor used by another node.
     pub(crate) fn is_private(&self, dir: &Path) -> Result<bool, StoreError> {
         let default = self.default_dir()?;
+        // A directory that cannot be inspected is not private, so each volume's description must prove its
+        // owner.
         let (Ok(found), Ok(parent)) = (fs::symlink_metadata(&default), fs::metadata(&self.data_dir)) else {
             return Ok(false);
         };
@@ -107,6 +110,15 @@ impl Store {
         }
     }
 
+    /// Returns whether a volume is provably this node's. One that has just been deleted is not.
+    pub(crate) fn is_own(&self, volume: &Volume) -> Result<bool, StoreError> {
+        match self.owner(volume) {
+            Ok(owner) => Ok(owner == Owner::ThisNode),
+            Err(StoreError::Missing(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Finds a volume that the cluster assigns to this node. The assignment is proof enough for a volume
     /// whose owner is unknown.
     pub(crate) fn find_assigned(&self, name: &str) -> Result<Option<Volume>, StoreError> {
@@ -131,7 +143,7 @@ impl Store {
     pub fn adopt(&self, dir: &Path) -> Result<(), StoreError> {
         self.take_dir(dir)?;
         let lock = self.lock()?;
-        for volume in Volume::all_in(dir) {
+        for volume in Volume::all_in(dir)? {
             let mut info = volume.info()?;
             info.owner = Some(self.signature()?);
             volume.describe(&info)?;

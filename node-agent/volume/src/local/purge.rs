@@ -1,6 +1,6 @@
 //! Deletes a node's data for `skiff down --purge`, except the volumes that must stay.
 
-use std::{io::ErrorKind, path::Path};
+use std::path::Path;
 
 use skiff_sys::tree;
 
@@ -8,7 +8,7 @@ use super::{
     Owner, Store, StoreError, Volume, dirs, owner,
     store::{DELETED, TEMPORARY, check_name, retire},
 };
-use crate::fs::entries;
+use crate::fs::{is_absent, list};
 
 impl Store {
     /// Returns the directory of redirected host paths, if it holds files.
@@ -46,7 +46,8 @@ impl Store {
         let mut is_in_use = redirected.is_some();
         for dir in self.dirs()? {
             self.remove_temporary(&dir)?;
-            let left = Volume::all_in(&dir);
+            let left = Volume::all_in(&dir)?;
+            // A volume whose owner cannot be read may be this node's.
             let is_foreign = |volume: &Volume| matches!(self.owner(volume), Ok(Owner::OtherNode));
             if left.iter().all(is_foreign) {
                 self.release_dir(&dir, left.is_empty())?;
@@ -54,15 +55,23 @@ impl Store {
                 is_in_use = true;
             }
         }
-        // A directory without a description may still hold data.
-        match std::fs::remove_dir(&default) {
-            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => is_in_use = true,
-            _ => {}
+        // A directory without a description may still hold data. The removal of a mount point fails with
+        // another error than "not empty", whatever it holds.
+        if let Err(error) = std::fs::remove_dir(&default)
+            && !is_absent(&error)
+            && !list(&default).map_err(StoreError::List)?.is_empty()
+        {
+            is_in_use = true;
         }
         let needed = [owner::FILE, dirs::RECORD].map(|name| self.data_dir.join(name));
         // A data directory that is a symlink is not emptied, because its target may hold other files.
         let is_link = self.data_dir.is_symlink();
-        for path in entries(&self.data_dir).into_iter().filter(|_| !is_link) {
+        let paths = if is_link {
+            Vec::new()
+        } else {
+            list(&self.data_dir).map_err(StoreError::List)?
+        };
+        for path in paths {
             let is_needed = needed.contains(&path)
                 || redirected.as_ref() == Some(&path)
                 || path.file_name() == default.file_name();
@@ -77,6 +86,7 @@ impl Store {
         // the directory as skiff's.
         self.id()?;
         for volume in others {
+            // A description that cannot be read is not overwritten.
             if let (Ok(Owner::ThisNode), Ok(mut info)) = (self.owner(&volume), volume.info()) {
                 info.is_left_over = true;
                 volume.describe(&info)?;
@@ -90,7 +100,7 @@ impl Store {
     fn remove_temporary(&self, dir: &Path) -> Result<(), StoreError> {
         let is_exclusive = self.is_private(dir)? || self.has_marked(dir)?;
         let prefixes = if is_exclusive { &TEMPORARY[..] } else { &[DELETED] };
-        for path in entries(dir) {
+        for path in list(dir).map_err(StoreError::List)? {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let mut names = prefixes.iter().filter_map(|prefix| name.strip_prefix(prefix));
             if names.any(|name| check_name(name).is_ok()) {

@@ -77,14 +77,17 @@ impl Store {
             disk.copies.push(volume.held(subject.role, subject.epoch)?);
         }
         let mut others = BTreeMap::new();
+        let mut unreadable = None;
         for found in listed {
             let held = match found.copy_of() {
                 Some((name, kind, id)) if name == subject.name => {
-                    if kind == CopyKind::Aside && self.check_own(&found).is_err() {
+                    if kind == CopyKind::Aside && !self.is_own(&found)? {
                         continue;
                     }
                     let mut held = found.held(subject.role, subject.epoch)?;
-                    if let Some(label) = found.label().filter(|_| found.is_updated()) {
+                    if found.is_updated()
+                        && let Some(label) = found.label()?
+                    {
                         disk.sealed.insert(id, label.seal);
                     }
                     if kind == CopyKind::Aside && is_of_other_namespace(&found, &subject.info.claim)? {
@@ -93,19 +96,26 @@ impl Store {
                     held
                 }
                 _ => match self.later_namesake(&found, subject) {
-                    Some(namesake) => {
+                    Ok(Some(namesake)) => {
                         let mut held = found.held(Role::Other, u64::MAX)?;
                         held.kind = protocol::CopyKind::Aside;
                         held.id = id_of(&found);
                         held.provenance.namesake = Some(namesake);
                         held
                     }
-                    None => continue,
+                    Ok(None) => continue,
+                    // The directory may be of any claim, so it fails no scan but that of its own volume.
+                    // Only the first is named, because a report has room for few unknown sources.
+                    Err(error) => {
+                        unreadable.get_or_insert_with(|| unknown_source(&found.dir, &error));
+                        continue;
+                    }
                 },
             };
             others.insert(held.id, found);
             disk.copies.push(held);
         }
+        disk.unknown.extend(unreadable);
         Ok(Scan { disk, volume, others })
     }
 
@@ -119,25 +129,20 @@ impl Store {
         Ok(())
     }
 
-    fn later_namesake(&self, found: &Volume, subject: &Subject) -> Option<Namesake> {
+    fn later_namesake(&self, found: &Volume, subject: &Subject) -> Result<Option<Namesake>, StoreError> {
         if subject.is_released || found.volume_name() == subject.name {
-            return None;
+            return Ok(None);
         }
-        let stray = stray_of(found)?;
+        let Some(stray) = stray_of(found)? else {
+            return Ok(None);
+        };
         let is_later = stray.claim == subject.info.claim
             && Succession::is_later(stray.namesake.succession, subject.info.succession, &subject.gaps);
-        (is_later && self.check_own(found).is_ok()).then_some(stray.namesake)
+        Ok((is_later && self.is_own(found)?).then_some(stray.namesake))
     }
 
     fn unknown_dirs(&self) -> Result<Vec<UnknownSource>, StoreError> {
-        let unknown = |dir: PathBuf| {
-            let error = self.check_available(&dir).err()?;
-            Some(UnknownSource {
-                kind: SourceKind::Directory,
-                name: dir.display().to_string(),
-                cause: skiff_support::chain(&error),
-            })
-        };
+        let unknown = |dir: PathBuf| Some(unknown_source(&dir, &self.check_available(&dir).err()?));
         Ok(self.dirs()?.into_iter().filter_map(unknown).collect())
     }
 
@@ -148,6 +153,7 @@ impl Store {
         if self.may_have_volumes() {
             for found in self.list_separated()? {
                 let entry = all.entry(found.volume_name().to_owned()).or_default();
+                // Files that cannot be inspected count as missing, which makes the volume's worker scan them.
                 entry.insert((found.dir.clone(), found.path().is_dir()));
             }
         }
@@ -155,14 +161,19 @@ impl Store {
     }
 
     /// Returns the volumes of which this node has any directory of its own, each with its last claim if that
-    /// is known.
+    /// is known. A directory whose description cannot be read is included, so that the worker of its volume
+    /// reports the error.
     pub fn own_volumes(&self) -> Result<BTreeMap<String, Option<Stray>>, StoreError> {
         let mut all = BTreeMap::new();
         if self.may_have_volumes() {
-            for found in self.list()?.iter().filter(|found| self.check_own(found).is_ok()) {
+            for found in self
+                .list()?
+                .iter()
+                .filter(|found| self.is_own(found).unwrap_or(true))
+            {
                 let known = all.entry(found.volume_name().to_owned()).or_insert(None);
                 if known.is_none() {
-                    *known = stray_of(found);
+                    *known = stray_of(found).unwrap_or(None);
                 }
             }
         }
@@ -187,6 +198,7 @@ impl Store {
     pub fn separate_twins(&self, newcomer: Option<&Path>) -> Result<(), StoreError> {
         let _lock = self.lock()?;
         let mut listed = self.list()?;
+        // A directory whose owner cannot be read keeps its name, and `find` fails for that name.
         listed.retain(|found| self.check_own(found).is_ok());
         for twins in listed.chunk_by(|one, other| one.name == other.name) {
             if twins.len() == 1 {
@@ -222,17 +234,28 @@ impl Store {
     }
 }
 
-/// Returns a directory's last claim. A description that cannot be read names none, and fails its own volume's
-/// scan.
-fn stray_of(found: &Volume) -> Option<Stray> {
-    let info = found.info().ok().filter(|info| !info.claim.is_empty())?;
-    Some(Stray {
+/// Returns a directory's last claim. A directory that has just been deleted has none.
+fn stray_of(found: &Volume) -> Result<Option<Stray>, StoreError> {
+    let info = match found.info() {
+        Ok(info) if !info.claim.is_empty() => info,
+        Ok(_) | Err(StoreError::Missing(_)) => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    Ok(Some(Stray {
         claim: info.claim,
         namesake: Namesake {
             volume: found.volume_name().into(),
             succession: info.succession,
         },
-    })
+    }))
+}
+
+fn unknown_source(dir: &Path, error: &StoreError) -> UnknownSource {
+    UnknownSource {
+        kind: SourceKind::Directory,
+        name: dir.display().to_string(),
+        cause: skiff_support::chain(error),
+    }
 }
 
 /// Returns whether a copy was set aside while its volume belonged to another namespace than that of `claim`.
@@ -249,7 +272,7 @@ fn id_of(found: &Volume) -> Id {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{fs, os::unix::fs::symlink};
 
     use super::*;
     use crate::local::tests::{NAME, filled};
@@ -318,5 +341,35 @@ mod tests {
         assert_eq!(store.scan(&own).unwrap().others.len(), 2);
         own.is_released = true;
         assert!(store.scan(&own).unwrap().others.is_empty());
+    }
+
+    #[test]
+    fn a_directory_whose_description_cannot_be_read_is_unknown_and_stays_in_the_inventory() {
+        let (dir, store, _) = filled();
+        store.use_dir(&dir.path().join("disk")).unwrap();
+        let later = subject("pvc-later", 9);
+        let description = store
+            .create(&later.name, &later.info)
+            .unwrap()
+            .dir()
+            .join("volume.json");
+        fs::remove_file(&description).unwrap();
+        symlink(&description, &description).unwrap();
+        let scan = store.scan(&subject(NAME, 5)).unwrap();
+        assert!(matches!(&scan.disk.unknown[..], [source] if source.name.ends_with("pvc-later")));
+        assert!(store.own_volumes().unwrap().contains_key("pvc-later"));
+    }
+
+    #[test]
+    fn a_copy_that_was_set_aside_is_not_overlooked_if_its_description_is_corrupt() {
+        let (dir, store, _) = filled();
+        store.use_dir(&dir.path().join("disk")).unwrap();
+        let own = subject("pvc-2", 5);
+        let aside = store
+            .set_aside(&store.create(&own.name, &own.info).unwrap())
+            .unwrap();
+        assert_eq!(store.scan(&own).unwrap().others.len(), 1);
+        fs::write(aside.dir().join("volume.json"), "corrupt").unwrap();
+        assert!(matches!(store.scan(&own), Err(StoreError::Format(_))));
     }
 }

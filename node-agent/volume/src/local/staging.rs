@@ -21,7 +21,7 @@ use super::{
     copies::INSTALLED,
     files::{sync_dir, write},
     lineage,
-    store::{DATA, IMPORTED, INFO, check_name},
+    store::{DATA, IMPORTED, INFO, check_name, may_exist},
 };
 use crate::fs::list;
 
@@ -67,7 +67,7 @@ impl Staging {
 }
 
 fn unseal(dir: &Path) -> Result<(), StoreError> {
-    if dir.join(INSTALLED).is_symlink() {
+    if may_exist(&dir.join(INSTALLED)) {
         tree::remove(dir.join(INSTALLED)).map_err(StoreError::Remove)?;
         sync_dir(dir)?;
     }

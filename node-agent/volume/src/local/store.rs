@@ -28,7 +28,11 @@ use super::{
     files::{make_dir, read, sync_dir, write},
     lineage, staging,
 };
-use crate::{fs::entries, holds::Hold, usage::Usage};
+use crate::{
+    fs::{is_absent, list},
+    holds::Hold,
+    usage::Usage,
+};
 
 pub(crate) const INFO: &str = "volume.json";
 pub(crate) const DATA: &str = "data";
@@ -81,17 +85,23 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// Lists the volumes in one directory, regardless of their owner.
-    pub fn all_in(dir: &Path) -> Vec<Self> {
+    /// Lists the volumes in one directory, regardless of their owner. A missing directory has none. An entry
+    /// that cannot be inspected is listed, and [`Volume::info`] then returns the error.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be listed.
+    pub fn all_in(dir: &Path) -> Result<Vec<Self>, StoreError> {
         let volume = |dir: PathBuf| {
             let name = dir.file_name()?.to_str()?.to_owned();
-            let is_volume = check_name(&name).is_ok() && !dir.is_symlink() && dir.join(INFO).exists();
+            let is_volume = check_name(&name).is_ok() && !dir.is_symlink() && may_exist(&dir.join(INFO));
             is_volume.then_some(Self { name, dir })
         };
-        entries(dir).into_iter().filter_map(volume).collect()
+        let paths = list(dir).map_err(StoreError::List)?;
+        Ok(paths.into_iter().filter_map(volume).collect())
     }
 
-    /// Returns whether two paths lead to one directory, as through a symlink or a bind mount.
+    /// Returns whether two paths lead to one directory, as through a symlink or a bind mount. Paths that
+    /// cannot be inspected count as two directories, so that neither is overlooked.
     fn is_same_directory(&self, other: &Self) -> bool {
         let inode = |volume: &Self| fs::metadata(&volume.dir).map(|found| (found.dev(), found.ino()));
         self.name == other.name && matches!((inode(self), inode(other)), (Ok(one), Ok(other)) if one == other)
@@ -163,9 +173,17 @@ impl Store {
     /// Lists all directories by name, also several of one name. See also [`Store::unavailable`].
     ///
     /// # Errors
-    /// If the list of directories cannot be read.
+    /// Fails if the list of volume directories cannot be read, or if an available one cannot be listed.
     pub fn list(&self) -> Result<Vec<Volume>, StoreError> {
-        let mut volumes = Vec::from_iter(self.dirs()?.iter().flat_map(|dir| Volume::all_in(dir)));
+        let mut volumes = Vec::new();
+        for dir in self.dirs()? {
+            match Volume::all_in(&dir) {
+                Ok(found) => volumes.extend(found),
+                // A disk that has failed as a whole is reported by `unavailable`, like an unmounted one.
+                Err(_) if self.check_available(&dir).is_err() => {}
+                Err(error) => return Err(error),
+            }
+        }
         volumes.sort_by(|one, other| one.name.cmp(&other.name));
         let mut distinct = Vec::<Volume>::new();
         for volume in volumes {
@@ -313,6 +331,11 @@ impl Store {
         }
         Ok(())
     }
+}
+
+/// Returns whether a path exists, or cannot be inspected. A dangling symlink counts as existing.
+pub(super) fn may_exist(path: &Path) -> bool {
+    !fs::symlink_metadata(path).is_err_and(|error| is_absent(&error))
 }
 
 /// Renames a volume for deletion.

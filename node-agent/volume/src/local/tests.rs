@@ -111,6 +111,29 @@ fn a_volume_whose_holds_cannot_be_read_counts_as_held() {
 }
 
 #[test]
+fn a_volume_directory_that_cannot_be_listed_is_not_taken_for_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store_in(dir.path());
+    assert!(store.list().unwrap().is_empty());
+    symlink("volumes", store.data_dir.join("volumes")).unwrap();
+    assert!(matches!(store.list(), Err(StoreError::List(_))));
+    store.own_volumes().unwrap_err();
+    store.presence().unwrap_err();
+    store.purge(&[], true).unwrap_err();
+    assert!(store.data_dir.join("volumes").is_symlink());
+}
+
+#[test]
+fn a_data_directory_that_cannot_be_inspected_may_have_volumes() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = store_in(dir.path());
+    assert!(!store.may_have_volumes());
+    fs::remove_dir(&store.data_dir).unwrap();
+    symlink("data", &store.data_dir).unwrap();
+    assert!(store.may_have_volumes());
+}
+
+#[test]
 fn an_object_from_before_a_retain_deletes_nothing() {
     let (dir, store, volume) = filled();
     let mut info = volume.info().unwrap();

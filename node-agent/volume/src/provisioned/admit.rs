@@ -107,7 +107,8 @@ pub(crate) async fn confirm(
         }
         // A failure is only logged, because a pod must be able to start on a full disk, to make room. No
         // deletion of a volume rests on its lineage alone.
-        if (is_closed || !was_held || !found.has_lineage())
+        // A lineage that cannot be read fails `advance` too.
+        if (is_closed || !was_held || !matches!(found.has_lineage(), Ok(true)))
             && let Err(error) = found.advance()
         {
             tracing::warn!(

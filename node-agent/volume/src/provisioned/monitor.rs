@@ -30,7 +30,7 @@ use crate::{
     error::Error,
     fs::unblock,
     local::{
-        Info, StoreError, Volume,
+        Info, StoreError,
         fence::{Binding, Verdict},
         stats::Sample,
     },
@@ -130,7 +130,10 @@ async fn follow(context: Arc<Context>, mut updates: watch::Receiver<PersistentVo
             is_stale = is_in_use;
         }
         match tokio::time::timeout(pause, updates.changed()).await {
-            Ok(Ok(())) => (is_stale, is_recorded) = (true, false),
+            Ok(Ok(())) => {
+                is_stale = true;
+                is_recorded = false;
+            }
             Ok(Err(_)) => {
                 context.stats.set(&name, None);
                 return;
@@ -185,8 +188,10 @@ async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Er
         let store = store.clone();
         let name = name.clone();
         move || {
-            let inspect = |found: Volume| Ok::<_, StoreError>((found.info()?, store.is_borrowed(&found)?));
-            store.find_assigned(&name)?.map(inspect).transpose()
+            let Some(found) = store.find_assigned(&name)? else {
+                return Ok(None);
+            };
+            Ok::<_, StoreError>(Some((found.info()?, store.is_borrowed(&found)?)))
         }
     });
     let Some((old, is_borrowed)) = found.await? else {

@@ -52,7 +52,8 @@ pub fn encode(mtime: Timespec, xattrs: &Xattrs, comment: Option<&[u8]>) -> Vec<u
     out
 }
 
-/// Returns the volume and the lineage that an export has named.
+/// Returns the volume and the lineage that an export has named. With any other comment, the files continue no
+/// other copy, and so replace none.
 pub fn origin(records: &Records) -> Option<(String, Lineage)> {
     let text = str::from_utf8(records.get("comment")?)
         .ok()?
