@@ -130,6 +130,7 @@ pub(crate) fn rate_share(node: &NodeContext) -> Option<u64> {
     match configured_rate(node) {
         Ok(Some(0)) => None,
         Ok(Some(rate)) => Some(rate / SHARES),
+        // Each job warns of an invalid rate.
         Ok(None) | Err(_) => Some(DEFAULT_RATE / SHARES),
     }
 }

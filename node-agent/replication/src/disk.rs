@@ -8,7 +8,7 @@ use skiff_sys::tree;
 use skiff_volume::local::{Label, Role, Scan, Store, StoreError, Subject, Volume};
 use skiff_volume_plan::node::{Change, Disk};
 
-use crate::error::Error;
+use crate::{earlier_releases, error::Error};
 
 pub(crate) fn checkpoint_dir(volume: &Volume) -> PathBuf {
     volume.dir().join("checkpoint")
@@ -16,9 +16,18 @@ pub(crate) fn checkpoint_dir(volume: &Volume) -> PathBuf {
 
 /// Frees the checkpoint of a volume that was set aside.
 fn without_checkpoint(aside: Volume) -> Volume {
-    // A failure is ignored, because a checkpoint that stays only wastes space.
-    tree::remove(checkpoint_dir(&aside)).ok();
+    log_failed_removal(tree::remove(checkpoint_dir(&aside)));
     aside
+}
+
+/// Logs the failure to remove files that are no longer needed, which only wastes space.
+pub(crate) fn log_failed_removal(removed: Result<(), impl std::error::Error + 'static>) {
+    if let Err(error) = removed {
+        tracing::debug!(
+            error = skiff_support::chain(&error),
+            "failed to remove files that a copy has left"
+        );
+    }
 }
 
 /// A node's directories for one volume.
@@ -95,19 +104,18 @@ impl Copies {
         } else {
             None
         };
-        let mut content = match copy.name == self.subject.name {
-            true => self.disk.copy(VOLUME_ID).and_then(|copy| copy.content.clone()),
-            false => copy.held(Role::Other, u64::MAX)?.content,
-        }
-        .ok_or(Error::NoCopy)?;
+        let content = if copy.name == self.subject.name {
+            self.disk.copy(VOLUME_ID).and_then(|copy| copy.content.clone())
+        } else {
+            copy.held(Role::Other, u64::MAX)?.content
+        };
+        let mut content = content.ok_or(Error::NoCopy)?;
         let label = replica
             .as_ref()
             .and_then(|replica| Label::parse(replica.label()?));
         let is_move = copy.copy_of().is_some_and(|(.., copy)| copy == id);
-        // A move from an earlier release has brought the whole volume, whatever the clocks of its earlier
-        // owners said.
         if is_move && label.as_ref().is_some_and(|label| label.lineage.is_none()) {
-            content.lineage = Lineage::of_old_volume();
+            content.lineage = earlier_releases::lineage_of_sent_volume();
         }
         let seal = label.map_or(
             Seal {
@@ -124,7 +132,7 @@ impl Copies {
                 .unwrap_or_else(|| Lineage::new(Id(rand::random())));
         }
         let volume = store.install_copy(copy, &self.subject.name, Installed { id, seal }, content)?;
-        tree::remove(volume.dir().join("mirror")).ok();
+        log_failed_removal(tree::remove(volume.dir().join("mirror")));
         Ok(())
     }
 
@@ -136,7 +144,7 @@ impl Copies {
         };
         let deleted = dir.with_extension("deleted");
         tree::remove(&deleted).map_err(StoreError::Remove)?;
-        if dir.exists() {
+        if dir.try_exists().map_err(StoreError::Remove)? {
             std::fs::rename(&dir, &deleted)
                 .and_then(|()| tree::remove(&deleted))
                 .map_err(StoreError::Remove)?;

@@ -5,6 +5,9 @@
 //! The controller makes the node a member of each, and its worker then reports what the directories hold. The
 //! node takes its inventory at each start, when a restore asks for it, when it joins or leaves a volume, and
 //! when its directories change. An unchanged inventory is not written.
+//!
+//! A node that cannot list its directories withdraws no word of its earlier inventory, and tries again. After a
+//! restore, its inventory therefore stays pending.
 
 use std::{
     cmp::Reverse,
@@ -24,7 +27,7 @@ use skiff_protocol::names::local_volume::{CREATED, NODE_LABEL};
 use skiff_protocol::volume::{INVENTORY, MEMBER_PREFIX, NODE_LINEAGE};
 use skiff_support::Backoff;
 use skiff_support::chain;
-use skiff_volume::local::Presence;
+use skiff_volume::local::{Presence, StoreError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -49,16 +52,24 @@ pub(crate) async fn keep(context: Arc<Context>) {
     let mut backoff = Backoff::new(SPACING / 4, LONGEST_RETRY);
     node.wait_for(Option::is_some).await.ok();
     let mut seen = BTreeMap::new();
+    let mut has_warned = false;
     loop {
         let (published, has_volumes) = match publish(&context, &mut seen).await {
             Ok(outcome) => outcome,
             Err(error) => {
-                tracing::debug!(error = chain(&error), "cannot take the inventory of volumes");
+                let is_disk_error = matches!(error, Error::Store(_));
+                if is_disk_error && !has_warned {
+                    tracing::warn!(error = chain(&error), "cannot list this node's volumes");
+                    has_warned = true;
+                } else {
+                    tracing::debug!(error = chain(&error), "cannot take the inventory of volumes");
+                }
                 sleep(backoff.next_delay()).await;
                 continue;
             }
         };
         backoff.reset();
+        has_warned = false;
         sleep(SPACING).await;
         tokio::select! {
             _ = node.wait_for(|node| annotation(node.as_deref()) != published.as_ref()) => {}
@@ -68,19 +79,17 @@ pub(crate) async fn keep(context: Arc<Context>) {
     }
 }
 
-/// Resolves when the node's directories differ from `seen`.
+/// Resolves when the node's directories differ from `seen`, or cannot be listed.
 async fn changed(context: &Context, seen: &BTreeMap<String, Presence>) {
     let mut pause = LOOK_PERIOD;
     loop {
         sleep(pause).await;
         let began = Instant::now();
         let store = context.store.clone();
-        // An error is logged by the next inventory, and by the workers of the volumes.
-        if unblock(move || store.presence())
-            .await
-            .is_ok_and(|present| present != *seen)
-        {
-            return;
+        match unblock(move || store.presence()).await {
+            Ok(present) if present == *seen => {}
+            // The next inventory logs an error, and wakes the workers of the volumes.
+            Ok(_) | Err(_) => return,
         }
         pause = LOOK_PERIOD.max(began.elapsed() * LOOK_BACKOFF);
     }
@@ -92,7 +101,10 @@ fn annotation(node: Option<&Node>) -> Option<&String> {
 
 /// Takes the inventory, writes it to the Node if it has changed, and wakes the workers of the volumes whose
 /// directories differ from `seen`, which it updates. Returns the annotation's value, and whether the node has
-/// a part in any volume.
+/// a part in any volume, or a disk that is not mounted.
+///
+/// # Errors
+/// A failure to list the directories is returned after the inventory has been written.
 async fn publish(
     context: &Context,
     seen: &mut BTreeMap<String, Presence>,
@@ -103,19 +115,23 @@ async fn publish(
     // A directory is created after its PersistentVolume, and before that gets the annotation `CREATED`. So
     // the strays are read before the objects, and the missing directories after them.
     let store = context.store.clone();
-    let mut strays = unblock(move || store.own_volumes())
-        .await
-        .unwrap_or_else(|error| {
-            tracing::warn!(error = chain(&error), "cannot list this node's volumes");
-            BTreeMap::new()
-        });
+    let listed =
+        unblock(move || Ok::<_, StoreError>((!store.unavailable()?.is_empty(), store.own_volumes()?)));
+    let mut failure = None;
+    let (lacks_disk, mut strays) = listed.await.unwrap_or_else(|error| {
+        failure = Some(error);
+        (true, BTreeMap::new())
+    });
     // The memberships are listed even without any directory: the cluster may still count on a copy that a
     // reinstallation has removed.
     let memberships = list(context, &format!("{MEMBER_PREFIX}{node}")).await?;
     let owned = list(context, &format!("{NODE_LABEL}={node}")).await?;
     let store = context.store.clone();
     // A node that cannot list its directories names all its volumes, whose workers then report the error.
-    let present = unblock(move || store.presence()).await.unwrap_or_default();
+    let present = unblock(move || store.presence()).await.unwrap_or_else(|error| {
+        failure = Some(error);
+        BTreeMap::new()
+    });
     for name in seen.keys().chain(present.keys()) {
         if seen.get(name) != present.get(name) {
             context.wake(name);
@@ -149,12 +165,8 @@ async fn publish(
     let names = in_doubt
         .into_iter()
         .chain(strays.iter().map(|(name, _)| name.clone()));
-    let mut bytes = 0;
-    let words = Vec::from_iter(names.chain(described).take_while(|word| {
-        bytes += word.len() + 1;
-        bytes <= MAX_BYTES
-    }));
-    let value = (!words.is_empty()).then(|| words.join(" "));
+    let kept = annotation(known.as_deref()).filter(|_| failure.is_some());
+    let value = join_words(kept.map_or("", String::as_str), names.chain(described));
     if annotation(known.as_deref()) != value.as_ref() {
         // The patch also sets `NODE_LINEAGE`, because a restored Node may be from before this agent was
         // upgraded.
@@ -165,10 +177,24 @@ async fn publish(
         let nodes: Api<Node> = Api::all(context.node.client.clone());
         timeout(API_TIMEOUT, nodes.patch(node, &PatchParams::default(), &patch)).await??;
     }
-    Ok((
-        value,
-        !seen.is_empty() || !memberships.is_empty() || !owned.is_empty(),
-    ))
+    if let Some(error) = failure {
+        return Err(error.into());
+    }
+    let has_volumes = !seen.is_empty() || !memberships.is_empty() || !owned.is_empty();
+    Ok((value, has_volumes || lacks_disk))
+}
+
+/// Returns the annotation's value: the words of `kept`, and then as many further words as fit.
+fn join_words(kept: &str, found: impl Iterator<Item = String>) -> Option<String> {
+    let earlier = BTreeSet::from_iter(kept.split_whitespace());
+    let further = found.filter(|word| !earlier.contains(word.as_str()));
+    let mut bytes = 0;
+    let words = kept.split_whitespace().map(String::from).chain(further);
+    let words = Vec::from_iter(words.take_while(|word| {
+        bytes += word.len() + 1;
+        bytes <= MAX_BYTES
+    }));
+    (!words.is_empty()).then(|| words.join(" "))
 }
 
 async fn list(
@@ -181,4 +207,19 @@ async fn list(
         .into_iter()
         .map(|volume| (volume.name_any(), volume))
         .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_words_that_a_failed_listing_keeps_are_neither_lost_nor_repeated() {
+        let join = |kept: &str, found: &[&str]| join_words(kept, found.iter().copied().map(String::from));
+        assert_eq!(join("", &[]), None);
+        assert_eq!(join("pending", &[]).unwrap(), "pending");
+        let first = join("pending pvc-2", &["pvc-1", "pvc-2"]).unwrap();
+        assert_eq!(first, "pending pvc-2 pvc-1");
+        assert_eq!(join(&first, &["pvc-1", "pvc-2"]).unwrap(), first);
+    }
 }

@@ -16,7 +16,7 @@ use tracing::info;
 use crate::{
     checkpoint::{Capture, Convergence},
     context::{self, CancelOnDrop, Context, unblock},
-    disk::checkpoint_dir,
+    disk::{checkpoint_dir, log_failed_removal},
     error::Error,
     findings::Results,
     inspection,
@@ -141,9 +141,7 @@ impl Attempt {
             .await;
         if matches!(&captured, Err(Error::Mirror(error)) if error.is_out_of_space()) {
             // The partial checkpoint is removed, because it would keep the disk full.
-            unblock(move || Replica::open(&dir)?.discard_unlabelled())
-                .await
-                .ok();
+            log_failed_removal(unblock(move || Replica::open(&dir)?.discard_unlabelled()).await);
         }
         let (replica, label) = captured?;
         Ok((pinned, replica, label))
@@ -256,7 +254,7 @@ impl Attempt {
                 .is_err_and(|error| is_clone || error.is_permanent())
             {
                 // If this removal fails, the next attempt or the deletion of the volume repeats it.
-                staging.remove().ok();
+                log_failed_removal(staging.remove());
             }
             sealed
         })
@@ -268,6 +266,8 @@ impl Attempt {
         loop {
             let dir = staging.dir.clone();
             let floor = (self.context.floor)();
+            // A directory that cannot be opened is tried again in the next round. The restore reports its own
+            // errors.
             if let Some(error) =
                 unblock(move || floor.check_space(&std::fs::File::open(dir).ok()?, 1, 1).err()).await
             {

@@ -15,6 +15,7 @@
 mod checkpoint;
 mod context;
 mod disk;
+mod earlier_releases;
 mod error;
 mod findings;
 mod inspection;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use skiff_mirror::Replica;
-use skiff_protocol::volume::{Lineage, encode};
+use skiff_protocol::volume::encode;
 use skiff_streaming::transfer::{Body, Caller, Handler, empty, json_response};
 use skiff_support::chain;
 use skiff_volume::local::{CopyKind, Info};
@@ -16,6 +16,7 @@ use tracing::{Instrument as _, debug, info_span};
 use crate::{
     context::{CancelOnDrop, Context, unblock},
     disk::Copies,
+    earlier_releases,
     error::Error,
     offer::{self, Offer},
     stream::{Reader, Writer},
@@ -51,9 +52,11 @@ async fn judge(context: &Context, from: &str, offer: &Offer) -> Result<Option<(C
         disk: &disk,
         is_deleted: false,
     };
-    let lineage = offer
-        .label()
-        .map(|label| label.lineage.unwrap_or_else(Lineage::of_old_volume));
+    let lineage = offer.label().map(|label| {
+        label
+            .lineage
+            .unwrap_or_else(earlier_releases::lineage_of_sent_volume)
+    });
     let kind = match view.accept(from, offer.epoch, offer.id, lineage.as_ref())? {
         Acceptance::Incoming => CopyKind::Incoming,
         Acceptance::Standby => CopyKind::Standby,

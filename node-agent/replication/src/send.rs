@@ -43,6 +43,7 @@ pub(crate) async fn offer(
             StatusCode::OK => Ok(Some(body)),
             StatusCode::NO_CONTENT => Ok(None),
             status => {
+                // The status alone decides. If the message cannot be read, the status stands in for it.
                 let body = Limited::new(body, MAX_REFUSAL_BYTES)
                     .collect()
                     .await

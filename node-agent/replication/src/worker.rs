@@ -137,6 +137,7 @@ async fn released(context: &Context, name: &str) {
 async fn changed(context: &Context, name: &str, known: Option<Lineage>) {
     loop {
         sleep(LINEAGE_POLL).await;
+        // A failed read shows no change. The worker's next round reports the error.
         if context
             .lineage(name.into())
             .await
@@ -476,7 +477,14 @@ impl Worker {
                     let mut backoff = skiff_support::Backoff::new(RETRY_PERIOD, IDLE_PERIOD);
                     loop {
                         sleep(backoff.next_delay()).await;
-                        send::offer(&context, &to, &offer, transfer::empty()).await.ok();
+                        // The offer is meant to be refused.
+                        if let Err(error) = send::offer(&context, &to, &offer, transfer::empty()).await {
+                            debug!(
+                                volume = offer.volume,
+                                error = chain(&error),
+                                "remind a node of its retired copy"
+                            );
+                        }
                     }
                 });
                 self.reminders.push((retired.id, AbortOnDropHandle::new(task)));
