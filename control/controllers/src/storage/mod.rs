@@ -2,6 +2,7 @@
 
 pub mod attach;
 pub mod csi;
+mod earlier_releases;
 pub mod localvolume;
 pub mod placement;
 pub mod record;

@@ -107,14 +107,35 @@ pub fn owner(volume: &PersistentVolume) -> &str {
     volume.labels().get(NODE_LABEL).map_or("", String::as_str)
 }
 
-/// Returns the volume's placement, if it has a valid one.
+/// Returns the volume's placement, if it has a valid one. The placement controller logs an invalid one, and
+/// neither it nor a node works on such a volume. See [`has_invalid_placement`].
 pub fn placement(volume: &PersistentVolume) -> Option<Placement> {
     decode(volume.annotations(), PLACEMENT).ok()?
 }
 
+/// Whether the volume has a placement that cannot be read, and so may have any order.
+pub fn has_invalid_placement(volume: &PersistentVolume) -> bool {
+    is_placed(volume) && placement(volume).is_none()
+}
+
 /// Reads the notes among a volume's annotations.
+///
+/// Invalid notes are begun again, because lost backoffs and schedules do less harm than a volume without
+/// backups. They may have said that a taint is stale, so a present taint starts no failover.
 pub fn notes(annotations: &Annotations) -> Notes {
-    decode(annotations, NOTES).ok().flatten().unwrap_or_default()
+    match decode(annotations, NOTES) {
+        Ok(notes) => notes.unwrap_or_default(),
+        Err(error) => {
+            tracing::debug!(
+                error = skiff_support::chain(&error),
+                "the notes of a volume are begun again"
+            );
+            Notes {
+                is_taint_stale: true,
+                ..Notes::default()
+            }
+        }
+    }
 }
 
 /// Whether pods may be scheduled with the volume.
@@ -250,6 +271,8 @@ pub fn store(volume: &mut PersistentVolume, status: &Status, notes: &Notes) {
 /// annotations of the volume and of its claim, and whether the cluster has a backup repository, which then is
 /// part of the survey.
 pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations, has_repository: bool) {
+    // The controller carries out no invalid request, and leaves a volume with invalid records alone. So
+    // neither has an order to withdraw.
     let request = decode::<Request>(claim, REQUEST).ok().flatten();
     let is_ours = names_our_provisioner(volume);
     if is_ours {
@@ -286,4 +309,15 @@ pub fn withdraw_volume_orders(volume: &mut Annotations, claim: &Annotations, has
     volume.remove(DRAIN);
     volume.insert(PLACEMENT.into(), encode(&placement));
     volume.insert(NOTES.into(), encode(&notes));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invalid_notes_do_not_make_a_restored_taint_count() {
+        assert!(!notes(&Annotations::new()).is_taint_stale);
+        assert!(notes(&Annotations::from([(NOTES.into(), "{".into())])).is_taint_stale);
+    }
 }

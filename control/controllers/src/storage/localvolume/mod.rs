@@ -30,6 +30,7 @@ use crate::{
     DeleteOptions,
     machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen},
     storage::{
+        earlier_releases,
         record::{self, COPIES_FINALIZER},
         snapshot::{self, VolumeSnapshot},
         volume::matching::{self, SELECTED_NODE},
@@ -78,7 +79,10 @@ impl Controller {
             let name = claim.name.clone();
             vec![Key::new(namespace.unwrap_or_default(), name.unwrap_or_default())]
         });
-        listen::related::<PersistentVolume>(caches, &queue, |_, old, _| {
+        listen::related::<PersistentVolume>(caches, &queue, |caches, old, _| {
+            if old.is_some_and(record::has_invalid_placement) {
+                return caches.volumes.keys();
+            }
             Vec::from_iter(old.and_then(plan::needed_source).map(|name| Key::new("", name)))
         });
         listen::related::<VolumeSnapshot>(caches, &queue, |caches, _, new| {
@@ -112,7 +116,8 @@ impl Controller {
             let Some(volume) = volume.filter(|volume| record::is_ours(volume)) else {
                 return Ok(None);
             };
-            let mut repaired = plan::with_real_owner(&volume, caches).unwrap_or_else(|| (*volume).clone());
+            let mut repaired =
+                earlier_releases::with_real_owner(&volume, caches).unwrap_or_else(|| (*volume).clone());
             if !matching::is_released(&volume) {
                 record::stamp_succession(&mut repaired, caches);
             }
@@ -224,7 +229,7 @@ impl Controller {
                 .volumes
                 .all()
                 .iter()
-                .any(|clone| plan::needed_source(clone).as_deref() == Some(volume.name()))
+                .any(|clone| plan::may_need(clone, volume))
         };
         match plan::reclaim(volume, has_node) {
             Reclaim::Wait => {}

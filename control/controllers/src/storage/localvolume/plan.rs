@@ -143,6 +143,17 @@ pub fn needed_source(volume: &PersistentVolume) -> Option<String> {
         .map(String::from)
 }
 
+/// Whether `clone` may have yet to be filled from `source`. With an invalid placement, it may need any other
+/// volume of its namespace.
+pub fn may_need(clone: &PersistentVolume, source: &PersistentVolume) -> bool {
+    let [own, other] = [clone, source].map(|volume| matching::claim_ref(volume)?.namespace.as_deref());
+    let is_unknown = own == other
+        && clone.name() != source.name()
+        && !matching::is_released(clone)
+        && record::has_invalid_placement(clone);
+    is_unknown || needed_source(clone).as_deref() == Some(source.name())
+}
+
 /// Whether the binder has handed the claim to this provisioner. A snapshot does not wait for that.
 pub fn is_requested(claim: &PersistentVolumeClaim, class: &StorageClass) -> bool {
     let provisioner = claim.annotations().get(STORAGE_PROVISIONER);
@@ -332,37 +343,6 @@ pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
              delete the data, set the policy to Delete"
         )
     })
-}
-
-/// Returns the volume with the label of its real owner, if an earlier release let that be overwritten.
-///
-/// The node affinity and the path change only together with the owner, so they still show it. Only the Node
-/// with the affinity's name is considered, because any node can set its own hostname label.
-pub fn with_real_owner(volume: &PersistentVolume, caches: &Caches) -> Option<PersistentVolume> {
-    let pinned_to = |name: &str| {
-        let mut pinned = volume.clone();
-        record::pin(&mut pinned, &*caches.nodes.get("", name)?)?;
-        Some(pinned)
-    };
-    let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?;
-    let term = affinity.required.as_ref()?.node_selector_terms.first()?;
-    let name = term
-        .match_expressions
-        .as_ref()?
-        .first()?
-        .values
-        .as_ref()?
-        .first()?;
-    let labelled = record::owner(volume);
-    if labelled == name {
-        return None;
-    }
-    // The labelled node may have a hostname label that differs from its name.
-    let labelled_affinity = pinned_to(labelled).and_then(|pinned| pinned.spec?.node_affinity);
-    if labelled_affinity.as_ref() == Some(affinity) {
-        return None;
-    }
-    pinned_to(name).filter(|pinned| pinned.spec == volume.spec)
 }
 
 /// Decides how to reclaim a provisioned volume. Without its Node the data cannot be deleted, so the object

@@ -191,3 +191,19 @@ fn what_a_directory_cannot_give_is_refused() {
         assert!(refusal.contains(expected), "{path}: {refusal}");
     }
 }
+
+#[test]
+fn a_volume_with_an_invalid_placement_may_need_any_other_of_its_namespace() {
+    let volume = |name: &str, namespace: &str, placement: &str| -> PersistentVolume {
+        let annotations = json!({(skiff_protocol::volume::PLACEMENT): placement});
+        let object = json!({"metadata": {"name": name, "annotations": annotations},
+            "spec": {"claimRef": {"namespace": namespace}}});
+        serde_json::from_value(object).unwrap()
+    };
+    let source = volume("source", "a", "{}");
+    let invalid = volume("clone", "a", "{");
+    assert!(plan::may_need(&invalid, &source));
+    assert!(!plan::may_need(&invalid, &invalid));
+    assert!(!plan::may_need(&volume("clone", "b", "{"), &source));
+    assert!(!plan::may_need(&volume("clone", "a", "{}"), &source));
+}

@@ -93,6 +93,7 @@ impl Collector for Gauges {
             .all()
             .into_iter()
             .filter(|volume| record::is_placed(volume) || (record::is_ours(volume) && !has_node(volume)));
+        // A volume with invalid records has no gauges. Each pass over its namespace logs it.
         let volumes: Vec<_> = placed
             .filter_map(|volume| Volume::read(volume, caches).ok())
             .filter(|volume| volume.claim.is_some())

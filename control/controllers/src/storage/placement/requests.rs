@@ -11,6 +11,7 @@ impl Pass<'_> {
     pub fn handle_request(&mut self, index: usize) {
         let volume = &mut self.volumes[index];
         let Some(claim) = &volume.claim else { return };
+        // An invalid request has no ID that an answer could name. The command that waits for it times out.
         let Ok(Some(request)) = decode::<Request>(claim.annotations(), REQUEST) else {
             return;
         };
@@ -41,11 +42,12 @@ impl Pass<'_> {
                 .map(Some),
             Action::Verify => self.request_verification(index, request.id).map(Some),
         };
-        let Some(outcome) = outcome.transpose() else {
-            return;
-        };
         let is_success = outcome.is_ok();
-        let message = outcome.unwrap_or_else(|obstacle| obstacle.to_string());
+        let message = match outcome {
+            Ok(None) => return,
+            Ok(Some(message)) => message,
+            Err(obstacle) => obstacle.to_string(),
+        };
         let volume = &mut self.volumes[index];
         if !is_success {
             volume.alert("VolumeRequestRefused", message.clone());

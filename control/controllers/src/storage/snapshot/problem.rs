@@ -37,7 +37,8 @@ impl Problem {
     }
 }
 
-/// Whether the error comes from a [`Problem`], and not from upstream's controller.
+/// Whether the error comes from a [`Problem`], and not from upstream's controller. A stored error has only a
+/// message and a time, so the prefix of the message is all there is to go by.
 pub fn is_ours(error: &StatusError) -> bool {
     error.message.starts_with(PROVISIONER)
 }

@@ -117,7 +117,7 @@ pub fn is_released(volume: &PersistentVolume) -> bool {
     matches!(volume_phase(volume), "Released" | "Failed")
 }
 
-/// Returns the `storage` entry of a resource list, or zero.
+/// Returns the `storage` entry of a resource list, or zero. The API server stores only valid quantities.
 pub fn storage(list: Option<&BTreeMap<String, resource::Quantity>>) -> Quantity {
     let amount = list.and_then(|list| list.get("storage")?.0.parse().ok());
     amount.unwrap_or(Quantity::ZERO)
