@@ -112,9 +112,14 @@ impl<'a> State<'a> {
         self.0.get(name.as_bytes()).into_iter().flatten().copied()
     }
 
-    fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
+    fn entry(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<&'a Entry> {
         let key = key::object(group, plural, namespace, name);
-        parse(self.named(name).find(|entry| entry.key == key)?)
+        self.named(name).find(|entry| entry.key == key)
+    }
+
+    /// Returns an object; `None` if it is missing or cannot be read.
+    fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value> {
+        parse(self.entry(group, plural, namespace, name)?)
     }
 
     /// Returns the claim with its retention paused, if it has one that is not paused yet.
@@ -134,6 +139,7 @@ impl<'a> State<'a> {
         let inherited = inherited[BACKUP_KEEP]
             .as_str()
             .map(|keep| (BACKUP_KEEP.into(), keep.into()));
+        // The API server stores only strings as annotations.
         let before: Option<BTreeMap<String, String>> =
             serde_json::from_value(claim["metadata"]["annotations"].clone()).ok()?;
         let before = before.unwrap_or_default();
@@ -151,6 +157,7 @@ impl<'a> State<'a> {
             text(&reference["namespace"]),
             text(&reference["name"]),
         );
+        // Only an object without annotations gives `None`, because the API server stores only strings there.
         let read = |object: &Value| serde_json::from_value(object["metadata"]["annotations"].clone()).ok();
         if let Some(mut annotations) = read(volume) {
             withdraw_volume_orders(
@@ -194,10 +201,13 @@ impl<'a> State<'a> {
     fn has_ending_snapshot(&self, volume: &Value) -> bool {
         const GROUP: &str = "snapshot.storage.k8s.io";
         let name = text(&volume["metadata"]["annotations"][SNAPSHOT_CONTENT]);
-        let content = self.get(GROUP, "volumesnapshotcontents", "", name);
-        let Some(content) = content.filter(|content| content["spec"]["deletionPolicy"] == "Delete") else {
+        let Some(entry) = self.entry(GROUP, "volumesnapshotcontents", "", name) else {
             return false;
         };
+        let Some(content) = parse(entry) else { return true };
+        if content["spec"]["deletionPolicy"] != "Delete" {
+            return false;
+        }
         let reference = &content["spec"]["volumeSnapshotRef"];
         let namespace = text(&reference["namespace"]);
         is_ending(&content)
@@ -230,7 +240,7 @@ impl<'a> State<'a> {
     }
 
     /// Finds the owner that `reference` names. An owner that cannot be read, or whose
-    /// CustomResourceDefinition is being deleted, counts as gone.
+    /// CustomResourceDefinition is being deleted or cannot be read, counts as gone.
     fn owner(&self, namespace: &str, reference: &Value) -> Option<Value> {
         self.named(text(&reference["name"])).find_map(|entry| {
             let parts: Vec<_> = str::from_utf8(&entry.key).ok()?.split('/').collect();
@@ -240,10 +250,15 @@ impl<'a> State<'a> {
             if !scope.is_empty() && scope != namespace {
                 return None;
             }
+            // Secrets are encrypted, so they cannot be read here.
+            if plural == "secrets" && !entry.value.starts_with(b"{") {
+                return None;
+            }
             let owner = parse(entry).filter(|owner| owner["metadata"]["uid"] == reference["uid"])?;
             let name = format!("{plural}.{group}");
-            let definition = self.get("apiextensions.k8s.io", "customresourcedefinitions", "", &name);
-            (!definition.is_some_and(|definition| is_ending(&definition))).then_some(owner)
+            let definition = self.entry("apiextensions.k8s.io", "customresourcedefinitions", "", &name);
+            let is_gone = definition.is_some_and(|entry| parse(entry).is_none_or(|found| is_ending(&found)));
+            (!is_gone).then_some(owner)
         })
     }
 
@@ -254,8 +269,9 @@ impl<'a> State<'a> {
             return false;
         };
         let names = stem.match_indices('-').map(|(at, _)| &stem[at + 1..]);
-        let mut sets = names.filter_map(|name| self.get("apps", "statefulsets", namespace, name));
-        sets.any(|set| {
+        let mut sets = names.filter_map(|name| self.entry("apps", "statefulsets", namespace, name));
+        sets.any(|entry| {
+            let Some(set) = parse(entry) else { return true };
             let spec = &set["spec"];
             let first = spec["ordinals"]["start"].as_u64().unwrap_or(0);
             let kept = first..first + spec["replicas"].as_u64().unwrap_or(1);
@@ -298,8 +314,17 @@ fn stored(kind: &str, mut object: Value) -> skiff_store::Value {
     }
 }
 
+/// Parses a stored object, or logs that it cannot. Such an object is left as it is. Wherever it bears on the
+/// deletion of a volume, the volume is retained.
 fn parse(entry: &Entry) -> Option<Value> {
-    serde_json::from_slice(&entry.value).ok()
+    match serde_json::from_slice(&entry.value) {
+        Ok(object) => Some(object),
+        Err(error) => {
+            let key = String::from_utf8_lossy(&entry.key);
+            tracing::warn!(%key, %error, "an object of the restored state cannot be read");
+            None
+        }
+    }
 }
 
 fn text(value: &Value) -> &str {
@@ -356,15 +381,31 @@ mod tests {
         ])
     }
 
-    fn is_losing_data(objects: &HashMap<&str, Value>) -> bool {
+    fn entries(objects: &HashMap<&str, Value>) -> Vec<Entry> {
         let entry = |(key, object): (&&str, &Value)| Entry {
             key: format!("/registry/{key}").into(),
             value: object.to_string().into(),
             create_revision: 1,
             mod_revision: 1,
         };
-        let entries: Vec<_> = objects.iter().map(entry).collect();
-        State::new(&entries).is_losing_data(&objects[VOLUME])
+        objects.iter().map(entry).collect()
+    }
+
+    fn is_losing_data(objects: &HashMap<&str, Value>) -> bool {
+        State::new(&entries(objects)).is_losing_data(&objects[VOLUME])
+    }
+
+    #[test]
+    fn a_volume_is_retained_if_an_object_that_bears_on_it_cannot_be_read() {
+        let objects = healthy();
+        for key in objects.keys().filter(|key| **key != VOLUME) {
+            let mut entries = entries(&objects);
+            let damaged = entries
+                .iter_mut()
+                .find(|entry| entry.key.ends_with(key.as_bytes()));
+            damaged.unwrap().value = "{".into();
+            assert!(State::new(&entries).is_losing_data(&objects[VOLUME]), "{key}");
+        }
     }
 
     #[test]

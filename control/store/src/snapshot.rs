@@ -64,10 +64,10 @@ impl Snapshot {
         Self(Image::of(state, at))
     }
 
-    /// Writes it, and flushes `out`. Blocks.
+    /// Writes the snapshot, and flushes `out`. Blocks.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Fails if `out` does.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         self.0.write(out)?;
         out.flush()
@@ -87,7 +87,7 @@ impl Snapshot {
 /// A summary of a snapshot or a stopped store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// The revision it shows.
+    /// The revision of the state.
     pub revision: Revision,
     /// Number of keys.
     pub keys: usize,
@@ -261,12 +261,14 @@ impl Offline {
 /// # Errors
 /// The directory can't be read.
 pub fn saved(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
-    let files = std::fs::read_dir(dir)?.filter_map(Result::ok);
-    let ours = files.filter(|file| file.file_name().to_string_lossy().starts_with(prefix));
+    let files = std::fs::read_dir(dir)?.collect::<io::Result<Vec<_>>>()?;
+    let ours = files
+        .iter()
+        .filter(|file| file.file_name().to_string_lossy().starts_with(prefix));
     let (unfinished, mut saved): (Vec<_>, Vec<_>) =
         ours.map(|file| file.path()).partition(|path| is_unfinished(path));
     for path in unfinished {
-        std::fs::remove_file(path).ok();
+        remove_unneeded(&path);
     }
     saved.sort_unstable();
     Ok(saved)
@@ -278,10 +280,15 @@ pub fn saved(dir: &Path, prefix: &str) -> io::Result<Vec<PathBuf>> {
 /// The directory can't be read.
 pub fn prune(dir: &Path, prefix: &str, keep: usize) -> io::Result<()> {
     for old in saved(dir, prefix)?.iter().rev().skip(keep) {
-        // A failure is ignored: the deletion only frees space, and the next call retries.
-        std::fs::remove_file(old).ok();
+        remove_unneeded(old);
     }
     Ok(())
+}
+
+/// Deletes an old or unfinished snapshot. A failure is ignored, because the deletion only frees space, and the
+/// next call retries it.
+fn remove_unneeded(path: &Path) {
+    std::fs::remove_file(path).ok();
 }
 
 #[cfg(test)]
