@@ -139,6 +139,7 @@ pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &s
         .await
         .context("list the backups")?;
     for name in BTreeSet::from_iter(listing.problems.iter().map(|(name, _)| name.clone())) {
+        // If this machine cannot read the repository either, the server's problem stays in the listing.
         if let Ok(secret) = repository::secret(api, &name).await
             && let Ok(definition) = Definition::of_secret(&secret)
             && matches!(&definition.location, Location::Directory(path) if path.exists())

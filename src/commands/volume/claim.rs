@@ -11,7 +11,7 @@ use http::Method;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use skiff_protocol::names::local_volume::PROVISIONER;
-use skiff_protocol::volume::{Action, Answer, Id, REQUEST, Request, Status, encode};
+use skiff_protocol::volume::{Action, Answer, Id, REQUEST, Request, STATUS, Status, encode};
 use skiff_support::remedy;
 use skiff_volume_plan::{
     inventory::{Inventory, Sight, State},
@@ -106,6 +106,16 @@ impl Claim {
         let provisioner = self.annotation("volume.kubernetes.io/storage-provisioner");
         self.text("/spec/volumeName").starts_with("pvc-")
             && provisioner.is_none_or(|name| name == PROVISIONER)
+    }
+
+    /// Fails if the claim's status is invalid. [`Self::status`] is then empty, which shows nothing about the
+    /// claim's copies.
+    pub fn check_status(&self) -> Result<()> {
+        if let Some(text) = self.annotation(STATUS) {
+            serde_json::from_str::<Status>(text)
+                .with_context(|| format!("the annotation {STATUS} of claim {self} is invalid"))?;
+        }
+        Ok(())
     }
 
     /// Fails with the verdict's advice if the records show that the claim's data cannot be used.
@@ -203,7 +213,8 @@ impl Claim {
         Ok(())
     }
 
-    /// Returns the message of the latest event with this reason, if the user may read events.
+    /// Returns the message of the latest event with this reason, if the user may read events. Any failure
+    /// gives `None`, because an event only explains a wait.
     pub async fn event(&self, api: &Connection, reason: &str, since: Timestamp) -> Option<String> {
         let fields = format!("reason%3D{reason},involvedObject.uid%3D{}", self.uid());
         let events = api
@@ -299,5 +310,18 @@ impl Claim {
 impl fmt::Display for Claim {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}/{}", self.namespace(), self.name())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_status_is_told_from_a_missing_one() {
+        let claim = |annotations: Value| Claim::new(json!({"metadata": {"annotations": annotations}}));
+        claim(json!({})).check_status().unwrap();
+        claim(json!({STATUS: "{}"})).check_status().unwrap();
+        claim(json!({STATUS: "{"})).check_status().unwrap_err();
     }
 }

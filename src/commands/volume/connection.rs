@@ -103,6 +103,8 @@ impl Connection {
         match given.parse::<crate::topology::NodeId>() {
             Ok(id) if id.to_string() != given => match self.get(&format!("/api/v1/nodes/{given}")).await {
                 Ok(_) => given.to_owned(),
+                // A tenant may not read Nodes. If the guess names no node, the request that uses it is
+                // refused.
                 Err(_) => id.to_string(),
             },
             _ => given.to_owned(),
@@ -196,6 +198,7 @@ async fn other_servers(file: &Kubeconfig, chosen: &Config) -> Vec<Config> {
     let current = file.current_context.as_deref().and_then(user);
     let mut others = Vec::new();
     for named in file.contexts.iter().filter(|named| user(&named.name) == current) {
+        // The other servers are only fallbacks, so a context that cannot be loaded is left out.
         if let Ok(other) = kubeconfig::config(file, &named.name).await
             && other.root_cert.is_some()
             && other.root_cert == chosen.root_cert

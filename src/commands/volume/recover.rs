@@ -117,7 +117,9 @@ async fn local_claims(api: &Connection) -> Result<Vec<Claim>> {
 async fn ask_sources(api: &Connection, claim: &mut Claim) -> Result<(Backups, Id)> {
     claim.await_survey(api).await?;
     let backups = sources::list_backups(api, claim, sources::FULL_LISTING).await;
-    Ok((backups, sources::scan(api, claim).await?))
+    let scan = sources::scan(api, claim).await?;
+    claim.check_status()?;
+    Ok((backups, scan))
 }
 
 /// Prints the inventory of a claim, and returns the request that uses the right copy. `None` if the volume

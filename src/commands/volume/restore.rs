@@ -97,6 +97,9 @@ fn choose<'a>(listing: &'a Listing, id: Option<&str>, original: Option<&Claim>) 
     if let Some(id) = id {
         return Ok(named(&listing.backups, id)?);
     }
+    if let Some(original) = original {
+        original.check_status()?;
+    }
     let no_records = Status::default();
     let status = original.map_or(&no_records, |claim| &claim.status);
     let backups = listing.held(original.map_or("", |claim| claim.text("/spec/volumeName")));

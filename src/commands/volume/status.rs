@@ -69,6 +69,7 @@ impl Described {
         if !is_local(volume) {
             return None;
         }
+        // A volume without annotations is not of the built-in provisioner.
         let annotations = serde_json::from_value(metadata["annotations"].clone()).ok()?;
         let status = Status::of_volume(metadata["labels"][NODE_LABEL].as_str()?, &annotations);
         let invalid = status.as_ref().err().map(|error| Problem {

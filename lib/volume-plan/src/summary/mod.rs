@@ -30,16 +30,22 @@ const MIN_STALE_MILLIS: u64 = 60_000;
 const MAX_SKEW_SECONDS: i64 = 5;
 
 /// Reads the status on a claim. A volume without one has never left the node on which it was provisioned.
+///
+/// An invalid status gives one without an owner, so that the volume's node and verdict are unknown until the
+/// controller has replaced it.
 pub fn claim_status(claim: &Value) -> Status {
     let text = |key: &str| claim["metadata"]["annotations"][key].as_str().unwrap_or_default();
-    serde_json::from_str(text(STATUS)).unwrap_or_else(|_| Status {
+    if !text(STATUS).is_empty() {
+        return serde_json::from_str(text(STATUS)).unwrap_or_default();
+    }
+    Status {
         owner: if text(STORAGE_PROVISIONER) == PROVISIONER {
             text(SELECTED_NODE).into()
         } else {
             String::new()
         },
         ..Status::default()
-    })
+    }
 }
 
 /// Returns the failures of a task, without those of orders that have ended.

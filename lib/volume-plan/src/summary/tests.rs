@@ -176,3 +176,16 @@ fn a_backup_that_cannot_be_read_hides_no_earlier_one() {
         "{text}"
     );
 }
+
+#[test]
+fn a_claim_whose_status_is_invalid_has_no_node_and_no_verdict() {
+    let summary = |annotations: &Value| {
+        let status = claim_status(&json!({"metadata": {"annotations": annotations}}));
+        Summary::of(&Inventory::of(&status, Sight::Records), "n/c", at(0))
+    };
+    let mut annotations = json!({STORAGE_PROVISIONER: PROVISIONER, SELECTED_NODE: "a"});
+    assert_eq!(summary(&annotations).node.as_deref(), Some("a"));
+    annotations[STATUS] = json!("{");
+    let unknown = summary(&annotations);
+    assert!(unknown.node.is_none() && unknown.verdict.is_none());
+}
