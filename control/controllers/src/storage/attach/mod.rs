@@ -44,7 +44,7 @@ use demand::{Demand, Need, holds_volumes};
 use plan::Deadlines;
 
 /// How long the cache may lack a VolumeAttachment from a previous leader, or from a create that timed out.
-const LATE_WRITES: Duration = Duration::from_secs(120);
+const LATE_WRITE_WINDOW: Duration = Duration::from_secs(120);
 
 /// A key of the queue.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -261,7 +261,7 @@ impl Controller {
                 return Ok(());
             }
         }
-        if need.is_exclusive() && self.uncertain_since.lock().elapsed() < LATE_WRITES {
+        if need.is_exclusive() && self.uncertain_since.lock().elapsed() < LATE_WRITE_WINDOW {
             let resource = resource_of::<VolumeAttachment>();
             let live = self.client.api.list(resource, "").await;
             for other in live.map_err(api_error("list", resource, "", ""))? {

@@ -4,7 +4,7 @@ use skiff_protocol::names::local_volume::FINALIZER;
 use skiff_protocol::volume::{Cause, Id, Retired};
 use skiff_volume_plan::controller;
 
-use super::{nodes::LONG_GONE, pass::Pass};
+use super::{nodes::NODE_ABSENCE_LIMIT, pass::Pass};
 use crate::{
     machinery::Object,
     storage::record::{self, COPIES_FINALIZER},
@@ -20,7 +20,10 @@ impl Pass<'_> {
         let mut retired = std::mem::take(&mut self.volumes[index].status.placement.retired);
         retired.retain(|Retired { node, cause, .. }| {
             let is_deleted = *cause == Cause::Unneeded && self.caches.nodes.get("", node).is_none();
-            !is_deleted || !self.timers.has_lasted(format!("{node} is deleted"), LONG_GONE)
+            !is_deleted
+                || !self
+                    .timers
+                    .has_lasted(format!("{node} is deleted"), NODE_ABSENCE_LIMIT)
         });
         let volume = &mut self.volumes[index];
         volume.status.placement.retired = retired;
@@ -57,7 +60,9 @@ impl Pass<'_> {
         volume.cancel(self.now, "it was deleted");
         controller::set_standby(&mut volume.status, None, Id::default());
         let mut waiting = volume.status.placement.retired.clone();
-        waiting.retain(|retired| retired.cause != Cause::Fenced && !self.is_gone(&retired.node, LONG_GONE));
+        waiting.retain(|retired| {
+            retired.cause != Cause::Fenced && !self.is_gone(&retired.node, NODE_ABSENCE_LIMIT)
+        });
         self.volumes[index].awaits_copies = !waiting.is_empty();
     }
 }

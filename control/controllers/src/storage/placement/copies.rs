@@ -134,7 +134,7 @@ impl Pass<'_> {
             && verdict.remedy != Remedy::Wait
             && !is_node_down
             && volume.is_claimed()
-            && self.timers.every(condition(), WARNING_PERIOD)
+            && self.timers.is_reminder_due(condition(), WARNING_PERIOD)
         {
             let message = format!("The volume is not in use: {}", problem.message);
             volume.warnings.push((Severity::Warning, problem.reason, message));

@@ -111,7 +111,7 @@ impl Pass<'_> {
         let pods = self.live_pods(group);
         if pods.is_empty()
             || !pods.iter().all(|pod| is_unschedulable(pod))
-            || self.working(&volume.status.owner).is_err()
+            || self.working_node(&volume.status.owner).is_err()
         {
             return false;
         }
@@ -144,13 +144,13 @@ impl Pass<'_> {
             }
         }
         let condition = format!("{} needs a node in {situation:?}", volume.stored.name());
-        self.timers.every(condition, SEARCH_PERIOD)
+        self.timers.is_reminder_due(condition, SEARCH_PERIOD)
     }
 
     fn find_node(&mut self, group: &[usize], is_drained: bool) -> Result<(), Obstacle> {
         self.check_stoppable(group)?;
         let mut trial = self.trial(group);
-        let owner = self.working(&self.volumes[group[0]].status.owner)?;
+        let owner = self.working_node(&self.volumes[group[0]].status.owner)?;
         let is_split = group
             .iter()
             .any(|&index| self.volumes[index].status.owner != owner.name());

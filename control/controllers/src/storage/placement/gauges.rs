@@ -11,9 +11,9 @@ use skiff_volume_plan::inventory::{Inventory, Sight, State};
 use super::{namespace_of, volume::Volume};
 use crate::{machinery::Client, storage::record};
 
-type Reading = fn(&Volume, Timestamp) -> Option<i64>;
+type GaugeReader = fn(&Volume, Timestamp) -> Option<i64>;
 
-const GAUGES: [(&str, &str, Reading); 8] = [
+const GAUGES: [(&str, &str, GaugeReader); 8] = [
     (
         "skiff_volume_lost",
         "Whether the files or the node of a volume are gone",

@@ -71,7 +71,7 @@ impl Pass<'_> {
         if !volume.is_claimed() || volume.stored.is_terminating() {
             return Err(Obstacle::Deleted);
         }
-        self.working(&volume.status.owner)?;
+        self.working_node(&volume.status.owner)?;
         self.target(index, to)?;
         self.is_source(index).map(drop)
     }
@@ -146,8 +146,9 @@ impl Pass<'_> {
         };
         let now = self.now;
         if handover.standby.is_some() || self.depends_on_target(&self.volumes[index]) {
-            match self.working(&handover.to) {
-                Ok(_) => self.volumes[index].transit(now, |status| controller::advance(status, Step::Switch)),
+            match self.working_node(&handover.to) {
+                Ok(_) => self.volumes[index]
+                    .apply_transition(now, |status| controller::advance(status, Step::Switch)),
                 Err(obstacle) => self.warn(index, "VolumeMoveWaiting", obstacle.to_string()),
             }
             return;
@@ -162,7 +163,9 @@ impl Pass<'_> {
         let step = self.next_step(index, &handover);
         for member in self.group_of(index) {
             match &step {
-                Ok(step) => self.volumes[member].transit(now, |status| controller::advance(status, *step)),
+                Ok(step) => {
+                    self.volumes[member].apply_transition(now, |status| controller::advance(status, *step))
+                }
                 Err(_) if self.depends_on_target(&self.volumes[member]) => {}
                 Err(obstacle) => self.volumes[member].cancel(now, &obstacle.to_string()),
             }
@@ -192,8 +195,8 @@ impl Pass<'_> {
         }
         // Even the switch needs a live target, because the old copy is deleted after it.
         if let Err(obstacle) = self
-            .working(to)
-            .and(self.working(&self.volumes[index].status.owner))
+            .working_node(to)
+            .and(self.working_node(&self.volumes[index].status.owner))
         {
             self.warn(index, "VolumeMoveWaiting", obstacle.to_string());
             return Ok(Step::Copy);
@@ -324,14 +327,14 @@ impl Pass<'_> {
             let source = self.volumes.iter().find(|source| source.stored.name() == name);
             let node = source.map(|source| record::owner(&source.stored).to_owned());
             if let Some(node) = node.filter(|node| {
-                *node != volume.status.owner && volume.is_claimed() && self.working(node).is_ok()
+                *node != volume.status.owner && volume.is_claimed() && self.working_node(node).is_ok()
             }) {
                 let fill = Fill {
                     id: new_id(),
                     origin: Origin::Volume(name.into()),
                     replaces: false,
                 };
-                self.volumes[index].transit(self.now, |status| {
+                self.volumes[index].apply_transition(self.now, |status| {
                     controller::start_recovery(status, &node, fill, &[]).ok()
                 });
             }

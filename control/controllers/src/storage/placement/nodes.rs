@@ -23,7 +23,7 @@ use crate::{
 
 /// The time after which an unready node is not just restarting: its standby copies are replaced, and
 /// deletions do not wait for it.
-pub const LONG_GONE: Duration = Duration::from_secs(10 * 60);
+pub const NODE_ABSENCE_LIMIT: Duration = Duration::from_secs(10 * 60);
 
 /// Whether a change of a node may change a plan. Heartbeats do not.
 pub fn differs(old: &Node, new: &Node) -> bool {
@@ -70,7 +70,7 @@ impl Pass<'_> {
     }
 
     /// Returns a node whose agent can work on volumes now.
-    pub fn working(&self, name: &str) -> Result<Arc<Node>, Obstacle> {
+    pub fn working_node(&self, name: &str) -> Result<Arc<Node>, Obstacle> {
         let node = self.in_service(name)?;
         // The taints outlast the node's condition by a moment, in which no pod would fit.
         let mut taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
@@ -91,7 +91,7 @@ impl Pass<'_> {
 
     /// Returns a node that may get a new copy of the volume.
     pub fn target(&self, index: usize, name: &str) -> Result<Arc<Node>, Obstacle> {
-        let node = self.working(name)?;
+        let node = self.working_node(name)?;
         let class = matching::class_holding(self.caches, &self.volumes[index].stored);
         // An agent of release 0.3.0 would drop the lineage.
         if self.knows_lineage(&self.volumes[index].status.owner) && !self.knows_lineage(name) {

@@ -13,7 +13,8 @@ use skiff_support::chain;
 use skiff_volume_plan::controller::{self, Step};
 
 use super::{
-    copies::Inventories, namespace_of, obstacle::Obstacle, relatives::Kin, timers::Timers, volume::Volume,
+    copies::Inventories, namespace_of, obstacle::Obstacle, relatives::RelativeIndex, timers::Timers,
+    volume::Volume,
 };
 use crate::{
     machinery::{Caches, Object, Severity, pods},
@@ -31,7 +32,7 @@ pub struct Pass<'a> {
     pub timers: Timers,
     pub volumes: Vec<Volume>,
     pub inventories: Inventories,
-    pub kin: Kin,
+    pub relatives: RelativeIndex,
     /// The index of each claim's volume, by claim name.
     pub by_claim: HashMap<String, usize>,
 }
@@ -73,7 +74,7 @@ impl<'a> Pass<'a> {
         let names: HashSet<_> = volumes.iter().map(|volume| volume.stored.name()).collect();
         Self {
             inventories: Inventories::read(caches, namespace, |name| names.contains(name)),
-            kin: Kin::read(&volumes),
+            relatives: RelativeIndex::read(&volumes),
             caches,
             namespace,
             now,
@@ -147,7 +148,7 @@ impl<'a> Pass<'a> {
         self.note_backup(index);
         let volume = &mut self.volumes[index];
         volume.notes.limit_times(self.now);
-        volume.transit(self.now, |status| controller::advance(status, Step::Copy));
+        volume.apply_transition(self.now, |status| controller::advance(status, Step::Copy));
         let owner = volume.status.owner.clone();
         let target = volume.handover().map(|handover| handover.to.clone());
         for (node, report) in volume.status.reports.clone() {
@@ -170,7 +171,7 @@ impl<'a> Pass<'a> {
     /// Reports a problem when it begins, and every [`WARNING_PERIOD`] while it lasts.
     pub fn warn(&mut self, index: usize, reason: &'static str, message: String) {
         let volume = &mut self.volumes[index];
-        if self.timers.every(
+        if self.timers.is_reminder_due(
             format!("{} {reason} {message}", volume.stored.name()),
             WARNING_PERIOD,
         ) {

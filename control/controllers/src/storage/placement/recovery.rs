@@ -19,7 +19,7 @@ impl Pass<'_> {
         request: Id,
         abandons: &[Id],
     ) -> Result<(), Obstacle> {
-        self.working(node)?;
+        self.working_node(node)?;
         let mut status = self.volumes[index].status.clone();
         controller::start_takeover(&mut status, new_id(), (node, copy), Some(request), abandons)?;
         let message = format!(
@@ -180,7 +180,7 @@ impl Pass<'_> {
             Some(name) if name != owner && can_refill => {
                 return Err(Obstacle::OwnerReady(owner.clone()));
             }
-            _ if can_refill => self.working(owner)?,
+            _ if can_refill => self.working_node(owner)?,
             Some(name) => self.target(index, name)?,
             None => {
                 let group = self.with_peers(index);

@@ -18,14 +18,14 @@ const MAX_LISTED: usize = 4;
 
 /// The indices of the volumes that belong to a claim's name without being its volume, the latest first.
 #[derive(Default)]
-pub struct Kin(HashMap<String, Vec<usize>>);
+pub struct RelativeIndex(HashMap<String, Vec<usize>>);
 
 fn source_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     let source = claim.spec.as_ref()?.data_source.as_ref()?;
     (source.kind == "PersistentVolumeClaim").then_some(&source.name)
 }
 
-impl Kin {
+impl RelativeIndex {
     pub fn read(volumes: &[Volume]) -> Self {
         let mut by_claim = HashMap::<_, Vec<_>>::new();
         for (index, volume) in volumes.iter().enumerate() {
@@ -57,14 +57,14 @@ impl Pass<'_> {
         let Some(claim) = volume.claim.as_deref() else {
             return;
         };
-        let kin = self.kin.0.get(claim.name()).into_iter().flatten();
+        let indices = self.relatives.0.get(claim.name()).into_iter().flatten();
         let source = source_name(claim).and_then(|name| self.by_claim.get(name));
         let is_usable_snapshot = |other: &&Volume| {
             other.is_claimed()
                 && other.status.placement.is_snapshot
                 && Inventory::of(&other.status, Sight::Records).verdict().state == State::Healthy
         };
-        let snapshots = kin.clone().chain(source).map(|other| &self.volumes[*other]);
+        let snapshots = indices.clone().chain(source).map(|other| &self.volumes[*other]);
         let snapshots = snapshots
             .filter(is_usable_snapshot)
             .map(|snapshot| Relative::Snapshot(snapshot.claim_name().into()));
@@ -75,7 +75,7 @@ impl Pass<'_> {
             .cloned()
             .map(Relative::Backup);
 
-        let retained = kin
+        let retained = indices
             .map(|other| &self.volumes[*other])
             .filter(|other| other.claim.is_none());
         let retained = retained.map(|other| (other.stored.name(), other.status.owner.as_str()));

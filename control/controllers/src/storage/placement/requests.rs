@@ -138,7 +138,7 @@ impl Pass<'_> {
     /// Checks that the owner can work on the volume's backups now.
     fn check_repository(&self, index: usize) -> Result<(), Obstacle> {
         let status = &self.volumes[index].status;
-        self.working(&status.owner)?;
+        self.working_node(&status.owner)?;
         match &status.placement.settings.backup_repository {
             None => Err(Obstacle::NoRepository),
             Some(_) if status.placement.fill.is_some() => Err(Refusal::Filling.into()),

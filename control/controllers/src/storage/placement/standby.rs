@@ -5,7 +5,7 @@ use std::time::Duration;
 use skiff_protocol::volume::{Id, Task};
 use skiff_volume_plan::controller::{self, Refusal};
 
-use super::{nodes::LONG_GONE, obstacle::Obstacle, pass::Pass, volume::age};
+use super::{nodes::NODE_ABSENCE_LIMIT, obstacle::Obstacle, pass::Pass, volume::age};
 use crate::{machinery::Object, storage::record::new_id};
 
 /// The minimum age of a stale copy. Otherwise a copy is stale after three intervals.
@@ -21,7 +21,7 @@ impl Pass<'_> {
             return;
         }
         // Without the owner no new copy can be made, and the existing one may be the last.
-        let may_change = self.working(&volume.status.owner).is_ok()
+        let may_change = self.working_node(&volume.status.owner).is_ok()
             && placement.handover.is_none()
             && !volume.status.is_disputed();
         let Some(interval) = placement.settings.standby_millis.map(Duration::from_millis) else {
@@ -129,7 +129,7 @@ impl Pass<'_> {
         }
         for node in all {
             let is_usable = if own.as_ref() == Some(&node) {
-                !self.is_gone(&node, LONG_GONE)
+                !self.is_gone(&node, NODE_ABSENCE_LIMIT)
             } else {
                 self.target(index, &node).is_ok()
             };
@@ -152,7 +152,7 @@ impl Pass<'_> {
             .status
             .newest_standby()
             .ok_or(Refusal::NoStandby)?;
-        let to = self.working(&standby.node)?;
+        let to = self.working_node(&standby.node)?;
         let message = format!(
             "Failing over to the standby copy on node {}, which is {} old{}",
             to.name(),
@@ -160,7 +160,7 @@ impl Pass<'_> {
             self.missing_peers(index, to.name())
         );
         let volume = &mut self.volumes[index];
-        volume.transit(self.now, |status| {
+        volume.apply_transition(self.now, |status| {
             controller::start_failover(status, new_id(), request)
         })?;
         volume.alert("VolumeFailingOver", message);

@@ -58,7 +58,7 @@ impl Timers {
     }
 
     /// Returns true when a condition begins, and then once in each period.
-    pub fn every(&mut self, condition: String, period: Duration) -> bool {
+    pub fn is_reminder_due(&mut self, condition: String, period: Duration) -> bool {
         let is_due = !self.previous.contains_key(&condition) || self.has_lasted(condition.clone(), period);
         if is_due {
             self.current.insert(condition, (self.now, 0));

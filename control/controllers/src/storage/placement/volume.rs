@@ -133,11 +133,11 @@ impl Volume {
 
     /// Abandons the handover, if there is one.
     pub fn cancel(&mut self, now: Timestamp, reason: &str) {
-        self.transit(now, |status| controller::cancel(status, reason).ok());
+        self.apply_transition(now, |status| controller::cancel(status, reason).ok());
     }
 
     /// Applies a transition to the status, and records the handover or fill that it ends.
-    pub fn transit<T>(&mut self, now: Timestamp, transition: impl FnOnce(&mut Status) -> T) -> T {
+    pub fn apply_transition<T>(&mut self, now: Timestamp, transition: impl FnOnce(&mut Status) -> T) -> T {
         let before = self.status.placement.clone();
         let result = transition(&mut self.status);
         if before.epoch != self.status.placement.epoch {

@@ -39,7 +39,7 @@ pub async fn reconcile(client: &Client, snapshot: &VolumeSnapshot) -> Result<(),
     let wanted = match &found {
         Some(content) if content.is_ours() => bind(snapshot, content),
         None if is_ours(caches, snapshot) => new_content(caches, snapshot),
-        _ => return leave(client, snapshot).await,
+        _ => return leave_to_other_driver(client, snapshot).await,
     };
     let wanted = match wanted {
         Ok(wanted) => wanted,
@@ -94,7 +94,7 @@ fn is_bound(snapshot: &VolumeSnapshot) -> bool {
 
 /// Handles a snapshot that is, or may turn out to be, another driver's. Its status is left to upstream's
 /// controller, so a missing source gets only an event, and an earlier error of this driver is withdrawn.
-async fn leave(client: &Client, snapshot: &VolumeSnapshot) -> Result<(), Error> {
+async fn leave_to_other_driver(client: &Client, snapshot: &VolumeSnapshot) -> Result<(), Error> {
     if let Some(source) = &snapshot.spec.source.persistent_volume_claim_name
         && snapshot.spec.volume_snapshot_class_name.is_none()
         && !is_bound(snapshot)

@@ -60,7 +60,7 @@ pub async fn reconcile(client: &Client, content: &VolumeSnapshotContent) -> Outc
     let volume = volume(caches, content, &name);
     if let (Ok(volume), Some(_)) = (&volume, content.handle())
         && client
-            .patch(&**volume, &held(caches, content, volume), "")
+            .patch(&**volume, &with_hold(caches, content, volume), "")
             .await?
             .is_some()
     {
@@ -214,7 +214,11 @@ fn new_claim(
 }
 
 /// Marks a volume so that it outlives its claim and its namespace.
-fn held(caches: &Caches, content: &VolumeSnapshotContent, volume: &PersistentVolume) -> PersistentVolume {
+fn with_hold(
+    caches: &Caches,
+    content: &VolumeSnapshotContent,
+    volume: &PersistentVolume,
+) -> PersistentVolume {
     let mut new = volume.clone();
     let holder = new.annotations_mut().entry(SNAPSHOT_CONTENT.into()).or_default();
     if caches.snapshot_contents.get("", holder).is_none() {

@@ -9,7 +9,7 @@ use super::finalizer;
 use crate::machinery::{self, Client, Key, Object, Outcome, Queue, Worker, listen};
 
 /// How often a terminating class is checked for users. Listeners would add a cost to every write of a claim.
-const RECHECK: Duration = Duration::from_secs(5);
+const RECHECK_PERIOD: Duration = Duration::from_secs(5);
 
 /// The controller of the `kubernetes.io/vac-protection` finalizer.
 pub struct Controller {
@@ -38,7 +38,7 @@ impl Controller {
             return Ok(None);
         };
         if class.is_terminating() && self.is_in_use(class.name()) {
-            return Ok(Some(RECHECK));
+            return Ok(Some(RECHECK_PERIOD));
         }
         finalizer::reconcile(
             &self.client,

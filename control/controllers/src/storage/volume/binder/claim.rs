@@ -72,20 +72,20 @@ pub fn plan(observed: &Observed<'_>) -> Plan {
     let claim = observed.claim;
     let was_bound = claim.annotations().contains_key(BIND_COMPLETED);
     match (volume_name(claim), observed.volumes.first()) {
-        ("", _) if was_bound => lose(
+        ("", _) if was_bound => mark_lost(
             claim,
             "ClaimLost",
             "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!",
         ),
         ("", _) => find_volume(observed),
-        (_, None) if was_bound => lose(
+        (_, None) if was_bound => mark_lost(
             claim,
             "ClaimLost",
             "Bound claim has lost its PersistentVolume. Data on the volume is lost!",
         ),
         (_, None) => Plan::default(),
         (_, Some(volume)) if is_reserved_for(volume, claim) => bind(claim, volume),
-        (_, Some(volume)) if claim_ref(volume).is_some() && was_bound => lose(
+        (_, Some(volume)) if claim_ref(volume).is_some() && was_bound => mark_lost(
             claim,
             "ClaimMisbound",
             "Two claims are bound to the same volume, this one is bound incorrectly",
@@ -261,7 +261,7 @@ fn bind(claim: &PersistentVolumeClaim, volume: &Arc<PersistentVolume>) -> Plan {
 }
 
 /// Marks a claim as Lost.
-fn lose(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> Plan {
+fn mark_lost(claim: &PersistentVolumeClaim, reason: &'static str, message: &str) -> Plan {
     if claim_phase(claim) == "Lost" {
         return Plan::default();
     }
