@@ -57,7 +57,7 @@ struct Cluster {
     images_at_risk: Vec<skiff_protocol::image::Listed>,
     /// The volumes that are being copied or have a problem.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    volumes: Vec<volume::Described>,
+    volumes: Vec<volume::VolumeDescription>,
 }
 
 #[derive(Serialize)]
@@ -378,7 +378,7 @@ fn print_cluster(cluster: &Cluster) {
             });
         say!("image    {} is at risk: {place}", image.names.join(", "));
     }
-    for note in cluster.volumes.iter().flat_map(volume::Described::notes) {
+    for note in cluster.volumes.iter().flat_map(volume::VolumeDescription::notes) {
         say!("volume   {}", printable(&note));
     }
 }

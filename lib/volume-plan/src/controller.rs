@@ -5,7 +5,10 @@ use skiff_protocol::volume::{
     Retired, Standby, Status, Task, VOLUME_ID,
 };
 
-use crate::inventory::{Inventory, Remedy, Sight, State};
+use crate::{
+    earlier_releases::may_be_last_copy,
+    inventory::{Inventory, Remedy, Sight, State},
+};
 
 /// No move starts and no standby copy is added while this many retired copies wait for their nodes.
 const MAX_RETIRED: usize = 16;
@@ -444,8 +447,8 @@ fn retire_unassigned(status: &mut Status) {
                     .retired
                     .iter()
                     .any(|retired| retired.id == copy.id && retired.node == *node);
-            let is_updated = !crate::earlier_releases::may_be_last_copy(copy)
-                && matches!(copy.kind, CopyKind::Incoming | CopyKind::Standby);
+            let is_updated =
+                !may_be_last_copy(copy) && matches!(copy.kind, CopyKind::Incoming | CopyKind::Standby);
             if is_updated && !is_known && placement.retired.len() < MAX_RETIRED {
                 placement.retired.push(Retired {
                     id: copy.id,

@@ -10,7 +10,7 @@ use std::{
 use jiff::Timestamp;
 use skiff_mirror::{Pass, Replica};
 use skiff_protocol::volume::{Placement, Seal, encode};
-use skiff_volume::local::{Label, Pinned};
+use skiff_volume::local::{Label, VolumePin};
 use tokio::time::timeout;
 
 use crate::{context::unblock, error::Error, jobs::Attempt};
@@ -33,7 +33,7 @@ impl Convergence {
     }
 
     /// Ends a pass, and returns whether another is worth its time.
-    pub fn goes_on(&mut self) -> bool {
+    pub fn needs_another_pass(&mut self) -> bool {
         let took = std::mem::replace(&mut self.began, Instant::now()).elapsed();
         if took <= Self::SHORT {
             return false;
@@ -54,7 +54,7 @@ impl Attempt {
     /// is another volume.
     pub async fn capture(
         &self,
-        pinned: &Arc<Pinned>,
+        pinned: &Arc<VolumePin>,
         placement: &Placement,
         dir: PathBuf,
         capture: Capture,
@@ -70,7 +70,7 @@ impl Attempt {
         let mut convergence = Convergence::start();
         loop {
             replica = self.pass(pinned, replica, Pass::Live).await?;
-            if !convergence.goes_on() {
+            if !convergence.needs_another_pass() {
                 break;
             }
         }
@@ -112,7 +112,7 @@ impl Attempt {
         Ok(unblock(move || replica.seal(&encode(&label)).map(|()| (replica, label))).await?)
     }
 
-    async fn writers(&self, pinned: &Pinned, placement: &Placement) -> Result<Vec<String>, Error> {
+    async fn writers(&self, pinned: &VolumePin, placement: &Placement) -> Result<Vec<String>, Error> {
         if placement.is_snapshot {
             return Ok(Vec::new());
         }
@@ -121,7 +121,12 @@ impl Attempt {
         Ok(unblock(move || store.holders(&name)).await?)
     }
 
-    async fn pass(&self, pinned: &Arc<Pinned>, mut replica: Replica, pass: Pass) -> Result<Replica, Error> {
+    async fn pass(
+        &self,
+        pinned: &Arc<VolumePin>,
+        mut replica: Replica,
+        pass: Pass,
+    ) -> Result<Replica, Error> {
         let pinned = Arc::clone(pinned);
         let control = Arc::clone(&self.control);
         let copied = unblock(move || {

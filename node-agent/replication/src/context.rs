@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     error::Error,
-    slots::{Kind, Slots},
+    slots::{SlotKind, Slots},
     stream::Pacer,
 };
 
@@ -30,7 +30,7 @@ const DEFAULT_RATE: u64 = 100 << 20;
 const MIN_RATE: i64 = 1024;
 /// The number of shares of the rate. A backup or restore takes one and paces itself, in its own process;
 /// transfers get the rest.
-const SHARES: u64 = Kind::Backup.limit() as u64 + 1;
+const SHARES: u64 = SlotKind::Backup.limit() as u64 + 1;
 
 /// The lock of an incoming or standby copy, and the token that ends its holder's work.
 type Reception = (Arc<tokio::sync::Mutex<()>>, CancellationToken);
@@ -64,7 +64,7 @@ impl Context {
             let node = Arc::clone(&node);
             let slots = slots.clone();
             Arc::new(Pacer::new(move || {
-                Some(rate_share(&node)? * (SHARES - slots.running(Kind::Backup) as u64))
+                Some(rate_share(&node)? * (SHARES - slots.running(SlotKind::Backup) as u64))
             }))
         };
         Self {

@@ -17,7 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::{
     context::Context,
     error::{Error, shortened},
-    slots::Kind,
+    slots::SlotKind,
 };
 
 /// How often the repositories are inspected while pods wait or one of them cannot be read. A user may remove
@@ -27,7 +27,7 @@ const PERIOD: Duration = Duration::from_secs(60);
 const LONGEST_PERIOD: Duration = Duration::from_secs(900);
 /// How long a repository that has not answered counts as down for all volumes, so that their pods do not wait
 /// in turn.
-const SILENCE: Duration = Duration::from_secs(30);
+const OUTAGE_MEMORY: Duration = Duration::from_secs(30);
 const RETRY_PERIOD: Duration = Duration::from_secs(1);
 
 /// Keeps the inspection of one volume current.
@@ -169,10 +169,10 @@ async fn inspect(
     namespace: &str,
     repository: &str,
 ) -> Result<Backups, skiff_volume_backup::Error> {
-    let _slot = context.slots.take(&[(Kind::Inspect, namespace.into())]).await;
+    let _slot = context.slots.take(&[(SlotKind::Inspect, namespace.into())]).await;
     {
         let mut silent = context.silent_repositories.lock();
-        silent.retain(|_, since| since.elapsed() < SILENCE);
+        silent.retain(|_, since| since.elapsed() < OUTAGE_MEMORY);
         if silent.contains_key(repository) {
             return Err(skiff_volume_backup::Error::Silent);
         }

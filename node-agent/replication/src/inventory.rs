@@ -6,8 +6,8 @@
 //! node takes its inventory at each start, when a restore asks for it, when it joins or leaves a volume, and
 //! when its directories change. An unchanged inventory is not written.
 //!
-//! A node that cannot list its directories withdraws no word of its earlier inventory, and tries again. After a
-//! restore, its inventory therefore stays pending.
+//! A node that cannot list its directories withdraws no word of its earlier inventory, and tries again. After
+//! a restore, its inventory therefore stays pending.
 
 use std::{
     cmp::Reverse,
@@ -37,19 +37,19 @@ use crate::{
 
 /// The longest inventory, which leaves room for a Node's other annotations.
 const MAX_BYTES: usize = 48 << 10;
-/// The shortest time between two looks at the directories. Only a node that has volumes looks.
-const LOOK_PERIOD: Duration = Duration::from_secs(5);
-/// A node with many volumes looks less often: the period is at least this multiple of the last look's
+/// The shortest time between two polls of the directories. Only a node that has volumes polls them.
+const POLL_PERIOD: Duration = Duration::from_secs(5);
+/// A node with many volumes polls less often: the period is at least this multiple of the last poll's
 /// duration.
-const LOOK_BACKOFF: u32 = 200;
+const POLL_BACKOFF: u32 = 200;
 /// The minimum time between two inventories, so that many changes share one.
-const SPACING: Duration = Duration::from_secs(1);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
 /// Runs until the agent ends.
-pub(crate) async fn keep(context: Arc<Context>) {
+pub(crate) async fn maintain(context: Arc<Context>) {
     let mut node = context.node.object.subscribe();
-    let mut backoff = Backoff::new(SPACING / 4, LONGEST_RETRY);
+    let mut backoff = Backoff::new(MIN_INTERVAL / 4, LONGEST_RETRY);
     node.wait_for(Option::is_some).await.ok();
     let mut seen = BTreeMap::new();
     let mut has_warned = false;
@@ -70,18 +70,18 @@ pub(crate) async fn keep(context: Arc<Context>) {
         };
         backoff.reset();
         has_warned = false;
-        sleep(SPACING).await;
+        sleep(MIN_INTERVAL).await;
         tokio::select! {
             _ = node.wait_for(|node| annotation(node.as_deref()) != published.as_ref()) => {}
             () = context.volumes.inventory_wanted().notified() => {}
-            () = changed(&context, &seen), if has_volumes => {}
+            () = await_directory_change(&context, &seen), if has_volumes => {}
         }
     }
 }
 
 /// Resolves when the node's directories differ from `seen`, or cannot be listed.
-async fn changed(context: &Context, seen: &BTreeMap<String, Presence>) {
-    let mut pause = LOOK_PERIOD;
+async fn await_directory_change(context: &Context, seen: &BTreeMap<String, Presence>) {
+    let mut pause = POLL_PERIOD;
     loop {
         sleep(pause).await;
         let began = Instant::now();
@@ -91,7 +91,7 @@ async fn changed(context: &Context, seen: &BTreeMap<String, Presence>) {
             // The next inventory logs an error, and wakes the workers of the volumes.
             Ok(_) | Err(_) => return,
         }
-        pause = LOOK_PERIOD.max(began.elapsed() * LOOK_BACKOFF);
+        pause = POLL_PERIOD.max(began.elapsed() * POLL_BACKOFF);
     }
 }
 

@@ -8,7 +8,7 @@ use kube::ResourceExt as _;
 use parking_lot::Mutex;
 use skiff_mirror::{Control, Replica};
 use skiff_protocol::volume::{Backup, Content, Id, Installed, Origin, Quiesce, Seal, Status, Verification};
-use skiff_volume::local::{Label, Pinned, Staging};
+use skiff_volume::local::{Label, Staging, VolumePin};
 use skiff_volume_backup::{Restored, Selection, Subject};
 use skiff_volume_plan::node::Job;
 use tracing::info;
@@ -67,7 +67,7 @@ impl Attempt {
             Job::Precopy(_, node) => {
                 let mut convergence = Convergence::start();
                 self.send_volume(node, None).await?;
-                while convergence.goes_on() {
+                while convergence.needs_another_pass() {
                     self.send_volume(node, None).await?;
                 }
             }
@@ -103,7 +103,7 @@ impl Attempt {
         }
     }
 
-    async fn pin(&self, object: &PersistentVolume) -> Result<Arc<Pinned>, Error> {
+    async fn pin(&self, object: &PersistentVolume) -> Result<Arc<VolumePin>, Error> {
         self.context.volumes.open(object).await?;
         let store = self.context.store.clone();
         let name = object.name_any();
@@ -132,7 +132,7 @@ impl Attempt {
         }
     }
 
-    async fn checkpoint(&self) -> Result<(Arc<Pinned>, Replica, Label), Error> {
+    async fn checkpoint(&self) -> Result<(Arc<VolumePin>, Replica, Label), Error> {
         let pinned = self.pin(&self.object).await?;
         let dir = checkpoint_dir(&pinned.volume);
         let placement = &self.status.placement;
@@ -214,7 +214,7 @@ impl Attempt {
         let progress = |bytes, total_bytes| self.control.set_progress(bytes, total_bytes);
         tokio::select! {
             restored = skiff_volume_backup::restore(self.subject(&name), backup, &data, context::rate_share(node), &progress) => Ok(restored?),
-            error = self.shortage(staging) => Err(error),
+            error = self.await_shortage(staging) => Err(error),
         }
     }
 
@@ -262,7 +262,7 @@ impl Attempt {
     }
 
     /// Resolves when a restore, which runs in another process, has left as little space as a copy may.
-    async fn shortage(&self, staging: &Staging) -> Error {
+    async fn await_shortage(&self, staging: &Staging) -> Error {
         loop {
             let dir = staging.dir.clone();
             let floor = (self.context.floor)();

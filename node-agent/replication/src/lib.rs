@@ -62,7 +62,7 @@ pub fn start(
         .node
         .transfers
         .register(offer::SUBJECT, Arc::downgrade(&receiver));
-    tasks.spawn_essential("volume inventory", inventory::keep(Arc::clone(&context)));
+    tasks.spawn_essential("volume inventory", inventory::maintain(Arc::clone(&context)));
     tasks.spawn_essential("replication", async move {
         let _receiver = receiver;
         context.volumes.has_placement().cancelled().await;

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 /// The class of a job. Each has its own slots, so hours of backups delay no other volume's standby copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum SlotKind {
     Precopy,
     FinalCopy,
     Clone,
@@ -17,7 +17,7 @@ pub(crate) enum Kind {
     Inspect,
 }
 
-impl Kind {
+impl SlotKind {
     pub fn of(job: &Job) -> Self {
         match job {
             Job::Precopy(..) => Self::Precopy,
@@ -40,21 +40,21 @@ impl Kind {
 
 /// The kind and namespace of each running job.
 #[derive(Clone, Default)]
-pub(crate) struct Slots(watch::Sender<Vec<(Kind, String)>>);
+pub(crate) struct Slots(watch::Sender<Vec<(SlotKind, String)>>);
 
 /// A job's slot, which is freed when it is dropped.
 pub(crate) struct Slot {
-    pub kind: Kind,
+    pub kind: SlotKind,
     namespace: String,
     slots: Slots,
 }
 
 impl Slots {
-    pub fn running(&self, kind: Kind) -> usize {
+    pub fn running(&self, kind: SlotKind) -> usize {
         self.0.borrow().iter().filter(|taken| taken.0 == kind).count()
     }
 
-    pub fn try_take(&self, kind: Kind, namespace: &str) -> Option<Slot> {
+    pub fn try_take(&self, kind: SlotKind, namespace: &str) -> Option<Slot> {
         let is_taken = self.0.send_if_modified(|taken| {
             let same = taken.iter().filter(|taken| taken.0 == kind);
             let has_room = same.clone().count() < kind.limit()
@@ -72,7 +72,7 @@ impl Slots {
     }
 
     /// Waits for a slot of any of these kinds.
-    pub async fn take(&self, wanted: &[(Kind, String)]) -> Slot {
+    pub async fn take(&self, wanted: &[(SlotKind, String)]) -> Slot {
         let mut changes = self.0.subscribe();
         loop {
             if let Some(slot) = wanted
@@ -88,7 +88,7 @@ impl Slots {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let is_own = |taken: &(Kind, String)| taken.0 == self.kind && taken.1 == self.namespace;
+        let is_own = |taken: &(SlotKind, String)| taken.0 == self.kind && taken.1 == self.namespace;
         self.slots.0.send_modify(|taken| {
             if let Some(index) = taken.iter().position(is_own) {
                 taken.remove(index);
@@ -104,12 +104,15 @@ mod tests {
     #[test]
     fn one_namespace_cannot_take_all_slots() {
         let slots = Slots::default();
-        let take_all =
-            |namespace| Vec::from_iter(std::iter::from_fn(|| slots.try_take(Kind::Standby, namespace)));
+        let take_all = |namespace| {
+            Vec::from_iter(std::iter::from_fn(|| {
+                slots.try_take(SlotKind::Standby, namespace)
+            }))
+        };
         let mut first = take_all("a");
         let second = take_all("b");
         assert_eq!((first.len(), second.len()), (3, 1));
-        assert!(slots.try_take(Kind::Backup, "a").is_some());
+        assert!(slots.try_take(SlotKind::Backup, "a").is_some());
         first.pop();
         assert_eq!(take_all("b").len(), 1);
     }

@@ -8,7 +8,7 @@ use skiff_volume_plan::node::Job;
 use tokio::time::Instant;
 
 /// The time between passes while a move waits for other volumes or a PodDisruptionBudget.
-const REFRESH: Duration = Duration::from_secs(5);
+const PRECOPY_PERIOD: Duration = Duration::from_secs(5);
 /// How long the final copy may fail before the move is given up, because pods are down meanwhile.
 const FINAL_COPY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The delay after a permanent failure of a verification: a damaged backup stays damaged, and each attempt
@@ -101,7 +101,7 @@ impl Timetable {
         };
         let wait = match (job, &failure) {
             (Job::Standby(..), None) => interval.max(Duration::from_secs(1)),
-            (_, None) => REFRESH,
+            (_, None) => PRECOPY_PERIOD,
             (Job::FinalCopy(..), _) => backoff(50, 1),
             (Job::Precopy(..), _) => backoff(100, 5),
             (Job::Standby(..), _) => backoff(1000, interval.as_secs().max(10)),

@@ -35,7 +35,7 @@ use crate::{
     jobs::Attempt,
     offer::Offer,
     send,
-    slots::{Kind, Slot},
+    slots::{Slot, SlotKind},
     timetable::Timetable,
 };
 
@@ -50,7 +50,7 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(1);
 /// How often holds are checked while a change waits for them.
 const HOLD_POLL: Duration = Duration::from_millis(25);
 
-struct Running {
+struct RunningJob {
     attempt: Arc<Attempt>,
     task: AbortOnDropHandle<Result<(), Error>>,
     progress: Option<Progress>,
@@ -61,9 +61,9 @@ struct Worker {
     context: Arc<Context>,
     name: String,
     timetable: Timetable,
-    running: Option<Running>,
+    running: Option<RunningJob>,
     /// The slots that due jobs wait for.
-    wanted: Vec<(Kind, String)>,
+    wanted: Vec<(SlotKind, String)>,
     findings: Findings,
     inspector: Inspector,
     /// Whether a change waits for pods to release the volume.
@@ -107,13 +107,17 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
             Instant::now() + RETRY_PERIOD
         });
         let job = OptionFuture::from(worker.running.as_mut().map(|running| &mut running.task));
+        let lineage_change = worker
+            .disputed
+            .take()
+            .map(|known| await_lineage_change(&context, &name, known));
         tokio::select! {
             _ = is_member.changed() => {}
             () = sleep_until(next) => {}
             () = worker.inspector.ended() => {}
             taken = context.slots.take(&worker.wanted), if !worker.wanted.is_empty() => slot = Some(taken),
-            () = released(&context, &name), if worker.is_blocked => {}
-            Some(()) = OptionFuture::from(worker.disputed.take().map(|known| changed(&context, &name, known))) => {}
+            () = await_release(&context, &name), if worker.is_blocked => {}
+            Some(()) = OptionFuture::from(lineage_change) => {}
             Some(ended) = job => match ended {
                 Ok(outcome) => worker.finish(outcome),
                 // The agent is ending.
@@ -123,7 +127,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
     }
 }
 
-async fn released(context: &Context, name: &str) {
+async fn await_release(context: &Context, name: &str) {
     loop {
         sleep(HOLD_POLL).await;
         let store = context.store.clone();
@@ -134,7 +138,7 @@ async fn released(context: &Context, name: &str) {
     }
 }
 
-async fn changed(context: &Context, name: &str, known: Option<Lineage>) {
+async fn await_lineage_change(context: &Context, name: &str, known: Option<Lineage>) {
     loop {
         sleep(LINEAGE_POLL).await;
         // A failed read shows no change. The worker's next round reports the error.
@@ -354,7 +358,7 @@ impl Worker {
             .timetable
             .due(self.running.as_ref().map(|running| &running.attempt.job), now)
         {
-            let kind = Kind::of(&job);
+            let kind = SlotKind::of(&job);
             let Some(slot) = slot
                 .take_if(|slot| slot.kind == kind)
                 .or_else(|| self.context.slots.try_take(kind, &namespace))
@@ -373,7 +377,7 @@ impl Worker {
                 results: Default::default(),
             });
             let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&attempt).run().instrument(span)));
-            self.running = Some(Running {
+            self.running = Some(RunningJob {
                 attempt,
                 task,
                 progress: None,
@@ -406,7 +410,7 @@ impl Worker {
     }
 
     fn finish(&mut self, outcome: Result<(), Error>) {
-        let Some(Running { attempt, .. }) = self.running.take() else {
+        let Some(RunningJob { attempt, .. }) = self.running.take() else {
             return;
         };
         let results = std::mem::take(&mut *attempt.results.lock());

@@ -16,7 +16,7 @@ mod status;
 
 use anyhow::{Result, anyhow, bail, ensure};
 
-pub use self::status::{Described, noteworthy};
+pub use self::status::{VolumeDescription, noteworthy};
 use self::{connection::Connection, copy::Kind};
 use crate::{
     args::{AccessArgs, ClaimCommand, VolumeArgs, VolumeCommand},

@@ -31,7 +31,7 @@ const PARALLEL_LISTINGS: usize = 32;
 /// A claim with the state of its volume, or a volume that has no claim.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Described {
+pub struct VolumeDescription {
     /// `NAMESPACE/NAME`; empty for a volume without a claim.
     claim: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,7 +42,7 @@ pub struct Described {
     summary: Summary,
 }
 
-impl Described {
+impl VolumeDescription {
     fn of_claim(claim: &Claim, sight: Sight<'_>) -> Self {
         let inventory = Inventory::of(&claim.status, sight);
         Self {
@@ -201,7 +201,7 @@ pub async fn run(
             items(&list["items"]).cloned().map(Claim::new).collect()
         }
     };
-    let described = stream::iter(claims).map(|claim| Described::with_backups(api, claim));
+    let described = stream::iter(claims).map(|claim| VolumeDescription::with_backups(api, claim));
     let mut claims: Vec<_> = described.buffered(PARALLEL_LISTINGS).collect().await;
     if all_namespaces {
         match volumes(api.client()).await {
@@ -221,7 +221,7 @@ pub async fn run(
         return Ok(());
     }
     let mut rows = vec![["CLAIM", "STATE", "NODE", "STANDBY", "LAST BACKUP", "LAST PAUSE"].map(String::from)];
-    rows.extend(claims.iter().map(Described::row));
+    rows.extend(claims.iter().map(VolumeDescription::row));
     aligned(&rows).iter().for_each(|line| say!("{line}"));
     let outcome = single.and_then(|claim| claim.summary.last_outcome.as_ref());
     let taken = single.and_then(|claim| claim.summary.snapshot_time);
@@ -245,7 +245,7 @@ pub async fn run(
 }
 
 /// Describes the volumes of the built-in provisioner that are not being deleted.
-async fn volumes(client: &kube::Client) -> Result<Vec<Described>> {
+async fn volumes(client: &kube::Client) -> Result<Vec<VolumeDescription>> {
     let list = async |path: &str| {
         anyhow::Ok(
             client
@@ -263,13 +263,13 @@ async fn volumes(client: &kube::Client) -> Result<Vec<Described>> {
         volume["metadata"]["deletionTimestamp"].is_null() || volume["status"]["phase"] == "Bound"
     });
     Ok(live
-        .filter_map(|volume| Described::of_volume(volume, &nodes))
+        .filter_map(|volume| VolumeDescription::of_volume(volume, &nodes))
         .collect())
 }
 
 /// Returns the bound volumes that have notes. Reads PersistentVolumes, which also have the records that no
 /// claim shows.
-pub async fn noteworthy(client: &kube::Client) -> Result<Vec<Described>> {
+pub async fn noteworthy(client: &kube::Client) -> Result<Vec<VolumeDescription>> {
     let mut volumes = volumes(client).await?;
     volumes.retain(|volume| volume.phase == "Bound" && volume.notes().next().is_some());
     volumes.sort_by(|a, b| a.claim.cmp(&b.claim));
@@ -286,6 +286,9 @@ mod tests {
     fn a_forged_status_cannot_control_the_terminal() {
         let status = json!({"owner": "a\x1b[2J\n\u{9b}\u{202e}b"}).to_string();
         let claim = Claim::new(json!({"metadata": {"annotations": {STATUS: status}}}));
-        assert_eq!(Described::of_claim(&claim, Sight::Records).row()[2], "a [2J   b");
+        assert_eq!(
+            VolumeDescription::of_claim(&claim, Sight::Records).row()[2],
+            "a [2J   b"
+        );
     }
 }

@@ -110,7 +110,7 @@ impl<'a> Inventory<'a> {
         let mut nodes = status.nodes();
         nodes.extend(status.reports.keys().map(String::as_str));
         for node in nodes {
-            if let Some(cause) = self.silence_of(node) {
+            if let Some(cause) = self.why_unknown(node) {
                 self.unknown.push(UnknownSource {
                     kind: SourceKind::Node,
                     name: node.into(),
@@ -122,7 +122,7 @@ impl<'a> Inventory<'a> {
     }
 
     /// Returns the reason why a member's report does not show its disk as it is, if there is one.
-    fn silence_of(&self, node: &str) -> Option<&'static str> {
+    fn why_unknown(&self, node: &str) -> Option<&'static str> {
         let status = self.status;
         let is_owner = node == status.owner;
         let answered = status.reports.get(node).and_then(|report| report.scan);

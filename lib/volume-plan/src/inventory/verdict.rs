@@ -31,7 +31,7 @@ pub enum State {
     Unknown,
 }
 
-/// The way out of a [`State`].
+/// The action that makes a claim in a [`State`] usable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy<'a> {
     /// Nothing needs to be done.
@@ -59,7 +59,7 @@ pub enum Remedy<'a> {
 pub struct Verdict<'a> {
     /// The state of the data.
     pub state: State,
-    /// The way out.
+    /// The action that makes the claim usable.
     pub remedy: Remedy<'a>,
     /// The copies with writes that the volume lacks, and that nobody has given up.
     pub rivals: Vec<&'a Candidate>,
@@ -124,7 +124,7 @@ impl Inventory<'_> {
             State::Healthy if is_waiting => verdict(State::Unknown, Remedy::Wait, rivals),
             State::Healthy => verdict(state, Remedy::None, rivals),
             _ if is_waiting => verdict(state, Remedy::Wait, rivals),
-            State::Disputed => match self.way_out() {
+            State::Disputed => match self.remedy() {
                 Remedy::Recover(newest)
                     if !self.is_volume(newest) && rivals.iter().all(|rival| self.is_reachable(rival)) =>
                 {
@@ -132,7 +132,7 @@ impl Inventory<'_> {
                 }
                 _ => verdict(state, self.choice(), rivals),
             },
-            _ => verdict(state, self.way_out(), rivals),
+            _ => verdict(state, self.remedy(), rivals),
         }
     }
 
@@ -185,7 +185,7 @@ impl Inventory<'_> {
     }
 
     /// Returns the remedy for a volume that cannot be used as it is.
-    fn way_out(&self) -> Remedy<'_> {
+    fn remedy(&self) -> Remedy<'_> {
         let origin = self.status.placement.fill.as_ref().map(|fill| &fill.origin);
         let is_restoring = matches!(origin, Some(Origin::Backup { .. }));
         match self.newest() {

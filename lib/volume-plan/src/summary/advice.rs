@@ -39,7 +39,7 @@ pub fn advise(inventory: &Inventory<'_>, claim: &str, now: Timestamp) -> Option<
         message += &format!(" The copies are {}.", named.join(", "));
     }
     message += " ";
-    message += &way_out(inventory, &verdict, claim);
+    message += &remedy_text(inventory, &verdict, claim);
     if verdict.remedy != Remedy::Wait && is_created_again(inventory, &verdict) {
         message += ". To start empty instead, delete the claim and create it again";
     }
@@ -89,7 +89,7 @@ fn disk_error<'a>(inventory: &Inventory<'a>) -> Option<&'a str> {
 }
 
 /// Returns the sentences of a remedy. Of several ways, the one that loses least comes first.
-fn way_out(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> String {
+fn remedy_text(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> String {
     let status = inventory.status;
     let recover = remedy!("volume recover {claim}");
     let choose = remedy!("volume recover {claim} --from COPY");
@@ -98,7 +98,7 @@ fn way_out(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> Str
             source.kind == SourceKind::Node && source.name == status.owner && status.is_owner_deleted;
         !is_deleted
     });
-    let absent = Vec::from_iter(absent.map(bring_back)).join(", ");
+    let absent = Vec::from_iter(absent.map(describe_return)).join(", ");
     let first = match absent.is_empty() {
         _ if disk_error(inventory).is_some() => "Repair that first if you can. ".into(),
         true => String::new(),
@@ -145,7 +145,7 @@ fn way_out(inventory: &Inventory<'_>, verdict: &Verdict<'_>, claim: &str) -> Str
     }
 }
 
-fn bring_back(UnknownSource { kind, name, .. }: &UnknownSource) -> String {
+fn describe_return(UnknownSource { kind, name, .. }: &UnknownSource) -> String {
     match kind {
         SourceKind::Node => format!("bring back node {name} with its disks"),
         SourceKind::Directory => format!("mount {name}"),

@@ -61,7 +61,7 @@ impl CopyKind {
 
 /// A guard that keeps a volume or copy from being deleted or replaced.
 #[derive(Debug)]
-pub struct Pinned {
+pub struct VolumePin {
     /// The pinned volume or copy.
     pub volume: Volume,
     _lock: File,
@@ -106,15 +106,15 @@ impl Volume {
     }
 
     /// Pins the volume, unless its deletion has just begun. [`Store::pin`] has no such gap.
-    pub fn pin(&self) -> Result<Pinned, StoreError> {
+    pub fn pin(&self) -> Result<VolumePin, StoreError> {
         let lock = File::open(&self.dir).and_then(|dir| dir.lock_shared().map(|()| dir));
-        Ok(Pinned {
+        Ok(VolumePin {
             volume: self.clone(),
             _lock: lock.map_err(StoreError::io("lock", &self.dir))?,
         })
     }
 
-    /// Fails if the volume is [`Pinned`]. The caller holds the store's lock.
+    /// Fails if the volume is [`VolumePin`]. The caller holds the store's lock.
     pub(crate) fn check_unpinned(&self) -> Result<(), StoreError> {
         let dir = File::open(&self.dir).map_err(StoreError::io("open", &self.dir))?;
         match dir.try_lock() {
@@ -149,7 +149,7 @@ impl Volume {
 
 impl Store {
     /// Pins a volume.
-    pub fn pin(&self, name: &str) -> Result<Pinned, StoreError> {
+    pub fn pin(&self, name: &str) -> Result<VolumePin, StoreError> {
         let _lock = self.lock()?;
         self.find_assigned(name)?
             .ok_or_else(|| StoreError::Missing(name.into()))?
@@ -157,7 +157,7 @@ impl Store {
     }
 
     /// Pins a copy of a volume, which is created empty if it does not exist.
-    pub fn pin_copy(&self, name: &str, kind: CopyKind, id: Id, info: &Info) -> Result<Pinned, StoreError> {
+    pub fn pin_copy(&self, name: &str, kind: CopyKind, id: Id, info: &Info) -> Result<VolumePin, StoreError> {
         self.pin(&self.create(&kind.name(name, id), info)?.name)
     }
 

@@ -28,7 +28,7 @@ pub enum StoreError {
     Io {
         /// The operation.
         action: &'static str,
-        /// Its object.
+        /// The file that the operation was for.
         path: PathBuf,
         /// The cause.
         source: io::Error,
@@ -72,7 +72,7 @@ pub enum StoreError {
     Foreign {
         /// The volume.
         name: String,
-        /// Its volume directory.
+        /// The directory that holds the volume.
         dir: PathBuf,
     },
     /// A volume's description names no node.
@@ -83,7 +83,7 @@ pub enum StoreError {
     Unproven {
         /// The volume.
         name: String,
-        /// Its volume directory.
+        /// The directory that holds the volume.
         dir: PathBuf,
     },
     /// The PersistentVolume is older than the volume's description.

@@ -19,7 +19,7 @@ pub(crate) mod store;
 mod tests;
 
 pub use self::{
-    copies::{CopyKind, Pinned},
+    copies::{CopyKind, VolumePin},
     files::StoreError,
     lineage::{Label, Role},
     owner::Owner,
