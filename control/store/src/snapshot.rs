@@ -285,8 +285,8 @@ pub fn prune(dir: &Path, prefix: &str, keep: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Deletes an old or unfinished snapshot. A failure is ignored, because the deletion only frees space, and the
-/// next call retries it.
+/// Deletes an old or unfinished snapshot. A failure is ignored, because the deletion only frees space, and
+/// the next call retries it.
 fn remove_unneeded(path: &Path) {
     std::fs::remove_file(path).ok();
 }

@@ -15,7 +15,6 @@ mod earlier_releases;
 
 use std::{collections::HashMap, fmt, str::FromStr};
 
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::volume::Id;
