@@ -1,10 +1,9 @@
 //! Accepts any certificate of a peer, and checks only that the peer holds its key.
 //!
 //! Without certificate verification, a man-in-the-middle attacker can present any key, so refusing old
-//! certificates or small keys adds no security. This module therefore accepts more than webpki and ring do:
-//! any X.509 version, RSA from 1024 bits, and P-521.
+//! certificates or small keys adds no security. This module therefore accepts more than the verifiers do:
+//! any X.509 version, and RSA from 1024 bits.
 
-use p256::ecdsa::signature::hazmat::PrehashVerifier as _;
 use rsa::{Pkcs1v15Sign, Pss, RsaPublicKey, pkcs1::DecodeRsaPublicKey as _, traits::PublicKeyParts as _};
 use rsa_sha2::{
     Digest, Sha256, Sha384, Sha512,
@@ -18,7 +17,9 @@ use rustls::{
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
-use super::{PROVIDER, public_key::PublicKey};
+use skiff_socket::tls::signature_algorithms;
+
+use super::public_key::PublicKey;
 
 /// The sizes of the RSA keys that are too small for ring, and are accepted.
 const SMALL_RSA_BITS: std::ops::Range<usize> = 1024..2048;
@@ -30,11 +31,7 @@ macro_rules! verify_signatures {
         verify_signatures!(verify_tls13_signature, TLSv1_3);
 
         fn supported_verify_schemes(&self) -> Vec<Scheme> {
-            let mut schemes = PROVIDER
-                .signature_verification_algorithms
-                .supported_schemes();
-            schemes.push(Scheme::ECDSA_NISTP521_SHA512);
-            schemes
+            signature_algorithms().supported_schemes()
         }
     };
     ($method:ident, $version:ident) => {
@@ -108,11 +105,10 @@ struct Proof<'a> {
     signature: &'a [u8],
 }
 
-/// The kind of signature that a scheme names, without its hash.
-enum Family {
+/// The padding of an RSA signature.
+enum Padding {
     Pkcs1,
     Pss,
-    Ecdsa,
 }
 
 impl Proof<'_> {
@@ -124,16 +120,13 @@ impl Proof<'_> {
             {
                 return Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into());
             }
-            _ if self.passes_ring(key) => true,
-            Scheme::RSA_PKCS1_SHA256 => self.passes_others::<Sha256>(key, Family::Pkcs1),
-            Scheme::RSA_PKCS1_SHA384 => self.passes_others::<Sha384>(key, Family::Pkcs1),
-            Scheme::RSA_PKCS1_SHA512 => self.passes_others::<Sha512>(key, Family::Pkcs1),
-            Scheme::RSA_PSS_SHA256 => self.passes_others::<Sha256>(key, Family::Pss),
-            Scheme::RSA_PSS_SHA384 => self.passes_others::<Sha384>(key, Family::Pss),
-            Scheme::RSA_PSS_SHA512 => self.passes_others::<Sha512>(key, Family::Pss),
-            Scheme::ECDSA_NISTP256_SHA256 => self.passes_others::<Sha256>(key, Family::Ecdsa),
-            Scheme::ECDSA_NISTP384_SHA384 => self.passes_others::<Sha384>(key, Family::Ecdsa),
-            Scheme::ECDSA_NISTP521_SHA512 => self.passes_others::<Sha512>(key, Family::Ecdsa),
+            _ if self.passes_shared(key) => true,
+            Scheme::RSA_PKCS1_SHA256 => self.passes_small_rsa::<Sha256>(key, Padding::Pkcs1),
+            Scheme::RSA_PKCS1_SHA384 => self.passes_small_rsa::<Sha384>(key, Padding::Pkcs1),
+            Scheme::RSA_PKCS1_SHA512 => self.passes_small_rsa::<Sha512>(key, Padding::Pkcs1),
+            Scheme::RSA_PSS_SHA256 => self.passes_small_rsa::<Sha256>(key, Padding::Pss),
+            Scheme::RSA_PSS_SHA384 => self.passes_small_rsa::<Sha384>(key, Padding::Pss),
+            Scheme::RSA_PSS_SHA512 => self.passes_small_rsa::<Sha512>(key, Padding::Pss),
             _ => false,
         };
         if !is_valid {
@@ -147,8 +140,9 @@ impl Proof<'_> {
         self.version == ProtocolVersion::TLSv1_2
     }
 
-    fn passes_ring(self, key: &PublicKey<'_>) -> bool {
-        let mapping = PROVIDER.signature_verification_algorithms.mapping;
+    /// Checks the signature with the algorithms that all of skiff's TLS clients use.
+    fn passes_shared(self, key: &PublicKey<'_>) -> bool {
+        let mapping = signature_algorithms().mapping;
         let Some((_, algorithms)) = mapping.iter().find(|(scheme, _)| *scheme == self.scheme) else {
             return false;
         };
@@ -162,39 +156,19 @@ impl Proof<'_> {
         })
     }
 
-    /// Checks the signatures that ring lacks. `H` is the hash of the scheme.
-    fn passes_others<H>(self, key: &PublicKey<'_>, family: Family) -> bool
+    /// Checks the signature of an RSA key that is too small for ring. `H` is the hash of the scheme.
+    fn passes_small_rsa<H>(self, key: &PublicKey<'_>, padding: Padding) -> bool
     where
         H: Digest + DynDigest + AssociatedOid + Send + Sync + 'static,
     {
         let digest = H::digest(self.message);
-        let verified = match family {
-            Family::Pkcs1 => {
+        let verified = match padding {
+            Padding::Pkcs1 => {
                 small_rsa(key).map(|key| key.verify(Pkcs1v15Sign::new::<H>(), &digest, self.signature))
             }
-            Family::Pss => small_rsa(key).map(|key| key.verify(Pss::new::<H>(), &digest, self.signature)),
-            Family::Ecdsa => return self.verify_ecdsa(key, &digest).is_ok(),
+            Padding::Pss => small_rsa(key).map(|key| key.verify(Pss::new::<H>(), &digest, self.signature)),
         };
         verified == Some(Ok(()))
-    }
-
-    fn verify_ecdsa(self, key: &PublicKey<'_>, digest: &[u8]) -> Result<(), p256::ecdsa::Error> {
-        let is_sha512 = self.scheme == Scheme::ECDSA_NISTP521_SHA512;
-        if key.algorithm == alg_id::ECDSA_P521.as_ref() && (is_sha512 || self.is_tls12()) {
-            // The `p521` crate needs a digest of at least 33 bytes, and a leading zero leaves its value as it
-            // is.
-            let signature = p521::ecdsa::Signature::from_der(self.signature)?;
-            p521::ecdsa::VerifyingKey::from_sec1_bytes(key.key)?
-                .verify_prehash(&[&[0], digest].concat(), &signature)
-        } else if key.algorithm == alg_id::ECDSA_P384.as_ref() && is_sha512 && self.is_tls12() {
-            let signature = p384::ecdsa::Signature::from_der(self.signature)?;
-            p384::ecdsa::VerifyingKey::from_sec1_bytes(key.key)?.verify_prehash(digest, &signature)
-        } else if key.algorithm == alg_id::ECDSA_P256.as_ref() && is_sha512 && self.is_tls12() {
-            let signature = p256::ecdsa::Signature::from_der(self.signature)?;
-            p256::ecdsa::VerifyingKey::from_sec1_bytes(key.key)?.verify_prehash(digest, &signature)
-        } else {
-            Err(p256::ecdsa::Error::new())
-        }
     }
 }
 
