@@ -46,12 +46,18 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     }
     unpublish(config)?;
     let mut first = None;
+    let mut may_be_running = false;
     for dir in supervisors::pod_dirs(&config.run_dir)? {
         if let Err(error) = supervisors::stop(&dir) {
             warn!(?dir, %error, "failed to stop a pod");
+            may_be_running |= !matches!(supervisors::pid(&dir), Ok(None));
             first
                 .get_or_insert_with(|| anyhow::Error::new(error).context(format!("stop the pod in {dir:?}")));
         }
+    }
+    // A pod that may still run keeps its files, and the state by which the next attempt finds it.
+    if let Some(error) = first.take_if(|_| may_be_running) {
+        return Err(error);
     }
     if first.is_none() {
         // A pod may have left peers of the host's mounts here, whose unmounting must not propagate.
