@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
+pub use skiff_support::remedy::shell_word;
 use tempfile::NamedTempFile;
 
 /// The first write error. The caller continues: a half-done change is worse than a missing line.
@@ -86,18 +87,6 @@ pub fn printable(text: &str) -> String {
         |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'),
         " ",
     )
-}
-
-/// Quotes a word for a command that a person pastes into a shell.
-pub fn shell_word(word: &str) -> String {
-    match !word.is_empty()
-        && word
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || "-_=/.,:@+".contains(c))
-    {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
 }
 
 /// Formats rows as lines with aligned columns.

@@ -81,17 +81,12 @@ impl Draft {
         let Some(dir) = path.parent() else {
             return Ok(Vec::new());
         };
-        let mut names = match skiff_sys::file::names(dir) {
-            Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-                Vec::new()
-            }
-            listed => listed.context(|| format!("list {dir:?}"))?,
-        };
-        names.retain(|name| {
-            let name = name.as_encoded_bytes();
+        let mut paths = skiff_support::absence::list(dir).context(|| format!("list {dir:?}"))?;
+        paths.retain(|path| {
+            let name = path.file_name().unwrap_or_default().as_encoded_bytes();
             name.starts_with(begin) && name.ends_with(UNPUBLISHED.as_bytes())
         });
-        Ok(names.iter().map(|name| dir.join(name)).collect())
+        Ok(paths)
     }
 
     /// Renames the draft into place, which makes it visible to readers.

@@ -7,12 +7,12 @@ mod run_dir;
 
 use std::{
     fs::File,
-    io::{self, ErrorKind},
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context, Result, ensure};
+pub use skiff_support::absence::if_present;
 
 pub use self::contents::{IN_DATA, IN_RUN, check_own, is_marked, remove};
 use self::run_dir::RunDirLocator;
@@ -253,15 +253,6 @@ impl Paths {
     /// The agent's kubeconfig.
     pub fn node_kubeconfig(&self) -> PathBuf {
         self.data.join("node.kubeconfig")
-    }
-}
-
-/// Turns the error for a path that does not exist into `None`, and keeps every other error.
-pub fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-        Err(error) => Err(error),
     }
 }
 

@@ -3,13 +3,16 @@
 use std::collections::HashSet;
 
 use k8s_openapi::{
-    api::core::v1::{Pod, PodSpec},
+    api::core::v1::{PersistentVolume, Pod, PodSpec},
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
 };
 use serde_json::{Value, json};
 use skiff_resources::validate::meta::NameRule;
 
-use crate::machinery::selector::require_own_label;
+use crate::{
+    machinery::{Caches, selector::require_own_label},
+    storage::record,
+};
 
 /// Returns a template as this release would store it. An earlier one may have kept zero values or lacked a
 /// default, and neither may start a rollout.
@@ -47,4 +50,35 @@ pub fn with_match_keys(
 /// for it.
 pub fn name_if_valid(name: &Option<String>, rule: NameRule) -> Option<String> {
     name.clone().filter(|name| rule(name).is_empty())
+}
+
+/// Returns the volume with the label of its real owner, if an earlier release let that be overwritten.
+///
+/// The node affinity and the path change only together with the owner, so they still show it. Only the Node
+/// with the affinity's name is considered, because any node can set its own hostname label.
+pub fn with_real_owner(volume: &PersistentVolume, caches: &Caches) -> Option<PersistentVolume> {
+    let pinned_to = |name: &str| {
+        let mut pinned = volume.clone();
+        record::pin(&mut pinned, &*caches.nodes.get("", name)?)?;
+        Some(pinned)
+    };
+    let affinity = volume.spec.as_ref()?.node_affinity.as_ref()?;
+    let term = affinity.required.as_ref()?.node_selector_terms.first()?;
+    let name = term
+        .match_expressions
+        .as_ref()?
+        .first()?
+        .values
+        .as_ref()?
+        .first()?;
+    let labelled = record::owner(volume);
+    if labelled == name {
+        return None;
+    }
+    // The labelled node may have a hostname label that differs from its name.
+    let labelled_affinity = pinned_to(labelled).and_then(|pinned| pinned.spec?.node_affinity);
+    if labelled_affinity.as_ref() == Some(affinity) {
+        return None;
+    }
+    pinned_to(name).filter(|pinned| pinned.spec == volume.spec)
 }

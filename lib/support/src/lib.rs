@@ -1,5 +1,6 @@
 //! Small helpers for every process. They need no async runtime, so the OCI runtime can use them too.
 //!
+//! - [`absence`] tells a missing path from an unreadable one.
 //! - [`age`] formats ages.
 //! - [`atomic_file`] and [`versioned`] write and read state files.
 //! - [`backoff`] spaces the attempts of a retry loop.
@@ -7,6 +8,7 @@
 //! - [`error_chain`] prints and inspects the causes of an error.
 //! - [`mod@remedy`] renders the commands that messages advise.
 
+pub mod absence;
 pub mod age;
 pub mod atomic_file;
 pub mod backoff;

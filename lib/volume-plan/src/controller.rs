@@ -495,8 +495,8 @@ pub fn add_holder(status: &mut Status, node: &str, id: Id) {
     }
 }
 
-/// Returns the value of [`Placement::lacks_spare_node`]. `has_spare` tells whether another node could take the
-/// volume. A volume without a placement gets none for this.
+/// Returns the value of [`Placement::lacks_spare_node`]. `has_spare` tells whether another node could take
+/// the volume. A volume without a placement gets none for this.
 pub fn lacks_spare_node(status: &Status, has_spare: impl FnOnce() -> bool) -> bool {
     status.down.contains(&status.owner) && status.placement != Placement::default() && !has_spare()
 }

@@ -75,8 +75,8 @@ pub fn plan<'a>(
 /// Returns the request that fills a volume which no pod has used from its own newest backup, if it has one.
 ///
 /// That happens when a restore takes a claim back to before its first pod. There is no volume to replace and
-/// nothing to choose, so nobody is asked. The records do not say which node had the volume, so one that is not
-/// ready may have later writes than the backup.
+/// nothing to choose, so nobody is asked. The records do not say which node had the volume, so one that is
+/// not ready may have later writes than the backup.
 pub fn unprompted(inventory: &Inventory<'_>, are_all_nodes_ready: impl FnOnce() -> bool) -> Option<Action> {
     let status = inventory.status;
     let is_clear = status.is_unused && inventory.unknown.is_empty() && inventory.volume().is_none();

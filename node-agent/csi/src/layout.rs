@@ -184,16 +184,6 @@ pub(crate) fn is_mounted_on_host(path: &Path) -> Result<bool, Error> {
     }
 }
 
-/// Returns the paths in a directory. A missing path and a file have none.
-pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    match fs::read_dir(dir) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            Ok(Vec::new())
-        }
-        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
-    }
-}
-
 /// Treats one kind of error as success.
 pub(crate) fn ignore(kind: ErrorKind, result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == kind { Ok(()) } else { Err(error) })

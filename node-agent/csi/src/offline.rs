@@ -11,13 +11,14 @@ use std::{
 use futures::future::join_all;
 use rustix::mount::{UnmountFlags, unmount};
 use skiff_host_paths::HostPaths;
+use skiff_support::absence::list;
 use skiff_tasks::offload::on_host_path;
 use tracing::warn;
 
 use crate::{
     context::SHUTDOWN_TIMEOUT,
     error::Error,
-    layout::{is_mounted, list, prune_pod},
+    layout::{is_mounted, prune_pod},
     record::Record,
 };
 

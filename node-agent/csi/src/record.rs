@@ -13,13 +13,14 @@ use serde::{Deserialize, Serialize};
 use skiff_host_paths::HostPaths;
 use skiff_plugins::Client;
 use skiff_support::AtomicFile;
+use skiff_support::absence::list;
 use skiff_support::versioned::Format;
 use skiff_tasks::offload::on_path;
 
 use crate::{
     driver,
     error::Error,
-    layout::{Place, digest, ignore, list},
+    layout::{Place, digest, ignore},
 };
 
 const DIR: &str = "csi";

@@ -95,12 +95,7 @@ fn load(dir: &Path) -> Result<Option<SavedPod>, Error> {
     let path = dir.join(FILE);
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-            ) =>
-        {
+        Err(error) if skiff_support::absence::is_absent(&error) => {
             return Ok(None);
         }
         Err(source) => return Err(Error::Read { path, source }),

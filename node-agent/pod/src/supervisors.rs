@@ -56,11 +56,8 @@ pub fn pod_dirs(run_dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Turns the absence of `path` into `None`, and adds the path to any other error.
 fn unless_absent<T>(path: &Path, read: io::Result<T>) -> io::Result<Option<T>> {
-    match read {
-        Ok(found) => Ok(Some(found)),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-        Err(error) => Err(io::Error::new(error.kind(), format!("read {path:?}: {error}"))),
-    }
+    skiff_support::absence::if_present(read)
+        .map_err(|error| io::Error::new(error.kind(), format!("read {path:?}: {error}")))
 }
 
 /// Returns whether the pod with this run directory has a state file, which stays until its containers are

@@ -2,7 +2,6 @@
 //! that order.
 
 use std::{
-    fs, io,
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
@@ -84,13 +83,8 @@ pub(crate) async fn run(
 fn address_holders(run_dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut names = Vec::new();
     for dir in ["pods", crate::COMMANDS_DIR].map(|name| run_dir.join(name)) {
-        let entries = match fs::read_dir(&dir) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            entries => entries.with_context(|| format!("list {dir:?}"))?,
-        };
-        for entry in entries {
-            let entry = entry.with_context(|| format!("list {dir:?}"))?;
-            names.push(entry.file_name().to_string_lossy().into_owned());
+        for path in skiff_support::absence::list(&dir).with_context(|| format!("list {dir:?}"))? {
+            names.extend(path.file_name().map(|name| name.to_string_lossy().into_owned()));
         }
     }
     Ok(names)
@@ -185,9 +179,9 @@ mod tests {
         let run = tempfile::tempdir().unwrap();
         let pods = run.path().join("pods");
         assert!(address_holders(run.path()).unwrap().is_empty());
-        fs::create_dir_all(pods.join("uid")).unwrap();
+        std::fs::create_dir_all(pods.join("uid")).unwrap();
         assert_eq!(address_holders(run.path()).unwrap(), ["uid"]);
-        fs::rename(&pods, run.path().join("moved")).unwrap();
+        std::fs::rename(&pods, run.path().join("moved")).unwrap();
         std::os::unix::fs::symlink(&pods, &pods).unwrap();
         address_holders(run.path()).unwrap_err();
     }

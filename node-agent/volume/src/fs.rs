@@ -15,6 +15,7 @@ use rustix::{
     fs::{AtFlags, CWD, FileType, StatxFlags, statx},
     mount::{MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree},
 };
+use skiff_support::absence::{self, is_absent};
 use skiff_sys::{
     mount::{MountAttr, mount_setattr},
     mount_point::is_mount_point,
@@ -27,14 +28,9 @@ use crate::walk;
 /// The extension of a directory that holds peers of other mounts; see `propagation.rs`.
 pub(crate) const HOLDER: &str = "peers";
 
-/// Returns the paths in a directory. A missing path and a file have none.
+/// Returns the paths in a directory. A missing path and a file have none. An error names the directory.
 pub(crate) fn list(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let paths = match fs::read_dir(dir) {
-        Ok(entries) => entries.map(|entry| Ok(entry?.path())).collect(),
-        Err(error) if is_absent(&error) => Ok(Vec::new()),
-        Err(error) => Err(error),
-    };
-    paths.map_err(|error| walk::at(dir, &error))
+    absence::list(dir).map_err(|error| walk::at(dir, &error))
 }
 
 /// Returns the paths in a directory, for a caller that may miss some. A directory that cannot be read is
@@ -44,14 +40,6 @@ pub fn entries(dir: &Path) -> Vec<PathBuf> {
         debug!(%error, "failed to list a directory");
         Vec::new()
     })
-}
-
-/// Returns whether an error says that a directory does not exist.
-pub(crate) fn is_absent(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-    )
 }
 
 /// Removes a directory if it is empty. A failure is only logged, because an empty directory does no harm.

@@ -35,7 +35,7 @@ struct Header {
 pub(super) fn read(dir: &Path) -> io::Result<StateFile> {
     let path = dir.join(STATE);
     let bytes = match fs::read(&path) {
-        Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+        Err(e) if skiff_support::absence::is_absent(&e) => {
             return Ok(StateFile::Absent);
         }
         read => read.context(|| format!("read {path:?}"))?,

@@ -2,7 +2,6 @@
 
 pub mod attach;
 pub mod csi;
-mod earlier_releases;
 pub mod localvolume;
 pub mod placement;
 pub mod record;

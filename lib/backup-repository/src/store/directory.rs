@@ -14,6 +14,7 @@ use rustix::{
     io::Errno,
 };
 use skiff_support::AtomicFile;
+use skiff_support::absence::if_present;
 
 use super::Depth;
 use crate::Error;
@@ -103,7 +104,7 @@ impl Directory {
             file.take(length).read_to_end(&mut bytes)?;
             Ok(bytes.into())
         });
-        optional(read).map_err(|error| self.failed("read", path, error))
+        if_present(read).map_err(|error| self.failed("read", path, error))
     }
 
     pub fn write(&self, path: &str, bytes: &[u8]) -> Result<(), Error> {
@@ -119,7 +120,7 @@ impl Directory {
         let deleted = self
             .resolve(dir)
             .and_then(|dir| fs::remove_file(path_of(&dir).join(name)).and_then(|()| dir.sync_all()));
-        optional(deleted)
+        if_present(deleted)
             .map(drop)
             .map_err(|error| self.failed("delete", path, error))
     }
@@ -127,17 +128,17 @@ impl Directory {
     pub fn list(&self, path: &str, depth: Depth) -> Result<Vec<(String, u64)>, Error> {
         let failed = |error| self.failed("list", path, error);
         let mut found = Vec::new();
-        let Some(dir) = optional(self.resolve(path)).map_err(failed)? else {
+        let Some(dir) = if_present(self.resolve(path)).map_err(failed)? else {
             return Ok(found);
         };
-        for entry in optional(fs::read_dir(path_of(&dir)))
+        for entry in if_present(fs::read_dir(path_of(&dir)))
             .map_err(failed)?
             .into_iter()
             .flatten()
         {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            match optional(entry.metadata()).map_err(failed)? {
+            match if_present(entry.metadata()).map_err(failed)? {
                 Some(metadata) if depth == Depth::Deep && metadata.is_dir() => {
                     found.extend(self.list(&format!("{path}/{name}"), Depth::Shallow)?)
                 }
@@ -158,18 +159,4 @@ fn open(parent: &File, name: &str) -> io::Result<File> {
 
 fn path_of(dir: &File) -> PathBuf {
     format!("/proc/self/fd/{}", dir.as_raw_fd()).into()
-}
-
-fn optional<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error)
-            if matches!(
-                error.kind(),
-                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-            ) =>
-        {
-            Ok(None)
-        }
-        other => other.map(Some),
-    }
 }

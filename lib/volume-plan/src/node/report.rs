@@ -39,7 +39,8 @@ impl View<'_> {
             sealed: self.disk.sealed.clone(),
             copies: Some(self.disk.copies.clone()),
             survey: placement.survey,
-            // Without this, a node that has just become the owner would pass for one that cannot answer scans.
+            // Without this, a node that has just become the owner would pass for one that cannot answer
+            // scans.
             scan: Some(Id::default()),
             unknown: self.disk.unknown.clone(),
             installed: self.disk.installed,

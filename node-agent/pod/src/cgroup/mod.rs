@@ -1,5 +1,6 @@
 //! QoS classes and the cgroup tree:
-//! `<node>/kubepods/{burstable,besteffort}/pod<uid>/<container>`, with Guaranteed pods directly below `kubepods`. No I/O, except in [`Support::find`].
+//! `<node>/kubepods/{burstable,besteffort}/pod<uid>/<container>`, with Guaranteed pods directly below
+//! `kubepods`. No I/O, except in [`Support::find`].
 
 pub mod swap;
 

@@ -101,10 +101,7 @@ impl<'a> Journal<'a> {
 pub(super) fn has_steps(dir: &Path) -> bool {
     match fs::metadata(dir.join(FILE)) {
         Ok(file) => file.len() > 0,
-        Err(error) => !matches!(
-            error.kind(),
-            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-        ),
+        Err(error) => !skiff_support::absence::is_absent(&error),
     }
 }
 

@@ -48,7 +48,7 @@ pub enum StoreError {
     /// A volume directory lacks its marker file.
     #[error(
         "the volume directory {0:?} is not available; mount its disk. If that is gone for good, create the directory \
-         and run {adopt} on this node", adopt = remedy!("volume adopt {}", .0.display())
+         and run {adopt} on this node", adopt = remedy!("volume adopt {}", remedy::shell_word(&.0.to_string_lossy()))
     )]
     Unavailable(PathBuf),
     /// `--volume-dir` is inside one of the agent's directories.

@@ -19,9 +19,10 @@ use skiff_mirror::Replica;
 use skiff_protocol::volume::{
     self as protocol, Content, Generation, HeldCopy, Id, Lineage, MAX_TIMELINES, Seal, VOLUME_ID,
 };
+use skiff_support::absence::is_absent;
 
 use super::{CopyKind, Store, StoreError, Volume, files::sync_dir};
-use crate::{earlier_releases, fs::is_absent};
+use crate::earlier_releases;
 
 const PREFIX: &str = "timeline-";
 const UNFINISHED: &str = ".timeline";

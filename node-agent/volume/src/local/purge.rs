@@ -2,13 +2,14 @@
 
 use std::path::Path;
 
+use skiff_support::absence::is_absent;
 use skiff_sys::tree;
 
 use super::{
     Owner, Store, StoreError, Volume, dirs, owner,
     store::{DELETED, TEMPORARY, check_name, retire},
 };
-use crate::fs::{is_absent, list};
+use crate::fs::list;
 
 impl Store {
     /// Returns the directory of redirected host paths, if it holds files.

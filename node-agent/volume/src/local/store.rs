@@ -20,6 +20,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use skiff_pod_spec::NodeDirs;
 use skiff_protocol::volume::Succession;
+use skiff_support::absence::is_absent;
 use skiff_sys::tree;
 
 use super::{
@@ -28,11 +29,7 @@ use super::{
     files::{make_dir, read, sync_dir, write},
     lineage, staging,
 };
-use crate::{
-    fs::{is_absent, list},
-    holds::Hold,
-    usage::Usage,
-};
+use crate::{fs::list, holds::Hold, usage::Usage};
 
 pub(crate) const INFO: &str = "volume.json";
 pub(crate) const DATA: &str = "data";

@@ -27,10 +27,9 @@ pub use self::{
     restores::record_restore,
 };
 use crate::{
-    DeleteOptions,
+    DeleteOptions, earlier_releases,
     machinery::{self, Caches, Client, Key, Object, Outcome, Queue, Severity, Worker, listen},
     storage::{
-        earlier_releases,
         record::{self, COPIES_FINALIZER},
         snapshot::{self, VolumeSnapshot},
         volume::matching::{self, SELECTED_NODE},

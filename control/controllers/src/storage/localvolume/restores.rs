@@ -43,8 +43,9 @@ fn read(caches: &Caches) -> Result<Option<(Arc<Namespace>, Restores)>, InvalidRe
     Ok(restores.map(|restores| (namespace, restores)))
 }
 
-/// Gives a new volume its gaps, and makes its pods wait for the places that may have data of its claim's name.
-/// A node may even have the volume itself, if a restore has taken the claim back to before it was provisioned.
+/// Gives a new volume its gaps, and makes its pods wait for the places that may have data of its claim's
+/// name. A node may even have the volume itself, if a restore has taken the claim back to before it was
+/// provisioned.
 pub fn guard(
     volume: &mut PersistentVolume,
     claim: &PersistentVolumeClaim,
@@ -74,8 +75,8 @@ pub fn guard(
     Ok(())
 }
 
-/// Whether the user of a new claim may count on the data that its name had. That is not so for a snapshot or a
-/// pod's ephemeral claim, nor if the user has chosen one of that name's backups.
+/// Whether the user of a new claim may count on the data that its name had. That is not so for a snapshot or
+/// a pod's ephemeral claim, nor if the user has chosen one of that name's backups.
 fn expects_earlier_data(claim: &PersistentVolumeClaim, status: &Status) -> bool {
     let origin = status.placement.fill.as_ref().map(|fill| &fill.origin);
     let is_chosen = matches!(origin, Some(Origin::Backup { claim: source, .. }) if source == claim.name());
