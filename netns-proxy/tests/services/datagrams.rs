@@ -115,14 +115,14 @@ async fn a_client_with_a_socket_for_each_question_gets_all_answers() -> Result<(
     let to = echo(&proxy).await?;
     let from = address();
     // Start a thousand flows a second, for longer than the slots last.
-    for second in 0..4 {
-        for port in 0..1000 {
-            let client = UdpSocket::bind((from, 20_000 + second * 1000 + port)).await?;
+    for tenth in 0..40 {
+        for port in 0..100 {
+            let client = UdpSocket::bind((from, 20_000 + tenth * 100 + port)).await?;
             client.send_to(b"?", to).await?;
             timeout(SOON, client.recv(&mut [0; 8])).await??;
         }
         tokio::time::pause();
-        tokio::time::advance(Duration::from_secs(1)).await;
+        tokio::time::advance(Duration::from_millis(100)).await;
         tokio::time::resume();
     }
     Ok(())
