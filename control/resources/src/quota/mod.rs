@@ -99,6 +99,11 @@ impl<'a> Evaluator<'a> {
         names.filter(move |name| self.tracks(name))
     }
 
+    /// Whether an object's usage can be told. The placeholder of an unreadable object has no spec.
+    pub fn can_count(self, object: &Value) -> bool {
+        !matches!(self.core(), "pods" | "services" | CLAIMS) || !object["spec"].is_null()
+    }
+
     /// Whether an update can change an object's usage or scopes in a way that admission must check. Cheap,
     /// and false for the status updates of pods.
     pub fn is_affected(self, new: &Value, old: &Value) -> bool {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    DEFAULT, cluster, create, named,
+    DEFAULT, MERGE, cluster, create, named,
     unreadable::{Damage, damage},
 };
 use crate::{
@@ -110,6 +110,43 @@ async fn an_unreadable_pod_is_replaced() -> anyhow::Result<()> {
         )
         .await?;
     }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recount_does_not_free_the_quota_of_an_unreadable_pod() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let container = json!({"name": "c", "image": "i", "resources": {"requests": {"cpu": "1"}}});
+    let pod = json!({"metadata": {"name": "bad"}, "spec": {"containers": [container]}});
+    create(&admin, &format!("{DEFAULT}/pods"), pod).await?;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"requests.cpu": "1"}}});
+    create(&admin, &format!("{DEFAULT}/resourcequotas"), quota).await?;
+    let path = format!("{DEFAULT}/resourcequotas/q");
+    let used = async |name: &str| anyhow::Ok(admin.get(&path).await?.json()["status"]["used"][name].clone());
+    let _controllers = start_controllers(&cluster);
+    eventually("the pod is counted", async || {
+        Ok(used("requests.cpu").await? == "1")
+    })
+    .await?;
+
+    damage(&cluster, "core/pods/default/bad", Damage::WrongType).await?;
+    let another_limit = json!({"spec": {"hard": {"secrets": "1"}}});
+    assert_eq!(admin.patch(&path, MERGE, &another_limit).await?.code, 200);
+    eventually("the recount", async || Ok(used("secrets").await? == "0")).await?;
+    assert_eq!(used("requests.cpu").await?, "1");
+
+    assert_eq!(
+        admin
+            .delete(&format!("{DEFAULT}/pods/bad"), &json!({}))
+            .await?
+            .code,
+        200
+    );
+    eventually("the quota is freed", async || {
+        Ok(used("requests.cpu").await? == "0")
+    })
+    .await?;
     cluster.stop().await;
     Ok(())
 }

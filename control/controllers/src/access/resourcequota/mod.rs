@@ -8,7 +8,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use k8s_openapi::{
@@ -49,6 +49,8 @@ pub struct Controller {
 struct Count {
     /// One per quota.
     used: Vec<Amounts>,
+    /// The names of the amounts that could not be counted, because an object cannot be read.
+    unknown: BTreeSet<String>,
     /// When the next pod that is stuck in deletion stops counting.
     again: Option<Duration>,
 }
@@ -129,7 +131,7 @@ impl Controller {
         let mut outcome = Ok(count.again);
         for (quota, used) in quotas.iter().zip(count.used) {
             let mut new = (**quota).clone();
-            new.status = Some(status(quota, used));
+            new.status = Some(status(quota, used, &count.unknown));
             match self.client.patch(&**quota, &new, "status").await {
                 // The listener requeues a quota that changed meanwhile.
                 Err(error) if !error.is_conflict() && !error.is_not_found() => outcome = Err(error),
@@ -145,6 +147,7 @@ impl Controller {
         let quotas: Vec<Value> = quotas.iter().map(|quota| json!({"spec": quota.spec})).collect();
         let now = self.client.now().as_second();
         let mut used = vec![Amounts::new(); quotas.len()];
+        let mut unknown = BTreeSet::new();
         let mut releases = Vec::new();
         let caches = &self.client.caches;
         let classes = matching::classes(caches);
@@ -168,6 +171,15 @@ impl Controller {
             };
             let objects = self.client.api.list(kind.name(), namespace).await;
             let objects = objects.map_err(api_error("list", kind.name(), namespace, ""))?;
+            if !objects.iter().all(|object| evaluator.can_count(object)) {
+                unknown.extend(
+                    quotas
+                        .iter()
+                        .flat_map(|quota| evaluator.limited(quota))
+                        .map(String::from),
+                );
+                continue;
+            }
             for (quota, used) in quotas.iter().zip(&mut used) {
                 used.extend(evaluator.with_aliases(&provider).total(quota, &objects, now));
             }
@@ -175,19 +187,23 @@ impl Controller {
         }
         let next = releases.into_iter().filter(|at| *at > now).min();
         let again = next.map(|at| Duration::from_secs(at.abs_diff(now)));
-        Ok(Count { used, again })
+        Ok(Count { used, unknown, again })
     }
 }
 
-fn status(quota: &ResourceQuota, used: Amounts) -> ResourceQuotaStatus {
+/// Returns a quota's status. An `unknown` amount stays as it is, so that an unreadable object frees nothing.
+fn status(quota: &ResourceQuota, used: Amounts, unknown: &BTreeSet<String>) -> ResourceQuotaStatus {
     let hard = quota.spec.as_ref().and_then(|spec| spec.hard.clone());
-    let has_usage = !used.is_empty();
-    let used = used
-        .into_iter()
-        .map(|(name, amount)| (name, Quantity(amount.to_string())));
+    let earlier = quota.status.as_ref().and_then(|status| status.used.clone());
+    let mut all = earlier.unwrap_or_default();
+    all.retain(|name, _| unknown.contains(name) && hard.as_ref().is_some_and(|hard| hard.contains_key(name)));
+    all.extend(
+        used.into_iter()
+            .map(|(name, amount)| (name, Quantity(amount.to_string()))),
+    );
     ResourceQuotaStatus {
         hard: hard.filter(|hard| !hard.is_empty()),
-        used: has_usage.then(|| used.collect()),
+        used: Some(all).filter(|all| !all.is_empty()),
     }
 }
 
