@@ -12,7 +12,7 @@ use http_body_util::Full;
 use hyper::{Request, body::Bytes};
 use kube::config::Kubeconfig;
 use rustls::{
-    ClientConfig, Error, RootCertStore,
+    Error, RootCertStore,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
     crypto::ring,
     pki_types::ServerName,
@@ -287,19 +287,15 @@ async fn ask(
         .next()
         .ok_or_else(|| anyhow!("{authority} has no address"))?;
     let found = Arc::new(OnceLock::new());
-    let provider = Arc::new(ring::default_provider());
+
     let pin = pin.to_owned();
     let seen = Arc::clone(&found);
-    let verifier = RuleVerifier::new(Arc::clone(&provider), move |shown: PresentedChain<'_>| {
+    let verifier = RuleVerifier::new(move |shown: PresentedChain<'_>| {
         let ca = pinned(&pin, shown)?;
         seen.get_or_init(|| ca);
         Ok(())
     });
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
+    let config = skiff_socket::tls::client_with(verifier).with_no_client_auth();
     let tcp = tokio::net::TcpStream::connect(address)
         .await
         .with_context(|| format!("connect to {address}"))?;

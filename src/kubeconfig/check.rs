@@ -233,8 +233,7 @@ fn client_config(ca_pem: &str) -> Result<Arc<ClientConfig>> {
     for ca in CertificateDer::pem_slice_iter(ca_pem.as_bytes()) {
         roots.add(ca?)?;
     }
-    let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()?
+    let mut config = skiff_socket::tls::client()
         .with_root_certificates(roots)
         .with_no_client_auth();
     // A resumed session would show the certificate of the first handshake again.

@@ -116,6 +116,10 @@ impl Tls {
     }
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "members speak only TLS 1.3, with the cluster's own keys"
+)]
 fn client(pki: &Pki, holder: Arc<ClientCertResolver>) -> Result<Arc<ClientConfig>, PkiError> {
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])

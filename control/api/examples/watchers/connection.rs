@@ -36,6 +36,10 @@ impl Api {
             cipher_suite::TLS13_AES_256_GCM_SHA384,
             cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ];
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the benchmark chooses its cipher suites"
+        )]
         let tls = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()?
             .dangerous()

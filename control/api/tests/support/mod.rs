@@ -199,7 +199,7 @@ impl Cluster {
     pub fn client(&self, identity: Option<&Identity>) -> anyhow::Result<Client> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(self.ca_pem.as_bytes())?)?;
-        let builder = rustls::ClientConfig::builder().with_root_certificates(roots);
+        let builder = skiff_socket::tls::client().with_root_certificates(roots);
         let tls = match identity {
             Some(identity) => builder.with_client_auth_cert(
                 vec![CertificateDer::from_pem_slice(

@@ -5,7 +5,6 @@ use std::sync::OnceLock;
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, Error, RootCertStore,
     client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name},
-    crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, UnixTime},
     server::ParsedCertificate,
 };
@@ -66,13 +65,7 @@ impl Authorities {
 
     /// Starts the configuration of a client that trusts these certificates.
     pub fn client(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-        let provider = CryptoProvider {
-            signature_verification_algorithms: *ALGORITHMS,
-            ..ring::default_provider()
-        };
-        super::client(RuleVerifier::new(provider.into(), move |chain| {
-            self.verify(chain)
-        }))
+        super::client_with(RuleVerifier::new(move |chain| self.verify(chain)))
     }
 
     fn all(&self) -> impl Iterator<Item = &CertificateDer<'static>> {

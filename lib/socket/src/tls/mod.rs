@@ -7,7 +7,7 @@ mod ecdsa;
 use std::{fmt, sync::Arc};
 
 use rustls::{
-    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, SignatureScheme,
+    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, SignatureScheme, WantsVerifier,
     client::{
         WantsClientCert,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -28,15 +28,24 @@ pub fn signature_algorithms() -> &'static WebPkiSupportedAlgorithms {
 
 /// Starts the configuration of a client that accepts any server.
 pub fn unverified_client() -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    client(any_server(ring::default_provider().into()))
+    client_with(any_server())
 }
 
-fn client(verifier: Arc<dyn ServerCertVerifier>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    ClientConfig::builder_with_provider(ring::default_provider().into())
+/// Starts the configuration of a client that judges servers with `verifier`.
+pub fn client_with(verifier: Arc<dyn ServerCertVerifier>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    client().dangerous().with_custom_certificate_verifier(verifier)
+}
+
+/// Starts the configuration of a client for TLS 1.2 and 1.3, which knows all [`signature_algorithms`].
+#[expect(clippy::disallowed_methods, reason = "this is the wrapper")]
+pub fn client() -> ConfigBuilder<ClientConfig, WantsVerifier> {
+    let provider = CryptoProvider {
+        signature_verification_algorithms: *signature_algorithms(),
+        ..ring::default_provider()
+    };
+    ClientConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()
         .expect("ring supports the default versions")
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
 }
 
 /// The certificates that a server presents, and the other inputs of their verification.
@@ -58,30 +67,27 @@ pub struct PresentedChain<'a> {
 /// usual.
 pub struct RuleVerifier<F> {
     rule: F,
-    provider: Arc<CryptoProvider>,
     /// Whether the server must prove that it holds the key.
     verify_signature: bool,
 }
 
 /// Returns a verifier that checks nothing. Checking the handshake's signature would need the certificate
 /// parsed, which rustls refuses for X.509 v1, and proves nothing about an untrusted certificate.
-fn any_server(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
+fn any_server() -> Arc<dyn ServerCertVerifier> {
     fn any(_: PresentedChain<'_>) -> Result<(), Error> {
         Ok(())
     }
     Arc::new(RuleVerifier {
         rule: any,
-        provider,
         verify_signature: false,
     })
 }
 
 impl<F: Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync> RuleVerifier<F> {
-    /// Returns a verifier for `dangerous().with_custom_certificate_verifier`.
-    pub fn new(provider: Arc<CryptoProvider>, rule: F) -> Arc<Self> {
+    /// Returns a verifier for [`client_with`].
+    pub fn new(rule: F) -> Arc<Self> {
         Arc::new(Self {
             rule,
-            provider,
             verify_signature: true,
         })
     }
@@ -89,7 +95,7 @@ impl<F: Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync> RuleVerifier<
 
 impl<F> fmt::Debug for RuleVerifier<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServersBy").finish_non_exhaustive()
+        f.debug_struct("RuleVerifier").finish_non_exhaustive()
     }
 }
 
@@ -121,8 +127,7 @@ impl<F: Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync> ServerCertVer
         if !self.verify_signature {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signature, algorithms)
+        verify_tls12_signature(message, certificate, signature, signature_algorithms())
     }
 
     fn verify_tls13_signature(
@@ -134,20 +139,11 @@ impl<F: Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync> ServerCertVer
         if !self.verify_signature {
             return Ok(HandshakeSignatureValid::assertion());
         }
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
+        verify_tls13_signature(message, certificate, signature, signature_algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let mut schemes = self
-            .provider
-            .signature_verification_algorithms
-            .supported_schemes();
-        if !self.verify_signature {
-            // Go's clients offer this scheme too, and ring lacks it.
-            schemes.push(SignatureScheme::ECDSA_NISTP521_SHA512);
-        }
-        schemes
+        signature_algorithms().supported_schemes()
     }
 }
 
@@ -156,17 +152,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_scheme_that_cannot_be_verified_is_offered_only_where_nothing_is() {
-        let provider = || Arc::new(rustls::crypto::ring::default_provider());
+    fn every_verifier_offers_p521_as_gos_clients_do() {
         let offers = |verifier: Arc<dyn ServerCertVerifier>| {
             verifier
                 .supported_verify_schemes()
                 .contains(&SignatureScheme::ECDSA_NISTP521_SHA512)
         };
-        assert!(offers(any_server(provider())));
-        assert!(!offers(RuleVerifier::new(
-            provider(),
-            |_: PresentedChain<'_>| Ok(())
-        )));
+        assert!(offers(any_server()));
+        assert!(offers(RuleVerifier::new(|_: PresentedChain<'_>| Ok(()))));
     }
 }

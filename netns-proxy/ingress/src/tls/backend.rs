@@ -10,7 +10,7 @@ use std::{
 };
 
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme,
+    CertificateError, DigitallySignedStruct, SignatureScheme,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -26,7 +26,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use x509_parser::{extensions::GeneralName, parse_x509_certificate};
 
-use super::{Certificate, PROVIDER, Roots, unverified::AnyServer};
+use super::{Certificate, Roots, unverified::AnyServer};
 
 /// How to speak TLS to a backend.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -83,11 +83,7 @@ impl BackendTls {
             Some(_) => self.options.clone(),
             None => Arc::new(AnyServer),
         };
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&PROVIDER))
-            .with_safe_default_protocol_versions()
-            .map_err(io::Error::other)?
-            .dangerous()
-            .with_custom_certificate_verifier(verifier);
+        let builder = skiff_socket::tls::client_with(verifier);
         let mut config = match &self.options.identity {
             Some(identity) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(&identity.0))))

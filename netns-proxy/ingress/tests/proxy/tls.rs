@@ -3,7 +3,7 @@
 use std::{io, sync::Arc};
 
 use rcgen::{CertifiedKey, KeyPair};
-use rustls::{ClientConfig, RootCertStore, crypto::ring, pki_types::ServerName};
+use rustls::{RootCertStore, pki_types::ServerName};
 use skiff_ingress::{Certificate, CertificateError, Host, RouteTable};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -55,9 +55,7 @@ pub async fn handshake(
 ) -> io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     roots.add(trusted.cert.der().clone()).unwrap();
-    let mut config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
+    let mut config = skiff_socket::tls::client()
         .with_root_certificates(roots)
         .with_no_client_auth();
     config.alpn_protocols = vec![alpn.into()];

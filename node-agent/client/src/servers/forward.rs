@@ -139,7 +139,7 @@ async fn dial(servers: &Servers) -> Option<(String, TcpStream)> {
 
 #[cfg(test)]
 mod tests {
-    use rustls::{ClientConfig, RootCertStore};
+    use rustls::RootCertStore;
     use skiff_tasks::Tasks;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -151,9 +151,7 @@ mod tests {
     /// Starts a forwarder to one server, whose listener the test serves.
     async fn start(dir: &Path, tasks: &Tasks) -> (TcpListener, Connector) {
         let server = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
+        let tls = skiff_socket::tls::client()
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth();
         let (_servers, connector) = Servers::start(

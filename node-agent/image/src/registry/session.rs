@@ -82,6 +82,10 @@ impl Session<'_> {
                 .filter(|start| *start <= received)
                 .context("the registry sent a wrong range")?;
             let error = loop {
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "a blob is streamed, and its size is checked"
+                )]
                 let mut chunk = match response.chunk().await {
                     Ok(Some(chunk)) => chunk,
                     Ok(None) if received >= blob.size => return Ok(()),

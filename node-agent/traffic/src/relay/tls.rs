@@ -98,7 +98,7 @@ impl Identity {
         let key = key.map(str::to_owned);
         let inner = Arc::clone(&self.verifier);
         // Nodes have only client certificates, so the server's is verified as one.
-        let verifier = RuleVerifier::new(Arc::clone(&self.provider), move |shown: PresentedChain<'_>| {
+        let verifier = RuleVerifier::new(move |shown: PresentedChain<'_>| {
             if self::common_name(shown.certificate).as_deref() != Some(common_name.as_str())
                 || (key.is_some() && key_of(shown.certificate) != key)
             {
@@ -107,6 +107,10 @@ impl Identity {
             inner.verify_client_cert(shown.certificate, shown.intermediates, shown.now)?;
             Ok(())
         });
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "nodes speak only TLS 1.3, with the cluster's own keys"
+        )]
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .dangerous()
