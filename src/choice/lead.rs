@@ -155,6 +155,7 @@ fn answers_at(paths: &Paths, url: &str) -> bool {
         .into_iter()
         .filter_map(|own| own.server)
         .collect();
+    // The file exists only where an agent has run. Without it, the kubeconfigs still name the addresses.
     let forwarder = std::fs::read_to_string(paths.forwarder())
         .ok()
         .and_then(|port| port.trim().parse().ok());

@@ -57,6 +57,7 @@ impl Processes {
 
     /// Returns the processes of each container of a pod, given the containers' first processes. Blocks.
     pub(super) fn of_containers(&self, supervisor: u32, first: &[u32]) -> Vec<Vec<Process>> {
+        // A process that has exited, or that hides its namespace, is only left out of the statistics.
         self.split(supervisor, first, |pid| {
             fs::read_link(format!("/proc/{pid}/ns/mnt")).ok()
         })

@@ -171,6 +171,7 @@ impl ReadBackend for Backend {
             let files = self
                 .store
                 .list(&format!("{}/{}", self.dir, kind.dirname()), depth)?;
+            // A name that is no ID, such as that of an unfinished upload, is not a file of the repository.
             Ok(files
                 .into_iter()
                 .filter_map(|(name, size)| Some((name.parse().ok()?, size.try_into().unwrap_or(u32::MAX))))

@@ -52,6 +52,7 @@ fn entry(node: &Node) -> Entry {
     };
     Entry {
         machine,
+        // The API validates the ranges. A node without any gets no route.
         range: ranges.and_then(|texts| texts.join(",").parse().ok()),
         key: annotation(TUNNEL_KEY),
         tunnel: annotation(TUNNEL_ENDPOINT),
