@@ -12,10 +12,11 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use skiff_support::versioned::Format;
 
 use super::{
     Store, StoreError,
-    files::{read, write, write_new},
+    files::{FORMAT, read, write, write_new},
     store::may_exist,
 };
 
@@ -188,7 +189,12 @@ fn marker_id(dir: &Path) -> Result<Option<String>, StoreError> {
 }
 
 fn recorded(data_dir: &Path) -> Result<Vec<PathBuf>, StoreError> {
-    Ok(read::<Record>(&data_dir.join(RECORD))?.unwrap_or_default().dirs)
+    let format = Format {
+        remedy: "restore it, or remove it and start once with each --volume-dir that the node has had",
+        ..FORMAT
+    };
+    let record = format.read::<Record>(&data_dir.join(RECORD));
+    Ok(record.map_err(StoreError::Format)?.unwrap_or_default().dirs)
 }
 
 /// Removes `..`, which a PersistentVolume's path must not contain. Other symlinks stay, because their targets

@@ -12,7 +12,7 @@ use skiff_support::remedy;
 use skiff_support::versioned::{Format, FormatError};
 
 /// The format version of all these files, and of the layout that they describe.
-const FORMAT: Format = Format {
+pub(super) const FORMAT: Format = Format {
     version: 1,
     remedy: "restore it",
 };
