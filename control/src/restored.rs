@@ -32,7 +32,7 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
     let state = State::new(&entries);
     let repositories = key::object("", "secrets", SECRET_NAMESPACE, SECRET_PREFIX);
     let has_repository = entries.iter().any(|entry| entry.key.starts_with(&repositories));
-    record_gap(store, &entries, has_repository).await?;
+    record_gap(store, &entries).await?;
     let volumes = key::prefix("", "persistentvolumes", None);
     for entry in entries.iter().filter(|entry| entry.key.starts_with(&volumes)) {
         let Some(old) = parse(entry) else { continue };
@@ -69,7 +69,7 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
 
 /// Records the revisions that the restore has undone. This must be the first write to an object, because the
 /// latest write marks the start of the gap.
-async fn record_gap(store: &Store, entries: &[Entry], has_repository: bool) -> Result<(), Error> {
+async fn record_gap(store: &Store, entries: &[Entry]) -> Result<(), Error> {
     let key = key::object("", "namespaces", "", "kube-system");
     // A state without that namespace has never served, so it has bound no volume.
     let Some(entry) = entries.iter().find(|entry| entry.key == key) else {
@@ -83,7 +83,7 @@ async fn record_gap(store: &Store, entries: &[Entry], has_repository: bool) -> R
         until: store.revision(),
     };
     let record = &mut namespace["metadata"]["annotations"][RESTORES];
-    *record = record_restore(record.as_str(), gap, has_repository).into();
+    *record = record_restore(record.as_str(), gap).into();
     put(store, entry, "Namespace", namespace).await
 }
 

@@ -5,16 +5,12 @@ use std::{collections::BTreeMap, fmt, path::PathBuf};
 use base64::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+pub use skiff_protocol::names::backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
 
 use crate::{
     Depth, Error, MARKER, Operation, RootKey, Store, is_name,
     s3::{Credentials, Signer, Url, is_loopback},
 };
-
-/// The namespace of the Secrets.
-pub const SECRET_NAMESPACE: &str = "kube-system";
-/// The name of a repository's Secret is this prefix and the repository's name.
-pub const SECRET_PREFIX: &str = "backup-repository-";
 
 /// The keys of the Secret. They are named after restic's environment variables, where it has one.
 #[expect(missing_docs, reason = "docs/reference/volume-backups.md describes them")]

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use skiff_protocol::volume::Gap;
 
-use crate::inventory::Inventory;
+use crate::inventory::{Inventory, Remedy};
 
 /// The most gaps that a cluster remembers. Beyond that, the two oldest become one.
 const MAX_GAPS: usize = 8;
@@ -30,9 +30,6 @@ pub struct Restores {
     gaps: Vec<Gap>,
     /// The end of the latest settled gap, by `NAMESPACE/NAME` of the claim.
     settled: BTreeMap<String, u64>,
-    /// Whether the state of the latest restore had a backup repository. A new volume is then compared with
-    /// the repositories, even if its claim names none.
-    pub has_repository: bool,
 }
 
 impl Restores {
@@ -54,10 +51,17 @@ impl Restores {
         Vec::from_iter(self.gaps.iter().copied().filter(|gap| gap.until > settled))
     }
 
-    /// Settles the gaps from which the inventory of the claim `NAMESPACE/NAME` has copies.
+    /// Settles the gaps whose copies the verdict on the claim `NAMESPACE/NAME` has put before its user. A
+    /// claim that is removed before that, as a clone is when it fails, settles nothing.
     pub fn settle(&mut self, claim: &str, inventory: &Inventory<'_>) {
-        let related = inventory.copies.iter().filter(|copy| !copy.is_unrelated);
-        let successions = related.filter_map(|copy| copy.provenance.namesake.as_ref()?.succession);
+        let verdict = inventory.verdict();
+        if verdict.remedy == Remedy::Wait {
+            return;
+        }
+        let successions = verdict
+            .rivals
+            .iter()
+            .filter_map(|copy| copy.provenance.namesake.as_ref()?.succession);
         let is_shown = |gap: &&Gap| successions.clone().any(|other| gap.contains(other.revision));
         let Some(until) = self.gaps_of(claim).iter().rfind(is_shown).map(|gap| gap.until) else {
             return;
@@ -66,5 +70,55 @@ impl Restores {
         if bytes < MAX_SETTLED_BYTES || self.settled.contains_key(claim) {
             self.settled.insert(claim.into(), until);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::inventory::Sight;
+
+    const GAP: Gap = Gap { after: 10, until: 20 };
+
+    /// Returns whether a new volume with this placement settles the gap of a directory that its owner has.
+    fn settles(placement: Value) -> bool {
+        let copy = json!({"kind": "aside", "id": "1", "namesake": {"volume": "pvc-old", "succession": "a:15"},
+            "content": {"lineage": "7 0 7:1", "time": "2026-01-01T00:00:00Z"}});
+        let status = json!({"owner": "a", "isUnused": true, "succession": "a:30", "gaps": [GAP],
+            "placement": placement, "reports": {"a": {"copies": [copy]}}});
+        let status = serde_json::from_value(status).unwrap();
+        let mut restores = Restores::default();
+        restores.add(GAP);
+        restores.settle("n/c", &Inventory::of(&status, Sight::Records));
+        assert_eq!(restores.gaps_of("n/other"), [GAP]);
+        restores.gaps_of("n/c").is_empty()
+    }
+
+    #[test]
+    fn a_gap_is_settled_only_once_the_verdict_has_shown_its_copies() {
+        assert!(settles(json!({})));
+        assert!(!settles(
+            json!({"fill": {"id": "2", "origin": {"volume": "pvc-source"}}})
+        ));
+    }
+
+    #[test]
+    fn no_revision_is_forgotten_among_many_gaps() {
+        let mut restores = Restores::default();
+        for after in (0..200).step_by(10) {
+            restores.add(Gap {
+                after,
+                until: after + 5,
+            });
+        }
+        let gaps = restores.gaps_of("n/c");
+        assert_eq!(gaps.len(), MAX_GAPS);
+        assert!(
+            (1..200)
+                .step_by(10)
+                .all(|revision| gaps.iter().any(|gap| gap.contains(revision)))
+        );
     }
 }

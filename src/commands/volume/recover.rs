@@ -4,7 +4,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
-use skiff_protocol::volume::{Action, Choice, CopyKind, Id, Relative, SourceKind};
+use skiff_protocol::volume::{Action, Choice, CopyKind, Id, Relative};
 use skiff_support::remedy;
 use skiff_volume_plan::{
     inventory::{Backups, Inventory, Remedy, Sight},
@@ -128,11 +128,7 @@ fn plan(claim: &Claim, sight: Sight<'_>, args: &RecoverVolumeArgs) -> Result<Opt
     let inventory = Inventory::of(&claim.status, sight);
     let owner = printable(&claim.status.owner);
     let now = Timestamp::now();
-    for source in inventory
-        .unknown
-        .iter()
-        .filter(|source| source.kind != SourceKind::Node)
-    {
+    for source in inventory.unsearched() {
         let cause = printable(&describe_unknown(source));
         eprintln!("skiff: warning: some copies of {claim} were not compared, because {cause}");
     }

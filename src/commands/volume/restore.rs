@@ -8,11 +8,11 @@ use skiff_backup_repository::{
     catalog::{Backup, Listing, Shape, named},
     is_name,
 };
-use skiff_protocol::volume::{BACKUP_REPOSITORY, RESTORE_FROM, Status};
+use skiff_protocol::volume::{BACKUP_REPOSITORY, RESTORE_FROM, Relative, Status};
 use skiff_support::remedy;
 use skiff_volume_plan::{
     inventory::{Inventory, Scope, Sight},
-    summary::{SELECTED_NODE, age},
+    summary::{SELECTED_NODE, age, describe_relative},
 };
 
 use super::{
@@ -77,6 +77,12 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
         Some(node) => {
             fill::complete(api, &mut claim).await?;
             say!("restored {claim} on {}, with {data}", printable(&node));
+        }
+    }
+    for relative in &claim.status.relatives {
+        if matches!(relative, Relative::Volume { .. }) {
+            let text = printable(&describe_relative(relative, &claim.to_string()));
+            eprintln!("skiff: warning: later writes may be in {text}");
         }
     }
     if backup.shape.reclaim_policy != "Retain" {

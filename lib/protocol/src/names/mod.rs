@@ -1,6 +1,7 @@
 //! The labels, annotations, finalizers and other names that the control plane and the agent must spell alike:
 //! one module per subject. A name that only one side uses stays in that side's crate.
 
+pub mod backup_repository;
 pub mod class_alias;
 pub mod cluster_dns;
 pub mod custom_dns;

@@ -33,6 +33,10 @@ pub struct Status {
     /// Whether the owner's Node has been deleted. The controller adds this as it does [`Self::down`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_owner_deleted: bool,
+    /// The nodes that have not been ready since a restore of the cluster, and so may have any copy. The
+    /// controller adds them as it does [`Self::down`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unsurveyed: BTreeSet<String>,
     /// Whether the volume lacks the annotation [`CREATED`], so that its first pod creates it empty.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_unused: bool,

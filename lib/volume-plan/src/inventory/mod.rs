@@ -109,6 +109,7 @@ impl<'a> Inventory<'a> {
         }
         let mut nodes = status.nodes();
         nodes.extend(status.reports.keys().map(String::as_str));
+        nodes.extend(status.unsurveyed.iter().map(String::as_str));
         for node in nodes {
             if let Some(cause) = self.why_unknown(node) {
                 self.unknown.push(UnknownSource {
@@ -131,6 +132,7 @@ impl<'a> Inventory<'a> {
             _ if is_owner && status.is_owner_deleted => Some("was deleted"),
             _ if status.is_unreadable(node) => Some("cannot read its disk"),
             _ if status.down.contains(node) => Some("is not ready"),
+            _ if status.unsurveyed.contains(node) => Some("has not reported since the cluster was restored"),
             Sight::Scan(_, id) if is_owner && answered.is_some_and(|answered| answered != id) => {
                 Some("does not answer")
             }
@@ -142,6 +144,16 @@ impl<'a> Inventory<'a> {
     pub fn unknown_node(&self, node: &str) -> Option<&UnknownSource> {
         let mut sources = self.unknown.iter();
         sources.find(|source| source.kind == SourceKind::Node && source.name == node)
+    }
+
+    /// Returns the unknown sources of which not even the copies are known. The last report of any other node
+    /// names its copies.
+    pub fn unsearched(&self) -> impl Iterator<Item = &UnknownSource> {
+        let status = self.status;
+        self.unknown.iter().filter(|source| {
+            let is_unsurveyed = source.name != status.owner && status.unsurveyed.contains(&source.name);
+            source.kind != SourceKind::Node || is_unsurveyed
+        })
     }
 
     /// Whether a candidate can be used now.

@@ -175,8 +175,8 @@ pub fn describe_relative(relative: &Relative, claim: &str) -> String {
             remedy!("volume restore {namespace}/{backup} --to {name}")
         ),
         Relative::Volume { name, node } => format!(
-            "{name} on {node}, an earlier volume of this claim's name: `skiff volume export {name}` there saves its \
-             files for `skiff volume import`"
+            "{name} on {node}, an earlier volume of this claim's name: there, `skiff volume list` shows its \
+             directories, and `skiff volume export` saves one for `skiff volume import`"
         ),
     }
 }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
 use skiff_protocol::names::local_volume::PROVISIONER;
-use skiff_protocol::volume::{Failure, Phase, RETENTION_PAUSED, Relative, STATUS, SourceKind, Status, Task};
+use skiff_protocol::volume::{Failure, Phase, RETENTION_PAUSED, Relative, STATUS, Status, Task};
 use skiff_support::age::Style;
 
 mod advice;
@@ -249,15 +249,12 @@ fn is_ahead(time: Timestamp, now: Timestamp) -> bool {
     time.duration_since(now).as_secs() > MAX_SKEW_SECONDS
 }
 
-/// Returns a problem for each directory and repository that could not be read. Other problems name the nodes.
+/// Returns a problem for each source that could not be searched.
 fn unknown_sources<'a>(inventory: &'a Inventory<'_>) -> impl Iterator<Item = Problem> + 'a {
-    let sources = inventory.unknown.iter();
-    sources
-        .filter(|source| source.kind != SourceKind::Node)
-        .map(|source| Problem {
-            reason: "CopiesUnknown",
-            message: format!("some copies may be unknown, because {}", describe_unknown(source)),
-        })
+    inventory.unsearched().map(|source| Problem {
+        reason: "CopiesUnknown",
+        message: format!("some copies may be unknown, because {}", describe_unknown(source)),
+    })
 }
 
 /// Returns the problem of the claim `NAMESPACE/NAME` if a restore has paused its retention.

@@ -60,9 +60,14 @@ fn key(object: &Value) -> String {
 
 /// Removes the records that a volume may gain, if it lacked them `before`: its place among the volumes of its
 /// claim's name, and a placement without orders, through which its node reports on a missing directory or
-/// after a restore.
+/// after a restore. Also removes the cluster's record of a restore.
 fn without_new_records(after: &Value, before: &Value) -> Value {
     let mut after = after.clone();
+    if key(&after) == "Namespace//kube-system"
+        && let Some(annotations) = after["metadata"]["annotations"].as_object_mut()
+    {
+        annotations.remove("skiff.dev/restores");
+    }
     if after["kind"] != "PersistentVolume" {
         return after;
     }

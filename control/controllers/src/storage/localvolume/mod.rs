@@ -150,11 +150,12 @@ impl Controller {
             client.event(claim, Severity::Normal, "Provisioning", message.to_owned());
             return Ok(None);
         }
+        let has_repository = restores::has_repository(client).await?;
         let volume = plan::source(claim, caches).and_then(|source| {
             let node = plan::node_name(claim, source.as_deref()).and_then(|name| caches.nodes.get("", name));
             let mut volume = plan::volume(claim, &class, source.as_deref(), node.as_deref())?;
             record::stamp_succession(&mut volume, caches);
-            restores::guard(&mut volume, claim, caches)
+            restores::guard(&mut volume, claim, caches, has_repository)
                 .map_err(|error| Refusal::Record(error.to_string()))?;
             Ok(volume)
         });

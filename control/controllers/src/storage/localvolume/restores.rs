@@ -4,6 +4,8 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim};
+use skiff_formats::json::text;
+use skiff_protocol::names::backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
 use skiff_protocol::volume::{
     GAPS, Gap, INVENTORY_PENDING, InvalidRecord, NODE_LINEAGE, Origin, RESTORES, SURVEY, Status, Stray,
     decode, encode,
@@ -14,12 +16,13 @@ use skiff_volume_plan::{
 };
 
 use crate::{
-    machinery::{Caches, Object},
+    ResourceName,
+    machinery::{Caches, Client, Error, Object, client::api_error},
     storage::{record, volume::matching},
 };
 
 /// Returns the value of the annotation [`RESTORES`] after a restore. `earlier` is its restored value.
-pub fn record_restore(earlier: Option<&str>, mut gap: Gap, has_repository: bool) -> String {
+pub fn record_restore(earlier: Option<&str>, mut gap: Gap) -> String {
     let mut restores = match earlier.map(serde_json::from_str) {
         Some(Ok(restores)) => restores,
         None => Restores::default(),
@@ -30,7 +33,7 @@ pub fn record_restore(earlier: Option<&str>, mut gap: Gap, has_repository: bool)
         }
     };
     restores.add(gap);
-    restores.has_repository = has_repository;
+
     encode(&restores)
 }
 
@@ -43,6 +46,23 @@ fn read(caches: &Caches) -> Result<Option<(Arc<Namespace>, Restores)>, InvalidRe
     Ok(restores.map(|restores| (namespace, restores)))
 }
 
+/// Whether the cluster has been restored, and has a backup repository now.
+pub async fn has_repository(client: &Client) -> Result<bool, Error> {
+    if matches!(read(&client.caches), Ok(None)) {
+        return Ok(false);
+    }
+    let secrets = ResourceName {
+        group: "",
+        version: "v1",
+        plural: "secrets",
+    };
+    let listed = client.api.list_metadata(secrets, SECRET_NAMESPACE).await;
+    let listed = listed.map_err(api_error("list", secrets, SECRET_NAMESPACE, ""))?;
+    Ok(listed
+        .iter()
+        .any(|secret| text(secret, "metadata.name").starts_with(SECRET_PREFIX)))
+}
+
 /// Gives a new volume its gaps, and makes its pods wait for the places that may have data of its claim's
 /// name. A node may even have the volume itself, if a restore has taken the claim back to before it was
 /// provisioned.
@@ -50,17 +70,12 @@ pub fn guard(
     volume: &mut PersistentVolume,
     claim: &PersistentVolumeClaim,
     caches: &Caches,
+    has_repository: bool,
 ) -> Result<(), InvalidRecord> {
     let name = format!("{}/{}", claim.namespace(), claim.name());
     let mut status = Status::of_volume(record::owner(volume), volume.annotations())?;
     if let Some((_, restores)) = read(caches)?.filter(|_| expects_earlier_data(claim, &status)) {
         status.gaps = restores.gaps_of(&name);
-        if !status.gaps.is_empty() {
-            volume.annotations_mut().insert(GAPS.into(), encode(&status.gaps));
-            status.placement.survey = restores.has_repository.then(record::new_id);
-            let notes = record::notes(volume.annotations());
-            record::store(volume, &status, &notes);
-        }
     }
     let is_relevant = |word: &str| match Stray::parse(word) {
         Some(stray) => stray.claim == name && status.is_later_volume(stray.namesake.succession),
@@ -69,8 +84,16 @@ pub fn guard(
     let may_have_copy = |node: &Arc<Node>| {
         node.annotations().contains_key(NODE_LINEAGE) && record::inventory(node).any(is_relevant)
     };
-    if caches.nodes.all().iter().any(may_have_copy) {
+    let is_surveyed = caches.nodes.all().iter().any(may_have_copy);
+    if is_surveyed {
         volume.annotations_mut().insert(SURVEY.into(), String::new());
+    }
+    if !status.gaps.is_empty() {
+        volume.annotations_mut().insert(GAPS.into(), encode(&status.gaps));
+        // The survey makes the owner read the repositories, even if the claim names none.
+        status.placement.survey = (has_repository || is_surveyed).then(record::new_id);
+        let notes = record::notes(volume.annotations());
+        record::store(volume, &status, &notes);
     }
     Ok(())
 }

@@ -1,6 +1,9 @@
 //! Finds all nodes that have a copy of a volume, and tells the user when the owner's is not the newest.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
 
 use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Namesake, Placement, Stray};
 use skiff_volume_plan::{
@@ -32,6 +35,8 @@ pub struct Inventories {
     strays: HashMap<String, Vec<(String, Namesake)>>,
     /// Whether a ready node has yet to take its inventory after the restore.
     is_pending: bool,
+    /// The other nodes that have yet to take it.
+    absent: BTreeSet<String>,
 }
 
 impl Inventories {
@@ -40,7 +45,11 @@ impl Inventories {
         let mut all = Self::default();
         for node in caches.nodes.all() {
             for name in inventory(&node) {
-                all.is_pending |= name == INVENTORY_PENDING && ready(&node) == Some("True");
+                if name == INVENTORY_PENDING && ready(&node) == Some("True") {
+                    all.is_pending = true;
+                } else if name == INVENTORY_PENDING && node.annotations().contains_key(NODE_LINEAGE) {
+                    all.absent.insert(node.name().into());
+                }
                 if is_wanted(name) {
                     all.holders
                         .entry(name.into())
@@ -106,6 +115,7 @@ impl Pass<'_> {
             controller::add_holder(&mut volume.status, node, new_id());
         }
         volume.status.note_nodes(|name| readiness(self.caches, name));
+        volume.status.unsurveyed.clone_from(&self.inventories.absent);
         let status = &self.volumes[index].status;
         // The owner of a volume without a placement writes no report.
         let is_unreported = status.placement != Placement::default()

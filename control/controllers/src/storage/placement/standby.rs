@@ -5,7 +5,9 @@ use std::time::Duration;
 use skiff_protocol::volume::{Id, Task};
 use skiff_volume_plan::controller::{self, Refusal};
 
-use super::{nodes::NODE_ABSENCE_LIMIT, obstacle::Obstacle, pass::Pass, volume::age};
+use skiff_volume_plan::summary::age;
+
+use super::{nodes::NODE_ABSENCE_LIMIT, obstacle::Obstacle, pass::Pass};
 use crate::{machinery::Object, storage::record::new_id};
 
 /// The minimum age of a stale copy. Otherwise a copy is stale after three intervals.

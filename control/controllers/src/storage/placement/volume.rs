@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use skiff_protocol::volume::{Failure, Handover, Id, InvalidRecord, SURVEY, Status, Task};
 use skiff_resources::local_volume::{CREATED, DRAIN};
-use skiff_volume_plan::controller;
+use skiff_volume_plan::{controller, summary::age};
 
 use super::nodes::readiness;
 use crate::{
@@ -222,14 +222,6 @@ impl Volume {
             });
         }
     }
-}
-
-/// Formats the time since `time`, rounded up to seconds.
-pub fn age(time: Timestamp, now: Timestamp) -> String {
-    format!(
-        "{:#}",
-        jiff::SignedDuration::from_secs(now.duration_since(time).as_secs().max(0) + 1)
-    )
 }
 
 pub fn set_finalizer(object: &mut impl Object, name: &str, is_wanted: bool) {

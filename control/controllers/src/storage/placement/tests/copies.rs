@@ -1,7 +1,7 @@
 //! Copies that no placement assigns, restores of the control plane, recoveries and schedules.
 
 use jiff::SignedDuration;
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::core::v1::{Namespace, Secret};
 
 use super::*;
 
@@ -198,15 +198,15 @@ async fn a_node_with_a_later_volume_of_the_claim_becomes_a_member_and_an_earlier
 
 #[tokio::test(start_paused = true)]
 async fn a_new_claim_waits_for_the_node_that_has_its_name_from_a_gap() {
-    let world = with_lineage(json!({})).await;
-    let api = &world.cluster.api;
+    let mut world = with_lineage(json!({})).await;
+    let api = world.cluster.api.clone();
     api.put::<Namespace>(json!({"metadata": {"name": "kube-system"}}));
     world.run(1).await;
     world.annotate_volume("a", SUCCESSION, "invalid");
     world.run(1).await;
     let own = world.status("a").succession.unwrap();
     let gap = Gap { after: 1, until: 3 };
-    let restores = crate::record_restore(None, gap, false);
+    let restores = crate::record_restore(None, gap);
     api.change::<Namespace>("", "kube-system", |namespace| {
         namespace["metadata"]["annotations"] = json!({RESTORES: restores});
     });
@@ -222,6 +222,18 @@ async fn a_new_claim_waits_for_the_node_that_has_its_name_from_a_gap() {
     assert_eq!(world.status("forgotten").placement.holders, ["n2"]);
     assert!(!record::is_placed(&world.volume("deleted").unwrap()));
     assert!(world.status("snapshot").gaps.is_empty());
+
+    // A repository that was added after the restore is searched too.
+    api.put::<Secret>(json!({"metadata": {"namespace": "kube-system", "name": "backup-repository-r"}}));
+    world.add_claim("saved", json!({SELECTED_NODE: "n1"}), None);
+    world.run(1).await;
+    assert!(world.status("saved").placement.survey.is_some());
+
+    // A node that has been down since the restore may have the data of any claim.
+    world.annotate::<Node>("n3", INVENTORY, INVENTORY_PENDING);
+    world.set_ready("n3", false);
+    world.run(1).await;
+    assert_eq!(Vec::from_iter(shown(&world, "saved").unwrap().unsurveyed), ["n3"]);
 }
 
 #[tokio::test(start_paused = true)]
