@@ -67,6 +67,10 @@ fn without_new_records(after: &Value, before: &Value) -> Value {
         && let Some(annotations) = after["metadata"]["annotations"].as_object_mut()
     {
         annotations.remove("skiff.dev/restores");
+        // The namespace of an earlier release has no other annotation.
+        if annotations.is_empty() {
+            after["metadata"]["annotations"] = Value::Null;
+        }
     }
     if after["kind"] != "PersistentVolume" {
         return after;
