@@ -154,6 +154,15 @@ impl Volume {
             let installed = self.status.owner_report().and_then(|report| report.installed);
             if installed.is_some_and(|installed| installed.id == fill.id) {
                 self.note_fill(record::fill_source(&before).is_some());
+                // The answer to the request only said that the recovery had begun.
+                if self.notes.recovery == Some(fill.id)
+                    && let Some(answer) = self.status.placement.answer.as_mut().filter(|it| it.is_success)
+                {
+                    answer.message = format!(
+                        "The volume was recovered on node {} from its backup",
+                        self.status.owner
+                    );
+                }
             } else if let Some(answer) = &self.status.placement.answer {
                 self.alert("VolumeRecoveryCancelled", answer.message.clone());
             }
