@@ -75,9 +75,13 @@ impl Controller {
         let queue: Arc<Queue<Key>> = Arc::new(Queue::default());
         let q = queue.clone();
         client.caches.ingresses.listen(move |old, new| {
-            let [before, after] =
-                [old, new].map(|one| one.map(|one| (one.uid(), class_name(one), status(one))));
-            if let Some(ingress) = new.or(old).filter(|_| before != after) {
+            let Some(ingress) = new.or(old) else { return };
+            let [before, after] = [old, new].map(|one| one.map(|one| (one.uid(), class_name(one))));
+            if before != after {
+                q.add(ingress.key());
+            } else if old.map(|old| status(old)) != new.map(|new| status(new)) {
+                // An immediate correction would make the next write of the same client fail with a conflict.
+                q.pause(&ingress.key(), WRITE_INTERVAL);
                 q.add(ingress.key());
             }
         });
@@ -118,6 +122,10 @@ impl Controller {
             self.written.lock().remove(&key);
             return Ok(None);
         };
+        // The nodes open their listeners for a cluster's first Ingress, so their addresses are about to come.
+        if wanted.is_empty() {
+            self.queue.pause(&key, WRITE_INTERVAL);
+        }
         if *wanted != *status(&ingress) {
             let mut new = (*ingress).clone();
             let status = new.status.get_or_insert_default();

@@ -70,6 +70,14 @@ async fn the_status_follows_the_class_and_that_of_other_controllers_is_kept() {
             ips() == ["192.0.2.1", "192.0.2.1", "198.51.100.1"]
         })
         .await;
+    // A status that a client has written is corrected, but not at once.
+    tokio::time::sleep(2 * WRITE_INTERVAL).await;
+    api.change::<Ingress>("default", "stays", |ingress| ingress["status"] = foreign.clone());
+    tokio::time::sleep(WRITE_INTERVAL / 2).await;
+    assert_eq!(ips()[0], "198.51.100.1");
+    cluster
+        .until("the correction", limit, |_| ips()[0] == "192.0.2.1")
+        .await;
     api.change::<Ingress>("default", "moves", |ingress| {
         ingress["spec"]["ingressClassName"] = json!("other")
     });
