@@ -144,7 +144,7 @@ fn start(
     let predecessor = restart::Predecessor::find(&config.run_dir, &mut handover, reached)?;
     // The node namespace is destroyed with its last pods, and an inherited socket must not keep it alive.
     let node = skiff_pod_network::mount_point(&config.run_dir.join("network"));
-    // The sockets of a namespace that cannot be inspected are closed, and then opened anew.
+    // The sockets of a namespace that cannot be inspected are closed, and then reopened.
     let namespaces = ["/proc/self/ns/net".into(), node].map(|path: PathBuf| path.metadata());
     let inodes = Vec::from_iter(namespaces.into_iter().flatten().map(|found| found.ino()));
     handover.retain(&inodes);

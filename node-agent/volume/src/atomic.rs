@@ -58,7 +58,7 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
         }
     }
     let data = dir.join("..data");
-    // Files that cannot be read are written anew. They are only a copy of objects in the API.
+    // Files that cannot be read are rewritten. They are only a copy of objects in the API.
     let old = fs::read_link(&data).ok();
     if old.is_some() && holds_exactly(&data, files) {
         return Ok(());

@@ -45,7 +45,7 @@ type CurrentChild = Mutex<Weak<Mutex<Child>>>;
 impl Drop for Pasta {
     fn drop(&mut self) {
         // An aborted task is dropped only later, on a thread of the runtime, and pasta must be gone before
-        // its network is set up anew.
+        // its network is set up again.
         if let Some(child) = self.current.lock().upgrade() {
             end(&mut child.lock());
         }

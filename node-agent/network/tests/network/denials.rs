@@ -1,4 +1,4 @@
-//! What policies deny, and how it is counted: queries to cluster DNS, clients of Services, and outside
+//! Tests the denials of policies and their counts: queries to cluster DNS, clients of Services, and outside
 //! clients with a pod's address.
 
 use skiff_netns_proxy::source::{Origin, STRANGERS};
