@@ -20,6 +20,7 @@ const PREDECESSOR_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(
 
 /// Joins if necessary, then runs the agent and returns its exit code.
 pub fn run(paths: &Paths, args: &AgentArgs, given: &GivenSettings, server_port: Option<u16>) -> Result<i32> {
+    super::census::start_if_asked();
     if service::is_main_process() {
         return service::run(paths, || given.mask_token());
     }
@@ -118,6 +119,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, given: &GivenSettings, server_port: 
         }
         Stage::Running => {
             tokio::spawn(super::heap::trim_after_bursts(None));
+            super::census::serve(&paths.run, "agent");
             // The monitor waits for the server's readiness, not the agent's.
             if !process::has_monitor(&paths.run)
                 && let Err(error) = notify::ready()

@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod backup;
+mod census;
 pub mod check;
 pub mod clusters;
 pub mod config;

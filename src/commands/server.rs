@@ -34,6 +34,7 @@ use crate::{
 /// Serves until SIGTERM or SIGINT, or until one of its tasks dies. Joins first, if requested and not done
 /// yet.
 pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Result<()> {
+    super::census::start_if_asked();
     given.mask_token();
     let start = Start::of_process(paths, given, command.start.forget_flags)?;
     start.check_join(true)?;
@@ -160,6 +161,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         skiff_sys::process::trim_heap();
         let tasks = member.tasks();
         tasks.spawn_until_stop(super::heap::trim_after_bursts(Some(member.registry())));
+        super::census::serve(&paths.run, "server");
         backups.start(&member, pki)?;
         member.serve_virtual_ip(args.virtual_ip, virtual_ip::announce);
         manifests::Report::clear(paths);

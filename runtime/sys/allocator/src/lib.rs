@@ -4,6 +4,10 @@
 //! Parsed JSON is many small allocations, which glibc handles slowly. mimalloc needs more memory for each
 //! thread, so only a busy process switches. Large allocations, such as stored objects, stay with glibc, which
 //! does not round their size up.
+//!
+//! [`census`] counts the live bytes on request.
+
+pub mod census;
 
 use std::{
     alloc::{GlobalAlloc, Layout, System},
@@ -70,10 +74,60 @@ fn is_from_mimalloc(block: *mut u8, layout: Layout) -> bool {
 /// The type for `#[global_allocator]`.
 pub struct Allocator;
 
+/// Tells a running census that a block begins (`sign` is 1) or ends (`sign` is -1). Returns the block.
+///
+/// # Safety
+/// The block must be null, or live with this size and alignment.
+#[inline]
+unsafe fn counted(block: *mut u8, size: usize, align: usize, sign: isize) -> *mut u8 {
+    if census::is_on() {
+        // SAFETY: the caller guarantees a valid layout and a block that is null or live. A block that is not
+        // mimalloc's is the C library's.
+        unsafe {
+            let layout = Layout::from_size_align_unchecked(size, align);
+            census::note(block, size, is_from_mimalloc(block, layout), sign);
+        }
+    }
+    block
+}
+
+// SAFETY: each call goes to `Uncounted` with the caller's guarantees. Blocks are counted only while they are
+// live, and counting neither allocates nor unwinds.
+unsafe impl GlobalAlloc for Allocator {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: see above.
+        unsafe { counted(Uncounted.alloc(layout), layout.size(), layout.align(), 1) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: see above.
+        unsafe { counted(Uncounted.alloc_zeroed(layout), layout.size(), layout.align(), 1) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        // SAFETY: see above.
+        unsafe { Uncounted.dealloc(counted(block, layout.size(), layout.align(), -1), layout) }
+    }
+
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: see above. After a failure the old block is still live.
+        unsafe {
+            let moved = Uncounted.realloc(counted(block, layout.size(), layout.align(), -1), layout, size);
+            if moved.is_null() {
+                counted(block, layout.size(), layout.align(), 1);
+            }
+            counted(moved, size, layout.align(), 1)
+        }
+    }
+}
+
+/// Chooses between the C library and mimalloc.
+struct Uncounted;
+
 // SAFETY: both allocators return blocks that fit their layout, and neither unwinds. Each block goes back to
 // the allocator that made it, because a block of mimalloc keeps a layout that `is_for_mimalloc`, and no other
 // block is in its page map.
-unsafe impl GlobalAlloc for Allocator {
+unsafe impl GlobalAlloc for Uncounted {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match is_for_mimalloc(layout.size(), layout.align()) {
             // SAFETY: the size is at most `MI_SMALL_SIZE_MAX`.
