@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use skiff_api::{ClusterFacts, DualRange, Server};
 use skiff_store::{FirstStart, Leadership, Store};
-use skiff_tasks::Tasks;
+use skiff_tasks::{Tasks, retention};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -183,6 +183,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
 
 /// Opens the store, checks that this release can read its log, and lets the peers deliver messages to it.
 async fn open_store(data_dir: &Path, identity: &Identity, peers: &Arc<Peers>) -> Result<Store> {
+    let usual = skiff_store::Config::new(data_dir.join("store"));
     let config = skiff_store::Config {
         member: identity.id,
         first_start: match identity {
@@ -191,7 +192,9 @@ async fn open_store(data_dir: &Path, identity: &Identity, peers: &Arc<Peers>) ->
             _ => FirstStart::Alone,
         },
         reserve: true,
-        ..skiff_store::Config::new(data_dir.join("store"))
+        history_bytes: retention::capacity(usual.history_bytes),
+        checkpoint_log_bytes: retention::capacity(usual.checkpoint_log_bytes as usize) as u64,
+        ..usual
     };
     let store = Store::open_with(config, peers.transport())
         .await

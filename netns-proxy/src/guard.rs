@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use skiff_tasks::retention;
 
 use crate::Protocol;
 
@@ -59,7 +60,7 @@ impl ClosedListeners {
         let now = Instant::now();
         // Pruning only when the map is full keeps the cost of one call constant on average.
         if closed.len() == closed.capacity() {
-            closed.retain(|_, at| now.duration_since(*at) < CLOSED_MEMORY);
+            closed.retain(|_, at| now.duration_since(*at) < retention::lifetime(CLOSED_MEMORY));
         }
         closed.insert(address, now);
     }

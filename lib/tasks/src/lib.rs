@@ -2,9 +2,11 @@
 //!
 //! Each part of a process spawns its long-running tasks into a [`Tasks`], and the process waits in
 //! [`Tasks::essential_ended`] or [`Tasks::failure`]. Calls that can block go through [`offload`]. [`shares`]
-//! divides slots, queues and caches among tenants.
+//! divides slots, queues and caches among tenants. [`retention`] lets a benchmark shorten what is kept of the
+//! past.
 
 pub mod offload;
+pub mod retention;
 pub mod shares;
 
 use std::{future::poll_fn, io, os::fd::OwnedFd, sync::Arc, thread};

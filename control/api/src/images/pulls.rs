@@ -11,6 +11,7 @@ use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
 use skiff_protocol::image::{MAX_FINGERPRINTS, PullReport, Recall, Recalled, is_digest, repository};
 use skiff_store::Store;
+use skiff_tasks::retention;
 
 use super::{
     ImageService,
@@ -232,7 +233,7 @@ struct RecordOwner {
 
 /// Deletes some records of a kind that has reached its limit.
 fn make_room<R: Record>(store: &Store, edit: &mut Edit) -> Result<(), Status> {
-    if store.count(R::PREFIX.as_bytes()) < MAX_RECORDS {
+    if store.count(R::PREFIX.as_bytes()) < retention::capacity(MAX_RECORDS) {
         return Ok(());
     }
     let mut entries = catalog::entries(store, R::PREFIX)?;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use skiff_protocol::image::Turn;
+use skiff_tasks::retention;
 
 use super::{
     ImageService,
@@ -60,12 +61,13 @@ pub(super) async fn enlist(
         return Ok(Turn::Alone);
     }
     let store = service.storage.store();
+    let limit = retention::capacity(MAX_BLOBS);
     catalog::update(store, |edit| {
         let known = edit.get::<Sources>(blob)?;
-        if known.is_none() && store.count(Sources::PREFIX.as_bytes()) >= MAX_BLOBS {
+        if known.is_none() && store.count(Sources::PREFIX.as_bytes()) >= limit {
             let mut entries = catalog::entries(store, Sources::PREFIX)?;
             entries.sort_by_key(|entry| entry.mod_revision);
-            for oldest in entries.iter().take(MAX_BLOBS / 16) {
+            for oldest in entries.iter().take(limit / 16) {
                 edit.delete::<Sources>(&String::from_utf8_lossy(&oldest.key[Sources::PREFIX.len()..]));
             }
         }

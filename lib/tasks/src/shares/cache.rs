@@ -8,6 +8,8 @@ use std::{
 
 use lru::LruCache;
 
+use crate::retention;
+
 /// A cache with a fixed number of entries, each of which counts for the tenant that added it. A tenant with
 /// fewer entries than the average loses none that it still uses. Among the others, the least recently used
 /// entry goes first.
@@ -44,8 +46,8 @@ impl<K: Hash + Eq + Clone, V> Cache<K, V> {
             entries: LruCache::unbounded(),
             counts: HashMap::new(),
             hasher: RandomState::new(),
-            capacity,
-            idle_time,
+            capacity: retention::capacity(capacity),
+            idle_time: retention::lifetime(idle_time),
         }
     }
 

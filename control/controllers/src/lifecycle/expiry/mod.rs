@@ -6,9 +6,10 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Event, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use serde::Deserialize;
+use skiff_tasks::retention;
 
 use crate::{
     DeleteOptions, WatchEvent,
@@ -16,7 +17,7 @@ use crate::{
 };
 
 /// How long an event is kept after it was last written.
-const EVENT_TTL: SignedDuration = SignedDuration::from_hours(1);
+const EVENT_TTL: Duration = Duration::from_hours(1);
 /// The interval between sweeps.
 const PERIOD: Duration = Duration::from_secs(5 * 60);
 /// Events deleted at the same time: they share log writes.
@@ -52,7 +53,7 @@ impl machinery::Controller for Controller {
         let sweeps = async {
             loop {
                 self.sweep().await;
-                tokio::time::sleep(PERIOD).await;
+                tokio::time::sleep(retention::lifetime(PERIOD)).await;
             }
         };
         tokio::join!(
@@ -74,7 +75,7 @@ impl Controller {
     async fn sweep(&self) {
         let mut events = self.client.api.watch(resource_of::<Event>(), |_| true);
         while let Some(batch) = events.next().await {
-            let before = self.client.now() - EVENT_TTL;
+            let before = self.client.now() - retention::lifetime(EVENT_TTL);
             let listed = batch.iter().filter_map(|event| match event {
                 WatchEvent::Applied(json) => metadata(json),
                 _ => None,
