@@ -24,6 +24,7 @@ SEARCH_WEIGHTS = {
     "docs/guides/": 2.0,
     "docs/limits.md": 1.5,
     "docs/tutorial/": 1.2,
+    "docs/reference/upgrade-notes.md": 0.5,
     "docs/reference/": 1.0,
     "docs/architecture.md": 0.5,
     "examples/": 0.5,
