@@ -1,4 +1,4 @@
-"""MkDocs hooks that choose the site's files, navigation and search weights.
+"""MkDocs hooks that choose the site's name, files, navigation and search weights.
 
 MkDocs knows each file by its path in the repository, so that it can resolve and check the links that leave docs/.
 """
@@ -6,7 +6,10 @@ MkDocs knows each file by its path in the repository, so that it can resolve and
 # .ci/lint runs mypy without MkDocs.
 # mypy: disable-error-code="import-not-found"
 
+import html
+import os
 import re
+import tomllib
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
@@ -24,6 +27,7 @@ SEARCH_WEIGHTS = {
     "docs/guides/": 2.0,
     "docs/limits.md": 1.5,
     "docs/tutorial/": 1.2,
+    "docs/faq.md": 1.0,
     "docs/reference/upgrade-notes.md": 0.5,
     "docs/reference/": 1.0,
     "docs/architecture.md": 0.5,
@@ -78,6 +82,12 @@ def sources() -> set[Path]:
 
 def on_config(config: Any) -> None:
     config.nav = navigation()
+    cargo = tomllib.loads((ROOT / "Cargo.toml").read_text(encoding="utf-8"))
+    config.site_name = f"skiff {cargo['workspace']['package']['version']}"
+    # Only the workflow that publishes the site knows where the repository is.
+    if repository := os.environ.get("GITHUB_REPOSITORY"):
+        url = html.escape(f"{os.environ['GITHUB_SERVER_URL']}/{repository}")
+        config.copyright = f'<a href="{url}">Source code and downloads</a>'
 
 
 def on_files(files: Any, config: Any) -> None:
