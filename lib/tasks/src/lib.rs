@@ -5,6 +5,7 @@
 //! divides slots, queues and caches among tenants. [`retention`] lets a benchmark shorten what is kept of the
 //! past.
 
+mod locks;
 pub mod offload;
 pub mod retention;
 pub mod shares;
@@ -18,6 +19,8 @@ use tokio::{
     task::{AbortHandle, JoinError, JoinSet},
 };
 use tokio_util::sync::CancellationToken;
+
+pub use self::locks::Locks;
 
 /// Registers a descriptor with the runtime, so that a task can wait until it is readable.
 ///

@@ -5,19 +5,21 @@
 //! then wait as tasks, not as threads.
 
 use std::{
-    collections::BTreeMap,
     io,
     path::{Path, PathBuf},
     sync::{Arc, LazyLock},
     time::Duration,
 };
 
-use crate::shares::{Limiter, Limits};
-use parking_lot::Mutex;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::Semaphore,
     time::timeout,
+};
+
+use crate::{
+    Locks,
+    shares::{Limiter, Limits},
 };
 
 /// The size of the blocking pool, whose threads exist only while they are used. It leaves room for several
@@ -34,7 +36,7 @@ static HOST_PATH_THREADS: LazyLock<Limiter> = LazyLock::new(|| Limiter::new(Limi
 const HOST_PATH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The lanes of [`on_path`].
-static LANES: Mutex<BTreeMap<PathBuf, Lane>> = Mutex::new(BTreeMap::new());
+static LANES: Locks<PathBuf> = Locks::new();
 
 /// Runs `work` on a blocking thread.
 ///
@@ -80,9 +82,7 @@ impl Lane {
     }
 
     fn of(path: &Path) -> Self {
-        let mut lanes = LANES.lock();
-        lanes.retain(|_, lane| Arc::strong_count(&lane.0) > 1);
-        lanes.entry(path.to_owned()).or_default().clone()
+        Self(LANES.of(path.to_owned()))
     }
 }
 

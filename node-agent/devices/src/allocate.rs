@@ -186,16 +186,8 @@ impl Devices {
         request: &Request<'_>,
         plugin: &Connection,
     ) -> Result<(Vec<String>, Edits), Cause> {
-        let turn = Arc::clone(
-            self.0
-                .turns
-                .lock()
-                .entry(request.resource.to_owned())
-                .or_default(),
-        );
-        let _turn = timeout(CALL_TIMEOUT, turn.lock())
-            .await
-            .map_err(|_| Cause::Busy)?;
+        let turn = self.0.turns.lock(request.resource.to_owned());
+        let _turn = timeout(CALL_TIMEOUT, turn).await.map_err(|_| Cause::Busy)?;
         let choice = self
             .0
             .state

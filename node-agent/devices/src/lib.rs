@@ -21,7 +21,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use skiff_host_paths::HostPaths;
-use skiff_tasks::{Tasks, offload::Lane};
+use skiff_tasks::{Locks, Tasks, offload::Lane};
 use tokio::sync::{Notify, watch};
 use tracing::warn;
 
@@ -72,7 +72,7 @@ struct Inner {
     /// Orders the reads of CDI files and the writes of the allocations.
     files: Lane,
     /// Allows one allocation at a time per resource, so that a hung plugin blocks no other.
-    turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    turns: Locks<String>,
     recheck: Notify,
 }
 
@@ -101,7 +101,7 @@ impl Devices {
             state: watch::Sender::new(State::new(allocations, shares, owns_machine)),
             report: watch::Sender::default(),
             files: Lane::default(),
-            turns: Mutex::default(),
+            turns: Locks::new(),
             recheck: Notify::new(),
         }));
         let watch = devices.read_cdi(Watching::Yes).await;

@@ -7,6 +7,7 @@ use skiff_host_paths::HostPaths;
 use skiff_image_pull::Puller;
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{Capacity, NodeDirs};
+use skiff_tasks::Locks;
 use skiff_volume_plan::node::Inspection;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio_util::sync::CancellationToken;
@@ -57,18 +58,13 @@ pub(crate) struct Context {
     /// Asks for a new inventory of the node's directories.
     pub inventory_wanted: Notify,
     /// The lock of each volume. See [`Context::lock_holds`].
-    pub hold_locks: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    pub hold_locks: Locks<String>,
 }
 
 impl Context {
     /// Keeps other pods from taking a hold on a volume.
     pub async fn lock_holds(&self, volume: &str) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.hold_locks.lock();
-            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
-            Arc::clone(locks.entry(volume.into()).or_default())
-        };
-        lock.lock_owned().await
+        self.hold_locks.lock(volume.into()).await
     }
 
     pub fn store(&self) -> Store {
