@@ -107,6 +107,8 @@ impl Worker {
                 instance.backoff_s = plan::next_backoff(instance.backoff_s, &ended);
             }
             instance.last = Some(ended);
+            // An instance can end without an exit: it fails to start, or is lost with its supervisor.
+            self.unremoved.push((name.clone(), instance.attempt));
             instance.attempt += 1;
             // The kubelet refreshes a pod's volumes whenever one of its containers exits.
             if let Some(refresh) = &self.refresh {

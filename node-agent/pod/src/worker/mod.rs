@@ -149,7 +149,7 @@ struct Worker {
     announced: HashMap<String, u32>,
     /// Adopted instances whose probes have not begun.
     unprobed: Vec<(String, u32)>,
-    /// Instances that have exited since the last plan, and that the supervisor still lists.
+    /// Instances that have exited or got a successor since the last plan. The supervisor may still list them.
     unremoved: Vec<(String, u32)>,
     object_cache: Arc<container::ObjectCache>,
     /// Cancelled when the sandbox is no longer needed.
