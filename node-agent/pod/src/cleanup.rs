@@ -2,7 +2,8 @@
 //! retried until it clears: the data behind a mount is never deleted, and nothing leaks silently.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -10,6 +11,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
+use skiff_pod_spec::NodeDirs;
 use skiff_support::Backoff;
 use skiff_support::chain;
 use skiff_tasks::offload::blocking;
@@ -49,31 +51,40 @@ pub(crate) async fn retry<F: Future<Output = Result<(), volume::Error>>>(
     }
 }
 
-/// The directories of pods that existed when the agent started.
+/// What earlier agents have left of pods, by UID. An entry stays until the worker of its pod has removed all
+/// of it, or until the pod is known to be gone without a worker.
 #[derive(Debug, Default)]
-pub(crate) struct Leftovers {
-    run: Vec<PathBuf>,
+pub(crate) struct Leftovers(BTreeMap<String, Remains>);
+
+/// The directories of one pod. Its devices, addresses and CSI volumes are found by its UID.
+#[derive(Debug, Default)]
+struct Remains {
+    run: Option<PathBuf>,
     /// Data and logs.
     data: Vec<PathBuf>,
-    /// The UIDs of the pods that hold devices.
-    holders: Vec<String>,
-    /// The UIDs of the pods with CSI volumes, which outlast the directories.
-    published: BTreeSet<String>,
 }
 
 impl Leftovers {
+    /// Lists the pods of which this node has anything.
     pub fn list(context: &Context) -> Self {
-        let dirs = &context.config.dirs;
-        let run = match supervisors::pod_dirs(&dirs.run) {
-            Ok(run) => run,
-            // No pod's data may be removed unless its supervisor can be found and stopped first.
-            Err(error) => {
-                warn!(%error, "cannot look for the files of deleted pods");
-                return Self::default();
+        let holders = context.devices.holders().into_iter();
+        let listed = Self::find(&context.config.dirs, holders.chain(context.volumes.csi().pods()));
+        // No pod's data may be removed unless its supervisor can be found and stopped first.
+        listed.unwrap_or_else(|error| {
+            warn!(%error, "cannot look for the files of deleted pods");
+            Self::default()
+        })
+    }
+
+    /// Lists the pods that have a directory, and adds the `holders` of things that outlast the directories.
+    fn find(dirs: &NodeDirs, holders: impl Iterator<Item = String>) -> io::Result<Self> {
+        let mut pods = BTreeMap::from_iter(holders.map(|uid| (uid, Remains::default())));
+        for dir in supervisors::pod_dirs(&dirs.run)? {
+            if let Some(uid) = uid_of(&dir) {
+                pods.entry(uid).or_default().run = Some(dir);
             }
-        };
-        let data = &dirs.data;
-        let mut logs = entries(&data.join("logs"));
+        }
+        let mut logs = entries(&dirs.data.join("logs"));
         // Pods that mount /var/log/pods may have directories of their own there.
         logs.retain(|dir| {
             dir.file_name()
@@ -83,56 +94,79 @@ impl Leftovers {
                 .count()
                 == 3
         });
-        Self {
-            holders: context.devices.holders(),
-            run,
-            data: [entries(&data.join("pods")), logs].concat(),
-            published: context.volumes.csi().pods(),
+        for dir in [entries(&dirs.data.join("pods")), logs].concat() {
+            if let Some(uid) = uid_of(&dir) {
+                pods.entry(uid).or_default().data.push(dir);
+            }
         }
+        Ok(Self(pods))
     }
 
-    /// Stops and removes the pods whose uid is not in `known`: they were deleted while no agent ran.
-    pub async fn remove_unknown(mut self, context: Arc<Context>, known: BTreeSet<String>) {
-        let is_orphan = |path: &PathBuf| uid_of(path).is_some_and(|uid| !known.contains(uid));
-        self.run.retain(is_orphan);
-        self.data.retain(is_orphan);
-        self.holders.retain(|uid| !known.contains(uid));
-        // Each pod with CSI volumes is removed on its own, so that another pod's failure cannot keep a volume
-        // attached.
-        let mut groups = Vec::new();
-        for uid in std::mem::take(&mut self.published).difference(&known) {
-            let is_own = |path: &mut PathBuf| uid_of(path) == Some(uid);
-            groups.push(Self {
-                run: self.run.extract_if(.., is_own).collect(),
-                data: self.data.extract_if(.., is_own).collect(),
-                holders: self.holders.extract_if(.., |holder| holder == uid).collect(),
-                published: [uid.clone()].into(),
-            });
-        }
-        let mut removals = Vec::new();
-        for group in groups.iter().chain([&self]) {
-            removals.push(retry(&context, None, || group.remove(&context)));
-        }
-        futures::future::join_all(removals).await;
+    /// Forgets a pod whose worker has removed it.
+    pub fn forget(&mut self, uid: &str) {
+        self.0.remove(uid);
     }
 
-    async fn remove(&self, context: &Context) -> Result<(), volume::Error> {
-        let run = self.run.clone();
-        let stop = move || run.iter().try_for_each(|dir| supervisors::stop(dir));
-        blocking(stop).await.map_err(volume::Error::Remove)?;
-        for uid in &self.holders {
-            context.devices.release(uid).await;
+    /// Stops and removes the pods whose UID `is_gone`. Each has a task of its own, so that the failure of one
+    /// keeps no other's volumes or devices.
+    pub fn remove(&mut self, context: &Arc<Context>, is_gone: impl Fn(&str) -> bool) {
+        for (uid, remains) in self.0.extract_if(.., |uid, _| is_gone(uid)) {
+            let context = Arc::clone(context);
+            tokio::spawn(async move { retry(&context, None, || remains.remove(&context, &uid)).await });
         }
-        debug!(leftovers = ?self, "remove the files of deleted pods");
-        volume::remove(&context.config.dirs, &[&self.data[..], &self.run].concat()).await?;
-        for uid in &self.published {
-            context.volumes.unpublish(uid).await?;
+    }
+}
+
+impl Remains {
+    async fn remove(&self, context: &Context, uid: &str) -> Result<(), volume::Error> {
+        debug!(uid, remains = ?self, "remove the files of a deleted pod");
+        if let Some(dir) = self.run.clone() {
+            let stopped = blocking(move || supervisors::stop(&dir));
+            stopped.await.map_err(volume::Error::Remove)?;
         }
-        Ok(())
+        context.devices.release(uid).await;
+        context.traffic.free_addresses(uid).await;
+        volume::remove(&context.config.dirs, &[&self.data, self.run.as_slice()].concat()).await?;
+        context.volumes.unpublish(uid).await
     }
 }
 
 /// Returns the UID in the name of a pod's data, run or log directory.
-fn uid_of(dir: &Path) -> Option<&str> {
-    dir.file_name()?.to_str()?.rsplit('_').next()
+fn uid_of(dir: &Path) -> Option<String> {
+    Some(dir.file_name()?.to_str()?.rsplit('_').next()?.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_is_found_by_whatever_an_interrupted_removal_has_left() {
+        let root = tempfile::tempdir().unwrap();
+        let at = |path: &str| root.path().join(path);
+        let dirs = NodeDirs {
+            data: at("data"),
+            run: at("run"),
+        };
+        std::fs::create_dir_all(at("data/logs/collector")).unwrap();
+        // Each bit of a pod's UID stands for one thing that is left of it.
+        let parts = |uid: u8| {
+            let all = [
+                format!("data/pods/{uid}"),
+                format!("data/logs/n_p_{uid}"),
+                format!("run/pods/{uid}"),
+            ];
+            let left = all.iter().enumerate().filter(|(bit, _)| uid >> bit & 1 == 1);
+            Vec::from_iter(left.map(|(_, path)| at(path)))
+        };
+        for dir in (1..16).flat_map(parts) {
+            std::fs::create_dir_all(dir).unwrap();
+        }
+        let Leftovers(mut found) = Leftovers::find(&dirs, (8..16).map(|uid| uid.to_string())).unwrap();
+        for uid in 1..16 {
+            let remains = found.remove(&uid.to_string()).unwrap();
+            assert_eq!([&remains.data, remains.run.as_slice()].concat(), parts(uid));
+        }
+        assert!(found.is_empty(), "{found:?}");
+    }
 }

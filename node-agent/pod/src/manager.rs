@@ -223,6 +223,7 @@ impl Pods {
                 }
                 Some(uid) = finished.recv() => {
                     self.pods.write().remove(&uid);
+                    leftovers.forget(&uid);
                     continue;
                 }
                 event = events.next() => event,
@@ -233,7 +234,7 @@ impl Pods {
                 Some(Event::Init) => listing.clear(),
                 Some(Event::InitApply(pod)) => listing.push(pod),
                 Some(Event::InitDone) => {
-                    let mut listed: BTreeSet<_> = listing.iter().map(|pod| uid(pod).to_owned()).collect();
+                    let listed: BTreeSet<_> = listing.iter().map(|pod| uid(pod).to_owned()).collect();
                     // An undecodable pod whose UID is illegible may be any of the pods that seem to be gone.
                     let shows_deletions = !listed.contains("");
                     if shows_deletions {
@@ -243,9 +244,8 @@ impl Pods {
                     self.take(std::mem::take(&mut listing), &mut arrivals, &done);
                     first_list = None;
                     if shows_deletions {
-                        let old = std::mem::take(&mut leftovers);
-                        listed.extend(self.pods.read().keys().cloned());
-                        tokio::spawn(old.remove_unknown(Arc::clone(context), listed));
+                        let workers = self.pods.read();
+                        leftovers.remove(context, |uid| !listed.contains(uid) && !workers.contains_key(uid));
                     }
                 }
                 Some(Event::Apply(pod)) => self.take(vec![pod], &mut arrivals, &done),
@@ -254,6 +254,8 @@ impl Pods {
                     context.allocations.release(uid(&pod));
                     if let Some(running) = self.pods.read().get(uid(&pod)) {
                         let _ = running.sender.send(Msg::Gone);
+                    } else {
+                        leftovers.remove(context, |other| other == uid(&pod));
                     }
                 }
             }

@@ -261,8 +261,7 @@ impl Traffic {
         Ok(address)
     }
 
-    /// Closes the host ports of a pod and frees its addresses. If the network is not up, the addresses are
-    /// freed once it is.
+    /// Closes the host ports of a pod and [frees its addresses](Self::free_addresses).
     pub async fn detach(&self, pod: &Pod) {
         host_ports::close(&self.context, pod).await;
         if pod::host_network(pod) {
@@ -271,9 +270,15 @@ impl Traffic {
         self.services
             .sleepers
             .note_pod(pod::uid(pod), pod::namespace(pod), None);
+        self.free_addresses(pod::uid(pod)).await;
+    }
+
+    /// Frees the addresses of the pod with this UID, if it has any. If the network is not up, they are freed
+    /// once it is.
+    pub async fn free_addresses(&self, pod_uid: &str) {
         let is_up = self.network_now().is_some();
         let context = Arc::clone(&self.context);
-        let uid = pod::uid(pod).to_owned();
+        let uid = pod_uid.to_owned();
         let free = async move {
             if let Err(error) = context.network().await.detach(&uid).await {
                 warn!(error = chain(&error), "failed to detach a pod from the network");

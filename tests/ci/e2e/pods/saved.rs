@@ -34,7 +34,8 @@ fn unreadable_state_stops_the_agent_but_a_power_loss_does_not(user: User) -> Res
         })
     };
     has_started(1)?;
-    let dir = node.run_dir().join("agent/pods").join(uid);
+    let dir = node.run_dir().join("agent/pods").join(&uid);
+    let data = node.data_dir().join("agent/pods").join(&uid);
     let agent = [vec!["agent".to_owned()], node.node_options()].concat();
 
     node.end("agent", Signal::TERM)?;
@@ -76,5 +77,21 @@ fn unreadable_state_stops_the_agent_but_a_power_loss_does_not(user: User) -> Res
     ns.wait_pod("p", "to be restarted", |pod| {
         is_ready(pod) && container_status(pod, "main").is_some_and(|status| status.restart_count == 1)
     })?;
-    has_started(2)
+    has_started(2)?;
+    let layer = |attempt: u32| data.join(format!("containers/main/{attempt}/upper"));
+    eventually("the removal of the lost writable layer", || {
+        same([layer(0).exists(), layer(1).exists()], [false, true])
+    })?;
+
+    // A pod gets its address before `pod.json` is first written, and can be deleted while no agent runs.
+    let addresses = node.run_dir().join("agent/network/addresses.json");
+    node.end("agent", Signal::KILL)?;
+    has(&fs::read_to_string(&addresses)?, &[&uid])?;
+    fs::remove_file(dir.join("pod.json"))?;
+    ns.kubectl("delete pod p --force").succeeds()?;
+    node.start(agent.as_slice())?;
+    eventually("the removal of the pod", || {
+        let has_address = fs::read_to_string(&addresses)?.contains(&uid);
+        same([has_address, dir.exists(), data.exists()], [false; 3])
+    })
 }
