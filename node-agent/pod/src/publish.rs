@@ -279,6 +279,8 @@ pub(crate) fn start(context: Arc<Context>) -> watch::Sender<DesiredStatus> {
                         }
                         break;
                     }
+                    // The pod is gone, and a server may refuse its status for ever.
+                    Err(_) if receiver.has_changed().is_err() => return,
                     Err(error) => {
                         warn!(pod = name(&pod), %error, "failed to publish pod status");
                         tokio::time::sleep(backoff.next_jittered()).await;
