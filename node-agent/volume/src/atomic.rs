@@ -14,6 +14,7 @@ use std::{
 };
 
 use rustix::fs::{Mode, OFlags};
+use skiff_support::absence::if_present;
 use skiff_sys::path::open_in_root;
 
 use crate::nested::is_placeholder;
@@ -59,10 +60,11 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
     }
     let data = dir.join("..data");
     // Files that cannot be read are rewritten. They are only a copy of objects in the API.
-    let old = fs::read_link(&data).ok();
-    if old.is_some() && holds_exactly(&data, files) {
+    if data.is_symlink() && holds_exactly(&data, files) {
         return Ok(());
     }
+    // A write that keeps failing would otherwise leave one directory for each attempt.
+    remove_unlinked(dir)?;
     let name = format!("..{}", jiff::Timestamp::now().as_nanosecond());
     let fresh = dir.join(&name);
     fs::create_dir(&fresh)?;
@@ -86,8 +88,6 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
         fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
     }
     let link = dir.join("..data_tmp");
-    // An interrupted write may have left the link. If it stays, its creation fails.
-    let _ = fs::remove_file(&link);
     symlink(&name, &link)?;
     fs::rename(&link, &data)?;
     let tops: BTreeSet<&str> = files
@@ -109,8 +109,18 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
         if !text.starts_with("..") && !tops.contains(text) && entry.file_type()?.is_symlink() {
             fs::remove_file(entry.path())?;
         }
-        if text.starts_with("..") && text != "..data" && text != name {
-            skiff_sys::tree::remove(entry.path())?;
+    }
+    remove_unlinked(dir)
+}
+
+/// Removes the earlier sets of files, and what an incomplete write has left.
+fn remove_unlinked(dir: &Path) -> io::Result<()> {
+    let linked = if_present(fs::read_link(dir.join("..data")))?;
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        let is_in_use = name == "..data" || linked.as_deref() == Some(Path::new(&name));
+        if name.as_encoded_bytes().starts_with(b"..") && !is_in_use {
+            skiff_sys::tree::remove(dir.join(name))?;
         }
     }
     Ok(())
@@ -171,6 +181,22 @@ mod tests {
         assert_eq!(fs::read_to_string(dir.path().join("a")).expect("read"), "3");
         assert!(fs::symlink_metadata(dir.path().join("d")).is_err());
         assert!(!dir.path().join(first).exists());
+    }
+
+    #[test]
+    fn failed_writes_keep_the_old_files_and_do_not_pile_up() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let file = |path: &str| (path.to_owned(), File::new(b"text".to_vec(), 0o644));
+        let count = || fs::read_dir(dir.path()).expect("list").count();
+        write(dir.path(), &[file("a")].into(), None).expect("write");
+        let clean = count();
+        for _ in 0..5 {
+            write(dir.path(), &[file("b"), file("b/c")].into(), None).expect_err("a file as a directory");
+            assert_eq!(count(), clean + 1);
+            assert_eq!(fs::read_to_string(dir.path().join("a")).expect("read"), "text");
+        }
+        write(dir.path(), &[file("b")].into(), None).expect("write");
+        assert_eq!(count(), clean);
     }
 
     #[test]
