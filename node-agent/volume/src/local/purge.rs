@@ -7,7 +7,7 @@ use skiff_sys::tree;
 
 use super::{
     Owner, Store, StoreError, Volume, dirs, owner,
-    store::{DELETED, TEMPORARY, check_name, retire},
+    store::{DELETED, TEMPORARY, remove_temporary, retire},
 };
 use crate::fs::list;
 
@@ -101,13 +101,6 @@ impl Store {
     fn remove_temporary(&self, dir: &Path) -> Result<(), StoreError> {
         let is_exclusive = self.is_private(dir)? || self.has_marked(dir)?;
         let prefixes = if is_exclusive { &TEMPORARY[..] } else { &[DELETED] };
-        for path in list(dir).map_err(StoreError::List)? {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            let mut names = prefixes.iter().filter_map(|prefix| name.strip_prefix(prefix));
-            if names.any(|name| check_name(name).is_ok()) {
-                tree::remove(&path).map_err(StoreError::Remove)?;
-            }
-        }
-        Ok(())
+        remove_temporary(dir, prefixes)
     }
 }

@@ -319,6 +319,16 @@ impl Store {
         volume.describe(&info)
     }
 
+    /// Removes the files of all volumes and copies whose deletion was interrupted. Their PersistentVolumes
+    /// may be gone, and then nothing else would.
+    ///
+    /// # Errors
+    /// Returns the first error, after trying all directories.
+    pub(crate) fn finish_deletions(&self) -> Result<(), StoreError> {
+        let outcomes = Vec::from_iter(self.dirs()?.iter().map(|dir| remove_temporary(dir, &[DELETED])));
+        outcomes.into_iter().collect()
+    }
+
     fn remove_remains(&self, name: &str) -> Result<(), StoreError> {
         for dir in self.dirs()? {
             staging::remove(&dir.join(format!("{IMPORTED}{name}")))?;
@@ -333,6 +343,18 @@ impl Store {
 /// Returns whether a path exists, or cannot be inspected. A dangling symlink counts as existing.
 pub(super) fn may_exist(path: &Path) -> bool {
     !fs::symlink_metadata(path).is_err_and(|error| is_absent(&error))
+}
+
+/// Removes the entries of a volume directory that are named like a volume with one of these prefixes.
+pub(crate) fn remove_temporary(dir: &Path, prefixes: &[&str]) -> Result<(), StoreError> {
+    for path in list(dir).map_err(StoreError::List)? {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let mut names = prefixes.iter().filter_map(|prefix| name.strip_prefix(prefix));
+        if names.any(|name| check_name(name).is_ok()) {
+            tree::remove(&path).map_err(StoreError::Remove)?;
+        }
+    }
+    Ok(())
 }
 
 /// Renames a volume for deletion.

@@ -455,3 +455,20 @@ fn no_entry_reaches_outside_the_volume() {
     assert_eq!(fs::read_to_string(file).unwrap(), "kept");
     assert_eq!((mode(), entries(&outside).len()), (before, 1));
 }
+
+#[test]
+fn interrupted_deletions_are_finished_and_nothing_else_is_removed() {
+    let (_dir, store, volume) = filled();
+    let parent = volume.dir.parent().unwrap();
+    for name in [".imported-pvc-2", ".new-pvc-2", ".deleted-by hand"] {
+        fs::create_dir(parent.join(name)).unwrap();
+    }
+    let before = std::collections::BTreeSet::from_iter(entries(parent));
+    for name in ["pvc-3", "pvc-4"] {
+        super::store::retire(&store.create(name, &Info::default()).unwrap()).unwrap();
+    }
+    assert_eq!(entries(parent).len(), before.len() + 2);
+    store.finish_deletions().unwrap();
+    assert_eq!(before, entries(parent).into_iter().collect());
+    assert_eq!(fs::read_to_string(volume.path().join("file")).unwrap(), "old");
+}

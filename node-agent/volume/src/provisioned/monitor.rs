@@ -30,7 +30,7 @@ use crate::{
     error::Error,
     fs::unblock,
     local::{
-        Info, StoreError,
+        Info, Store, StoreError,
         fence::{Binding, Verdict},
         stats::Sample,
     },
@@ -47,6 +47,7 @@ const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
 /// Runs until the agent ends.
 pub(crate) async fn run(context: Arc<Context>) {
+    tokio::spawn(finish_deletions(context.store()));
     let api: Api<PersistentVolume> = Api::all(context.node.client.clone());
     let config = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", context.node.name));
     let mut events = skiff_node_client::retry::watch(api, config);
@@ -79,6 +80,15 @@ pub(crate) async fn run(context: Arc<Context>) {
                 }
             }
         }
+    }
+}
+
+async fn finish_deletions(store: Store) {
+    if let Err(error) = unblock(move || store.finish_deletions()).await {
+        warn!(
+            error = chain(&error),
+            "failed to remove the files of deleted volumes"
+        );
     }
 }
 
