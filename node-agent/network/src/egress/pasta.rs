@@ -32,6 +32,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first delay before a restart of pasta. It doubles up to [`MAX_RESTART_DELAY`].
 const FIRST_RESTART_DELAY: Duration = Duration::from_millis(200);
 const MAX_RESTART_DELAY: Duration = Duration::from_secs(10);
+/// The size at which pasta's log is emptied, and the interval between checks of its size.
+const MAX_LOG_BYTES: u64 = 1 << 20;
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A running pasta; it ends when this is dropped.
 pub(crate) struct Pasta {
@@ -119,7 +122,9 @@ struct Launcher {
 impl Launcher {
     async fn launch(&self) -> Result<PastaProcess, Error> {
         remove_interface(&self.node).await?;
-        let log = File::create(&self.log).map_err(Error::of("write the log of pasta"))?;
+        // pasta appends, so that it goes on at the start of a log that was emptied.
+        let log = File::create(&self.log).and_then(|_| File::options().append(true).open(&self.log));
+        let log = log.map_err(Error::of("write the log of pasta"))?;
         let mut command = self.command(log);
         // On a thread that lives as long as the process: it is the parent whose death ends pasta.
         let spawned = self
@@ -218,7 +223,15 @@ impl Launcher {
         let mut backoff = skiff_support::Backoff::new(FIRST_RESTART_DELAY, MAX_RESTART_DELAY);
         loop {
             let begun = tokio::time::Instant::now();
-            running.ended().await;
+            while tokio::time::timeout(LOG_CHECK_INTERVAL, running.ended())
+                .await
+                .is_err()
+            {
+                // After a failure, the next check tries again.
+                if fs::metadata(&self.log).is_ok_and(|log| log.len() >= MAX_LOG_BYTES) {
+                    let _ = File::create(&self.log);
+                }
+            }
             warn!(
                 reason = self.last_output_line(),
                 "pasta exited: pods have no egress until it restarts"
