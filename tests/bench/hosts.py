@@ -32,8 +32,11 @@ def add_options(parser, nodes):
     parser.add_argument("--logs", type=pathlib.Path, help="directory that gets the logs of all hosts")
 
 
-def start_cluster(options, servers):
-    """Isolates the script, and returns a cluster whose nodes are Ready and have the image."""
+def start_cluster(options, servers, variables=None, agent_flags=()):
+    """Isolates the script, and returns a cluster whose nodes are Ready and have the image.
+
+    All its programs have the environment `variables`.
+    """
     if os.geteuid() != 0:
         sys.exit("this needs root: it runs each host as another user")
     if not os.access(options.skiff, os.X_OK):
@@ -44,7 +47,7 @@ def start_cluster(options, servers):
     limit, needed = pathlib.Path("/proc/sys/net/ipv4/neigh/default/gc_thresh3"), (options.nodes + 20) ** 2
     if limit.exists() and int(limit.read_text()) < needed:
         sys.exit(f"the ARP table is too small for {options.nodes} hosts: run `sysctl net.ipv4.neigh.default.gc_thresh3={needed}`")
-    return Cluster(isolate(options.logs), options, servers)
+    return Cluster(isolate(options.logs), options, servers, variables or {}, agent_flags)
 
 
 class Host(Netns):
@@ -129,8 +132,8 @@ class Server(Host):
 class Cluster:
     """Servers and agents. They end with the script."""
 
-    def __init__(self, work, options, servers):
-        self.deadline = options.deadline
+    def __init__(self, work, options, servers, variables, agent_flags):
+        self.work, self.deadline = work, options.deadline
         # A copy, because other users may have no access to the original.
         shutil.copy(options.skiff, work / "skiff")
         run(REPOSITORY / "tests/lib/hello-image.sh", work / "image", "-")
@@ -139,6 +142,8 @@ class Cluster:
         self.servers = [Server(work, bridge, number, f"server-{number}") for number in range(servers)]
         self.agents = [Host(work, bridge, servers + number, f"node-{number}") for number in range(options.nodes)]
         add_users(work, self.servers + self.agents)
+        for host in self.servers + self.agents:
+            host.options["env"].update(variables)
 
         first, *others = self.servers
         self.api = first.api
@@ -155,7 +160,8 @@ class Cluster:
         def start_agent(number):
             agent = self.agents[number]
             agent.skiff("image", "import", work / "image/layout", "--name", IMAGE)
-            agent.start("agent", "--join", self.servers[number % servers].api.url(), "--token", token, "--node-name", agent.name)
+            url = self.servers[number % servers].api.url()
+            agent.start("agent", "--join", url, "--token", token, "--node-name", agent.name, *agent_flags)
 
         with concurrent.futures.ThreadPoolExecutor(2) as pool:
             list(pool.map(start_agent, range(options.nodes)))
