@@ -4,28 +4,27 @@
 //! A partition may be one-way. A leader that no majority answers detects it after the configured election
 //! timeout; check-quorum makes it step down within twice that. A follower that receives from its leader but
 //! cannot reach it detects it from the heartbeats: their commit index is capped at what the leader knows this
-//! member to have, so it stalls below what this member has acknowledged.
+//! member to have, so it stalls below what this member has acknowledged. It waits for the same timeout,
+//! because every acknowledgement is under way for a while, and each read causes a heartbeat.
 //!
 //! An isolated member refuses new writes and reads at once, until it has contact again. It continues with
 //! everything else: this is about client latency, not safety. A leader that gets no responses may still reach
 //! its followers, which then hold no election, so it asks each in turn to take over. A follower whose leader
 //! is silent stops forwarding proposals and keeps them for the next leader.
 
-use std::{cmp::Reverse, collections::BTreeMap, sync::atomic::Ordering};
+use std::{cmp::Reverse, collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use raft::{
     StateRole,
     eraftpb::{Message, MessageType},
 };
 
-use super::{Core, LogDisk, Output};
+use super::{Core, LogDisk, Now, Output};
 use crate::{
-    group::{Error, NO_SPACE},
+    group::{Config, Error, NO_SPACE},
     machine::StateMachine,
 };
 
-/// Heartbeats with a stalled commit index after which a follower considers itself isolated.
-const MAX_MISSED_HEARTBEATS: usize = 5;
 /// Ticks of leader silence after which proposals are no longer forwarded to it: three heartbeats.
 pub(super) const LEADER_SILENCE_TICKS: usize = 6;
 
@@ -42,19 +41,26 @@ pub(super) struct IsolationDetector {
     answered: BTreeMap<u64, u64>,
     leads_in: u64,
     leads_since: u64,
-    /// Consecutive heartbeats that show that the leader has not received this member's responses.
-    misses: usize,
+    /// The time for which heartbeats have shown that the leader lacks this member's responses.
+    unheard_for: Duration,
+    /// The value of `unheard_for` at which a follower considers itself isolated.
+    timeout: Duration,
+    heartbeat_interval: Duration,
     /// The commit index of the latest heartbeat.
     commit: u64,
+    /// The arrival of the latest heartbeat.
+    heartbeat_at: Now,
     is_isolated: bool,
     /// Ticks since this leader first asked a follower to take over.
     handing_over: u64,
 }
 
 impl IsolationDetector {
-    pub(super) fn new(timeout_ticks: usize) -> Self {
+    pub(super) fn new(config: &Config) -> Self {
         Self {
-            timeout_ticks: timeout_ticks as u64,
+            timeout_ticks: config.election_ticks as u64,
+            timeout: config.tick * config.election_ticks as u32,
+            heartbeat_interval: config.tick * config.heartbeat_ticks as u32,
             ..Self::default()
         }
     }
@@ -66,7 +72,7 @@ impl IsolationDetector {
 
 impl<S: StateMachine, D: LogDisk> Core<S, D> {
     /// Updates the isolation state from a received message, before Raft steps the message.
-    pub(super) fn update_isolation(&mut self, message: &Message) {
+    pub(super) fn update_isolation(&mut self, now: Now, message: &Message) {
         let raft = &self.raw.raft;
         let isolation = &mut self.isolation;
         match message.get_msg_type() {
@@ -85,11 +91,14 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                     false => log.committed.min(log.persisted),
                 };
                 let has_advanced = std::mem::replace(&mut isolation.commit, message.commit) < message.commit;
+                let gap = now.saturating_sub(std::mem::replace(&mut isolation.heartbeat_at, now));
                 if message.commit < expected && !has_advanced {
-                    isolation.misses += 1;
-                    isolation.is_isolated |= isolation.misses >= MAX_MISSED_HEARTBEATS;
+                    // During a longer gap one of the two members was stalled, which says nothing about the
+                    // link.
+                    isolation.unheard_for += gap.min(isolation.heartbeat_interval);
+                    isolation.is_isolated |= isolation.unheard_for >= isolation.timeout;
                 } else {
-                    isolation.misses = 0;
+                    isolation.unheard_for = Duration::ZERO;
                     isolation.is_isolated = false;
                 }
             }
@@ -108,7 +117,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
         if isolation.leads_in != raft.term {
             (isolation.leads_in, isolation.leads_since) = (raft.term, isolation.ticks);
             isolation.answered.clear();
-            isolation.misses = 0;
+            isolation.unheard_for = Duration::ZERO;
         }
         let answers = |id: &u64| {
             let last = isolation.answered.get(id);

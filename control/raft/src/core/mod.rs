@@ -17,6 +17,8 @@ mod isolation;
 mod pace;
 mod proposals;
 mod start;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -251,7 +253,7 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
                 let term = message.term;
                 let kind = message.get_msg_type();
                 let refused = message.reject;
-                self.update_isolation(&message);
+                self.update_isolation(now, &message);
                 if let Err(error) = self.raw.step(*message) {
                     tracing::debug!(%error, "message of another member not taken");
                 }
