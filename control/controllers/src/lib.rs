@@ -101,7 +101,7 @@ pub(crate) fn run_with(
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send + use<> {
     let caches = Arc::new(Caches::default());
-    let recorder = Recorder::new(clock.clone());
+    let recorder = Recorder::new(clock.clone(), config.metrics.dropped_events());
     let client =
         |name: &'static str| Client::new(name, api(name), caches.clone(), recorder.clone(), clock.clone());
     let graph = Arc::new(lifecycle::garbage::Graph::default());

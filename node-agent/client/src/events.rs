@@ -1,7 +1,6 @@
-//! Events, as shown by `kubectl describe`. A [`Correlator`] counts, combines and limits them. Best effort: an
-//! event that can't be written is dropped.
+//! Events, as shown by `kubectl describe`. An [`EventQueue`] filters and writes them.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -9,65 +8,74 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use kube::{
-    Api, Client, Resource as _,
+    Resource as _,
     api::{Patch, PatchParams, PostParams},
+    core::{Request, request},
 };
-use parking_lot::Mutex;
 use serde_json::json;
-use skiff_protocol::events::{Correlator, Occurrence, Severity, Write};
-use skiff_tasks::Tasks;
-use skiff_tasks::shares::{Backlog, Limits};
+use skiff_protocol::events::{Destination, EventQueue, Occurrence, Severity, Write, WriteError};
+use skiff_tasks::{Tasks, shares::Losses};
 use tracing::debug;
+
+use crate::connection::Transport;
 
 /// The component that events name as their source. It is "kubelet" because tools filter on that name.
 const COMPONENT: &str = "kubelet";
 
-/// The limit on queued events. Beyond it, the namespace with the most events loses one.
-///
-/// The kubelet's limit is 1,000. This one is higher, because short pods can start faster than their three
-/// events are written.
-const QUEUE: usize = 4096;
-/// The events of a namespace are written one at a time, so that their counts arrive in order.
-const WRITERS: Limits = Limits {
-    total: 4,
-    per_tenant: 1,
-};
+/// The unwritten events of a namespace at which its new pods wait.
+const MAX_LAG: usize = 128;
+/// The longest wait of a new pod, which matters if the server stores only a trickle of events.
+const MAX_START_DELAY: Duration = Duration::from_secs(60);
 
 /// Queues events for writing. Cheap to clone; never blocks.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Recorder {
-    /// Filters events before the queue, so that one object's flood does not crowd out the events of others.
-    correlator: Arc<Mutex<Correlator>>,
-    backlog: Arc<Backlog<QueuedEvent>>,
+    queue: Arc<EventQueue<QueuedEvent>>,
+    losses: Arc<Losses>,
+    transport: Arc<Transport>,
+    node: Arc<str>,
 }
 
-#[derive(Debug)]
+impl std::fmt::Debug for Recorder {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        formatter.debug_struct("Recorder").finish_non_exhaustive()
+    }
+}
+
 struct QueuedEvent {
+    transport: Arc<Transport>,
+    node: Arc<str>,
     about: ObjectReference,
     severity: Severity,
     reason: String,
-    write: Write,
 }
 
 impl Recorder {
-    /// Starts the writer. Needs a running tokio runtime.
-    pub(crate) fn start(client: Client, node: String, tasks: &Tasks) -> Self {
-        let backlog = Arc::new(Backlog::new(QUEUE, WRITERS));
-        let queued = Arc::clone(&backlog);
-        tasks.spawn(async move {
-            let client = &client;
-            let node = &node;
-            let write = |event| async move {
-                if let Err(error) = write(client, node, event).await {
-                    debug!(%error, "write an event");
-                }
-            };
-            queued.run(write).await;
-        });
+    /// Starts the writer on the runtime of `transport`.
+    pub(crate) fn start(transport: &Arc<Transport>, node: &str, tasks: &Tasks) -> Self {
+        let losses = Arc::<Losses>::default();
+        let queue = Arc::new(EventQueue::new(MAX_LAG, Arc::clone(&losses)));
+        let queued = Arc::clone(&queue);
+        let _entered = transport.runtime.enter();
+        tasks.spawn(async move { queued.run().await });
         Self {
-            correlator: Arc::default(),
-            backlog,
+            queue,
+            losses,
+            transport: Arc::clone(transport),
+            node: node.into(),
         }
+    }
+
+    /// Waits while the writer is far behind with the events of a namespace. A new pod calls this, so that
+    /// pods start no faster than their events are written. See [`EventQueue::reserve`].
+    pub async fn catch_up(&self, namespace: &str) {
+        // No room is held, because the node's limit on pods bounds the events of those that are starting.
+        let _ = tokio::time::timeout(MAX_START_DELAY, self.queue.reserve(namespace, 0)).await;
+    }
+
+    /// Returns the counts of dropped events.
+    pub fn losses(&self) -> &Losses {
+        &self.losses
     }
 
     /// Records an event about a pod or, with `field`, about a part of it (`spec.containers{web}`).
@@ -102,9 +110,7 @@ impl Recorder {
 
     /// Records an event about any object.
     pub fn record(&self, about: ObjectReference, severity: Severity, reason: &str, message: String) {
-        // The lock is held until the event is queued, so that counts are written in order.
-        let mut correlator = self.correlator.lock();
-        let Some(write) = correlator.observe(&Occurrence {
+        let occurrence = Occurrence {
             object: (&about.kind, &about.namespace, &about.name, &about.uid),
             namespace: about.namespace.as_deref().unwrap_or_default(),
             name: about.name.as_deref().unwrap_or_default(),
@@ -113,69 +119,81 @@ impl Recorder {
             reason,
             message: &message,
             at: Timestamp::now(),
-        }) else {
-            return;
         };
-        let namespace = about.namespace.clone().unwrap_or_default();
-        let event = QueuedEvent {
-            about,
+        self.queue.record(&occurrence, || QueuedEvent {
+            transport: Arc::clone(&self.transport),
+            node: Arc::clone(&self.node),
+            about: about.clone(),
             severity,
             reason: reason.into(),
-            write,
-        };
-        if let Some(dropped) = self.backlog.push(&namespace, event) {
-            debug!(reason = dropped.reason, "event dropped");
+        });
+    }
+}
+
+impl QueuedEvent {
+    /// Events about cluster-scoped objects live in `default`.
+    fn namespace(&self) -> &str {
+        self.about.namespace.as_deref().unwrap_or("default")
+    }
+
+    /// Sends the request that `build` makes for the Events of the namespace.
+    async fn send(
+        &self,
+        build: impl FnOnce(Request) -> Result<http::Request<Vec<u8>>, request::Error>,
+    ) -> Result<(), WriteError> {
+        let events = Request::new(Event::url_path(&(), Some(self.namespace())));
+        let request = build(events).map_err(|error| {
+            debug!(%error, "failed to build the request for an event");
+            WriteError::Status(http::StatusCode::BAD_REQUEST.as_u16())
+        })?;
+        match self.transport.send_once(request).await {
+            Ok((status, _)) if status.is_success() => Ok(()),
+            Ok((status, body)) => {
+                debug!(%status, answer = %String::from_utf8_lossy(&body), "the server did not take an event");
+                Err(WriteError::Status(status.as_u16()))
+            }
+            Err(error) => {
+                debug!(%error, "failed to send an event");
+                Err(WriteError::NoAnswer)
+            }
         }
     }
 }
 
-/// Updates the Event, or creates it if it is new or has expired.
-async fn write(client: &Client, node: &str, event: QueuedEvent) -> kube::Result<()> {
-    let Write {
-        name,
-        message,
-        count,
-        first,
-        last,
-    } = event.write;
-    let namespace = event.about.namespace.clone().unwrap_or_else(|| "default".into());
-    let api: Api<Event> = Api::namespaced(client.clone(), &namespace);
-    if count > 1 {
-        let body = json!({ "count": count, "lastTimestamp": Time(last), "message": message });
-        match api
-            .patch(&name, &PatchParams::default(), &Patch::Merge(body))
-            .await
-        {
-            Err(kube::Error::Api(status)) if status.code == 404 => {}
-            patched => return patched.map(drop),
-        }
-    }
-    let object = Event {
-        metadata: ObjectMeta {
-            name: Some(name),
-            namespace: Some(namespace),
-            ..ObjectMeta::default()
-        },
-        involved_object: event.about,
-        type_: Some(format!("{:?}", event.severity)),
-        reason: Some(event.reason),
-        message: Some(message),
-        first_timestamp: Some(Time(first)),
-        last_timestamp: Some(Time(last)),
-        count: Some(count),
-        source: Some(EventSource {
-            component: Some(COMPONENT.into()),
-            host: Some(node.into()),
-        }),
-        reporting_component: Some(COMPONENT.into()),
-        reporting_instance: Some(node.into()),
-        ..Event::default()
-    };
-    let body = serde_json::to_vec(&object).map_err(kube::Error::SerdeError)?;
-    let request = kube::core::Request::new(api.resource_url()).create(&PostParams::default(), body);
-    // The response repeats the Event, and is not decoded.
-    client
-        .request_text(request.map_err(kube::Error::BuildRequest)?)
+impl Destination for QueuedEvent {
+    async fn create(&self, write: &Write) -> Result<(), WriteError> {
+        self.send(|events| {
+            let object = Event {
+                metadata: ObjectMeta {
+                    name: Some(write.name.clone()),
+                    namespace: Some(self.namespace().into()),
+                    ..ObjectMeta::default()
+                },
+                involved_object: self.about.clone(),
+                type_: Some(format!("{:?}", self.severity)),
+                reason: Some(self.reason.clone()),
+                message: Some(write.message.clone()),
+                first_timestamp: Some(Time(write.first)),
+                last_timestamp: Some(Time(write.last)),
+                count: Some(write.count),
+                source: Some(EventSource {
+                    component: Some(COMPONENT.into()),
+                    host: Some(self.node.to_string()),
+                }),
+                reporting_component: Some(COMPONENT.into()),
+                reporting_instance: Some(self.node.to_string()),
+                ..Event::default()
+            };
+            let body = serde_json::to_vec(&object).map_err(request::Error::SerializeBody)?;
+            events.create(&PostParams::default(), body)
+        })
         .await
-        .map(drop)
+    }
+
+    async fn update(&self, write: &Write) -> Result<(), WriteError> {
+        let body =
+            json!({ "count": write.count, "lastTimestamp": Time(write.last), "message": write.message });
+        self.send(|events| events.patch(&write.name, &PatchParams::default(), &Patch::Merge(body)))
+            .await
+    }
 }

@@ -12,6 +12,7 @@ pub mod items;
 pub mod readiness;
 pub mod retry;
 mod servers;
+mod thread;
 
 use std::{
     fs::File,
@@ -30,6 +31,7 @@ use tokio::sync::{Notify, watch};
 pub use self::{address::AddressLookups, servers::FORWARDER_PORTS};
 use self::{
     address::{AddressFinder, host_and_port},
+    connection::Transport,
     events::Recorder,
     readiness::Readiness,
     servers::{NodeIdentity, Servers, ThisMachine, listen},
@@ -80,6 +82,7 @@ pub struct NodeContext {
     pub uplink: skiff_streaming::tunnel::Config,
     /// The streams for bulk data to and from other nodes.
     pub transfers: Arc<Transfers>,
+    transport: Arc<Transport>,
     config: Config,
     address_finder: AddressFinder,
     /// The node's local addresses; the first is the primary one.
@@ -107,6 +110,8 @@ impl NodeContext {
         )
         .context("listen for connections to the API servers")?;
         let cache = config.kubeconfig.with_file_name("servers");
+        let runtime = thread::start(tasks).await;
+        let runtime = runtime.context("start the thread of the API connection")?;
         let (servers, connector) = Servers::start(
             listener,
             authority(&server)?,
@@ -116,15 +121,16 @@ impl NodeContext {
                 lookups: config.lookups,
                 published: config.node_ip,
             },
+            &runtime,
             tasks,
         )
         .context("listen for connections to the API servers")?;
-        let transport = connector.transport(identity.tls(), tasks);
+        let transport = connector.transport(identity.tls(), &runtime, tasks);
         let client = transport.client();
         let uplink = connector.tunnel(identity.tls(), config.node_name.clone());
         let context = Arc::new(Self {
             name: config.node_name.clone(),
-            events: Recorder::start(client.clone(), config.node_name.clone(), tasks),
+            events: Recorder::start(&transport, &config.node_name, tasks),
             object: watch::Sender::new(None),
             readiness: Readiness::default(),
             forwarder: connector.address,
@@ -135,6 +141,7 @@ impl NodeContext {
             uplink,
             address_finder,
             host_ips: watch::Sender::new(host_ips),
+            transport: Arc::clone(&transport),
             port_file,
             client,
             config,
@@ -143,6 +150,15 @@ impl NodeContext {
         tasks.spawn(identity.run(transport, servers.authorities(), tasks.stop_token()));
         tasks.spawn(servers.follow(context.client.clone(), tasks.stop_token()));
         Ok(context)
+    }
+
+    /// Runs `work` until the stop on the thread of the API connection, where it waits for no work on pods. It
+    /// must neither block nor compute for long, and must use the client that it is given.
+    pub fn spawn_urgent<F>(&self, tasks: &Tasks, work: impl FnOnce(Client) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.transport.spawn_urgent(tasks, work);
     }
 
     /// Returns the file that is locked while this agent runs the forwarder.

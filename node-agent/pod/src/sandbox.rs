@@ -52,6 +52,12 @@ pub(crate) async fn create(
     leaving: &CancellationToken,
     listener: impl Fn(Notice) -> bool + Send + 'static,
 ) -> Result<(Arc<Handle>, Option<PodAddress>), SandboxError> {
+    let caught_up = context.node.events.catch_up(pod::namespace(pod));
+    tokio::select! {
+        biased;
+        () = caught_up => {}
+        () = leaving.cancelled() => return Err(SandboxError::PodEnded),
+    }
     runtime_class::handler(&context.node.client, pod).await?;
     let dirs = context.config.dirs.pod(pod);
     let spec = pod.spec.clone().unwrap_or_default();

@@ -80,7 +80,7 @@ pub struct Client {
     pub api: Arc<dyn Api>,
     pub caches: Arc<Caches>,
     clock: Clock,
-    pub(super) recorder: Recorder,
+    pub recorder: Recorder,
 }
 
 impl Client {

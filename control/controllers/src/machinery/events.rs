@@ -1,6 +1,6 @@
-//! Events (`kubectl describe`): recorded without waiting. A [`Correlator`] counts, combines and limits them.
+//! Events (`kubectl describe`): recorded without waiting. An [`EventQueue`] filters and writes them.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use k8s_openapi::{
     api::core::v1::{Event, EventSource, ObjectReference},
@@ -9,18 +9,18 @@ use k8s_openapi::{
 use parking_lot::Mutex;
 use serde_json::json;
 use skiff_formats::decode::Undecodable;
-use skiff_protocol::events::{Correlator, Occurrence, Severity, Write};
-use skiff_tasks::shares::{Backlog, Limits};
+use skiff_protocol::events::{Destination, EventQueue, Occurrence, Severity, Write, WriteError};
+use skiff_tasks::shares::{Losses, Reservation};
 use tokio_util::sync::CancellationToken;
 
 use super::{Client, Clock, Object, resource_of, seconds, waits::Waits};
-use crate::{Api, PatchKind};
+use crate::{Api, ApiError, PatchKind};
 
-/// The most Events that wait to be written. Beyond it the namespace with the most loses one, because Events
-/// must never slow their sender.
-const QUEUE_CAPACITY: usize = 4096;
-/// Events written at the same time.
-const WRITERS: Limits = Limits::new(16);
+/// The unwritten Events of a namespace at which the scheduler waits. It allows several full calls of bind.
+const MAX_LAG: usize = 2048;
+/// The longest wait for room. Behind a slow webhook, the other controllers alone may record a namespace's
+/// Events faster than they are stored, and its pods would never be bound.
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 /// Logs and counts an object that a controller skips, and writes its Event in the background.
 pub fn report_undecodable(api: &Arc<dyn Api>, object: Undecodable) {
@@ -58,8 +58,7 @@ impl<'a, T: Object> From<&'a T> for About<'a> {
 #[derive(Clone)]
 pub struct Recorder {
     pub(super) waits: Arc<Mutex<Waits>>,
-    backlog: Arc<Backlog<QueuedEvent>>,
-    correlator: Arc<Mutex<Correlator>>,
+    queue: Arc<EventQueue<QueuedEvent>>,
     clock: Clock,
 }
 
@@ -69,15 +68,13 @@ struct QueuedEvent {
     severity: Severity,
     reason: &'static str,
     component: &'static str,
-    write: Write,
 }
 
 impl Recorder {
-    /// A recorder; [`Recorder::run`] writes what it records.
-    pub fn new(clock: Clock) -> Self {
+    /// A recorder; [`Recorder::run`] writes what it records. Dropped Events are added to `losses`.
+    pub fn new(clock: Clock, losses: Arc<Losses>) -> Self {
         Self {
-            backlog: Arc::new(Backlog::new(QUEUE_CAPACITY, WRITERS)),
-            correlator: Arc::default(),
+            queue: Arc::new(EventQueue::new(MAX_LAG, losses)),
             waits: Arc::default(),
             clock,
         }
@@ -102,7 +99,7 @@ impl Recorder {
             (_, "TaintManagerEviction") => "taint-eviction-controller",
             (name, _) => name,
         };
-        let Some(write) = self.correlator.lock().observe(&Occurrence {
+        let occurrence = Occurrence {
             object: (component, object.kind, object.namespace, object.name, object.uid),
             namespace: object.namespace,
             name: object.name,
@@ -111,11 +108,9 @@ impl Recorder {
             reason,
             message: &message,
             at: self.clock.now(),
-        }) else {
-            return;
         };
         let text = |s: &str| (!s.is_empty()).then(|| s.to_owned());
-        let about = ObjectReference {
+        let about = || ObjectReference {
             api_version: text(&object.api_version),
             kind: text(object.kind),
             name: text(object.name),
@@ -124,57 +119,50 @@ impl Recorder {
             resource_version: text(object.resource_version),
             field_path: None,
         };
-        let event = QueuedEvent {
+        self.queue.record(&occurrence, || QueuedEvent {
             api: client.api.clone(),
-            about,
+            about: about(),
             severity,
             reason,
             component,
-            write,
-        };
-        if let Some(dropped) = self.backlog.push(object.namespace, event) {
-            tracing::debug!(reason = dropped.reason, "event dropped");
-        }
+        });
+    }
+
+    /// Waits until there is room for `count` more Events of a namespace, as [`EventQueue::reserve`] does.
+    /// Returns `None` after [`MAX_WAIT`].
+    pub async fn reserve(&self, namespace: &str, count: usize) -> Option<Reservation> {
+        let room = self.queue.reserve(namespace, count);
+        tokio::time::timeout(MAX_WAIT, room).await.ok()
     }
 
     /// Writes events until `stop`.
     pub async fn run(&self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.backlog.run(write)).await;
+        stop.run_until_cancelled(self.queue.run()).await;
     }
 }
 
-/// Updates the Event, or creates it if it is new or has expired.
-async fn write(event: QueuedEvent) {
-    let resource = resource_of::<Event>();
-    let namespace = namespace_of(&event.about);
-    let Write {
-        name,
-        message,
-        count,
-        last,
-        ..
-    } = &event.write;
-    let update = || async {
-        let patch = json!({"count": count, "lastTimestamp": seconds(*last), "message": message});
-        event
+impl Destination for QueuedEvent {
+    async fn create(&self, write: &Write) -> Result<(), WriteError> {
+        let object = json!(event_object(self, write));
+        let created = self.api.create(resource_of::<Event>(), object).await;
+        created.map(drop).map_err(write_error)
+    }
+
+    async fn update(&self, write: &Write) -> Result<(), WriteError> {
+        let resource = resource_of::<Event>();
+        let namespace = namespace_of(&self.about);
+        let patch =
+            json!({"count": write.count, "lastTimestamp": seconds(write.last), "message": write.message});
+        let patched = self
             .api
-            .patch(resource, namespace, name, "", PatchKind::Merge, &patch)
-            .await
-    };
-    // If the update fails, as it does for an Event that has expired, the Event is created again.
-    if *count > 1 && update().await.is_ok() {
-        return;
+            .patch(resource, namespace, &write.name, "", PatchKind::Merge, &patch);
+        patched.await.map(drop).map_err(write_error)
     }
-    // An Event always serialises.
-    let Ok(object) = serde_json::to_value(event_object(&event)) else {
-        return;
-    };
-    if let Err(error) = event.api.create(resource, object).await {
-        // Writes run in parallel, so an earlier occurrence may have created the Event just now.
-        if *count == 1 || update().await.is_err() {
-            tracing::debug!(%error, "event not written");
-        }
-    }
+}
+
+fn write_error(error: ApiError) -> WriteError {
+    tracing::debug!(%error, "event not written");
+    WriteError::Status(error.code)
 }
 
 /// Events about cluster-scoped objects live in `default`.
@@ -192,21 +180,21 @@ fn action(reason: &str) -> Option<&'static str> {
     }
 }
 
-fn event_object(event: &QueuedEvent) -> Event {
+fn event_object(event: &QueuedEvent, write: &Write) -> Event {
     Event {
         metadata: ObjectMeta {
-            name: Some(event.write.name.clone()),
+            name: Some(write.name.clone()),
             namespace: Some(namespace_of(&event.about).to_owned()),
             ..ObjectMeta::default()
         },
         involved_object: event.about.clone(),
         action: action(event.reason).map(str::to_owned),
         reason: Some(event.reason.to_owned()),
-        message: Some(event.write.message.clone()),
+        message: Some(write.message.clone()),
         type_: Some(format!("{:?}", event.severity)),
-        count: Some(event.write.count),
-        first_timestamp: Some(seconds(event.write.first)),
-        last_timestamp: Some(seconds(event.write.last)),
+        count: Some(write.count),
+        first_timestamp: Some(seconds(write.first)),
+        last_timestamp: Some(seconds(write.last)),
         source: Some(EventSource {
             component: Some(event.component.to_owned()),
             host: None,

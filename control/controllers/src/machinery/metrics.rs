@@ -5,15 +5,18 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
-    encoding::DescriptorEncoder,
+    encoding::{DescriptorEncoder, EncodeMetric as _},
     metrics::{
-        counter::Counter,
+        MetricType,
+        counter::{ConstCounter, Counter},
         family::Family,
         gauge::Gauge,
         histogram::{Histogram, exponential_buckets},
     },
     registry::Registry,
 };
+use skiff_protocol::events::DROPPED_HELP;
+use skiff_tasks::shares::Losses;
 
 type Name = [(&'static str, &'static str); 1];
 type Durations = Family<Name, Histogram, fn() -> Histogram>;
@@ -27,7 +30,24 @@ pub struct Metrics {
     waited: Durations,
     worked: Durations,
     panics: Family<Name, Counter>,
+    dropped_events: DroppedEvents,
     exported: MetricsExporter,
+}
+
+/// The collector of the Events that the controllers and the scheduler have dropped.
+#[derive(Clone, Debug, Default)]
+struct DroppedEvents(Arc<Losses>);
+
+impl Collector for DroppedEvents {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        let help = format!("{DROPPED_HELP}.");
+        let mut family =
+            encoder.encode_descriptor("skiff_events_dropped", &help, None, MetricType::Counter)?;
+        for (reason, count) in self.0.counts() {
+            ConstCounter::new(count).encode(family.encode_family(&[("reason", reason)])?)?;
+        }
+        Ok(())
+    }
 }
 
 /// The collector of [`Metrics::export`].
@@ -63,6 +83,7 @@ impl Default for Metrics {
             waited: durations(),
             worked: durations(),
             panics: Family::default(),
+            dropped_events: DroppedEvents::default(),
             exported: MetricsExporter::default(),
         }
     }
@@ -97,7 +118,13 @@ impl Metrics {
             "Panics that a controller recovered from",
             self.panics.clone(),
         );
+        registry.register_collector(Box::new(self.dropped_events.clone()));
         registry.register_collector(Box::new(self.exported.clone()));
+    }
+
+    /// Returns the counts of dropped Events, for the recorder of a leadership term.
+    pub(crate) fn dropped_events(&self) -> Arc<Losses> {
+        self.dropped_events.0.clone()
     }
 
     /// Serves a collector, in place of any other, until the result is dropped. A former leader thus reports

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use skiff_support::chain;
+use skiff_tasks::shares;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
@@ -26,6 +27,8 @@ const BATCH: usize = 256;
 pub struct BindOutcome {
     pods: Vec<(Arc<Pod>, String)>,
     results: Vec<Result<(), ApiError>>,
+    /// The room for the pods' Events.
+    _room: Option<shares::Reservation>,
 }
 
 /// The result of writing a reservation.
@@ -119,8 +122,10 @@ impl Work {
         }
     }
 
+    /// Binds pods of one namespace, of which there must be at least one.
     fn bind(&mut self, pods: Vec<(Arc<Pod>, String)>) {
         let api = self.client.api.clone();
+        let recorder = self.client.recorder.clone();
         let bindings = pods.iter().map(|(pod, node)| Binding {
             namespace: pod.namespace().to_owned(),
             name: pod.name().to_owned(),
@@ -129,8 +134,10 @@ impl Work {
         });
         let bindings: Vec<Binding> = bindings.collect();
         self.tasks.spawn(async move {
+            // Binding a batch is faster than writing its Events one by one.
+            let _room = recorder.reserve(&bindings[0].namespace, bindings.len()).await;
             let results = api.bind(&bindings).await;
-            WriteOutcome::Bound(BindOutcome { pods, results })
+            WriteOutcome::Bound(BindOutcome { pods, results, _room })
         });
     }
 

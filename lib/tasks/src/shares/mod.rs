@@ -8,12 +8,13 @@
 //! - A tenant that holds nothing does not wait for a slot to become free, because the holders may hang.
 //!
 //! [`Allowance`] and [`Cache`] share resources for which nobody waits. [`Staging`] shares the time of a loop
-//! that applies changes.
+//! that applies changes. [`Outbox`] is a backlog whose producers can wait for room.
 
 mod allowance;
 mod backlog;
 mod cache;
 mod limiter;
+mod outbox;
 mod staging;
 #[cfg(test)]
 mod tests;
@@ -23,6 +24,7 @@ pub use allowance::{Allowance, Charge};
 pub use backlog::Backlog;
 pub use cache::Cache;
 pub use limiter::{Limiter, Permit};
+pub use outbox::{Losses, Outbox, Outgoing, Reservation, WriteFailure};
 pub use staging::Staging;
 pub use turns::{Ticket, Turns};
 

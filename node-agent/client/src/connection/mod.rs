@@ -28,8 +28,11 @@ use kube::{
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use skiff_streaming::Duplex;
-use skiff_tasks::shares::{Limiter, Limits};
-use tokio::sync::Notify;
+use skiff_tasks::{
+    Tasks,
+    shares::{Limiter, Limits},
+};
+use tokio::{runtime::Handle, sync::Notify};
 use tower::{BoxError, ServiceExt as _, retry::Retry, service_fn};
 
 use self::http2::Connection;
@@ -51,6 +54,8 @@ pub struct Transport {
     address: SocketAddr,
     dial: Box<dyn Fn() -> Dialing + Send + Sync>,
     tls: Box<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,
+    /// The runtime that drives the connections, whichever one makes a request.
+    pub(crate) runtime: Handle,
     /// The connections that take new requests, oldest first.
     open: Mutex<Vec<Connection>>,
     /// Shares the permits for non-urgent requests among the namespaces that the requests are about.
@@ -61,7 +66,7 @@ pub struct Transport {
 
 impl Transport {
     /// Creates a transport without connecting. Each connection calls `dial` for a socket to the server at
-    /// `address`, and `tls` for the node's credentials.
+    /// `address`, and `tls` for the node's credentials. The connections run on the caller's runtime.
     pub fn new<S, F>(
         address: SocketAddr,
         dial: impl Fn() -> F + Send + Sync + 'static,
@@ -75,6 +80,7 @@ impl Transport {
             address,
             dial: Box::new(move || dial().map_ok(|socket| Box::new(socket) as _).boxed()),
             tls: Box::new(tls),
+            runtime: Handle::current(),
             open: Mutex::default(),
             permits: Limiter::new(Limits::new(MAX_REQUESTS)),
             unauthorized: Arc::default(),
@@ -102,6 +108,15 @@ impl Transport {
         Client::new(service, "default")
     }
 
+    /// Runs `work` until the stop on the connections' runtime, with a client that needs no other runtime.
+    pub(crate) fn spawn_urgent<F>(self: &Arc<Self>, tasks: &Tasks, work: impl FnOnce(Client) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let _entered = self.runtime.enter();
+        tasks.spawn_until_stop(work(self.client()));
+    }
+
     /// Sends later requests over a new connection. The present one closes when its last response has ended.
     pub(crate) fn reconnect(&self) {
         self.open.lock().clear();
@@ -112,23 +127,37 @@ impl Transport {
             true => None,
             false => Some(self.permits.acquire(namespace(request.uri())).await),
         };
-        let user_agent = HeaderValue::from_static(skiff_protocol::kubelet::user_agent());
-        request.headers_mut().insert(header::USER_AGENT, user_agent);
         if may_be_shared(request.uri()) {
             request
                 .headers_mut()
                 .insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
-        *request.uri_mut() = format!("https://{}{}", self.address, request.uri()).try_into()?;
+        self.address_to_server(&mut request)?;
         let transport = Arc::clone(&self);
         let once = service_fn(move |request| Arc::clone(&transport).send(request));
         let retried: BoxFuture<'static, _> =
             Box::pin(Retry::new(RetryPolicy::server_retry(), once).oneshot(request));
-        let response = retried.await?;
-        if response.status() == StatusCode::UNAUTHORIZED {
-            self.unauthorized.notify_one();
-        }
-        Ok(response)
+        retried.await
+    }
+
+    /// Sends a request without a permit and without retries, for a caller that limits and repeats its own
+    /// requests. Returns the status and the body of the response.
+    pub(crate) async fn send_once(
+        self: &Arc<Self>,
+        request: Request<Vec<u8>>,
+    ) -> Result<(StatusCode, bytes::Bytes), BoxError> {
+        let mut request = request.map(Body::from);
+        self.address_to_server(&mut request)?;
+        let (head, body) = Arc::clone(self).send(request).await?.into_parts();
+        Ok((head.status, body.collect().await?.to_bytes()))
+    }
+
+    /// Adds the server's address and the node's user agent to a request.
+    fn address_to_server(&self, request: &mut Request<Body>) -> Result<(), BoxError> {
+        let user_agent = HeaderValue::from_static(skiff_protocol::kubelet::user_agent());
+        request.headers_mut().insert(header::USER_AGENT, user_agent);
+        *request.uri_mut() = format!("https://{}{}", self.address, request.uri()).try_into()?;
+        Ok(())
     }
 
     async fn send(self: Arc<Self>, request: Request<Body>) -> Result<Response<ResponseBody>, BoxError> {
@@ -139,6 +168,9 @@ impl Transport {
             (slot, answer) = self.reserve().send(unsent).await?;
         }
         let response = answer.map_err(|error| error.into_error())?;
+        if response.status() == StatusCode::UNAUTHORIZED {
+            self.unauthorized.notify_one();
+        }
         let holding_slot = move |frame| {
             let _moved_in = &slot;
             frame
@@ -164,6 +196,7 @@ impl Transport {
             !connection.is_idle()
         });
         stream.unwrap_or_else(|| {
+            let _entered = self.runtime.enter();
             let connection = Connection::open((self.dial)(), &(self.tls)(), self.address.ip());
             let stream = connection.reserve();
             open.push(connection);

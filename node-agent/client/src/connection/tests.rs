@@ -72,6 +72,7 @@ async fn serve(
         );
         let chunks = match request.uri().path() {
             LEASE => stream::iter([Bytes::from(number.to_string())]).boxed(),
+            "/api/v1/namespaces/default/events" => stream::empty().boxed(),
             "/flood" => stream::repeat(Bytes::from_static(&[0; 16 << 10])).boxed(),
             "/quiet" => stream::pending().boxed(),
             _ => pending().await,
@@ -151,6 +152,41 @@ async fn a_lease_waits_neither_for_unread_responses_nor_for_slow_requests() {
         _ = join_all((0..100).map(|_| setup.get("/slow"))) => panic!("a slow request has ended"),
         connection = setup.renew() => assert_eq!(connection, "1"),
     }
+}
+
+/// The clock runs in this test, which has two threads.
+#[tokio::test]
+async fn a_lease_and_an_event_wait_neither_for_a_blocked_runtime_nor_for_its_requests() {
+    let tasks = skiff_tasks::Tasks::default();
+    let runtime = crate::thread::start(&tasks).await.unwrap();
+    let setup = {
+        let _entered = runtime.enter();
+        Setup::new(MAX_STREAMS)
+    };
+    // This runtime opens the connection, takes all permits, and then runs no task any more.
+    let _unread = setup.get(FLOOD).await.unwrap();
+    let _permits = join_all((0..MAX_REQUESTS).map(|_| setup.transport.permits.acquire("default"))).await;
+    let (report, answers) = std::sync::mpsc::channel();
+    let transport = Arc::clone(&setup.transport);
+    setup.transport.spawn_urgent(&tasks, |client| async move {
+        let lease = Request::get(LEASE).body(Vec::new()).unwrap();
+        let connection = client.request_text(lease).await.unwrap();
+        let event = Request::post("/api/v1/namespaces/default/events").body(Vec::new());
+        let (status, _) = transport.send_once(event.unwrap()).await.unwrap();
+        report.send((connection, status)).unwrap();
+    });
+    let answer = answers.recv_timeout(Duration::from_secs(60));
+    assert_eq!(answer, Ok(("1".into(), StatusCode::OK)));
+}
+
+#[test]
+fn the_thread_of_the_connection_ends_with_the_runtime_that_started_it() {
+    let tasks = skiff_tasks::Tasks::default();
+    let agent = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = agent.block_on(crate::thread::start(&tasks)).unwrap();
+    let task = runtime.spawn(pending::<()>());
+    drop(agent);
+    assert!(futures::executor::block_on(task).unwrap_err().is_cancelled());
 }
 
 #[tokio::test(start_paused = true)]

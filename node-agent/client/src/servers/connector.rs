@@ -8,7 +8,7 @@ use std::{future::ready, io, net::SocketAddr, sync::Arc};
 use rustls::pki_types::ServerName;
 use skiff_streaming::tunnel;
 use skiff_tasks::Tasks;
-use tokio::net::UnixStream;
+use tokio::{net::UnixStream, runtime::Handle};
 
 use super::{Servers, TlsSource, forward::forward};
 use crate::connection::Transport;
@@ -29,9 +29,10 @@ impl Connector {
         Ok(ours)
     }
 
-    /// Returns the transport of the API client. The transport reconnects when the server on this machine has
-    /// recovered.
-    pub(crate) fn transport(&self, tls: TlsSource, tasks: &Tasks) -> Arc<Transport> {
+    /// Returns the transport of the API client, whose connections `runtime` drives. The transport reconnects
+    /// when the server on this machine has recovered.
+    pub(crate) fn transport(&self, tls: TlsSource, runtime: &Handle, tasks: &Tasks) -> Arc<Transport> {
+        let _entered = runtime.enter();
         let connector = self.clone();
         let transport = Transport::new(
             self.address,

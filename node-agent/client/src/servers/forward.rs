@@ -163,6 +163,7 @@ mod tests {
                 lookups: crate::address::tests::LOOKUPS,
                 published: None,
             },
+            &tokio::runtime::Handle::current(),
             tasks,
         )
         .unwrap();

@@ -34,6 +34,7 @@ use skiff_support::AtomicFile;
 use skiff_tasks::Tasks;
 use tokio::{
     net::TcpListener,
+    runtime::Handle,
     sync::{Notify, watch},
 };
 use tokio_util::sync::CancellationToken;
@@ -80,12 +81,14 @@ pub(crate) struct Servers {
 impl Servers {
     /// Starts the forwarder on `listener`. `first` is the server of the kubeconfig; the other servers of the
     /// last run are read from `cache`. The returned connector reaches the forwarder without its port.
+    /// The probes run on `probing`, where a busy agent does not take its own delay for the server's.
     pub(crate) fn start(
         listener: std::net::TcpListener,
         first: String,
         cache: PathBuf,
         tls: TlsSource,
         machine: ThisMachine,
+        probing: &Handle,
         tasks: &Tasks,
     ) -> io::Result<(Arc<Self>, Connector)> {
         listener.set_nonblocking(true)?;
@@ -114,8 +117,8 @@ impl Servers {
         });
         let accepting = forward::accept(Arc::clone(&servers), listener);
         tasks.spawn_until_stop(accepting);
-        let probing = probe::run(Arc::clone(&servers));
-        tasks.spawn_until_stop(probing);
+        let _entered = probing.enter();
+        tasks.spawn_until_stop(probe::run(Arc::clone(&servers)));
         Ok((Arc::clone(&servers), Connector { servers, address }))
     }
 

@@ -309,6 +309,12 @@ impl Node for Streams {
             skiff_formats::decode::Metric::HELP,
             skipped.map(|(kind, count)| (vec![("kind", kind)], count)),
         );
+        let dropped = self.node.events.losses().counts();
+        metrics.counters(
+            "skiff_events_dropped_total",
+            skiff_protocol::events::DROPPED_HELP,
+            dropped.map(|(reason, count)| (vec![("reason", reason.to_owned())], count)),
+        );
         metrics.collector(self.volumes.stats().metrics());
         metrics.into_text()
     }

@@ -262,7 +262,7 @@ mod tests {
         let caches = Arc::new(Caches::default());
         caches.endpoints.written(&json!(endpoints)).unwrap();
         assert!(caches.endpoints.get_key(&endpoints.key()).is_some());
-        let recorder = Recorder::new(cluster.clock.clone());
+        let recorder = Recorder::new(cluster.clock.clone(), Arc::default());
         let controller = Controller::new(Client::new(MANAGER, api, caches, recorder, cluster.clock.clone()));
         controller.abandoned.lock().insert(endpoints.uid().to_owned());
         controller.reconcile(endpoints.key()).await.unwrap();

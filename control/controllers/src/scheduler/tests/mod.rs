@@ -327,6 +327,50 @@ async fn many_pods_are_spread_evenly_and_bound_in_few_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn more_pods_than_the_queue_of_events_holds_all_get_their_event() {
+    const PODS: usize = 4500;
+    let mut cluster = Cluster::new();
+    for number in 0..50 {
+        cluster.node(&format!("n{number}"), "16");
+    }
+    for number in 0..PODS {
+        cluster
+            .api
+            .put::<Pod>(pod(&format!("p{number}"), "1m", json!({})));
+    }
+    cluster.api.delay_writes("default", Duration::from_millis(10));
+    cluster.start();
+    // The clock is paused, so this time passes only when the controllers are idle.
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert_eq!(events(&cluster, "Scheduled").len(), PODS);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trickle_of_stored_events_delays_a_binding_for_at_most_a_minute() {
+    let mut cluster = Cluster::new();
+    for number in 0..30 {
+        cluster.node(&format!("n{number}"), "16");
+    }
+    for number in 0..2600 {
+        cluster
+            .api
+            .put::<Pod>(pod(&format!("p{number}"), "1m", json!({})));
+    }
+    cluster.api.delay_writes("default", Duration::from_secs(5));
+    cluster.start();
+    let waiting = || {
+        let all = cluster.api.all::<Pod>();
+        all.iter().filter(|pod| pods::node_name(pod).is_empty()).count()
+    };
+    tokio::time::sleep(Duration::from_secs(55)).await;
+    assert_ne!(waiting(), 0);
+    tokio::time::sleep(Duration::from_secs(15)).await;
+    assert_eq!(waiting(), 0);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn sampling_a_large_cluster_uses_every_node_and_honours_preferences() {
     let names: Vec<String> = (0..230).map(|number| format!("n{number:03}")).collect();
     let cluster = cluster(&names.iter().map(|name| (name.as_str(), "1")).collect::<Vec<_>>()).await;

@@ -14,7 +14,7 @@ use crate::{
 async fn a_pass_leaves_out_the_pods_of_a_namespace_that_has_used_its_time_and_takes_them_first_later() {
     let cluster = Cluster::new();
     let caches = Arc::new(Caches::default());
-    let recorder = Recorder::new(cluster.clock.clone());
+    let recorder = Recorder::new(cluster.clock.clone(), Arc::default());
     let client = Client::new(
         "test",
         cluster.api.clone(),

@@ -22,7 +22,7 @@ use crate::{
 async fn start(cluster: &Cluster) -> JoinSet<()> {
     let api: Arc<dyn Api> = cluster.api.clone();
     let caches = Arc::new(Caches::default());
-    let recorder = Recorder::new(cluster.clock.clone());
+    let recorder = Recorder::new(cluster.clock.clone(), Arc::default());
     let client = Client::new(
         "kube-scheduler",
         api.clone(),

@@ -219,7 +219,7 @@ async fn stale_caches_cause_no_second_attachment_and_no_detach() {
         "test",
         cluster.api.clone(),
         Arc::default(),
-        Recorder::new(cluster.clock.clone()),
+        Recorder::new(cluster.clock.clone(), Arc::default()),
         cluster.clock.clone(),
     );
     client.live::<Pod>("default", "b").await.unwrap();

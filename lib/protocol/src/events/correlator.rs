@@ -1,5 +1,4 @@
-//! Decides which Events a recorder writes, for the agent and the controllers. It does no I/O. The main path
-//! is [`Correlator::observe`].
+//! Decides which Events a recorder writes. The main path is [`Correlator::observe`].
 //!
 //! The rules and numbers are those of client-go's `tools/record`:
 //! - A repeated event raises the count of its Event object.
@@ -13,12 +12,6 @@ use std::hash::{BuildHasher as _, Hash, RandomState};
 
 use jiff::{SignedDuration, Timestamp};
 use skiff_tasks::shares::Cache;
-
-/// Annotation of a Warning whose writer follows the fault: the time until which the fault is taken to last
-/// unless the Event is renewed, or [`ENDED`].
-pub const LASTS_UNTIL: &str = "skiff.dev/lasts-until";
-/// The value of [`LASTS_UNTIL`] once the fault is gone.
-pub const ENDED: &str = "ended";
 
 /// The capacity of each cache. Keys are hashes, so an entry's size does not depend on names and messages.
 const CACHE_ENTRIES: usize = 4096;
