@@ -1,4 +1,4 @@
-//! Keeps calls that can block off the runtime's two threads, which renew the lease and run probes and DNS.
+//! Keeps calls that can block off the runtime's two threads, which run pod workers, probes and DNS.
 //!
 //! A call on a hung filesystem cannot be cancelled, and keeps its thread. So a caller either awaits
 //! [`blocking`] to its end, or, if it gives up and comes back, uses a [`Lane`] or [`on_path`]: later calls

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::{LEASE_SECONDS, REPORT_INTERVAL, images};
+use super::{REPORT_INTERVAL, images, lease::LEASE_SECONDS};
 use crate::config::Config;
 
 /// Returns the JSON document. `port` is that of the kubelet endpoint, or 0 if it is off.

@@ -6,6 +6,7 @@ mod earlier_releases;
 pub(crate) mod eviction;
 mod extended;
 pub(crate) mod images;
+mod lease;
 mod network;
 pub(crate) mod overlay;
 pub(crate) mod shutdown;
@@ -18,11 +19,8 @@ use anyhow::Context as _;
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::{
-        coordination::v1::{Lease, LeaseSpec},
-        core::v1::{Node, NodeSpec, NodeStatus},
-    },
-    apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference},
+    api::core::v1::{Node, NodeSpec, NodeStatus},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{
     Api,
@@ -42,16 +40,11 @@ use skiff_protocol::{
 };
 use skiff_tasks::Tasks;
 use skiff_traffic::NetworkStatus;
-use tokio::sync::watch;
+use tokio::{runtime::Handle, sync::watch};
 use tracing::{debug, info, warn};
 
 use self::taint::Taint;
 
-/// The renewal interval and the duration of the lease. Source: Kubernetes, "Nodes", heartbeats.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
-const LEASE_SECONDS: i32 = 40;
-/// Namespace of node leases.
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The status is sent at least this often.
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// The images and the host's routes are read this often.
@@ -93,7 +86,11 @@ impl Reporter {
         ));
         tasks.spawn_until_stop(earlier_releases::take_over_fields(Arc::clone(&reporter)));
         tasks.spawn_until_stop(watch_node(Arc::clone(&reporter)));
-        tasks.spawn_until_stop(keep_lease(reporter));
+        let name = reporter.node.name.clone();
+        let devices = reporter.devices.clone();
+        let agent = Handle::current();
+        let keep_lease = |client| lease::keep(client, name, agent, move || devices.recheck());
+        reporter.node.spawn_urgent(tasks, keep_lease);
     }
 }
 
@@ -328,83 +325,4 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
         Err(kube::Error::Api(answer)) if answer.code == 409 => api.get(name).await.context("get the Node"),
         other => other.context("create the Node"),
     }
-}
-
-async fn keep_lease(reporter: Arc<Reporter>) {
-    let api: Api<Lease> = Api::namespaced(reporter.node.client.clone(), LEASE_NAMESPACE);
-    let mut ticks = tokio::time::interval(RENEW_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut owned = false;
-    let mut is_failing = false;
-    loop {
-        ticks.tick().await;
-        reporter.devices.recheck();
-        // The client retries a 429 or 503 by itself, with pauses that grow beyond the node's grace period.
-        let renewed = tokio::time::timeout(RENEW_INTERVAL, renew(&reporter, &api, &mut owned)).await;
-        if let Err(error) = renewed.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-            warn!(error = format!("{error:#}"), "failed to renew the node lease");
-            owned = false;
-            is_failing = true;
-            // The namespace may be seconds away on a new cluster; heartbeats must not wait a whole period.
-            ticks.reset_after(skiff_support::backoff::jittered(Duration::from_secs(2)));
-        } else if std::mem::take(&mut is_failing) {
-            // After an outage, all nodes would otherwise keep renewing in the same second.
-            ticks.reset_after(RENEW_INTERVAL.mul_f64(rand::random()));
-        }
-    }
-}
-
-/// Renews the lease, creating it if needed. The Node owns it, so that both are deleted together. On a new
-/// cluster the lease may precede the Node, and gets its owner later.
-async fn renew(reporter: &Reporter, api: &Api<Lease>, owned: &mut bool) -> anyhow::Result<()> {
-    let name = &reporter.node.name;
-    let now = MicroTime(Timestamp::now());
-    let mut owner = None;
-    let mut exists = true;
-    if !*owned {
-        let nodes: Api<Node> = Api::all(reporter.node.client.clone());
-        let node = nodes.get_opt(name).await.context("get the Node")?;
-        owner = node.map(|node| {
-            vec![OwnerReference {
-                api_version: "v1".into(),
-                kind: "Node".into(),
-                name: name.clone(),
-                uid: node.metadata.uid.unwrap_or_default(),
-                ..OwnerReference::default()
-            }]
-        });
-        exists = api.get_opt(name).await.context("get the lease")?.is_some();
-    }
-    let is_owned = owner.is_some();
-    if exists {
-        let mut body = json!({ "spec": {
-            "holderIdentity": name, "leaseDurationSeconds": LEASE_SECONDS, "renewTime": now,
-        } });
-        if let Some(owner) = owner {
-            body["metadata"] = json!({ "ownerReferences": owner });
-        }
-        api.patch(name, &PatchParams::default(), &Patch::Merge(body))
-            .await
-            .context("patch the lease")?;
-    } else {
-        let lease = Lease {
-            metadata: ObjectMeta {
-                name: Some(name.clone()),
-                namespace: Some(LEASE_NAMESPACE.into()),
-                owner_references: owner,
-                ..ObjectMeta::default()
-            },
-            spec: Some(LeaseSpec {
-                holder_identity: Some(name.clone()),
-                lease_duration_seconds: Some(LEASE_SECONDS),
-                renew_time: Some(now),
-                ..LeaseSpec::default()
-            }),
-        };
-        api.create(&PostParams::default(), &lease)
-            .await
-            .context("create the lease")?;
-    }
-    *owned |= is_owned;
-    Ok(())
 }

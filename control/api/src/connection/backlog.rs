@@ -110,7 +110,8 @@ pub(crate) fn attach(response: &mut Response<Body>, reservation: Reservation) {
     response.extensions_mut().insert(Backlog::new(reservation, None));
 }
 
-/// Counts a response against a budget. A list waits for room; any other request has done so before it ran.
+/// Counts a response against a budget. With `is_list` a large response waits for room among the lists; any
+/// other request has waited before it ran.
 ///
 /// # Errors
 /// 429 if there is no room for a list.

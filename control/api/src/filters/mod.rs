@@ -130,9 +130,10 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
             hold.engage(&call.budget)?;
         }
         let budget = call.budget.clone();
+        // A list waits once its size is known. So does a node's lease, which is normally too small to wait.
+        let waits_by_size = info.verb == "list" || call.is_for_own_lease();
         match (info.verb, &*info.subresource) {
-            // A list waits once its size is known.
-            ("list", _) => {}
+            _ if waits_by_size => {}
             ("watch", _) | (_, "log" | "proxy") => budget.room(Pool::Streams).await?,
             _ => budget.room(Pool::Responses).await?,
         }
@@ -151,7 +152,7 @@ async fn respond(app: Arc<App>, request: Request<Incoming>, peer: &Peer, hold: &
             Some(response) => response,
             None => router::route(&app, call, member).await?,
         };
-        backlog::charge(&mut response, &budget, info.verb == "list").await?;
+        backlog::charge(&mut response, &budget, waits_by_size).await?;
         Ok(response)
     };
     let answered = app.strangers.serve(&sender, pin!(work)).await;

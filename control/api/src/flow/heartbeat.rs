@@ -15,6 +15,17 @@ pub(super) enum Seat {
     Node(String),
 }
 
+impl Call {
+    /// Whether a node reads or renews its own lease.
+    pub(crate) fn is_for_own_lease(&self) -> bool {
+        let info = &self.info;
+        self.user.node().is_some_and(|node| *node == *info.name)
+            && matches!(info.verb, "get" | "patch" | "update")
+            && &*info.namespace == "kube-node-lease"
+            && (self.row.as_ref()).is_some_and(|resource| resource.is("coordination.k8s.io", "leases"))
+    }
+}
+
 /// The occupied seats.
 #[derive(Clone, Default)]
 pub(super) struct Seats(Arc<Mutex<HashSet<Seat>>>);
@@ -25,9 +36,8 @@ impl Seats {
         let info = &call.info;
         let resource = call.row.as_ref()?;
         let node = call.user.node().filter(|node| **node == *info.name)?;
-        let is_lease = resource.is("coordination.k8s.io", "leases") && &*info.namespace == "kube-node-lease";
         let seat = match info.verb {
-            "get" | "patch" | "update" if is_lease => Seat::Lease(node.to_owned()),
+            _ if call.is_for_own_lease() => Seat::Lease(node.to_owned()),
             "get" if resource.is("", "nodes") => Seat::Node(node.to_owned()),
             _ => return None,
         };

@@ -56,6 +56,15 @@ const TLS_BUFFER: usize = 64 << 10;
 /// Limit on the bytes that the kernel has yet to send to a node. On a slow link, the answer to a heartbeat
 /// queues behind them.
 const NODE_UNSENT: u32 = 32 << 10;
+/// The flow-control window for the body of a node's request.
+const NODE_STREAM_WINDOW: u32 = 128 << 10;
+// A subscription to endpoints may be as large as any body, and the agent gives it 15 s. That must be enough
+// at a round trip of half a second.
+const _: () = assert!(crate::request::body::LIMIT / NODE_STREAM_WINDOW as usize <= 24);
+/// The flow-control window of a node's connection. A request that waits for seats leaves its body unread. The
+/// window covers an agent's 16 ordinary requests, its Events, which are small, and its few urgent requests,
+/// so those cannot keep the body of a heartbeat from being sent.
+const NODE_CONNECTION_WINDOW: u32 = 32 * NODE_STREAM_WINDOW;
 /// Pause after an accept that failed, or found too few descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// File descriptors reserved for the store, which needs one for its next file, and for this server's outgoing
@@ -245,6 +254,12 @@ async fn serve(stream: BoxStream, remote: Arc<Peer>, slot: Option<Slot>, app: Ar
         .initial_stream_window_size(HTTP2_WINDOW)
         .max_header_list_size(HTTP2_HEADERS)
         .keep_alive_interval(Duration::from_secs(30));
+    if key.is_node() {
+        builder
+            .http2()
+            .initial_stream_window_size(NODE_STREAM_WINDOW)
+            .initial_connection_window_size(NODE_CONNECTION_WINDOW);
+    }
     // The socket keeps the connection's place in its tenant's budget, also once it is upgraded.
     let socket = holding(stream, activity.clone());
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(socket), service);

@@ -5,18 +5,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use http::{Request, Response};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::{BodyExt as _, Full};
 use hyper::{body::Incoming, client::conn::http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use serde_json::json;
+use serde_json::{Value, json};
 use skiff_api::Timeouts;
 use tokio::{task::JoinHandle, time::timeout};
 
-use super::{DEFAULT, create, grant};
+use super::{DEFAULT, create, grant, named};
 use crate::support::{Client, Cluster, eventually};
 
 /// An HTTP/2 connection that takes 16 KiB of each response, and no more until that is read.
-struct Connection(http2::SendRequest<Empty<Bytes>>, JoinHandle<hyper::Result<()>>);
+struct Connection(http2::SendRequest<Full<Bytes>>, JoinHandle<hyper::Result<()>>);
 
 impl Connection {
     #[expect(
@@ -32,7 +32,14 @@ impl Connection {
     }
 
     async fn get(&self, path: &str) -> anyhow::Result<Response<Incoming>> {
-        let request = Request::get(format!("https://127.0.0.1{DEFAULT}/{path}")).body(Empty::new())?;
+        let request = Request::get(format!("https://127.0.0.1{DEFAULT}/{path}")).body(Full::default())?;
+        Ok(self.0.clone().send_request(request).await?)
+    }
+
+    async fn patch(&self, path: &str, patch: &Value) -> anyhow::Result<Response<Incoming>> {
+        let request = Request::patch(format!("https://127.0.0.1{path}"))
+            .header("content-type", "application/merge-patch+json")
+            .body(patch.to_string().into())?;
         Ok(self.0.clone().send_request(request).await?)
     }
 }
@@ -108,6 +115,47 @@ async fn unread_lists_objects_and_watches_fill_only_their_own_pool() -> anyhow::
         })
         .await?;
     }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lease_waits_neither_for_its_nodes_unread_responses_nor_for_its_unread_requests()
+-> anyhow::Result<()> {
+    const NODE: &str = "system:node:a";
+    const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+    let (cluster, _) = tenants(Duration::from_secs(600)).await?;
+    let admin = cluster.admin()?;
+    create(&admin, LEASES, named("a")).await?;
+    let rule = json!({"verbs": ["*"], "apiGroups": [""], "resources": ["configmaps"]});
+    grant(&admin, NODE, NODE, rule).await?;
+    let node = cluster.client(Some(&cluster.identity(NODE, &["system:nodes"])?))?;
+    let large = format!("{DEFAULT}/configmaps/large");
+    eventually("the role applies", async || {
+        Ok(node.get(&large).await?.code == 200)
+    })
+    .await?;
+
+    let connection = Connection::open(&node).await?;
+    let mut unread = Vec::new();
+    for _ in 0..(64_usize << 20).div_ceil(1_000_400) {
+        unread.push(connection.get("configmaps/large").await?);
+    }
+    // Thirty-two writes wait for the full pool with their bodies unread, once the thirty-third is refused.
+    // An agent has at most 16 large ones under way, beside its Events.
+    let patches = [200_000, 5_000].map(|size| json!({"data": {"text": "x".repeat(size)}}));
+    let write = |number: usize| connection.patch(&large, &patches[usize::from(number >= 16)]);
+    let mut writes: FuturesUnordered<_> = (0..33).map(write).collect();
+    assert_eq!(writes.next().await.unwrap()?.status(), 429);
+
+    let lease = format!("{LEASES}/a");
+    let renewal = json!({"spec": {"holderIdentity": "a"}});
+    tokio::select! {
+        biased;
+        write = writes.next() => panic!("the lease has waited for {write:?}"),
+        renewed = connection.patch(&lease, &renewal) => assert_eq!(renewed?.status(), 200),
+    }
+    drop((writes, unread));
     cluster.stop().await;
     Ok(())
 }
