@@ -177,8 +177,6 @@ impl Strategy for Job {
 
 /// Defaults the parts of a JobSpec that are also defaulted inside a CronJob.
 pub(super) fn default_nested(spec: &mut Value) {
-    // An alpha field. Kubernetes drops it while its feature gate is off.
-    remove(spec, "scheduling");
     for rule in list_mut(spec, "podFailurePolicy.rules") {
         for pattern in list_mut(rule, "onPodConditions") {
             set_default_text(pattern, "status", "True");

@@ -84,7 +84,9 @@ fn a_gap_is_found_wherever_it_is_used_and_only_when_it_is_new() {
     for gap in gaps::all() {
         for (index, subject) in gap.subjects.iter().enumerate() {
             for owner in examples(gap, index) {
-                for (resource, path, object) in everywhere(*subject, &owner) {
+                for (resource, path, mut object) in everywhere(*subject, &owner) {
+                    // Admission sees the defaulted object, so a field that defaulting drops gets no verdict.
+                    resource.strategy.default(&mut object);
                     for old in [None, Some(&json!({}))] {
                         let found = findings_of(gap, resource, &object, old);
                         let is_found = found.iter().any(|finding| finding.field.starts_with(&path));
