@@ -59,8 +59,14 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
         }
     }
     let data = dir.join("..data");
+    let tops: BTreeSet<&str> = files
+        .keys()
+        .map(|path| path.split('/').next().unwrap_or(path))
+        .collect();
+    // A write can end between the switch of `..data` and the creation of the links to it.
+    let is_linked = tops.iter().all(|top| dir.join(top).symlink_metadata().is_ok());
     // Files that cannot be read are rewritten. They are only a copy of objects in the API.
-    if data.is_symlink() && holds_exactly(&data, files) {
+    if is_linked && data.is_symlink() && holds_exactly(&data, files) {
         return Ok(());
     }
     // A write that keeps failing would otherwise leave one directory for each attempt.
@@ -90,10 +96,6 @@ pub(super) fn write(dir: &Path, files: &Files, group: Option<u32>) -> io::Result
     let link = dir.join("..data_tmp");
     symlink(&name, &link)?;
     fs::rename(&link, &data)?;
-    let tops: BTreeSet<&str> = files
-        .keys()
-        .map(|path| path.split('/').next().unwrap_or(path))
-        .collect();
     for top in &tops {
         let visible = dir.join(top);
         // After any other error than a missing name, the creation fails too.
@@ -197,6 +199,16 @@ mod tests {
         }
         write(dir.path(), &[file("b")].into(), None).expect("write");
         assert_eq!(count(), clean);
+    }
+
+    #[test]
+    fn a_write_that_ended_before_its_links_is_completed() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+        let files = [("a".to_owned(), File::new(b"text".to_vec(), 0o644))].into();
+        write(dir.path(), &files, None).expect("write");
+        fs::remove_file(dir.path().join("a")).expect("remove");
+        write(dir.path(), &files, None).expect("write");
+        assert_eq!(fs::read_to_string(dir.path().join("a")).expect("read"), "text");
     }
 
     #[test]
