@@ -31,7 +31,7 @@ use skiff_raft::{
     Transport,
     eraftpb::{Message, MessageType},
 };
-use skiff_store::Store;
+use skiff_store::{Store, key};
 use skiff_support::Backoff;
 use skiff_tasks::{Failure, Tasks};
 use tokio::sync::{mpsc, watch};
@@ -412,7 +412,7 @@ impl TunnelLocations {
         for id in known.into_iter().chain(candidates) {
             match peers.open_node(id, node).await {
                 Ok(stream) => {
-                    self.0.lock().insert(node.to_owned(), id);
+                    self.remember(peers, node, id);
                     return Some(stream);
                 }
                 Err(error) => {
@@ -422,6 +422,18 @@ impl TunnelLocations {
         }
         self.0.lock().remove(node);
         None
+    }
+
+    /// Caches a location. Before the map grows, it drops the locations of deleted Nodes.
+    fn remember(&self, peers: &Peers, node: &str, member: u64) {
+        let mut locations = self.0.lock();
+        if locations.len() == locations.capacity()
+            && !locations.contains_key(node)
+            && let Some(store) = peers.store.get()
+        {
+            locations.retain(|node, _| store.get(&key::object("", "nodes", "", node)).is_some());
+        }
+        locations.insert(node.to_owned(), member);
     }
 }
 

@@ -15,7 +15,7 @@ use rand::RngExt;
 use skiff_tasks::shares::{Limits, Turns};
 use tokio::{sync::Notify, time::Instant};
 
-use super::{Key, metrics::QueueMetrics};
+use super::{Key, metrics::QueueMetrics, runner::RESYNC};
 
 const BACKOFF_START: Duration = Duration::from_millis(10);
 const BACKOFF_CAP: Duration = Duration::from_secs(60);
@@ -24,6 +24,12 @@ const PAUSE_PER_OBJECT: Duration = Duration::from_micros(100);
 /// Runs that read fewer objects have no pause.
 const PACED_FROM: u32 = 200;
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// Returns the time of a delayed run. A delay above [`RESYNC`] is shortened, and the run must ask for the
+/// rest. Otherwise the key of a deleted object would stay until its time, which may be years away.
+fn due_after(delay: Duration) -> Instant {
+    Instant::now() + delay.min(RESYNC)
+}
 
 pub trait QueueKey: Clone + Eq + Hash {
     /// Returns the namespace whose share of the workers the key uses. All keys without one have a single
@@ -147,7 +153,7 @@ impl<K: QueueKey> Queue<K> {
 
     /// Asks for a run of `key` after `delay`, or earlier if that was asked for already.
     pub fn add_after(&self, key: K, delay: Duration) {
-        self.state.lock().add_at(key, Instant::now() + delay);
+        self.state.lock().add_at(key, due_after(delay));
         self.changed.notify_one();
     }
 
@@ -206,7 +212,7 @@ impl<K: QueueKey> Queue<K> {
         let mut state = self.state.lock();
         state.failures.remove(&key);
         if let Some(delay) = again {
-            state.add_at(key.clone(), Instant::now() + delay);
+            state.add_at(key.clone(), due_after(delay));
         }
         state.finish(key);
         drop(state);
@@ -337,6 +343,19 @@ mod tests {
         }
         assert_eq!((queue.next().await, start.elapsed().as_secs()), ("small", 0));
         assert_eq!((queue.next().await, start.elapsed().as_secs()), ("large", 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_key_of_a_deleted_object_does_not_stay_for_its_delay() {
+        let queue = Queue::default();
+        let start = Instant::now();
+        queue.add_after("a", 1000 * RESYNC);
+        assert_eq!((queue.next().await, start.elapsed()), ("a", RESYNC));
+        queue.done("a", Some(Duration::MAX));
+        assert_eq!((queue.next().await, start.elapsed()), ("a", 2 * RESYNC));
+        queue.done("a", None);
+        let state = queue.state.lock();
+        assert!(state.later.is_empty() && state.due.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

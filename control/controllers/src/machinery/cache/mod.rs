@@ -555,6 +555,7 @@ impl<T: Object> State<T> {
     }
 
     fn remove(&mut self, key: &Key) -> Option<Arc<T>> {
+        self.unconfirmed.remove(key);
         let (key, entry) = self.objects.remove_entry(key)?;
         let old = entry.take_decoded()?;
         self.indexes.update(&key, Some(&old), None);

@@ -36,6 +36,14 @@ fn own_writes_are_seen_at_once_and_by_owner() {
 }
 
 #[test]
+fn a_write_that_the_watch_never_shows_is_forgotten_with_its_object() {
+    let cache = Cache::<Pod>::default();
+    cache.written(&pod("a", "1", 5, None)).unwrap();
+    cache.forget(&Key::new("d", "a"), "1");
+    assert!(cache.state.read().unconfirmed.is_empty());
+}
+
+#[test]
 fn an_owner_reference_does_not_reach_into_another_namespace() {
     let cache = Cache::<Pod>::default();
     let mut foreign = pod("b", "2", 2, Some("o"));
