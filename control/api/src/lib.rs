@@ -47,6 +47,7 @@ mod request;
 mod response;
 mod router;
 mod selector;
+mod series;
 pub mod server;
 mod sleep;
 pub mod status;

@@ -5,13 +5,13 @@ use std::{borrow::Cow, fmt, sync::Arc, time::Duration};
 use parking_lot::RwLock;
 use prometheus_client::{
     encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder},
-    metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
+    metrics::{counter::Counter, gauge::Gauge, histogram::Histogram},
     registry::Registry as Prometheus,
 };
 use skiff_resources::Resource;
 use skiff_store::StoreStats;
 
-use crate::request::RequestInfo;
+use crate::{request::RequestInfo, series::LiveFamily};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct RequestLabels {
@@ -54,9 +54,9 @@ pub(crate) struct Metrics {
 
 struct Inner {
     prometheus: RwLock<Prometheus>,
-    requests: Family<RequestLabels, Counter>,
-    durations: Family<DurationLabels, Histogram, fn() -> Histogram>,
-    watches: Family<WatchLabels, Gauge>,
+    requests: LiveFamily<RequestLabels, Counter>,
+    durations: LiveFamily<DurationLabels, Histogram>,
+    watches: LiveFamily<WatchLabels, Gauge>,
     store: [Gauge; STORE_GAUGES.len()],
 }
 
@@ -113,13 +113,23 @@ impl Drop for WatchGuard {
     }
 }
 
-impl Default for Metrics {
-    fn default() -> Self {
+impl Metrics {
+    /// `served` returns the resources with a plural that are served now. A series ends with its resource.
+    pub(crate) fn new(served: impl Fn(&str) -> Vec<Arc<Resource>> + Clone + Send + Sync + 'static) -> Self {
         let mut prometheus = Prometheus::default();
-        let requests = Family::default();
-        let histogram: fn() -> Histogram = || Histogram::new(BUCKETS);
-        let durations = Family::new_with_constructor(histogram);
-        let watches = Family::default();
+        let rows = served.clone();
+        let requests = LiveFamily::new(Counter::default, move |of: &RequestLabels| {
+            let is_meant = |row: &Arc<Resource>| row.group == of.group && row.version == of.version;
+            of.resource.is_empty() || rows(&of.resource).iter().any(is_meant)
+        });
+        let rows = served.clone();
+        let histogram = || Histogram::new(BUCKETS);
+        let durations = LiveFamily::new(histogram, move |of: &DurationLabels| {
+            of.resource.is_empty() || !rows(&of.resource).is_empty()
+        });
+        let watches = LiveFamily::new(Gauge::default, move |of: &WatchLabels| {
+            served(&of.resource).iter().any(|row| row.group == of.group)
+        });
         prometheus.register(
             "apiserver_request",
             "Requests by verb, resource and HTTP code",
@@ -151,9 +161,7 @@ impl Default for Metrics {
             }),
         }
     }
-}
 
-impl Metrics {
     /// Records an answered request. Only existing resources and subresources become labels, so clients cannot
     /// create series.
     pub(crate) fn answered(&self, info: &RequestInfo, row: Option<&Resource>, code: u16, took: Duration) {
@@ -164,17 +172,15 @@ impl Metrics {
         let mut subresources = row.into_iter().flat_map(|row| row.subresources);
         let subresource = subresources.find(|known| known.name == info.subresource);
         let subresource = subresource.map_or("", |known| known.name);
-        self.inner
-            .requests
-            .get_or_create(&RequestLabels {
-                verb,
-                group,
-                version,
-                resource: resource.clone(),
-                subresource,
-                code,
-            })
-            .inc();
+        let labels = RequestLabels {
+            verb,
+            group,
+            version,
+            resource: resource.clone(),
+            subresource,
+            code,
+        };
+        self.inner.requests.with(labels, Counter::inc);
         if info.verb != "watch" {
             let labels = DurationLabels {
                 verb,
@@ -183,8 +189,7 @@ impl Metrics {
             };
             self.inner
                 .durations
-                .get_or_create(&labels)
-                .observe(took.as_secs_f64());
+                .with(labels, |series| series.observe(took.as_secs_f64()));
         }
     }
 
@@ -193,7 +198,7 @@ impl Metrics {
             group: resource.group.clone(),
             resource: resource.plural.clone(),
         };
-        let gauge = self.inner.watches.get_or_create_owned(&labels);
+        let gauge = self.inner.watches.with(labels, Gauge::clone);
         gauge.inc();
         WatchGuard(gauge)
     }
@@ -223,7 +228,10 @@ mod tests {
 
     #[test]
     fn clients_make_up_no_series() {
-        let metrics = Metrics::default();
+        let metrics = Metrics::new(|plural| {
+            let rows = skiff_resources::table().iter();
+            rows.filter(|row| row.plural == plural).cloned().collect()
+        });
         for (plural, subresource) in [("pods", "log"), ("pods", "made-up"), ("invented", "status")] {
             let path = format!("/api/v1/namespaces/a/{plural}/b/{subresource}");
             let info = RequestInfo::parse(&Method::GET, &path, &Query::parse(""));

@@ -99,6 +99,13 @@ impl Config {
         }
     }
 
+    /// Whether a FlowSchema of this name is in effect, and leads to this level.
+    pub fn has(&self, name: &str, level: &str) -> bool {
+        self.schemas
+            .iter()
+            .any(|schema| schema.name == name && schema.level == level)
+    }
+
     /// Returns the first FlowSchema that matches.
     pub fn classify(&self, user: &User, info: &RequestInfo) -> Option<&Arc<Schema>> {
         let matches = |schema: &&Arc<Schema>| schema.rules.iter().any(|rule| rule.matches(user, info));

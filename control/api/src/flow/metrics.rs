@@ -2,6 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
@@ -9,29 +10,35 @@ use prometheus_client::{
     metrics::{
         MetricType,
         counter::Counter,
-        family::Family,
         histogram::{Histogram, exponential_buckets},
     },
 };
 
-use super::{config::Schema, seats::Seats};
-use crate::storage::Storage;
+use super::{
+    config::{Config, Schema},
+    seats::Seats,
+};
+use crate::{series::LiveFamily, storage::Storage};
 
 type Labels<const N: usize> = [(&'static str, String); N];
 
 pub(super) struct Metrics {
-    dispatched: Family<Labels<2>, Counter>,
-    rejected: Family<Labels<3>, Counter>,
-    waited: Family<Labels<2>, Histogram, fn() -> Histogram>,
+    dispatched: LiveFamily<Labels<2>, Counter>,
+    rejected: LiveFamily<Labels<3>, Counter>,
+    waited: LiveFamily<Labels<2>, Histogram>,
 }
 
 impl Metrics {
-    pub fn register(storage: &Storage, seats: Arc<Mutex<Seats>>) -> Self {
-        let histogram: fn() -> Histogram = || Histogram::new(exponential_buckets(0.001, 4.0, 8));
+    pub fn register(
+        storage: &Storage,
+        config: &Arc<ArcSwapOption<Config>>,
+        seats: Arc<Mutex<Seats>>,
+    ) -> Self {
+        let histogram = || Histogram::new(exponential_buckets(0.001, 4.0, 8));
         let metrics = Self {
-            dispatched: Family::default(),
-            rejected: Family::default(),
-            waited: Family::new_with_constructor(histogram),
+            dispatched: by_schema(config, Counter::default),
+            rejected: by_schema(config, Counter::default),
+            waited: by_schema(config, histogram),
         };
         storage.register_metrics(|registry| {
             let registry = registry.sub_registry_with_prefix("apiserver_flowcontrol");
@@ -50,27 +57,39 @@ impl Metrics {
                 "Time in a queue, of the requests that had to wait",
                 metrics.waited.clone(),
             );
-            registry.register_collector(Box::new(Gauges(seats)));
+            registry.register_collector(Box::new(Gauges(seats, config.clone())));
         });
         metrics
     }
 
     pub fn dispatched(&self, schema: &Schema) {
-        self.dispatched.get_or_create(&labels(schema)).inc();
+        self.dispatched.with(labels(schema), Counter::inc);
     }
 
     pub fn rejected(&self, schema: &Schema, reason: &str) {
         let [schema, level] = labels(schema);
         self.rejected
-            .get_or_create(&[schema, level, ("reason", reason.into())])
-            .inc();
+            .with([schema, level, ("reason", reason.into())], Counter::inc);
     }
 
     pub fn waited(&self, schema: &Schema, time: Duration) {
         self.waited
-            .get_or_create(&labels(schema))
-            .observe(time.as_secs_f64());
+            .with(labels(schema), |series| series.observe(time.as_secs_f64()));
     }
+}
+
+/// Returns a family whose first labels are those of [`labels`], and whose series end with their FlowSchema.
+fn by_schema<const N: usize, M>(
+    config: &Arc<ArcSwapOption<Config>>,
+    new: fn() -> M,
+) -> LiveFamily<Labels<N>, M> {
+    let config = config.clone();
+    LiveFamily::new(new, move |labels: &Labels<N>| {
+        let config = config.load();
+        config
+            .as_ref()
+            .is_some_and(|config| config.has(&labels[0].1, &labels[1].1))
+    })
 }
 
 fn labels(schema: &Schema) -> Labels<2> {
@@ -81,7 +100,7 @@ fn labels(schema: &Schema) -> Labels<2> {
 }
 
 /// Reads the levels' state when metrics are scraped.
-struct Gauges(Arc<Mutex<Seats>>);
+struct Gauges(Arc<Mutex<Seats>>, Arc<ArcSwapOption<Config>>);
 
 impl fmt::Debug for Gauges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -99,10 +118,18 @@ impl Collector for Gauges {
             ("current_executing_seats", "Seats in use"),
             ("current_inqueue_requests", "Requests that are waiting for seats"),
         ];
+        // A deleted level that had requests is dropped only by the next change of the configuration.
+        let config = self.1.load();
+        let exists = |name: &str| {
+            config
+                .iter()
+                .flat_map(|config| &config.levels)
+                .any(|level| &*level.name == name)
+        };
         let seats = self.0.lock();
         for (at, (name, help)) in gauges.into_iter().enumerate() {
             let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            for (level, values) in seats.load() {
+            for (level, values) in seats.load().filter(|(level, _)| exists(level)) {
                 let value = i64::try_from(values[at]).unwrap_or(i64::MAX);
                 gauge
                     .encode_family(&[("priority_level", level)])?

@@ -41,7 +41,7 @@ const OBJECTS_PER_SEAT: usize = 100;
 /// The priority levels of a server.
 #[derive(Default)]
 pub(crate) struct FlowControl {
-    config: ArcSwapOption<Config>,
+    config: Arc<ArcSwapOption<Config>>,
     /// When `config` was last compared with the store.
     checked: Mutex<Option<Instant>>,
     sources: config::Sources,
@@ -112,7 +112,7 @@ impl FlowControl {
 
     fn metrics(&self, storage: &Storage) -> &Metrics {
         self.metrics
-            .get_or_init(|| Metrics::register(storage, self.seats.clone()))
+            .get_or_init(|| Metrics::register(storage, &self.config, self.seats.clone()))
     }
 
     /// Waits for the seats of a request. `None` if it is exempt.

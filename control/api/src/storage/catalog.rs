@@ -60,15 +60,20 @@ impl Catalog {
         )
     }
 
+    /// The served resources with this plural, in any group and version.
+    pub fn with_plural(&self, plural: &str) -> &[Arc<Resource>] {
+        self.by_plural.get(plural).map_or(&[], Vec::as_slice)
+    }
+
     /// The served versions of a resource, itself included. `events` has versions in two groups.
     pub fn versions_of<'a>(&'a self, resource: &'a Resource) -> impl Iterator<Item = &'a Arc<Resource>> {
-        let candidates = self.by_plural.get(&*resource.plural).into_iter().flatten();
+        let candidates = self.with_plural(&resource.plural).iter();
         candidates.filter(|candidate| candidate.storage_group == resource.storage_group)
     }
 
     /// The resource with this group, version and plural. A built-in one hides a custom one.
     pub fn find(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
-        let mut candidates = self.by_plural.get(plural)?.iter();
+        let mut candidates = self.with_plural(plural).iter();
         candidates.find(|resource| resource.group == group && resource.version == version)
     }
 }

@@ -86,14 +86,16 @@ struct Inner {
 impl Storage {
     pub(crate) fn new(store: Store, codec: Codec, tokens: Tokens, profile: Profile) -> Self {
         store.set_index(pod_index::definition());
+        let catalog = CurrentCatalog::default();
+        let served = catalog.subscribe();
         let inner = Inner {
             store,
             codec,
             tokens,
             profile,
             front_proxy: ArcSwap::default(),
-            metrics: Metrics::default(),
-            catalog: CurrentCatalog::default(),
+            metrics: Metrics::new(move |plural| served.borrow().with_plural(plural).to_vec()),
+            catalog,
             definitions: Definitions::default(),
             converter: OnceLock::new(),
             authorizer: Authorizer::default(),
