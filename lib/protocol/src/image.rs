@@ -1,7 +1,10 @@
 //! The messages about cluster images between servers, agents and commands. docs/internals/images.md lists the
 //! requests.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -209,4 +212,30 @@ pub struct Listed {
     pub nodes: Vec<String>,
     /// Whether the image has fewer copies than the cluster's size allows.
     pub is_at_risk: bool,
+}
+
+/// Asks a server about the images in a node's store, before the node deletes any. An image is given by its ID
+/// and by the digests of its manifests.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct UsageQuery {
+    /// All images in the store.
+    pub digests: BTreeSet<String>,
+    /// The part of `digests` that the server searches its objects for.
+    pub searched: BTreeSet<String>,
+    /// The tags that the store has copied from the cluster.
+    pub tags: BTreeSet<String>,
+}
+
+/// The answer to a [`UsageQuery`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Usage {
+    /// The searched digests that a pod, a workload or a custom resource names.
+    pub named: BTreeSet<String>,
+    /// The cluster images whose blobs a holder has just confirmed.
+    pub held: BTreeSet<String>,
+    /// The cluster images that are still needed, and that no holder has confirmed.
+    pub lost: BTreeSet<String>,
+    /// The digest of each tag, or `None` if it was removed. A tag is absent if the cluster does not know it,
+    /// or cannot deliver its image.
+    pub tags: BTreeMap<String, Option<String>>,
 }

@@ -181,11 +181,19 @@ impl Index {
         Ok(self.find(&crate::name(reference)?).or_else(by_id))
     }
 
-    /// Returns the images unused since `before`, least recently used first; never imported ones.
+    /// Returns whether one of these references leads to the image `id`.
+    pub fn is_named_by(&self, id: &str, references: &[String]) -> bool {
+        let leads_there = |name: &String| matches!(self.lookup(name), Ok(Some((found, _))) if found == id);
+        references.iter().any(leads_there)
+    }
+
+    /// Returns the imported images that were replaced, and then the pulled ones that are unused since
+    /// `before`, least recently used first.
     pub fn unused(&self, before: SystemTime) -> Vec<String> {
         let images = self.images.iter();
         let mut unused: Vec<_> = images
-            .filter_map(|(id, record)| Some((record.used.filter(|used| *used < before)?, id)))
+            .filter(|(_, record)| record.used.map_or(record.replaced, |used| used < before))
+            .map(|(id, record)| (record.used, id))
             .collect();
         unused.sort();
         unused.into_iter().map(|(_, id)| id.clone()).collect()
@@ -274,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn pulled_images_go_in_the_order_of_their_last_use_and_imported_ones_stay() {
+    fn pulled_images_go_in_the_order_of_their_last_use_and_current_imports_stay() {
         let at = |seconds| Some(SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(seconds));
         let mut index = Index::default();
         for (id, used) in [

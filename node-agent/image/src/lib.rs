@@ -9,7 +9,8 @@
 //!
 //! A *hold* protects layers from removal (`locks.rs`). A *pin* protects the blobs of a cluster image
 //! (`blobs/pins.rs`). A *turn* is the set of locks under which a pull does work that other pulls need too
-//! (`turns.rs`). A *reader* is a pull secret with which pods may run a private image (`readers.rs`).
+//! (`turns.rs`). A *reader* is a pull secret with which pods may run a private image (`readers.rs`). A
+//! *survey* is the cluster's answer about the images that may be deleted (`survey.rs`).
 
 mod archive;
 mod blobs;
@@ -32,6 +33,7 @@ mod registry;
 mod remove;
 mod scratch;
 mod stack;
+mod survey;
 pub mod tar_reader;
 #[cfg(test)]
 mod testing;
@@ -71,6 +73,7 @@ pub use registry::{
     unverified_addresses,
 };
 use scratch::Scratch;
+pub use survey::{PendingSurvey, Survey};
 use tracing::Instrument as _;
 pub use user_cache::UserCache;
 pub use user_files::{HostUser, UserFiles};

@@ -12,7 +12,7 @@ use skiff_protocol::image::Pruned;
 use skiff_sys::mount_table;
 
 use crate::{
-    Error, Image, ImageStore, Origin,
+    Error, Image, ImageStore, Survey,
     blobs::CacheSelection,
     index::{self, Index},
     locks::Purpose,
@@ -58,17 +58,6 @@ impl ImageStore {
         index.write(dir)
     }
 
-    /// Takes a tag that the cluster has moved or removed from the image `id`, unless it was imported again;
-    /// blocks.
-    pub fn forget_cluster_tag(&self, id: &str, tag: &str) -> Result<(), Error> {
-        Index::update(&self.inner.config.dir, |index| {
-            if index.images.get(id).and_then(|record| record.origins.get(tag)) == Some(&Origin::Cluster) {
-                index.untag(tag);
-            }
-            Ok(())
-        })
-    }
-
     /// Returns the number of images whose tags have all moved to other images.
     pub fn count_dangling(&self) -> Result<usize, Error> {
         let index = Index::read(&self.inner.config.dir)?;
@@ -80,8 +69,9 @@ impl ImageStore {
     }
 
     /// Removes the images whose tags have all moved to other images and, with `pulled`, all that came from a
-    /// registry; blocks. Those that `keep` names stay, and so do those in use.
-    pub fn prune(&self, pulled: bool, keep: &[String]) -> Result<Pruned, Error> {
+    /// registry; blocks. Those that `keep` names stay, and so do those in use and those that `survey` does
+    /// not give up.
+    pub fn prune(&self, pulled: bool, keep: &[String], survey: &Survey) -> Result<Pruned, Error> {
         let dir = &self.inner.config.dir;
         let cached = if pulled {
             CacheSelection::All
@@ -95,11 +85,11 @@ impl ImageStore {
         for id in Index::read(dir)?.images.keys() {
             let lock = index::lock(dir)?;
             let index = Index::read(dir)?;
-            let record = index.images.get(id);
-            let is_due =
-                record.is_some_and(|record| record.is_dangling() || (pulled && record.used.is_some()));
-            let is_named = |name: &String| matches!(index.lookup(name), Ok(Some((found, _))) if found == id);
-            if !is_due || keep.iter().any(is_named) {
+            let is_due = index
+                .images
+                .get(id)
+                .is_some_and(|record| (pulled || record.is_dangling()) && survey.allows_removal(id, record));
+            if !is_due || index.is_named_by(id, keep) {
                 continue;
             }
             match self.remove_image(lock, index, id, Holders::All) {
@@ -136,10 +126,11 @@ impl ImageStore {
         })
     }
 
-    /// Removes images unused since `before`, least recently used first, until `bytes` are freed or no such
-    /// image is left; blocks. The blob cache and the layers of unfinished pulls are removed first. Returns
-    /// the bytes freed. Imported images stay, and so do those in use.
-    pub fn free(&self, bytes: u64, before: SystemTime) -> Result<u64, Error> {
+    /// Removes replaced imports and then the images unused since `before`, least recently used first, until
+    /// `bytes` are freed or no such image is left; blocks. The blob cache and the layers of unfinished pulls
+    /// are removed first. Returns the bytes freed. Images in use stay, and so do those that `survey` does not
+    /// give up.
+    pub fn free(&self, bytes: u64, before: SystemTime, survey: &Survey) -> Result<u64, Error> {
         let dir = &self.inner.config.dir;
         let mut freed = if bytes > 0 {
             self.remove_blobs(CacheSelection::All) + self.remove_unrecorded_layers()?
@@ -153,7 +144,7 @@ impl ImageStore {
             let lock = index::lock(dir)?;
             let index = Index::read(dir)?;
             // The previous removal may have taken long, and this image may have been imported since.
-            if !index.unused(before).contains(&id) {
+            if !index.unused(before).contains(&id) || !survey.allows_removal(&id, &index.images[&id]) {
                 continue;
             }
             match self.remove_image(lock, index, &id, Holders::All) {
@@ -343,12 +334,12 @@ mod tests {
         ];
         let store = store(dir.path(), &images);
         let before = SystemTime::now() - Duration::from_secs(100);
-        assert_eq!(store.free(0, before).unwrap(), 0);
+        assert_eq!(store.free(0, before, &Survey::default()).unwrap(), 0);
         assert_eq!(names(&store).len(), 5);
         // The first image shares its layer, so another image has to go too.
-        assert_eq!(store.free(50, before).unwrap(), 100);
+        assert_eq!(store.free(50, before, &Survey::default()).unwrap(), 100);
         assert_eq!(names(&store), ["imported", "new", "young"]);
-        assert_eq!(store.free(u64::MAX, before).unwrap(), 100);
+        assert_eq!(store.free(u64::MAX, before, &Survey::default()).unwrap(), 100);
         assert_eq!(names(&store), ["imported", "young"]);
         let layers = std::fs::read_dir(dir.path().join("layers")).unwrap();
         assert_eq!(layers.count(), 3);
@@ -365,13 +356,28 @@ mod tests {
         let held = store.find("r.test/a:1").unwrap().unwrap();
         let refused = store.remove("r.test/b:1").map(|()| store.remove("r.test/a:1"));
         assert!(matches!(refused, Ok(Err(Error::InUse { .. }))), "{refused:?}");
-        assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 0);
+        assert_eq!(
+            store
+                .free(u64::MAX, SystemTime::now(), &Survey::default())
+                .unwrap(),
+            0
+        );
         assert!(held.layers[0].join("file").exists());
         drop(held);
         let held = store.hold_all(&["not a name", "absent", "r.test/a:1"].map(String::from));
-        assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 0);
+        assert_eq!(
+            store
+                .free(u64::MAX, SystemTime::now(), &Survey::default())
+                .unwrap(),
+            0
+        );
         drop(held);
-        assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 100);
+        assert_eq!(
+            store
+                .free(u64::MAX, SystemTime::now(), &Survey::default())
+                .unwrap(),
+            100
+        );
         assert_eq!(store.find("r.test/a:1").unwrap(), None);
     }
 
@@ -391,13 +397,16 @@ mod tests {
         let other = ImageStore::open(store.inner.config.clone())
             .unwrap()
             .hold(vec![left.clone()]);
-        assert_eq!(store.free(1, SystemTime::UNIX_EPOCH).unwrap(), 0);
+        assert_eq!(
+            store.free(1, SystemTime::UNIX_EPOCH, &Survey::default()).unwrap(),
+            0
+        );
         drop(other);
-        assert_eq!(store.free(1, SystemTime::now()).unwrap(), 100);
+        assert_eq!(store.free(1, SystemTime::now(), &Survey::default()).unwrap(), 100);
         assert_eq!((left.exists(), coming.exists()), (false, true));
         assert_eq!(names(&store), ["old"]);
         drop(hold);
-        assert_eq!(store.free(1, SystemTime::now()).unwrap(), 100);
+        assert_eq!(store.free(1, SystemTime::now(), &Survey::default()).unwrap(), 100);
         assert!(!coming.exists());
     }
 
@@ -477,8 +486,13 @@ mod tests {
         let store = store(dir.path(), &images);
         let before = SystemTime::now();
         store.note_used(&store.list().unwrap()).unwrap();
-        assert_eq!(store.free(u64::MAX, before).unwrap(), 0);
-        assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 100);
+        assert_eq!(store.free(u64::MAX, before, &Survey::default()).unwrap(), 0);
+        assert_eq!(
+            store
+                .free(u64::MAX, SystemTime::now(), &Survey::default())
+                .unwrap(),
+            100
+        );
         assert_eq!(names(&store), ["b"]);
     }
 
@@ -507,6 +521,6 @@ mod tests {
         index.images.get_mut("sha256:a").unwrap().used = Some(now + 2 * day);
         index.write(dir.path()).unwrap();
         store.note_used(&[]).unwrap();
-        assert_eq!(store.free(u64::MAX, now + day).unwrap(), 100);
+        assert_eq!(store.free(u64::MAX, now + day, &Survey::default()).unwrap(), 100);
     }
 }

@@ -171,7 +171,12 @@ async fn an_image_is_pulled_once_found_and_removed() {
 
     // Pulled again it can go to free the disk, since it can be pulled again.
     drop(store.pull(&name, &Credentials::Anonymous).await.unwrap());
-    assert!(store.free(1, std::time::SystemTime::now()).unwrap() > 100_000);
+    assert!(
+        store
+            .free(1, std::time::SystemTime::now(), &skiff_image::Survey::default())
+            .unwrap()
+            > 100_000
+    );
     assert_eq!(store.find(&name).unwrap(), None);
 }
 

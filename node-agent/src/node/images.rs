@@ -3,13 +3,14 @@
 //! lifecycle.
 
 use std::{
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use k8s_openapi::api::core::v1::Pod;
-use skiff_image::ImageStore;
+use skiff_image::{ImageStore, Survey};
+use skiff_image_pull::share::Cluster;
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
 use skiff_pod_spec::pod;
@@ -26,6 +27,8 @@ pub(super) const MIN_AGE: Duration = Duration::from_secs(120);
 
 /// How long evictions wait for the image cache, whose filesystem may hang.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a collection waits for the servers, which the full disk may have stopped.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A goal that removes all unused images, and is not expected to be met.
 const EVERYTHING: u64 = u64::MAX;
@@ -51,10 +54,57 @@ impl ImageCollector {
         loop {
             tokio::time::sleep(PERIOD).await;
             // Until the API has answered, any image may be that of a pod which is not known yet.
-            if self.pods.is_synced() {
-                collect(&self, &self.pods.list(), SleepingImages::Keep, excess).await;
+            if !self.pods.is_synced() {
+                continue;
+            }
+            let dir = self.dir();
+            // The collection reports a disk that cannot be measured.
+            let survey = match self.images.on_disk(move |_| bytes_to_free(&dir, excess)).await {
+                Ok(1..) => self.release_replaced().await,
+                Ok(0) | Err(_) => Survey::default(),
+            };
+            collect(&self, &self.pods.list(), SleepingImages::Keep, survey, excess).await;
+        }
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.pods.config().dirs.data.join("images")
+    }
+
+    /// Has the cluster delete the replaced images that this node holds, and returns its answer about the
+    /// unpacked ones. Without an answer, only the images of registries can be removed.
+    pub async fn release_replaced(&self) -> Survey {
+        let cluster = Cluster(Arc::clone(&self.node));
+        let deadline = tokio::time::Instant::now() + SURVEY_TIMEOUT;
+        let (reclaimed, survey) = tokio::join!(
+            tokio::time::timeout_at(deadline, cluster.reclaim(&self.images)),
+            tokio::time::timeout_at(deadline, cluster.survey(&self.images)),
+        );
+        if let Err(error) = reclaimed.unwrap_or_else(|late| Err(late.into())) {
+            warn!(
+                error = chain(&error),
+                "failed to have the cluster delete replaced images"
+            );
+        }
+        let survey = survey.unwrap_or_else(|late| Err(late.into()));
+        let survey = survey.unwrap_or_else(|error| {
+            warn!(
+                error = chain(&error),
+                "failed to ask which images the cluster needs"
+            );
+            Survey::default()
+        });
+        if let Some(in_use) = self.in_use() {
+            let survey = survey.clone();
+            let forget = move |store: &ImageStore| store.forget_stale_tags(&survey, &in_use);
+            if let Err(error) = self.images.on_disk(forget).await {
+                warn!(
+                    error = chain(&error),
+                    "failed to drop the tags that the cluster has moved"
+                );
             }
         }
+        survey
     }
 
     /// Returns the images of the node's pods and of sleeping Services, once the pods are known.
@@ -76,12 +126,12 @@ impl ImageCollector {
         }
     }
 
-    /// Removes every image that no unfinished pod uses, to relieve disk pressure.
-    pub async fn remove_unused(&self, sleeping: SleepingImages) {
+    /// Removes every image that no unfinished pod uses and that `survey` gives up, to relieve disk pressure.
+    pub async fn remove_unused(&self, sleeping: SleepingImages, survey: Survey) {
         if self.pods.is_synced() {
             let mut active = self.pods.list();
             active.retain(|pod| pod::ended(pod).is_none());
-            collect(self, &active, sleeping, |_, _| EVERYTHING).await;
+            collect(self, &active, sleeping, survey, |_, _| EVERYTHING).await;
         }
     }
 }
@@ -91,16 +141,18 @@ async fn collect(
     collector: &ImageCollector,
     pods: &[Arc<Pod>],
     sleeping: SleepingImages,
+    survey: Survey,
     goal: fn(u64, u64) -> u64,
 ) {
     let names: Vec<_> = pods.iter().flat_map(|pod| names(pod)).collect();
     let store = collector.images.clone();
-    let dir = collector.pods.config().dirs.data.join("images");
+    let dir = collector.dir();
     let sleeping: Vec<_> = match sleeping {
         SleepingImages::Keep => collector.traffic.sleeping_images().collect(),
         SleepingImages::Remove => Vec::new(),
     };
-    let free_space = tokio::task::spawn_blocking(move || free_space(&store, &dir, &names, &sleeping, goal));
+    let free_space =
+        tokio::task::spawn_blocking(move || free_space(&store, &dir, &names, &sleeping, &survey, goal));
     if let Ok(Err((reason, message))) = free_space.await {
         warn!(reason, message, "image garbage collection failed");
         if let Some(node) = &*collector.node.object.borrow() {
@@ -138,6 +190,7 @@ fn free_space(
     dir: &Path,
     of_pods: &[String],
     of_sleeping: &[String],
+    survey: &Survey,
     goal: fn(u64, u64) -> u64,
 ) -> Result<(), (&'static str, String)> {
     let failed = |message| ("ImageGCFailed", message);
@@ -151,11 +204,9 @@ fn free_space(
     if let Err(error) = store.note_used(&used) {
         warn!(error = chain(&error), "failed to record which images are in use");
     }
-    let disk = nix::sys::statvfs::statvfs(dir).map_err(|error| failed(format!("{dir:?}: {error}")))?;
-    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
-    let wanted = goal(bytes(disk.blocks()), bytes(disk.blocks_available()));
+    let wanted = bytes_to_free(dir, goal).map_err(|error| failed(format!("{dir:?}: {error}")))?;
     let freed = store
-        .free(wanted, SystemTime::now() - MIN_AGE)
+        .free(wanted, SystemTime::now() - MIN_AGE, survey)
         .map_err(|error| failed(chain(&error)))?;
     if freed >= wanted || wanted == EVERYTHING {
         return Ok(());
@@ -165,6 +216,13 @@ fn free_space(
          bytes: the rest is images in use, logs, volumes or other data"
     );
     Err(("FreeDiskSpaceFailed", message))
+}
+
+/// Measures the disk of `dir`, and applies `goal`; blocks.
+fn bytes_to_free(dir: &Path, goal: fn(u64, u64) -> u64) -> nix::Result<u64> {
+    let disk = nix::sys::statvfs::statvfs(dir)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+    Ok(goal(bytes(disk.blocks()), bytes(disk.blocks_available())))
 }
 
 /// Returns the bytes to free on a disk of this size: none up to the high threshold, else all above the low
@@ -227,7 +285,10 @@ mod tests {
         std::fs::write(&cached, "blob").unwrap();
         std::fs::write(dir.path().join("index.json"), "{").unwrap();
         let names = ["r.test/a:1".to_owned()];
-        let (reason, _) = free_space(&store, dir.path(), &names, &[], |_, _| EVERYTHING).unwrap_err();
+        let (reason, _) = free_space(&store, dir.path(), &names, &[], &Survey::default(), |_, _| {
+            EVERYTHING
+        })
+        .unwrap_err();
         assert_eq!(reason, "ImageGCFailed");
         assert!(cached.exists());
     }

@@ -13,7 +13,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, api::ListParams};
-use skiff_image::{Keyring, Progress};
+use skiff_image::{ImageStore, Keyring, Progress, Survey};
+use skiff_protocol::image::Usage;
 
 use self::{
     remote::Remote,
@@ -166,11 +167,10 @@ async fn prune(target: &Target, paths: &Paths, all: bool) -> Result<()> {
     };
     // The command prunes the local store itself, because this machine may have no running agent.
     if let Some(store) = &target.store {
-        let used = images_of_pods(paths).await;
-        let own = store.prune(
-            all,
-            &used.context("ask the cluster, which must be running, for the images of its pods")?,
-        )?;
+        let (used, survey) = images_in_use(paths, store)
+            .await
+            .context("ask the cluster, which must be running, for the images of its pods")?;
+        let own = store.prune(all, &used, &survey)?;
         pruned.images.extend(own.images);
         pruned.bytes += own.bytes;
     }
@@ -185,14 +185,22 @@ async fn prune(target: &Target, paths: &Paths, all: bool) -> Result<()> {
     Ok(())
 }
 
-/// Returns the images of this node's pods. A pod between two restarts has no mount that would show its image
-/// to be in use.
-async fn images_of_pods(paths: &Paths) -> Result<Vec<String>> {
+/// Returns the images of this node's pods, and the cluster's answer about those in `store`. A pod between two
+/// restarts has no mount that would show its image to be in use.
+async fn images_in_use(paths: &Paths, store: &ImageStore) -> Result<(Vec<String>, Survey)> {
+    let pending = store.survey()?;
     let Some(NodeCredentials { node, .. }) = NodeCredentials::load(paths)? else {
-        return Ok(Vec::new());
+        // This machine is no node, so no cluster runs its images.
+        return Ok((Vec::new(), pending.answered(Usage::default())));
     };
-    let pods = Api::<Pod>::all(kubeconfig::node_client(paths).await?);
+    let client = kubeconfig::node_client(paths).await?;
+    let usage = remote::usage(&client, pending.query()).await?;
+    let survey = usage.map_or_else(Survey::default, |usage| pending.answered(usage));
+    let pods = Api::<Pod>::all(client);
     let own = ListParams::default().fields(&format!("spec.nodeName={node}"));
     let pods = tokio::time::timeout(API_TIMEOUT, pods.list(&own)).await??;
-    Ok(pods.iter().flat_map(skiff_node_agent::image_names).collect())
+    Ok((
+        pods.iter().flat_map(skiff_node_agent::image_names).collect(),
+        survey,
+    ))
 }

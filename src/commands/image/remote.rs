@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use http::{Method, Request, Response, StatusCode};
 use kube::{Client, Config, client::Body};
 use serde_json::Value;
-use skiff_protocol::image::{IMAGES, Listed, Pruned, REGISTRY, repository};
+use skiff_protocol::image::{IMAGES, Listed, Pruned, REGISTRY, Usage, UsageQuery, repository};
 use tokio::time::timeout;
 
 const API_TIMEOUT: Duration = Duration::from_secs(15);
@@ -98,6 +98,16 @@ impl Remote {
             .client
             .request(Request::post(format!("{IMAGES}/prune?all={all}")).body(Vec::new())?)
             .await?)
+    }
+}
+
+/// Asks about the images of a node's store, with that node's credentials. `None` if the server is of release
+/// 0.4.0 or earlier.
+pub async fn usage(client: &Client, query: &UsageQuery) -> Result<Option<Usage>> {
+    let request = Request::post(format!("{IMAGES}/usage")).body(serde_json::to_vec(query)?)?;
+    match timeout(API_TIMEOUT, client.request(request)).await? {
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
+        usage => Ok(Some(usage?)),
     }
 }
 

@@ -13,7 +13,7 @@ use skiff_store::{Compare, Entry, Error, Op, Range, Store, Txn};
 
 use crate::status::Status;
 
-pub(super) const PREFIX: &str = "/skiff-images/";
+const PREFIX: &str = "/skiff-images/";
 const MAX_CONFLICTS: usize = 64;
 
 /// A kind of record.
@@ -23,7 +23,7 @@ pub(super) trait Record: Serialize + DeserializeOwned {
 }
 
 /// The record of a tag or of a name with a digest, stored under that name.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct Name {
     /// The image's digest; `None` for a removed tag. Nodes forget only removed tags, because a name is also
     /// unknown after a restore.
@@ -85,6 +85,12 @@ impl Image {
     pub fn is_dangling(&self) -> bool {
         self.kept_in.is_empty() && self.tags().next().is_none()
     }
+
+    /// Whether a node has all blobs, given its pins with the number of blobs of each.
+    pub fn is_whole_in(&self, pins: &BTreeMap<String, usize>) -> bool {
+        pins.get(&self.pin)
+            .is_some_and(|blobs| *blobs >= self.blobs.len())
+    }
 }
 
 /// The nodes that have yet to unpin a deleted image, stored under the image's pin.
@@ -112,6 +118,22 @@ pub(super) fn entries(store: &Store, prefix: impl Into<Bytes>) -> Result<Vec<Ent
             ..Range::default()
         })?
         .entries)
+}
+
+/// Returns the rest of each key below a prefix.
+pub(super) fn names(store: &Store, prefix: Bytes) -> Result<Vec<String>, Status> {
+    let name = |entry: &Entry| String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned();
+    Ok(entries(store, prefix.clone())?.iter().map(name).collect())
+}
+
+/// Waits for a change of the catalog if there is no record below any of these prefixes.
+pub(super) async fn wait_for_any(store: &Store, prefixes: &[&str]) {
+    // A failed watch costs the caller only a pass that finds nothing to do.
+    if let Ok(mut changes) = store.watch(PREFIX.as_bytes(), store.revision())
+        && prefixes.iter().all(|prefix| store.count(prefix.as_bytes()) == 0)
+    {
+        let _ = changes.next().await;
+    }
 }
 
 pub(super) fn get<R: Record>(store: &Store, name: &str) -> Result<Option<R>, Status> {

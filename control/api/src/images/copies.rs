@@ -77,7 +77,7 @@ pub(super) async fn add(service: &ImageService, image: &Image) -> Option<String>
 }
 
 /// Repairs the copies while this member leads. Runs no timer in a cluster without images.
-pub(crate) async fn maintain(service: &ImageService) {
+pub(super) async fn maintain(service: &ImageService) {
     let store = service.storage.store();
     let at_risk = Gauge::<i64>::default();
     service.storage.register_metrics(|metrics| {
@@ -87,13 +87,10 @@ pub(crate) async fn maintain(service: &ImageService) {
     let mut audited = Instant::now();
     let mut failed = BTreeSet::new();
     loop {
-        // A failed watch costs only a pass that finds nothing to do.
-        if let Ok(mut changes) = store.watch(catalog::PREFIX.as_bytes(), store.revision())
-            && store.count(Image::PREFIX.as_bytes()) + store.count(Trash::PREFIX.as_bytes()) == 0
-        {
+        if store.count(Image::PREFIX.as_bytes()) == 0 {
             at_risk.set(0);
-            let _ = changes.next().await;
         }
+        catalog::wait_for_any(store, &[Image::PREFIX, Trash::PREFIX]).await;
         sleep(INTERVAL).await;
         if !store.leadership().borrow().is_leader {
             at_risk.set(0);
@@ -163,6 +160,11 @@ async fn record_copy(service: &ImageService, seen: &Image, node: &str, is_whole:
     .await
 }
 
+/// Asks a node for its whole pins, each with its number of blobs.
+pub(super) async fn pins_on(service: &ImageService, node: &str) -> Result<BTreeMap<String, usize>, Status> {
+    ask(service, node, (Method::GET, PINS), &(), REQUEST_TIMEOUT).await
+}
+
 /// Compares the records with the holders' pins: a machine may have been replaced under its name.
 async fn audit(service: &ImageService) -> Result<(), Status> {
     let images = catalog::images(service.storage.store())?;
@@ -171,8 +173,7 @@ async fn audit(service: &ImageService) -> Result<(), Status> {
         if !holders::is_ready(service, node) {
             continue;
         }
-        let pins = ask::<BTreeMap<String, usize>>(service, node, (Method::GET, PINS), &(), REQUEST_TIMEOUT);
-        let pins = match pins.await {
+        let pins = match pins_on(service, node).await {
             Ok(pins) => pins,
             Err(error) => {
                 debug!(%error, node, "cannot list a node's pinned images");
@@ -180,9 +181,7 @@ async fn audit(service: &ImageService) -> Result<(), Status> {
             }
         };
         for image in &images {
-            let is_whole = pins
-                .get(&image.pin)
-                .is_some_and(|blobs| *blobs >= image.blobs.len());
+            let is_whole = image.is_whole_in(&pins);
             if image.copies.get(node) == Some(&!is_whole) {
                 warn!(
                     node,

@@ -30,6 +30,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const PENALTY: Duration = Duration::from_secs(30);
 /// The most nodes that one request tries.
 pub(super) const MAX_TRIED: usize = 8;
+/// The most nodes that are asked at once, when all of them are.
+pub(super) const PARALLEL_NODES: usize = 16;
 /// How long to retry when no node answers. An agent's tunnel opens a moment after its start.
 const TUNNEL_GRACE: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -14,6 +14,8 @@ mod push;
 mod remove;
 mod route;
 mod sources;
+mod tombstones;
+mod usage;
 mod witnesses;
 
 use std::sync::Arc;
@@ -21,9 +23,9 @@ use std::sync::Arc;
 use http::Response;
 use rand::seq::SliceRandom as _;
 use skiff_protocol::image::{Listed, Resolution};
+use skiff_tasks::shares::{Limiter, Limits};
 
 pub(crate) use self::{
-    copies::maintain,
     distribution::failure,
     route::{authorize, is_distribution, is_ours, prepare},
 };
@@ -36,11 +38,18 @@ use crate::{
     storage::Storage,
 };
 
+/// The limits on the requests of nodes that search all workloads, by node.
+const SEARCHES: Limits = Limits {
+    total: 4,
+    per_tenant: 1,
+};
+
 /// The state of the image service.
 pub(crate) struct ImageService {
     storage: Storage,
     dialer: Arc<Dialer>,
     unreachable: UnreachableNodes,
+    searches: Limiter,
     /// Whether the distribution API answers other machines.
     is_exposed: bool,
 }
@@ -51,9 +60,15 @@ impl ImageService {
             storage,
             dialer,
             unreachable: UnreachableNodes::default(),
+            searches: Limiter::new(SEARCHES),
             is_exposed,
         }
     }
+}
+
+/// Repairs copies and expires the records of removed tags, until the future is dropped.
+pub(crate) async fn maintain(service: &ImageService) {
+    tokio::join!(copies::maintain(service), tombstones::keep_expiring(service));
 }
 
 /// Answers an authorized request.
@@ -78,6 +93,17 @@ pub(crate) async fn answer(service: &ImageService, call: Call) -> Result<Respons
             let node = call.user.node().ok_or_else(Status::no_such_path)?;
             let report = parse(&body::read(call.request.into_body()).await?)?;
             json(&pulls::report(service, node, &report).await?)
+        }
+        Route::Usage => {
+            let query = parse(&body::read(call.request.into_body()).await?)?;
+            let _slot = service.searches.acquire(&call.user.name).await;
+            json(&usage::answer(service, &query).await?)
+        }
+        Route::Reclaim => {
+            let node = call.user.node().ok_or_else(Status::no_such_path)?;
+            let pins = parse(&body::read(call.request.into_body()).await?)?;
+            let _slot = service.searches.acquire(&call.user.name).await;
+            json(&remove::reclaim(service, node, &pins).await?)
         }
         Route::Recall => {
             let recall = parse(&body::read(call.request.into_body()).await?)?;

@@ -1,37 +1,22 @@
-//! Removes names and images, which happens only at a user's request.
+//! Removes names at a user's request, and unused images also for a node whose disk is filling.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::Method;
 use skiff_protocol::image::{Prune, Pruned, repository};
-use skiff_store::{Store, key};
+use skiff_store::Store;
 
 use super::{
     ImageService,
-    catalog::{self, Image, Name, Trash},
-    copies, holders,
+    catalog::{self, Image, Name, Record as _, Trash},
+    copies,
+    holders::{self, PARALLEL_NODES},
+    tombstones, usage,
 };
 use crate::status::Status;
 
-/// How long a removed tag is remembered, for the nodes that have cached it.
-const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const PRUNE_TIMEOUT: Duration = Duration::from_secs(240);
-const PARALLEL_NODES: usize = 16;
-/// The built-in kinds whose objects keep an image by naming its digest. Old revisions count, for rollbacks.
-const USERS: [(&str, &str); 10] = [
-    ("", "pods"),
-    ("", "podtemplates"),
-    ("", "replicationcontrollers"),
-    ("apps", "deployments"),
-    ("apps", "replicasets"),
-    ("apps", "statefulsets"),
-    ("apps", "daemonsets"),
-    ("apps", "controllerrevisions"),
-    ("batch", "jobs"),
-    ("batch", "cronjobs"),
-];
 
 pub(super) fn unknown(name: &str) -> Status {
     Status::new(404, "MANIFEST_UNKNOWN", format!("{name}: not found"))
@@ -99,48 +84,33 @@ pub(super) async fn prune(service: &ImageService, all: bool) -> Result<Pruned, S
         match result {
             Ok(more) => {
                 pruned.images.extend(more.images);
+                pruned.failures.extend(more.failures);
                 pruned.bytes = pruned.bytes.saturating_add(more.bytes);
             }
             Err(status) => pruned.failures.push(status.message),
         }
     }
-    expire_tombstones(store).await?;
+    tombstones::expire(service).await?;
     Ok(pruned)
 }
 
-async fn expire_tombstones(store: &Store) -> Result<(), Status> {
-    let is_expired = |name: &Name| name.digest.is_none() && name.age() > TOMBSTONE_LIFETIME;
-    let mut names = catalog::list::<Name>(store, "")?;
-    names.retain(|(_, record)| is_expired(record));
-    for (name, _) in names {
-        let delete = catalog::update(store, |edit| {
-            if edit.get(&name)?.as_ref().is_some_and(is_expired) {
-                edit.delete::<Name>(&name);
-            }
-            Ok(())
-        });
-        delete.await?;
+/// Deletes the unused images that have one of these pins, like a prune. Returns the pins that the node may
+/// remove. The other holders are left to the leader, so that one which hangs cannot cause an eviction here.
+pub(super) async fn reclaim(
+    service: &ImageService,
+    node: &str,
+    pins: &BTreeSet<String>,
+) -> Result<Vec<String>, Status> {
+    let store = service.storage.store();
+    service.storage.fresh(None).await?;
+    let deleted = delete_unused(store, |image| pins.contains(&image.pin)).await?;
+    if !deleted.is_empty() {
+        tracing::info!(node, ids = ?deleted, "deleted unused images to free a node's disk");
     }
-    Ok(())
-}
-
-/// Returns the key prefixes of [`USERS`] and of all custom resources, from any of which an operator may
-/// create pods later.
-fn user_prefixes(store: &Store) -> Result<Vec<Bytes>, Status> {
-    let definitions = key::prefix("apiextensions.k8s.io", "customresourcedefinitions", Some(""));
-    let stored = catalog::entries(store, definitions.clone())?;
-    // The name of a definition is `PLURAL.GROUP`.
-    let names = stored.iter().filter_map(|entry| {
-        str::from_utf8(&entry.key[definitions.len()..])
-            .ok()?
-            .split_once('.')
-    });
-    let kinds = USERS
-        .into_iter()
-        .chain(names.map(|(plural, group)| (group, plural)));
-    Ok(kinds
-        .map(|(group, plural)| key::prefix(group, plural, None))
-        .collect())
+    // The trash also has the images that an earlier request or another node has had deleted.
+    let mut trash = catalog::names(store, Trash::PREFIX.into())?;
+    trash.retain(|pin| pins.contains(pin));
+    Ok(trash)
 }
 
 /// Deletes the selected images that no tag, index or workload refers to, and returns their IDs.
@@ -149,28 +119,10 @@ async fn delete_unused(
     is_selected: impl Fn(&Image) -> bool,
 ) -> Result<BTreeSet<String>, Status> {
     let images = catalog::images(store)?;
-    let mut unused: BTreeSet<_> = images
-        .iter()
-        .filter(|image| image.is_dangling() && is_selected(image))
-        .map(|image| image.digest.as_str())
-        .collect();
-    let prefix = memchr::memmem::Finder::new("sha256:");
-    // The stored bytes are searched, so an object that does not parse keeps its images too.
-    for kind in user_prefixes(store)? {
-        for entry in catalog::entries(store, kind)? {
-            for start in prefix.find_iter(&entry.value) {
-                let digest = entry
-                    .value
-                    .get(start..start + prefix.needle().len() + 64)
-                    .unwrap_or_default();
-                unused.remove(str::from_utf8(digest).unwrap_or_default());
-            }
-            tokio::task::coop::consume_budget().await;
-        }
-    }
-    let parts = catalog::parts(images.iter().filter(|image| !unused.contains(&*image.digest)));
+    let selected = images.iter().filter(|image| is_selected(image));
+    let unused = usage::unused(store, &images, selected).await?;
     let mut deleted = BTreeSet::new();
-    for digest in &unused - &parts {
+    for digest in unused {
         let delete = catalog::update(store, |edit| {
             let Some(image) = edit.get::<Image>(digest)?.filter(Image::is_dangling) else {
                 return Ok(None);

@@ -27,6 +27,8 @@ pub(super) enum Route {
     Enlist(String),
     Report,
     Recall,
+    Usage,
+    Reclaim,
 }
 
 /// A request of the distribution API. Manifests are given by their full names.
@@ -74,6 +76,8 @@ impl Route {
             ("POST", ("sources", blob)) if is_id(blob) => Ok(Self::Enlist(blob.into())),
             ("POST", ("pulls", "")) => Ok(Self::Report),
             ("POST", ("recall", "")) => Ok(Self::Recall),
+            ("POST", ("usage", "")) => Ok(Self::Usage),
+            ("POST", ("reclaim", "")) => Ok(Self::Reclaim),
             _ => Err(Status::no_such_path()),
         }
     }
@@ -176,7 +180,7 @@ pub(crate) fn prepare(
     Ok(())
 }
 
-/// Refuses a request that `user` may not make. No role lets an anonymous user in, or a node change a name.
+/// Refuses a request that `user` may not make. No role lets an anonymous user in, or a node change a tag.
 pub(crate) fn authorize<B>(service: &ImageService, user: &User, request: &Request<B>) -> Result<(), Status> {
     if user.is_in("system:unauthenticated") {
         return Err(Status::unauthorized());
@@ -185,12 +189,15 @@ pub(crate) fn authorize<B>(service: &ImageService, user: &User, request: &Reques
     let is_node = user.is_in("system:nodes");
     let (verb, name) = match &route {
         Route::Resolve(_) | Route::Similar(_) | Route::Enlist(_) | Route::List if is_node => return Ok(()),
-        Route::Report | Route::Recall if is_node => return Ok(()),
+        Route::Report | Route::Recall | Route::Usage | Route::Reclaim if is_node => return Ok(()),
         _ if is_node => {
             return Err(Status::denied("a node's credentials cannot use the registry"));
         }
         Route::Enlist(_) | Route::Report | Route::Recall => {
             return Err(Status::denied("only nodes share layers"));
+        }
+        Route::Usage | Route::Reclaim => {
+            return Err(Status::denied("only nodes collect images"));
         }
         Route::Ping => return Ok(()),
         Route::Resolve(_) | Route::Similar(_) | Route::List => ("list", ""),

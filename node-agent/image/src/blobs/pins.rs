@@ -1,5 +1,5 @@
-//! Pins: `blobs/pins/<id>` lists the blobs of a cluster image that this node holds. No garbage collection
-//! removes a pin or its blobs.
+//! Pins: `blobs/pins/<id>` lists the blobs of a cluster image that this node holds. Garbage collection
+//! removes a pin only after a server has deleted its image.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -132,7 +132,7 @@ impl ImageStore {
         }))
     }
 
-    /// Returns whether a blob is known to be in the store with its size. No deletion depends on the answer.
+    /// Returns whether a blob is known to be in the store with its size. A `false` allows no deletion.
     fn has_blob(&self, blob: &Blob) -> bool {
         let metadata = BlobKey::pushed(&blob.digest).and_then(|key| self.blob_path(&key).metadata());
         metadata.is_ok_and(|metadata| metadata.len() == blob.size)

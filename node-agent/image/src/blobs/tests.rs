@@ -31,7 +31,12 @@ fn a_blob_stays_while_a_pin_or_a_push_needs_it() {
         ["1", "22", "4444", "88888888"].map(|content| upload(&store, content));
     store.pin("a", &[base.clone(), own, asked_for.clone()]).unwrap();
     store.pin("b", &[base]).unwrap();
-    assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 8);
+    assert_eq!(
+        store
+            .free(u64::MAX, SystemTime::now(), &crate::Survey::default())
+            .unwrap(),
+        8
+    );
     assert_eq!(store.remove_abandoned(Some(&BTreeSet::new())).unwrap(), 0);
     store
         .touch_blob(&BlobKey::pushed(&asked_for.digest).unwrap())
@@ -45,7 +50,12 @@ fn a_corrupt_pin_protects_all_blobs() {
     let (_dir, store) = testing::store(Config::default());
     let blobs = [upload(&store, "only copy")];
     std::fs::write(store.inner.config.dir.join("blobs/pins/a"), "{").unwrap();
-    assert_eq!(store.free(u64::MAX, SystemTime::now()).unwrap(), 0);
+    assert_eq!(
+        store
+            .free(u64::MAX, SystemTime::now(), &crate::Survey::default())
+            .unwrap(),
+        0
+    );
     assert!(store.whole_pins().unwrap().is_empty());
     store.pin("a", &blobs).unwrap();
 }

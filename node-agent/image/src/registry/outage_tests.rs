@@ -128,7 +128,7 @@ async fn a_peer_has_every_blob_of_its_image_and_passes_them_on() {
     let image = server.image();
     let digest = answers(&first, &server, None).await.access.digests.remove(0);
     drop(server);
-    first.prune(false, &[]).unwrap();
+    first.prune(false, &[], &crate::Survey::default()).unwrap();
 
     let (_second_dir, second) = node(Some(&first));
     let peer = || vec!["peer".to_owned()];
@@ -152,7 +152,7 @@ async fn a_peer_has_every_blob_of_its_image_and_passes_them_on() {
     assert_eq!((&pulled.tags, pulled.origins.len()), (&vec![image], 0));
 
     drop(pulled);
-    third.prune(true, &[]).unwrap();
+    third.prune(true, &[], &crate::Survey::default()).unwrap();
     assert_eq!(
         std::fs::read_dir(third.inner.config.dir.join("blobs/pulled"))
             .unwrap()

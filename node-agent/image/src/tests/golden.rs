@@ -48,7 +48,9 @@ fn images_of_version_1_are_found_with_their_layers() {
 fn only_the_pulled_image_of_version_1_is_collected() {
     let (_dir, store) = open_copy();
     let far_future = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(u32::MAX.into());
-    store.free(u64::MAX, far_future).unwrap();
+    store
+        .free(u64::MAX, far_future, &crate::Survey::default())
+        .unwrap();
     assert_eq!(store.find(PULLED).unwrap(), None);
     assert!(store.find("localhost/imported:v1").unwrap().is_some());
 }

@@ -1,12 +1,12 @@
 //! Requests to servers and to other nodes.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::{Method, Request};
 use http_body_util::BodyExt as _;
 use serde::{Serialize, de::DeserializeOwned};
-use skiff_image::{BlobKey, Chunks, Peers};
+use skiff_image::{BlobKey, Chunks, ImageStore, Peers, Survey};
 use skiff_node_client::NodeContext;
 use skiff_protocol::image::{IMAGES, PullReport, Recall, Recalled, Resolution, Turn};
 use skiff_streaming::transfer;
@@ -15,6 +15,8 @@ use skiff_streaming::transfer;
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout of the report of a pull, for which the server may ask other nodes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of the requests before a removal of images, for which the server may ask their holders.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A request to a server has failed.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +54,28 @@ impl Cluster {
         let tag = if reference.contains(':') { "" } else { ":latest" };
         let path = format!("similar/{reference}{tag}");
         self.ask(Method::GET, &path, OPTIONAL_TIMEOUT).await.ok()?
+    }
+
+    /// Asks a server about the images in `store`.
+    pub async fn survey(&self, store: &ImageStore) -> io::Result<Survey> {
+        let pending = store
+            .on_disk(ImageStore::survey)
+            .await
+            .map_err(io::Error::other)?;
+        let usage = self.post("usage", pending.query(), REMOVAL_TIMEOUT).await;
+        Ok(pending.answered(usage.map_err(io::Error::other)?))
+    }
+
+    /// Has a server delete the cluster images that `store` holds and that a prune would delete, and unpins
+    /// them.
+    pub async fn reclaim(&self, store: &ImageStore) -> io::Result<()> {
+        let pins: BTreeSet<_> = store.on_disk(ImageStore::whole_pins).await?.into_keys().collect();
+        if pins.is_empty() {
+            return Ok(());
+        }
+        let deleted = self.post("reclaim", &pins, REMOVAL_TIMEOUT).await;
+        let deleted: Vec<String> = deleted.map_err(io::Error::other)?;
+        store.on_disk(move |store| store.unpin(&deleted)).await.map(drop)
     }
 
     /// Tells the servers about a pull, and does not wait. A lost report only leaves the image unavailable

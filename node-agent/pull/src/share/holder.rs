@@ -2,6 +2,7 @@
 //! servers.
 
 use std::{
+    collections::BTreeSet,
     io::{self, ErrorKind},
     sync::Arc,
     time::Duration,
@@ -12,15 +13,14 @@ use http::{Request, Response, StatusCode, header};
 use http_body_util::{BodyExt as _, Limited, StreamBody};
 use hyper::body::{Frame, Incoming};
 use serde::{Serialize, de::DeserializeOwned};
-use skiff_image::{BlobKey, Chunks, ImageStore, Keyring, Origin};
-use skiff_protocol::image::{Pin, Prune, Pruned, Resolution, ResolvedTag, TENANT_HEADER, TagQuery};
+use skiff_image::{BlobKey, Chunks, ImageStore, Keyring, Survey};
+use skiff_protocol::image::{Pin, Prune, Pruned, ResolvedTag, TENANT_HEADER, TagQuery};
 use skiff_streaming::transfer::{self, Body, Caller, Handler, json_response};
 use skiff_tasks::shares::{Limiter, Limits};
 
 use crate::share::{Cluster, uploads::Uploads};
 
 const MAX_REQUEST_BYTES: usize = 4 << 20;
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The limits on streams of blobs that are still arriving, by peer. Such streams are as slow as a tenant's
 /// registry, so they leave a quarter of the transfer streams to complete blobs and to volumes.
 const GROWING_READS: Limits = Limits {
@@ -135,6 +135,7 @@ impl Holder {
                 json(tokio::time::timeout(TAG_TIMEOUT, self.resolve_tag(parse(body).await?)).await??)
             }
             ("PUT", ["prune"]) => json(self.prune(parse(body).await?).await?),
+            ("PUT", ["tags"]) => json(self.forget_stale_tags().await?),
             _ => Err(ErrorKind::InvalidInput.into()),
         }
     }
@@ -156,41 +157,44 @@ impl Holder {
         Ok(ResolvedTag { name, digest })
     }
 
+    fn in_use(&self) -> io::Result<Vec<String>> {
+        (self.in_use)().ok_or_else(|| io::Error::other("the agent has not listed its pods yet"))
+    }
+
     async fn prune(&self, Prune { all, pins }: Prune) -> io::Result<Pruned> {
-        let keep =
-            (self.in_use)().ok_or_else(|| io::Error::other("the agent has not listed its pods yet"))?;
-        self.forget_stale_tags(&keep).await.map_err(io::Error::other)?;
+        let mut failures = Vec::new();
+        // Servers up to 0.4.0 refuse a survey.
+        let survey = self.cluster.survey(&self.store).await.unwrap_or_else(|error| {
+            let node = &self.cluster.0.name;
+            let cause = skiff_support::chain(&error);
+            failures.push(format!("node \"{node}\" keeps its imported images: {cause}"));
+            Survey::default()
+        });
+        let keep = self.in_use()?;
         let prune = move |store: &ImageStore| {
-            let mut pruned = store.prune(all, &keep).map_err(io::Error::other)?;
+            store
+                .forget_stale_tags(&survey, &keep)
+                .map_err(io::Error::other)?;
+            let mut pruned = store.prune(all, &keep, &survey).map_err(io::Error::other)?;
             pruned.bytes += store.remove_abandoned(Some(&pins))?;
-            Ok(pruned)
+            Ok(Pruned { failures, ..pruned })
         };
         self.store.on_disk(prune).await
     }
 
-    /// Untags the images whose tags the cluster has moved or removed since a pod here last asked.
-    async fn forget_stale_tags(&self, in_use: &[String]) -> Result<(), skiff_image::Error> {
-        for image in self.store.on_disk(ImageStore::list).await? {
-            for (tag, origin) in image.origins.clone() {
-                if origin != Origin::Cluster {
-                    continue;
-                }
-                let is_stale = match self.cluster.resolve(&tag, RESOLVE_TIMEOUT).await {
-                    Ok(Resolution::Found { digest, .. }) => !image.has_digest(&digest),
-                    Ok(Resolution::Removed) => !in_use
-                        .iter()
-                        .any(|name| skiff_image::name(name).is_ok_and(|name| name == tag)),
-                    Ok(Resolution::Unknown) | Err(_) => false,
-                };
-                if is_stale {
-                    let id = image.id.clone();
-                    self.store
-                        .on_disk(move |store| store.forget_cluster_tag(&id, &tag))
-                        .await?;
-                }
-            }
-        }
-        Ok(())
+    /// Drops the tags that the cluster has moved or removed. Returns the tags that this node still has, or
+    /// may be pulling.
+    async fn forget_stale_tags(&self) -> io::Result<BTreeSet<String>> {
+        let survey = self.cluster.survey(&self.store).await?;
+        let in_use = self.in_use()?;
+        let forget = move |store: &ImageStore| {
+            let mut kept = store
+                .forget_stale_tags(&survey, &in_use)
+                .map_err(io::Error::other)?;
+            kept.extend(in_use.iter().flat_map(|name| skiff_image::name(name)));
+            Ok(kept)
+        };
+        self.store.on_disk(forget).await
     }
 }
 

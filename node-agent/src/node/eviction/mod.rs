@@ -139,6 +139,13 @@ impl Evictor {
             .collect()
     }
 
+    async fn is_disk_low(&mut self) -> bool {
+        let shortages = self.shortages().await;
+        shortages
+            .iter()
+            .any(|low| low.threshold.signal.condition() == Condition::Disk)
+    }
+
     /// Reclaims disk space, or else evicts one pod. Returns false if neither was possible.
     async fn relieve_pressure(&mut self) -> bool {
         let shortages = self.shortages().await;
@@ -150,24 +157,33 @@ impl Evictor {
         if let Some(low) = shortages.iter().find(is_disk) {
             self.images.empty_cache().await;
             self.remove_dead_containers(*low).await;
-            // The images of sleeping Services go last, but before any pod: a slow wake is better than an
-            // eviction.
-            for sleeping in [SleepingImages::Keep, SleepingImages::Remove] {
-                if self.shortages().await.iter().any(|low| is_disk(&low)) {
-                    self.images.remove_unused(sleeping).await;
-                }
-            }
+            self.remove_images().await;
         }
         let shortages = self.shortages().await;
         for low in &shortages {
             if self.evict_one(low).await {
-                if is_disk(&low) && self.shortages().await.iter().any(|low| is_disk(&low)) {
+                if is_disk(&low) && self.is_disk_low().await {
                     self.sync_disk().await;
                 }
                 return true;
             }
         }
         shortages.is_empty()
+    }
+
+    /// Removes images in order of their worth, until the disk has room.
+    async fn remove_images(&mut self) {
+        if !self.is_disk_low().await {
+            return;
+        }
+        let survey = self.images.release_replaced().await;
+        // The images of sleeping Services go last, but before any pod: a slow wake is better than an
+        // eviction.
+        for sleeping in [SleepingImages::Keep, SleepingImages::Remove] {
+            if self.is_disk_low().await {
+                self.images.remove_unused(sleeping, survey.clone()).await;
+            }
+        }
     }
 
     /// Commits deletions, which btrfs and others count as free space only then. Otherwise a second pod would

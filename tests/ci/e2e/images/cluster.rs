@@ -14,6 +14,7 @@ skiff_tests::cases! {
     ordinary:
         a_tag_means_one_digest_on_every_node,
         an_image_outlives_its_holders,
+        a_full_disk_takes_only_the_replaced_images_that_nothing_names,
         containers_restart_without_the_tag_and_without_a_server;
 }
 
@@ -118,6 +119,42 @@ fn name_digests(ns: &Namespace<'_>, text: &str) -> Result<[Value; 2]> {
             .succeeds()
     })?;
     Ok([custom, template])
+}
+
+fn a_full_disk_takes_only_the_replaced_images_that_nothing_names(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let (server, [node]) = start(&lan, user, &[])?;
+    let ns = server.namespace()?;
+    let kubeconfig = node.home().join("kubeconfig");
+    let admin = server.skiff(["kubeconfig", "--server", &server.url()]);
+    fs::write(&kubeconfig, admin.succeeds()?)?;
+    for version in ["replaced", "named", "tagged"] {
+        let import = format!("image import --name {APP} {}", build(&server, version)?);
+        run(node.skiff_command(&*import)?.env("KUBECONFIG", &kubeconfig))?.succeeds()?;
+    }
+    let users = name_digests(&ns, &fs::read_to_string(server.home().join("named/index.json"))?)?;
+    // The images share a layer. Each has another, and as blobs also a manifest and a config.
+    let has_images = |count: usize| {
+        let found = (
+            stored(&node, "layers")?.len(),
+            stored(&node, "blobs/pushed")?.len(),
+        );
+        same(found, (1 + count, 1 + 3 * count))
+    };
+    let restart_agent = |thresholds: &str| {
+        node.end("agent", Signal::TERM)?;
+        let words = vec!["agent".to_owned(), format!("--eviction-hard={thresholds}")];
+        node.start([words, node.node_options()].concat())
+    };
+    has_images(3)?;
+    restart_agent("nodefs.available<1Ei")?;
+    eventually("the replaced image to go", || has_images(2))?;
+    has(&server.skiff("image list").succeeds()?, &["(replaced)"])?;
+    ns.kubectl_with_input("delete -f -", users[0].to_string())
+        .succeeds()?;
+    eventually("the named image to go", || has_images(1))?;
+    restart_agent("")?;
+    runs(&ns, &node, APP, "tagged")
 }
 
 fn an_image_outlives_its_holders(user: User) -> Result<()> {

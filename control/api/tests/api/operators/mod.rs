@@ -10,6 +10,7 @@ mod definitions;
 mod extension_server;
 mod kinds;
 mod lifecycle;
+mod lifetimes;
 mod matching;
 mod metrics;
 mod mock_node;
