@@ -32,7 +32,7 @@ def print_figures():
     print()
     for name, value, goal, unit in FIGURES:
         verdict = "ok" if goal is None or value <= goal else "short"
-        print(f"figure {name} skiff={value:.4g} peer=- ratio=- goal={goal or '-'} unit={unit} {verdict}")
+        print(f"figure {name} skiff={value:.4g} peer=- ratio=- goal={'-' if goal is None else goal} unit={unit} {verdict}")
 
 
 def free_port():
