@@ -8,6 +8,7 @@ import os
 import socket
 import ssl
 import struct
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -29,6 +30,8 @@ GROUPS = {
     ),
 }
 CLUSTER_SCOPED = ("namespaces", "gatewayclasses", "customresourcedefinitions", *GROUPS["admissionregistration.k8s.io"])
+# The server closes a connection that has been idle for 30 s.
+MAX_IDLE_SECONDS = 10
 HTTP_PORT, HTTPS_PORT, GATEWAY_PORT = 8080, 8443, 8004
 # It serves on two ports, and ends at once on SIGTERM.
 SERVE = "mkdir /tmp/www; hostname >/tmp/www/index.html; httpd -p 8000 -h /tmp/www; httpd -p 8001 -h /tmp/www; echo up; trap exit TERM; sleep 9999999 & wait"
@@ -42,10 +45,18 @@ class Namespace:
 
     def __init__(self, cluster: Cluster, server: Server, name: str) -> None:
         self.cluster, self.server, self.name = cluster, server, name
-        self.connection = server.api.connect()
+        self._connection, self._last_use = server.api.connect(), time.monotonic()
+
+    @property
+    def connection(self) -> http.client.HTTPSConnection:
+        if time.monotonic() - self._last_use > MAX_IDLE_SECONDS:
+            self.close()
+        self._last_use = time.monotonic()
+        return self._connection
 
     def close(self) -> None:
-        self.connection.close()
+        """Closes the connection. The next request opens another."""
+        self._connection.close()
 
     def path(self, plural: str, name: str = "") -> str:
         root = next((f"/apis/{group}/v1" for group, plurals in GROUPS.items() if plural in plurals), "/api/v1")

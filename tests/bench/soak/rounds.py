@@ -55,7 +55,7 @@ class Round(Namespace):
     def delete_afterwards(self, plural: str, name: str) -> None:
         def delete() -> None:
             # A failed part may have left the connection in the middle of a request.
-            self.connection.close()
+            self.close()
             path = self.path(plural, name)
             self.wait(f"the deletion of {plural}", lambda: exchange(self.connection, "DELETE", path)[0] in (200, 202, 404))
             self.wait(f"the end of {plural}", lambda: self.status(path) == 404)
@@ -230,24 +230,15 @@ def pull(one: Round) -> None:
 @every(20)
 def build(one: Round) -> None:
     """Imports an image into the cluster, runs it, and removes it."""
-    layout, reference = one.cluster.work / one.name, f"built.test/{one.name}:v1"
+    layout, reference = one.cluster.work / one.name, f"{REGISTRY}/built/{one.name}:v1"
+    # Without this, an import that the cluster refuses would stay on the server's machine, and succeed.
+    cluster_only = "--kubeconfig", one.server.api.kubeconfig
     Image(one.cluster.work / "image/layout", f"built-{one.name}").save(layout)
-    one.server.skiff("image", "import", layout, "--name", reference)
+    one.server.skiff("image", "import", layout, "--name", reference, *cluster_only)
     shutil.rmtree(layout)
     one.run_to_end("built", f"ls /built-{one.name}", {"image": reference})
     one.call("DELETE", one.path("pods", "built"))
-
-    def remove() -> bool:
-        try:
-            one.server.skiff("image", "remove", reference)
-        except Failure as failure:
-            # The hosts see each other's processes, and the pod's mounts end after its object.
-            if "is in use" not in str(failure):
-                raise
-            return False
-        return True
-
-    one.wait("the image's removal", remove)
+    one.server.skiff("image", "remove", reference, *cluster_only)
 
 
 def claim_mount(name: str) -> tuple[Json, list[Json]]:
