@@ -63,6 +63,22 @@ impl OwnNames {
     }
 }
 
+/// Whether `line` starts with a whole header name that has a capital at the start of each word, and no other.
+/// hyper writes a name that way when it has no record of the name's case.
+pub(crate) fn starts_with_title_case_name(line: &[u8]) -> bool {
+    let mut is_word_start = true;
+    for byte in line {
+        match byte {
+            b':' => return true,
+            b'\n' => return false,
+            b'a'..=b'z' if is_word_start => return false,
+            b'A'..=b'Z' if !is_word_start => return false,
+            _ => is_word_start = *byte == b'-',
+        }
+    }
+    false
+}
+
 /// Converts text that is built from addresses and other header values, and is therefore valid.
 pub(crate) fn value(bytes: impl Into<Vec<u8>>) -> HeaderValue {
     HeaderValue::from_maybe_shared(bytes::Bytes::from(bytes.into())).expect("a valid header value")

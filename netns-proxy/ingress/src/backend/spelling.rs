@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{RequestBody, pool::Outcome};
-use crate::headers::OwnNames;
+use crate::headers::{OwnNames, starts_with_title_case_name};
 
 /// The state that the sender of a connection shares with its stream. One thread uses both, so its lock is
 /// never contended.
@@ -65,8 +65,11 @@ impl Http1Sender {
     }
 
     pub(super) fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = Outcome> + use<> {
-        let names = request.extensions().get().cloned().unwrap_or_default();
-        self.shared.lock().expect_head(names);
+        // hyper's table of spellings is an extension. Without one, every name is written in title case.
+        if !request.extensions().is_empty() {
+            let names = request.extensions().get().cloned().unwrap_or_default();
+            self.shared.lock().expect_head(names);
+        }
         self.sender.try_send_request(request)
     }
 }
@@ -110,7 +113,7 @@ fn correct(offered: &[u8], start: usize, names: &OwnNames, corrected: &mut Vec<u
         let Some(name @ [_, ..]) = length.map(|length| &rest[..length]) else {
             return;
         };
-        if names.contains(name) && (0..name.len()).any(|at| name[at] != title_case(name, at)) {
+        if !starts_with_title_case_name(rest) && names.contains(name) {
             corrected.extend_from_slice(&offered[corrected.len()..]);
             for at in 0..name.len() {
                 corrected[line + at] = title_case(name, at);

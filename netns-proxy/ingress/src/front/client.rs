@@ -72,6 +72,8 @@ pub(crate) struct Activity {
     pub may_be_sending: bool,
     /// The body length of the last request, if another request line is certain to follow it.
     body_length: Option<u64>,
+    /// The number of the latest request whose header names are known to be in title case, counted from 1.
+    pub title_case_request: u64,
     /// Whether to close with a reset, so that a broken stream does not look complete.
     pub must_reset: bool,
     /// The descriptors for the connection and one request; `None` after an eviction.
@@ -128,6 +130,7 @@ impl Activity {
 pub(crate) struct OpenRequest {
     client: Arc<Client>,
     is_http2: bool,
+    is_title_case: bool,
     /// Its entry in [`Activity::stalled_since`].
     stalled_since: Option<Instant>,
     /// The bytes charged for the request until its response begins, or the refusal if they did not fit.
@@ -155,6 +158,7 @@ impl OpenRequest {
         Self {
             client: Arc::clone(client),
             is_http2: activity.is_http2,
+            is_title_case: activity.title_case_request == activity.requests,
             stalled_since: None,
             cost: activity.account.begin_wait(client.memory(), cost).map(|()| cost),
             reserved: AtomicUsize::new(0),
@@ -171,6 +175,7 @@ impl OpenRequest {
         Self {
             client: Arc::clone(client),
             is_http2: false,
+            is_title_case: false,
             stalled_since: None,
             cost: Ok(0),
             reserved: AtomicUsize::new(0),
@@ -222,6 +227,11 @@ impl OpenRequest {
 
     pub fn is_http2(&self) -> bool {
         self.is_http2
+    }
+
+    /// Whether the client is known to have written all header names in title case.
+    pub fn is_title_case(&self) -> bool {
+        self.is_title_case
     }
 
     pub fn client(&self) -> &Client {
@@ -314,6 +324,7 @@ impl Client {
                 stalled_since: Vec::new(),
                 may_be_sending: false,
                 body_length: None,
+                title_case_request: 0,
                 must_reset: false,
                 permit: Some(permit),
                 stream_permits: Vec::new(),

@@ -4,6 +4,9 @@
 //! Only a request line may be changed. The scanner finds the end of each head itself, and learns the length
 //! of the body from hyper, so the two cannot disagree. Where the next request line is unknown (chunks,
 //! upgrades, pipelining, HTTP/2), scanning stops for good.
+//!
+//! The scanner also notes the heads whose header names are all in title case. Those need no record of their
+//! case, which hyper would consult for each header that it writes.
 
 use std::{
     io,
@@ -17,6 +20,7 @@ use percent_encoding::percent_encode_byte;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::Client;
+use crate::headers::starts_with_title_case_name;
 
 /// Where in a request the next byte is.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -36,8 +40,14 @@ enum Position {
 }
 
 impl Position {
-    /// Advances over the bytes of one read, and returns the offsets of those to encode.
-    fn scan(&mut self, bytes: &[u8], body_length: impl FnOnce() -> Option<u64>) -> Vec<usize> {
+    /// Advances over the bytes of one read, and returns the offsets of those to encode. Clears
+    /// `is_title_case` at a header name that has another case, or that the read holds only in part.
+    fn scan(
+        &mut self,
+        bytes: &[u8],
+        is_title_case: &mut bool,
+        body_length: impl FnOnce() -> Option<u64>,
+    ) -> Vec<usize> {
         if let Self::AfterHead(seen) = *self {
             *self = body_length()
                 .and_then(|length| length.checked_sub(seen))
@@ -59,7 +69,11 @@ impl Position {
                     .map_or((Self::Line, left), |end| (Self::LineStart, end + 1)),
                 (Self::LineStart, b'\n') => (Self::AfterHead(0), 1),
                 (Self::LineStart, b'\r') => (Self::LineStart, 1),
-                (Self::LineStart, _) | (Self::Path | Self::Query, b' ' | b'\n') => (Self::Line, 0),
+                (Self::LineStart, _) => {
+                    *is_title_case = *is_title_case && starts_with_title_case_name(&bytes[at..]);
+                    (Self::Line, 0)
+                }
+                (Self::Path | Self::Query, b' ' | b'\n') => (Self::Line, 0),
                 (Self::Method, b' ') => (Self::Path, 1),
                 (Self::Path, b'?') => (Self::Query, 1),
                 (Self::Path, b'<' | b'>' | b'`') | (Self::Query, b'<' | b'>' | b'"') => {
@@ -106,6 +120,8 @@ pub(super) struct Escaping<T> {
     position: Position,
     /// The number of heads whose body length has been asked for.
     heads: u64,
+    /// Whether all header names so far have been in title case.
+    is_title_case: bool,
     /// Encoded bytes that hyper has not read yet.
     pending: Bytes,
 }
@@ -117,6 +133,7 @@ impl<T> Escaping<T> {
             client,
             position: Position::Method,
             heads: 0,
+            is_title_case: true,
             pending: Bytes::new(),
         }
     }
@@ -129,10 +146,13 @@ impl<T: AsyncRead + Unpin> AsyncRead for Escaping<T> {
             let before = buf.filled().len();
             ready!(Pin::new(&mut this.stream).poll_read(cx, buf))?;
             let new = &buf.filled()[before..];
-            let refused = this.position.scan(new, || {
+            let refused = this.position.scan(new, &mut this.is_title_case, || {
                 this.heads += 1;
                 this.client.activity.lock().body_length(this.heads)
             });
+            if this.is_title_case && matches!(this.position, Position::AfterHead(_)) {
+                this.client.activity.lock().title_case_request = this.heads + 1;
+            }
             if refused.is_empty() {
                 return Poll::Ready(Ok(()));
             }
@@ -181,7 +201,7 @@ mod tests {
             let mut position = Position::Method;
             request
                 .chunks(size)
-                .flat_map(|read| encode(read, &position.scan(read, || None)))
+                .flat_map(|read| encode(read, &position.scan(read, &mut true, || None)))
                 .collect()
         };
         assert_eq!(
@@ -209,7 +229,7 @@ mod tests {
                 let passed = reads
                     .clone()
                     .chain(reads)
-                    .flat_map(|read| encode(read, &position.scan(read, || length)));
+                    .flat_map(|read| encode(read, &position.scan(read, &mut true, || length)));
                 assert_eq!(
                     String::from_utf8(passed.collect()).unwrap(),
                     format!("{encoded}{second}"),

@@ -22,7 +22,7 @@ mod url;
 use std::{convert::Infallible, sync::atomic::Ordering::Relaxed, time::Instant};
 
 use http::{
-    HeaderValue, Method, Request, Response, StatusCode, Version,
+    Extensions, HeaderValue, Method, Request, Response, StatusCode, Version,
     header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE},
     request::Parts,
 };
@@ -90,6 +90,10 @@ pub(crate) async fn handle(
 
     target.fetch_endpoints().await;
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| facts.is_upgrade);
+    if open.is_title_case() {
+        // The only extension left is hyper's costly record of the names' case, which would change nothing.
+        head.extensions = Extensions::new();
+    }
     let mut exchange = Exchange::new(open, target, &head.headers, started, log);
     let outcome = match apply_rule(&mut exchange, &facts, &mut head, &mut body).await {
         Ok(()) => {

@@ -269,6 +269,37 @@ async fn header_names_keep_their_case_in_both_directions_and_in_a_resend() {
 }
 
 #[tokio::test]
+async fn a_name_keeps_its_case_after_requests_in_title_case() {
+    let request = |name: &str| format!("GET / HTTP/1.1\r\nHost: a\r\n{name}: 1\r\n\r\n");
+    for name in [
+        "X-Title-1a",
+        "x-Title",
+        "X-title",
+        "X-TItle",
+        "X-Title_Case",
+        "X--title",
+    ] {
+        for is_pipelined in [false, true] {
+            let listener = TcpListener::bind(LOOPBACK).await.unwrap();
+            let fixture = Fixture::new(&[listener.local_addr().unwrap()]);
+            let second = request(name);
+            let (early, late) = second.split_at(if is_pipelined { second.len() } else { 0 });
+            let mut client = fixture.send(&(request("X-First") + early)).await;
+            let (mut upstream, _) = soon(listener.accept()).await.unwrap();
+            let first = read_exact_head(&mut upstream).await;
+            assert_has(&first, &["\nHost: a", "\nX-First: 1", "\nX-Forwarded-For: "]);
+            upstream
+                .write_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+                .await
+                .unwrap();
+            read_head(&mut client).await;
+            client.write_all(late.as_bytes()).await.unwrap();
+            assert_has(&read_exact_head(&mut upstream).await, &[&format!("\n{name}: 1")]);
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_client_does_not_choose_the_case_of_a_header_that_the_proxy_sets() {
     const REQUEST: &str = "PUT / HTTP/1.1\r\nhOST: a\r\nx-fORWARDED-fOR: 192.0.2.1\r\nx-rEAL-iP: 192.0.2.1\r\nx-uSER: root\r\n\
         Connection: x-user\r\nsOAPaction: 1\r\ncONTENT-lENGTH: 10\r\n\r\n\r\nhOST: b\n";
