@@ -42,7 +42,8 @@ class Round(Namespace):
         super().__init__(cluster, self.random.choice(cluster.servers), f"r{number:06}x")
         # Its pods run on the first node, and its requests enter at the second.
         self.node, self.entry = self.random.sample(cluster.agents, 2)
-        self.host, self.host_port = f"{self.name}.test", 10_000 + number % 10_000
+        # The host port and a Gateway's, which is 10,000 higher, lie between the agent's port and the node ports.
+        self.host, self.host_port = f"{self.name}.test", 11_000 + number % 9000
         self.cleanup = contextlib.ExitStack()
 
     def run(self, parts: Iterable["Part"]) -> None:
