@@ -87,6 +87,9 @@ fn kubernetes_libraries_are_available() {
         semver('1.2.3').isGreaterThan(semver('1.2.3-rc.1')) && semver('v01.2', true).minor() == 2 && !isSemver('1.2')
         !format.dns1123Label().validate('a-b').hasValue() && format.named('uuid').value().validate('a').hasValue()
         !format.dns1123LabelPrefix().validate('a-').hasValue() && jsonpatch.escapeKey('a/b~') == 'a~1b~0'
+        [timestamp('2026-03-29T00:59:59Z'), timestamp('2026-03-29T01:00:00Z')].map(t, t.getHours('Europe/Berlin')) == [1, 3]
+        timestamp('2026-01-01T00:00:00Z').getMinutes('Asia/Kathmandu') == 45 && timestamp('2026-01-01T07:00:00Z').getHours('') == 7
+        timestamp('9999-12-31T23:00:00Z').getHours('America/New_York') == 18
         timestamp('2020-01-01T00:00:00Z') + duration('25h') > timestamp('2020-01-02T00:00:00Z')
         type(duration('1s')) == google.protobuf.Duration && duration('1h').getMinutes() == 60
     "#;

@@ -1,7 +1,7 @@
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::{CronJob, Schedule, schedule::built_in_zone, time_zone};
+use super::{CronJob, Schedule};
 use crate::kinds::job::tests::{create, pod_template};
 
 fn time(text: &str) -> Timestamp {
@@ -62,15 +62,6 @@ fn the_latest_run_is_found_after_any_gap() {
     ] {
         let schedule = Schedule::new(schedule, None, time("1999-01-01T00:00")).unwrap();
         assert_eq!(schedule.latest(time("2026-06-07T10:07")), expected.map(time));
-    }
-}
-
-#[test]
-fn time_zones_are_built_in_and_case_sensitive() {
-    let tokyo = built_in_zone("Asia/Tokyo").unwrap();
-    assert_eq!(tokyo.to_offset(time("2026-01-01T00:00")).seconds(), 9 * 3600);
-    for name in ["asia/tokyo", "utc", "Mars/Olympus", "../UTC", "localtime"] {
-        assert!(time_zone(name).is_err(), "{name}");
     }
 }
 
