@@ -21,10 +21,7 @@ export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0}
 export SKIFF_BIN=$out/bin/skiff
 # Some checks would prefer the binary that this variable names.
 unset SKIFF
-# The binaries report this commit, and a new value makes Cargo optimize and link them again. It is therefore
-# the last commit that changed more than tests and docs. Cargo still decides from the sources what is out of
-# date.
-product_commit=$(git log -1 --format=%H -- . ':!tests' ':!*/tests/*' ':!docs' ':!*.md')
+product_commit=$(tests/lib/product-commit)
 
 # prerequisites CHECK
 prerequisites() {
