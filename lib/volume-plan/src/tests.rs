@@ -48,14 +48,18 @@ fn a_retired_standby_copy_is_deleted_only_if_the_volume_had_all_its_writes() {
     // Each case has the owner's volume, its state, and the expected changes while the claim lives and after
     // its deletion.
     for (volume, state, expected) in [
-        ("7 0 7:9", "", [discard, discard]),
-        ("7 0 7:9", "unreadable", [None, aside]),
-        ("7 0 7:1", "", [None, discard]),
-        ("7 0 7:1", "disputed", [None, aside]),
-        ("7 0 7:1 8:1", "", [None, aside]),
+        ("7 0 6:2 7:9", "", [discard, discard]),
+        ("7 0 6:2 7:9", "unreadable", [None, aside]),
+        ("7 0 6:2 7:1", "", [None, discard]),
+        ("7 0 6:2 7:1", "disputed", [None, aside]),
+        ("7 0 6:2 7:1 8:1", "", [None, aside]),
+        ("7 0 6:2", "", [None, discard]),
+        ("7 0 6:2", "disputed", [None, aside]),
+        ("7 0 6:3", "", [None, aside]),
+        ("9 0 6:2", "", [None, aside]),
         ("missing", "disputed", [None, aside]),
     ] {
-        let mut status = status(volume, "7 0 7:4");
+        let mut status = status(volume, "7 0 6:2 7:4");
         let owner = status.reports.get_mut("a").unwrap();
         owner.is_disputed = state == "disputed";
         owner.is_unreadable = state == "unreadable";

@@ -353,17 +353,18 @@ impl View<'_> {
             return is_retired.then_some(Change::Discard(copy.id));
         };
         let own = &candidate.lineage;
-        let owner = self.owner_lineage();
-        match owner {
+        // The first checkpoint after a move or a restart begins a timeline, within the same tenure.
+        let is_later_checkpoint = |owner: &Lineage| {
+            owner.head().0 == own.head().0 || (owner.tenure == own.tenure && own.covers(owner))
+        };
+        match self.owner_lineage() {
             // An incoming copy is set aside and not deleted, because the owner of a cancelled move may have
             // died unnoticed.
             _ if copy.kind == CopyKind::Incoming => is_retired.then_some(Change::SetCopyAside(copy.id)),
             Some(owner) if owner.covers(own) => is_retired.then_some(Change::Discard(copy.id)),
             // The owner's last report of a deleted volume may lack its latest checkpoints, and no further
             // report follows.
-            Some(owner)
-                if self.is_deleted && owner.head().0 == own.head().0 && !self.status.is_disputed() =>
-            {
+            Some(owner) if self.is_deleted && is_later_checkpoint(&owner) && !self.status.is_disputed() => {
                 is_retired.then_some(Change::Discard(copy.id))
             }
             Some(owner) if candidate.is_dispensable(&owner) => Some(Change::SetCopyAside(copy.id)),
