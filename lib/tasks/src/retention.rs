@@ -12,7 +12,11 @@ pub fn capacity(usual: usize) -> usize {
     if *IS_SHORT { usual.div_ceil(64) } else { usual }
 }
 
-/// Returns a lifetime: `usual`, or 10 s for each hour of it under short retention.
+/// Returns a lifetime: `usual`, or under short retention a 360th of it, and at most 10 s.
 pub fn lifetime(usual: Duration) -> Duration {
-    if *IS_SHORT { usual / 360 } else { usual }
+    if *IS_SHORT {
+        (usual / 360).min(Duration::from_secs(10))
+    } else {
+        usual
+    }
 }

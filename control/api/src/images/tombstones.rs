@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::{StreamExt as _, stream};
 use http::Method;
 use skiff_store::key;
+use skiff_tasks::retention;
 use tokio::time::sleep;
 use tracing::{debug, warn};
 
@@ -44,7 +45,7 @@ pub(super) async fn expire(service: &ImageService) -> Result<(), Status> {
     let store = service.storage.store();
     service.storage.fresh(None).await?;
     let mut due = catalog::list::<Name>(store, "")?;
-    due.retain(|(_, record)| record.digest.is_none() && record.age() > MIN_AGE);
+    due.retain(|(_, record)| record.digest.is_none() && record.age() > retention::lifetime(MIN_AGE));
     if due.is_empty() {
         return Ok(());
     }
