@@ -57,7 +57,8 @@ pub(crate) fn ending_with(code: i32) {
 /// Ends the process if an essential task returns. Cancelling it is harmless.
 pub(crate) async fn exit_with_essential(tasks: Tasks) {
     let task = tasks.essential_ended().await;
-    if succession::phase() >= Phase::Retired {
+    // The thread of the API connection ends when the runtime shuts down, which is no failure.
+    if succession::phase() >= Phase::Retired || ENDING.get().is_some() {
         return;
     }
     exit(|| {
@@ -115,6 +116,13 @@ mod tests {
                 tasks.spawn_essential("on purpose", async {});
                 exit_with_essential(tasks).await;
             }),
+            "essential while ending" => runtime.block_on(async {
+                let tasks = Tasks::default();
+                ending_with(0);
+                tasks.spawn_essential("on purpose", async {});
+                exit_with_essential(tasks).await;
+                skiff_sys::process::exit(0);
+            }),
             "stuck log" => {
                 std::mem::forget(std::io::stderr().lock());
                 runtime.spawn(async { panic!("on purpose") });
@@ -140,13 +148,15 @@ mod tests {
             ("essential", 70),
             ("stuck log", 70),
             ("ending", 0),
+            ("essential while ending", 0),
         ] {
             let mut child = Command::new(std::env::current_exe().unwrap());
             child.args(["--exact", "fatal::tests::a_dead_part_ends_the_process"]);
             let output = child.env(FAULT, fault).output().unwrap();
             let log = String::from_utf8_lossy(&output.stderr);
             assert_eq!(output.status.code(), Some(code), "{fault}: {log}");
-            assert_eq!(log.contains("on purpose"), fault != "stuck log", "{fault}: {log}");
+            let is_logged = !matches!(fault, "stuck log" | "essential while ending");
+            assert_eq!(log.contains("on purpose"), is_logged, "{fault}: {log}");
         }
     }
 }
