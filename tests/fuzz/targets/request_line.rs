@@ -2,8 +2,18 @@
 //! requests. The first byte is the size of the client's writes, and the second that of hyper's buffer.
 #![cfg_attr(feature = "libfuzzer", no_main)]
 
+#[expect(dead_code, reason = "the scanner uses only the test for title case")]
+#[path = "../../../netns-proxy/ingress/src/headers.rs"]
+mod headers;
 #[path = "../../../netns-proxy/ingress/src/front/request_line.rs"]
 mod request_line;
+
+/// Stands in for the Ingress's module, which `headers` names.
+mod refusal {
+    pub enum Refusal {
+        Loop,
+    }
+}
 
 use std::{
     collections::VecDeque,
@@ -26,6 +36,7 @@ struct Client {
 /// Reports the same body length for every request.
 struct Activity {
     body_length: Option<u64>,
+    title_case_request: u64,
 }
 
 impl Activity {
@@ -127,7 +138,10 @@ fn receive<'a>(
     buffer_size: usize,
     body_length: Option<u64>,
 ) -> Vec<u8> {
-    let activity = Mutex::new(Activity { body_length });
+    let activity = Mutex::new(Activity {
+        body_length,
+        title_case_request: 0,
+    });
     let mut stream = Escaping::new(Socket(writes.collect()), Arc::new(Client { activity }));
     let mut context = Context::from_waker(Waker::noop());
     let mut buffer = vec![0; buffer_size];
