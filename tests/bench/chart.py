@@ -11,6 +11,8 @@ import re
 import sys
 from collections.abc import Iterator
 
+import tables
+
 # Pods and nodes.
 Size = tuple[int, int]
 # The values of one metric, by system and size.
@@ -25,10 +27,10 @@ LEFT, RIGHT, TOP, BOTTOM, INSET = 65, 425, 70, 275, 32
 
 def parse(output: str, metric: str) -> Series:
     series: Series = {system: {} for system in STYLES}
-    for nodes, pods, *values in re.findall(rf"^figure many-(\d+)x(\d+)-{metric} skiff=(\S+) peer=(\S+)", output, re.MULTILINE):
-        for system, value in zip(STYLES, values, strict=True):
-            if value != "-":
-                series[system][int(pods), int(nodes)] = float(value)
+    for name, value in tables.parse(output).items():
+        if figure := re.fullmatch(rf"many-(\d+)x(\d+)-{metric}(:peer)?", name):
+            nodes, pods, is_peer = figure.groups()
+            series["Kubernetes" if is_peer else "skiff"][int(pods), int(nodes)] = value
     if len({pods for pods, _ in series["skiff"]}) < 2 or not series["Kubernetes"]:
         raise ValueError(f"{metric} needs two sizes, and Kubernetes at one of them: run `scale --shapes many --kubernetes BIN`")
     return series
