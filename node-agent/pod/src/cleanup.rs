@@ -51,8 +51,8 @@ pub(crate) async fn retry<F: Future<Output = Result<(), volume::Error>>>(
     }
 }
 
-/// What earlier agents have left of pods, by UID. An entry stays until the worker of its pod has removed all
-/// of it, or until the pod is known to be gone without a worker.
+/// The remains of the pods that the agent found at its start, by UID. An entry stays until the worker of its
+/// pod has removed all of it, or until the pod is known to be gone without a worker.
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers(BTreeMap<String, Remains>);
 
