@@ -98,9 +98,9 @@ pub(crate) async fn create(
         events.warn_pod(pod, "UserNamespaceShared", users::shared_warning());
     }
     let supervisor = blocking(move || {
-        supervisors::clean_after_crash(&sandbox.dir)?;
         // The directory gets the same mode whether the sandbox or a volume is set up first.
-        std::fs::create_dir_all(&sandbox.dir)?;
+        supervisors::create_pod_dir(&sandbox.dir)?;
+        supervisors::clean_after_crash(&sandbox.dir)?;
         let redirect = redirect::settings(&owner, &object);
         let _guard = match own_users {
             true => Some(users::allocate(&owner.config.dirs.run, &mut sandbox)?),

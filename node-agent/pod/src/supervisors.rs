@@ -30,6 +30,17 @@ const KILL_TIMEOUT: Timespec = Timespec {
 /// The supervisor's state file in a pod's run directory.
 const STATE_FILE: &str = "state.json";
 
+/// An empty directory that keeps a pod's run directory from being empty.
+const ANCHOR: &str = "anchor";
+
+/// Creates the run directory of a pod, so that it lasts until the agent removes the pod.
+///
+/// A supervisor that stops or fails removes its directory if that is empty. It could otherwise do so while
+/// another task is about to write the pod's state or the hold of a volume there.
+pub(crate) fn create_pod_dir(pod_dir: &Path) -> io::Result<()> {
+    fs::create_dir_all(pod_dir.join(ANCHOR))
+}
+
 /// Returns the PID of a live supervisor (one whose start time matches its state file), if any pod of this
 /// node is running.
 ///
@@ -189,6 +200,15 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+
+    #[test]
+    fn the_run_directory_of_a_pod_outlasts_its_supervisor() {
+        let run = tempfile::tempdir().unwrap();
+        let dir = run.path().join("pods/uid");
+        create_pod_dir(&dir).unwrap();
+        stop(&dir).unwrap();
+        assert_eq!(pod_dirs(run.path()).unwrap(), [dir]);
+    }
 
     #[test]
     fn a_missing_or_torn_state_file_names_no_supervisor() {
