@@ -63,20 +63,22 @@ impl OwnNames {
     }
 }
 
-/// Whether `line` starts with a whole header name that has a capital at the start of each word, and no other.
-/// hyper writes a name that way when it has no record of the name's case.
+/// Returns `text` with a capital at the start of each word, and no other. hyper writes a header name that way
+/// when it has no record of the name's case.
+pub(crate) fn title_case(text: &[u8]) -> impl Iterator<Item = u8> {
+    let mut previous = b'-';
+    text.iter()
+        .map(move |&byte| match std::mem::replace(&mut previous, byte) {
+            b'-' => byte.to_ascii_uppercase(),
+            _ => byte.to_ascii_lowercase(),
+        })
+}
+
+/// Whether `line` starts with a whole header name in [`title_case`].
 pub(crate) fn starts_with_title_case_name(line: &[u8]) -> bool {
-    let mut is_word_start = true;
-    for byte in line {
-        match byte {
-            b':' => return true,
-            b'\n' => return false,
-            b'a'..=b'z' if is_word_start => return false,
-            b'A'..=b'Z' if !is_word_start => return false,
-            _ => is_word_start = *byte == b'-',
-        }
-    }
-    false
+    let mut pairs = line.iter().zip(title_case(line));
+    let end = pairs.find(|&(&byte, wanted)| byte != wanted || matches!(byte, b':' | b'\n'));
+    matches!(end, Some((b':', _)))
 }
 
 /// Converts text that is built from addresses and other header values, and is therefore valid.

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{RequestBody, pool::Outcome};
-use crate::headers::{OwnNames, starts_with_title_case_name};
+use crate::headers::{OwnNames, starts_with_title_case_name, title_case};
 
 /// The state that the sender of a connection shares with its stream. One thread uses both, so its lock is
 /// never contended.
@@ -102,10 +102,6 @@ impl<T> Respelling<T> {
 /// Copies `offered` to `corrected` if the head at `start` has one of the proxy's names in another case, and
 /// corrects the copy.
 fn correct(offered: &[u8], start: usize, names: &OwnNames, corrected: &mut Vec<u8>) {
-    let title_case = |name: &[u8], at: usize| match at == 0 || name[at - 1] == b'-' {
-        true => name[at].to_ascii_uppercase(),
-        false => name[at].to_ascii_lowercase(),
-    };
     for end in memchr::memchr_iter(b'\n', &offered[start..]) {
         let line = start + end + 1;
         let rest = &offered[line..];
@@ -115,8 +111,8 @@ fn correct(offered: &[u8], start: usize, names: &OwnNames, corrected: &mut Vec<u
         };
         if !starts_with_title_case_name(rest) && names.contains(name) {
             corrected.extend_from_slice(&offered[corrected.len()..]);
-            for at in 0..name.len() {
-                corrected[line + at] = title_case(name, at);
+            for (byte, wanted) in corrected[line..].iter_mut().zip(title_case(name)) {
+                *byte = wanted;
             }
         }
     }
