@@ -36,6 +36,7 @@ use raft::{
 use rand::{RngExt, rngs::StdRng};
 use skiff_support::chain;
 
+pub use self::start::founding_state;
 pub use crate::{
     disk::{LogDisk, LogError, Record},
     log::{Log, encode_members, members_of_one, open_log},

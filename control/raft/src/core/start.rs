@@ -114,24 +114,34 @@ impl<S: StateMachine, D: LogDisk> Core<S, D> {
     }
 }
 
-/// Writes a new member's initial state. A group of one starts after an imaginary entry 1 of term 1, so that a
+/// Returns the first state of a founder of a group. It lies after an imaginary entry 1 of term 1, so that a
 /// member that joins later with an empty log always learns the membership from a snapshot.
+pub fn founding_state(voters: &[u64]) -> (Position, HardState) {
+    let base = Position {
+        index: 1,
+        term: 1,
+        members: encode_members(&(voters.to_vec(), []).into()),
+    };
+    let hard = HardState {
+        term: 1,
+        commit: 1,
+        ..HardState::default()
+    };
+    (base, hard)
+}
+
+/// Writes a new member's initial state.
 fn first_start<D: LogDisk>(config: &Config, log: &D) -> Result<Start, LogError> {
     let mut members = ConfState::default();
-    let mut hard = HardState::default();
-    let mut base = Position::default();
-    match config.first_start {
+    let (base, hard) = match config.first_start {
         FirstStart::Alone => {
             members.voters = vec![config.member];
-            base.index = 1;
-            base.term = 1;
-            hard.term = 1;
-            hard.commit = 1;
+            founding_state(&members.voters)
         }
-        FirstStart::Join => {}
+        // An empty membership is encoded as no bytes.
+        FirstStart::Join => Default::default(),
         FirstStart::Past => return Err(LogError::Damaged("all of its data is gone".into())),
-    }
-    base.members = encode_members(&members);
+    };
     log.reset(&base, &hard)?;
     Ok(Start {
         base: base.clone(),

@@ -7,11 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use raft::eraftpb::{ConfState, HardState, Message};
+use raft::eraftpb::Message;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::sync::oneshot;
 
-use super::{Core, Input, LogDisk as _, Now, Output, encode_members};
+use super::{Core, Input, LogDisk as _, Now, Output, founding_state};
 use crate::{Attempt, Config, Error, Job, Position, Request, StateMachine, memory::MemoryLog};
 
 const STEP: Duration = Duration::from_millis(5);
@@ -63,20 +63,7 @@ struct Member {
 
 impl Member {
     fn start(id: u64) -> Self {
-        let members = ConfState {
-            voters: vec![1, 2, 3],
-            ..ConfState::default()
-        };
-        let base = Position {
-            index: 1,
-            term: 1,
-            members: encode_members(&members),
-        };
-        let hard = HardState {
-            term: 1,
-            commit: 1,
-            ..HardState::default()
-        };
+        let (base, hard) = founding_state(&[1, 2, 3]);
         let log = Arc::new(MemoryLog::default());
         log.reset(&base, &hard).unwrap();
         let core = Core::start(&Config::new("", id), log.clone(), Stateless, Arc::default(), id);

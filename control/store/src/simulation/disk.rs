@@ -9,8 +9,8 @@ use std::{
 use parking_lot::Mutex;
 use skiff_raft::{
     LogError, Position,
-    core::{LogDisk, Record, encode_members},
-    eraftpb::{ConfState, Entry, HardState},
+    core::{LogDisk, Record, founding_state},
+    eraftpb::{Entry, HardState},
 };
 
 use crate::{checkpoint::Image, machine::CheckpointStorage};
@@ -54,20 +54,7 @@ pub struct SimDisk(Arc<Mutex<Disk>>);
 impl SimDisk {
     /// Creates the disk of a voter in an existing group.
     pub fn of_voter(voters: &[u64], lies: bool) -> Self {
-        let members = ConfState {
-            voters: voters.to_vec(),
-            ..Default::default()
-        };
-        let base = Position {
-            index: 1,
-            term: 1,
-            members: encode_members(&members),
-        };
-        let hard = HardState {
-            term: 1,
-            commit: 1,
-            ..HardState::default()
-        };
+        let (base, hard) = founding_state(voters);
         let disk = Self::empty(lies);
         disk.reset(&base, &hard).unwrap();
         disk
