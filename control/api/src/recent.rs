@@ -5,6 +5,8 @@ use std::{
     ops::Range,
 };
 
+use skiff_tasks::retention;
+
 /// The weight of an item in addition to its bytes.
 pub(crate) const OVERHEAD: usize = 128;
 
@@ -22,7 +24,7 @@ impl<K: Clone + Ord, V: Clone> RecentCache<K, V> {
             known: BTreeMap::new(),
             order: VecDeque::new(),
             weight: 0,
-            most,
+            most: retention::capacity(most),
         }
     }
 

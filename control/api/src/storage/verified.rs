@@ -7,6 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 use skiff_store::{Revision, Store, Value};
+use skiff_tasks::retention;
 
 /// Entries that are kept whatever the size of the store.
 const SLACK: usize = 4096;
@@ -22,7 +23,7 @@ pub(crate) struct VerificationCache {
     sound: Mutex<HashMap<u64, [Revision; 2]>>,
     logged: Mutex<HashSet<(u64, Revision)>>,
     /// Sound values without a revision yet. Watchers often read a write before its writer learns the
-    /// revision.
+    /// revision. The value of a failed write stays until others displace it.
     proposed: Mutex<VecDeque<(u64, Value)>>,
 }
 
@@ -53,7 +54,7 @@ impl VerificationCache {
         if value.bytes.len() <= MAX_PROPOSED_BYTES {
             let hash = self.hasher.hash_one(key);
             let mut proposed = self.proposed.lock();
-            proposed.truncate(MAX_PROPOSED - 1);
+            proposed.truncate(retention::capacity(MAX_PROPOSED) - 1);
             proposed.push_front((hash, value.clone()));
         }
     }
