@@ -135,6 +135,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
         Command::PodRange(action) => commands::pod_range::run(paths, action),
         Command::Backup(args) => commands::backup::save(paths, args),
         Command::Restore(args) => commands::backup::restore(paths, args),
+        Command::BackupStep(step) => commands::backup_volumes::run_step(paths, step),
         Command::StopPods => {
             agent::stop_pods(paths);
             Ok(())

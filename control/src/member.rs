@@ -211,6 +211,7 @@ async fn finish_recovery(store: &Store, data_dir: &Path, identity: &mut Identity
         record::forget_others(store, identity.id)
             .await
             .context("delete the records of members dropped by recovery")?;
+        record::note_restore(store).await.context("record the restore")?;
         crate::restored::retain_volumes(store)
             .await
             .context("retain the volumes whose deletion was pending in the restored state")?;

@@ -29,7 +29,7 @@ mod stats;
 
 /// The volumes that a node stores for the built-in provisioner.
 pub mod volumes {
-    pub use skiff_volume::local::{CopyKind, Info, Owner, Store, StoreError, Usage, Volume};
+    pub use skiff_volume::local::{CopyKind, Info, Owner, Restored, Store, StoreError, Usage, Volume};
 }
 
 use std::path::PathBuf;

@@ -20,7 +20,7 @@ use clap::{Args, Subcommand};
 use skiff_control::DualRange;
 
 pub use self::{
-    backup::{BackupArgs, RestoreArgs},
+    backup::{BackupArgs, BackupStep, RestoreArgs},
     dashboard::{DashboardArgs, WhyArgs},
     development::{EnvtestAction, ExecArgs, KindAction, ManifestsAction, WithArgs},
     image::{Engine, ImageArgs, ImageCommand},

@@ -5,6 +5,7 @@ use std::{fs::DirBuilder, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use skiff_control::pki::Stage;
 use skiff_support::AtomicFile;
 use skiff_support::versioned::Format;
 
@@ -31,6 +32,9 @@ pub(super) struct BackupHistory {
     /// Expired backups and unfinished attempts, to delete after the next success.
     pub obsolete: Vec<String>,
     pub status: BackupStatus,
+    /// The rotation stage of the keys in the latest backup.
+    #[serde(default)]
+    keys: Option<String>,
 }
 
 /// The outcome of this server's scheduled backups.
@@ -117,6 +121,17 @@ impl BackupHistory {
     /// open. Returns whether the origin changed.
     pub fn refresh_origin(&mut self, paths: &Paths) -> bool {
         std::mem::replace(&mut self.origin, store_origin::current(paths)) != self.origin
+    }
+
+    /// Records the keys of a backup that has succeeded.
+    pub fn note_keys(&mut self, stage: Stage) {
+        self.keys = Some(stage.to_string());
+    }
+
+    /// Whether the keys were rotated after the latest backup, whose restore on a new machine would make the
+    /// old ones valid again.
+    pub fn predates(&self, stage: Stage) -> bool {
+        self.keys.as_ref().is_some_and(|keys| *keys != stage.to_string())
     }
 
     /// Records an attempt, and returns the name for its backup. The name is unique, also in a destination

@@ -1,13 +1,12 @@
-//! Warns that a restore undoes a rotation of keys, which makes revoked credentials valid again.
+//! Keeps a restore from undoing a rotation of keys, which would make revoked credentials valid again.
 //!
 //! The backup is compared with what this machine has kept: the data directory, those of its other local
 //! nodes, and every state that `skiff server reset` has set aside. None of them is changed.
 //!
-//! | source | shows | is known to be of the backup's cluster by |
+//! | source | is known to be of the backup's cluster by | if it is later |
 //! | --- | --- | --- |
-//! | `pki` | both steps of `rotate-keys` | a common CA, or the former keys of Secrets |
-//! | a kubeconfig | both steps of `rotate-keys` | a common CA, or a `pki` with the same CA |
-//! | the store, or else its snapshots | `rotate-secrets-key` | the `pki` beside it |
+//! | `pki`; in a new directory, those of the user's other clusters | a common CA, or the former keys of Secrets | its keys are used |
+//! | a kubeconfig | a common CA, or a `pki` with the same CA | the backup's rotation is finished, or the user is asked |
 
 use std::{
     fs,
@@ -15,84 +14,163 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use skiff_control::{
-    DATA_KEYS_PREFIX,
-    members::identity::Identity,
-    pki::{self, Authorities},
-    snapshot::{self, Offline, Values},
-};
+use skiff_control::pki::{self, Authorities, Keys, Pki};
 use skiff_support::remedy;
 
 use crate::{
-    paths::{Paths, names},
+    paths::{Paths, named, names},
     topology::Node,
 };
 
-/// Prints a warning if restoring the verified `keys` and `snapshot` undoes a rotation, or if that cannot be
-/// ruled out. `scratch` is a directory for temporary files.
-pub fn warn(paths: &Paths, keys: &Path, snapshot: &Path, scratch: &Path) {
-    for warning in warnings(paths, keys, snapshot, scratch) {
-        eprintln!("skiff: warning: {warning}");
+/// The result of [`keep_newer_keys`].
+pub struct Outcome {
+    /// The source of a rotation that the backup lacked, and that its keys now have.
+    pub kept: Option<PathBuf>,
+    /// The reason why the keys may still be revoked ones, with the commands that replace them.
+    pub doubt: Option<String>,
+}
+
+/// Brings the backup's verified keys in the directory `keys` to the latest stage that this machine has. They
+/// still decrypt the backup's Secrets. `scratch` is a directory for temporary files.
+pub fn keep_newer_keys(paths: &Paths, keys: &Path, scratch: &Path) -> Result<Outcome> {
+    let mut findings = Findings::default();
+    let own = states(paths, &mut findings.unreadable);
+    let mut kept = adopt_newest(&own, keys, scratch)?;
+    // A backup that is restored under a new name has its original beside it. In a directory with keys of its
+    // own, the other clusters are copies at best, whose rotations its nodes have not seen.
+    if own
+        .iter()
+        .all(|state| matches!(Authorities::read(&state.pki()), Ok(None)))
+    {
+        kept = adopt_newest(&states_of_other_clusters(paths), keys, scratch)?;
     }
+
+    findings.compare(&own, keys, &authorities(keys)?);
+    let pki = Pki::open(keys)?;
+    if let Some(source) = findings.finished.take() {
+        pki.adopt(&pki.settled())?;
+        kept = Some(source);
+    }
+    let doubt = findings.doubt(pki.stage().is_settled);
+    Ok(Outcome { kept, doubt })
 }
 
-fn warnings(paths: &Paths, keys: &Path, snapshot: &Path, scratch: &Path) -> Vec<String> {
-    let Ok(Some(authorities)) = Authorities::read(keys) else {
-        return vec!["cannot tell whether this restore undoes a rotation of keys".into()];
-    };
-    let backup = Backup {
-        authorities,
-        keys,
-        snapshot,
-        scratch,
-    };
-    backup.compare(paths).describe(backup.authorities.is_settled())
+/// Returns the latest keys of the cluster's servers on this machine. A server that was down may have missed a
+/// rotation.
+pub fn latest_keys(cluster: &Paths) -> Result<Pki> {
+    let mut latest = (stage(&authorities(&cluster.pki())?), cluster.pki());
+    for dir in Node::others(cluster).iter().map(|node| node.paths.pki()) {
+        if let Some(found) = Authorities::read(&dir)?
+            && stage(&found) > latest.0
+        {
+            latest = (stage(&found), dir);
+        }
+    }
+    Ok(Pki::open(&latest.1)?)
 }
 
-/// The unpacked backup.
-struct Backup<'a> {
-    authorities: Authorities,
-    keys: &'a Path,
-    snapshot: &'a Path,
-    scratch: &'a Path,
+/// Returns the current and the former states of a cluster's local nodes, each node's oldest first.
+fn states(cluster: &Paths, unreadable: &mut Vec<String>) -> Vec<Paths> {
+    let mut dirs = Vec::new();
+    for node in Node::all(cluster) {
+        let old = node.paths.data.join(names::RESET);
+        match list(&old) {
+            Ok(found) => dirs.extend(found.into_iter().filter(|path| !path.is_file())),
+            Err(error) => unreadable.push(format!("read {old:?}: {error}")),
+        }
+        dirs.push(node.paths.data);
+    }
+    // A directory of a reset has the layout of a data directory.
+    Vec::from_iter(dirs.into_iter().map(|dir| Paths::new(dir, cluster.run.clone())))
 }
 
-/// The results of a comparison. Each path is a source that shows the finding.
+/// Returns the states of the user's other clusters. One that cannot be read says nothing about this cluster.
+fn states_of_other_clusters(paths: &Paths) -> Vec<Paths> {
+    let base = paths.base();
+    let named = named::names(base).into_iter();
+    let dirs = named
+        .map(|name| named::data_dir(base, &name))
+        .chain([base.to_owned()]);
+    let others = dirs.filter(|data| *data != paths.data);
+    Vec::from_iter(others.flat_map(|data| states(&Paths::new(data, paths.run.clone()), &mut Vec::new())))
+}
+
+fn authorities(keys: &Path) -> Result<Authorities> {
+    Authorities::read(keys)?.with_context(|| format!("{keys:?} has no CA"))
+}
+
+/// Returns a value that grows with each step of a rotation.
+fn stage(authorities: &Authorities) -> (u64, bool) {
+    (authorities.generation(), authorities.is_settled())
+}
+
+/// Whether the CAs `found` in the directory `dir` stem from `own`, those of `keys`, if that is known.
+fn stems_from(found: &Authorities, dir: &Path, own: &Authorities, keys: &Path) -> Option<bool> {
+    is_related(found, own).or_else(|| pki::descends_from(dir, keys))
+}
+
+/// Replaces `keys` with the latest usable keys that stem from them, and returns the directory of those.
+/// Damaged keys are passed over, and [`Findings::compare`] reports them.
+fn adopt_newest(states: &[Paths], keys: &Path, scratch: &Path) -> Result<Option<PathBuf>> {
+    let own = authorities(keys)?;
+    let mut later = Vec::new();
+    for dir in states.iter().map(Paths::pki) {
+        if let Ok(Some(found)) = Authorities::read(&dir)
+            && stage(&found) > stage(&own)
+            && stems_from(&found, &dir, &own, keys) == Some(true)
+        {
+            later.push((stage(&found), dir));
+        }
+    }
+    later.sort_by_key(|(stage, _)| *stage);
+    let earlier = Pki::open(keys)?.keys()?;
+    for (_, dir) in later.into_iter().rev() {
+        if let Some(newer) = read_keys(&dir, scratch)
+            .ok()
+            .and_then(|newer| newer.succeeding(&earlier))
+        {
+            newer.install(keys)?;
+            return Ok(Some(dir));
+        }
+    }
+    Ok(None)
+}
+
+/// Reads a copy of a directory of keys, because opening one creates the files that it lacks.
+fn read_keys(dir: &Path, scratch: &Path) -> Result<Keys> {
+    let copy = tempfile::tempdir_in(scratch)?;
+    copy_tree(dir, copy.path())?;
+    Ok(Pki::open(copy.path())?.keys()?)
+}
+
+/// The signs of keys that are later than the ones to restore. Each path is a source that shows the finding.
 #[derive(Default)]
 struct Findings {
     /// The backup's cluster has later keys.
     rotated: Option<PathBuf>,
     /// Later keys exist, but they may be those of another cluster.
     maybe_rotated: Option<PathBuf>,
-    /// The rotation that was under way during the backup has been finished.
+    /// The rotation that was under way has been finished.
     finished: Option<PathBuf>,
-    /// The backup's cluster has a later data key for Secrets.
-    new_data_key: Option<PathBuf>,
     /// The reasons for which sources could not be read.
     unreadable: Vec<String>,
 }
 
-impl Backup<'_> {
-    fn compare(&self, paths: &Paths) -> Findings {
-        let mut findings = Findings::default();
-        let mut states = Vec::new();
-        for node in Node::all(paths) {
-            let old = node.paths.data.join(names::RESET);
-            match list(&old) {
-                Ok(found) => states.extend(found.into_iter().filter(|path| !path.is_file())),
-                Err(error) => findings.unreadable.push(format!("read {old:?}: {error}")),
-            }
-            states.push(node.paths.data);
-        }
-        // A directory of a reset has the layout of a data directory.
-        let states = Vec::from_iter(states.into_iter().map(|dir| Paths::new(dir, paths.run.clone())));
+impl Findings {
+    /// Compares the states of this machine with `own`, the CAs of the directory `keys`.
+    fn compare(&mut self, states: &[Paths], keys: &Path, own: &Authorities) {
         let mut seen = Vec::new();
-        for state in &states {
-            match self.compare_server(state, &mut findings) {
-                Ok(found) => seen.extend(found),
-                Err(error) => findings.unreadable.push(format!("{error:#}")),
+        for dir in states.iter().map(Paths::pki) {
+            match Authorities::read(&dir) {
+                Ok(Some(found)) => {
+                    let is_ours = stems_from(&found, &dir, own, keys);
+                    self.note(&found, own, is_ours, dir);
+                    seen.extend(is_ours.map(|is_ours| (found, is_ours)));
+                }
+                Ok(None) => {}
+                Err(error) => self.unreadable.push(skiff_support::chain(&error)),
             }
         }
         for file in states
@@ -104,99 +182,55 @@ impl Backup<'_> {
                     let known = seen
                         .iter()
                         .find(|(other, _)| is_related(&found, other) == Some(true));
-                    let is_ours =
-                        is_related(&found, &self.authorities).or(known.map(|(_, is_ours)| *is_ours));
-                    self.compare_authorities(&found, is_ours, file, &mut findings);
+                    let is_ours = is_related(&found, own).or(known.map(|(_, is_ours)| *is_ours));
+                    self.note(&found, own, is_ours, file);
                 }
                 Ok(None) => {}
-                Err(error) => findings.unreadable.push(format!("{error:#}")),
+                Err(error) => self.unreadable.push(format!("{error:#}")),
             }
         }
-        findings
     }
 
-    /// Compares the state of a server. Returns its CAs and whether they stem from the backup's, if that is
-    /// known.
-    fn compare_server(&self, state: &Paths, findings: &mut Findings) -> Result<Option<(Authorities, bool)>> {
-        let dir = state.pki();
-        let Some(found) = Authorities::read(&dir)? else {
-            return Ok(None);
-        };
-        let is_ours = is_related(&found, &self.authorities).or_else(|| pki::descends_from(&dir, self.keys));
-        self.compare_authorities(&found, is_ours, dir, findings);
-        // A rotation of all keys includes the data key, so the store matters only if there was none.
-        if is_ours == Some(true)
-            && found.generation() == self.authorities.generation()
-            && let Err(error) = self.compare_data_keys(state, findings)
-        {
-            findings.unreadable.push(format!("{error:#}"));
-        }
-        Ok(is_ours.map(|is_ours| (found, is_ours)))
-    }
-
-    /// Compares the CAs of `source`. `is_ours` says whether they stem from the backup's, if that is known.
-    fn compare_authorities(
-        &self,
-        found: &Authorities,
-        is_ours: Option<bool>,
-        source: PathBuf,
-        findings: &mut Findings,
-    ) {
-        let own = &self.authorities;
+    /// Compares the CAs of `source`. `is_ours` says whether they stem from `own`, if that is known.
+    fn note(&mut self, found: &Authorities, own: &Authorities, is_ours: Option<bool>, source: PathBuf) {
         let is_later = found.generation() > own.generation();
-        let is_finished = found.generation() == own.generation() && found.is_settled() && !own.is_settled();
         let finding = match is_ours {
-            Some(true) if is_later => &mut findings.rotated,
-            Some(true) if is_finished => &mut findings.finished,
-            None if is_later => &mut findings.maybe_rotated,
+            Some(true) if is_later => &mut self.rotated,
+            Some(true) if stage(found) > stage(own) => &mut self.finished,
+            None if is_later => &mut self.maybe_rotated,
             _ => return,
         };
         finding.get_or_insert(source);
     }
 
-    /// Looks for a later data key in the store of `state`, and in its snapshots if the store is lost or
-    /// damaged.
-    fn compare_data_keys(&self, state: &Paths, findings: &mut Findings) -> Result<()> {
-        let own = snapshot::values(self.snapshot, DATA_KEYS_PREFIX)?;
-        // Data keys are never deleted. A store that lacks one of the backup's has another history.
-        let is_later = |found: &Values| {
-            found.len() > own.len() && own.iter().all(|(name, key)| found.get(name) == Some(key))
+    /// Words the doubt. `is_settled` says that the keys to restore have no rotation under way.
+    fn doubt(&self, is_settled: bool) -> Option<String> {
+        let reason = if let Some(source) = &self.rotated {
+            format!(
+                "this restore undoes a rotation of the cluster's keys: {source:?} shows newer ones, but this \
+                 machine has no usable copy of them"
+            )
+        } else if let Some(source) = &self.maybe_rotated {
+            format!(
+                "this restore may undo a rotation of keys: {source:?} shows a later generation than the \
+                 backup, though it may be of another cluster"
+            )
+        } else if !self.unreadable.is_empty() {
+            format!(
+                "cannot tell whether this restore undoes a rotation of keys: {}",
+                self.unreadable.join("; ")
+            )
+        } else {
+            return None;
         };
-        let store = state.data.join("store");
-        let is_damaged = match self.read_store(state, &store) {
-            Ok(Some(copy)) if is_later(&copy.values(DATA_KEYS_PREFIX)) => {
-                findings.new_data_key = Some(store);
-                return Ok(());
-            }
-            Ok(Some(copy)) if copy.lost() == 0 => return Ok(()),
-            Ok(None) => false,
-            // The store's own error would name the copy, and advise restoring a backup.
-            Ok(Some(_)) | Err(_) => true,
-        };
-        let dir = state.snapshots();
-        let files = list(&dir).with_context(|| format!("read {dir:?}"))?;
-        for file in files.into_iter().rev().filter(|file| file.is_file()) {
-            // Users put other files here too, so one that is no readable snapshot is skipped.
-            if snapshot::values(&file, DATA_KEYS_PREFIX).is_ok_and(|found| is_later(&found)) {
-                findings.new_data_key = Some(file);
-                return Ok(());
-            }
-        }
-        if is_damaged {
-            bail!("the store in {store:?}, which has the data keys of Secrets, cannot be read in full");
-        }
-        Ok(())
-    }
-
-    /// Reads a copy of a store, because opening one writes to its directory. Returns `None` if there is none.
-    fn read_store(&self, state: &Paths, store: &Path) -> Result<Option<Offline>> {
-        if list(store)?.is_empty() {
-            return Ok(None);
-        }
-        let member = Identity::load(&state.data)?.unwrap_or_else(Identity::first).id;
-        let copy = tempfile::tempdir_in(self.scratch)?;
-        copy_tree(store, copy.path())?;
-        Ok(Some(Offline::open(copy.path(), member)?))
+        let start = format!("\n  {}", remedy!("server rotate-keys").line());
+        let finish = format!("\n  {}", remedy!("server rotate-keys --finish").line());
+        // A rotation cannot start before the previous one is finished.
+        let pending = if is_settled { "" } else { &finish };
+        Some(format!(
+            "{reason}. Kubeconfigs and tokens that a later rotation has revoked are valid again until you start \
+             the server and run (docs/guides/backup.md):{pending}{start}{finish}"
+        ))
     }
 }
 
@@ -256,66 +290,15 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-impl Findings {
-    /// Words the warnings. `is_settled` says that no rotation was under way when the backup was made.
-    fn describe(&self, is_settled: bool) -> Vec<String> {
-        let start = format!("\n  {}", remedy!("server rotate-keys").line());
-        let finish = format!("\n  {}", remedy!("server rotate-keys --finish").line());
-        // A rotation cannot start before the backup's own is finished.
-        let rotate = format!("{}{start}{finish}", if is_settled { "" } else { &finish });
-        let revoke = "start the server and revoke them again (docs/guides/backup.md):";
-        if let Some(source) = &self.rotated {
-            return vec![format!(
-                "this restore undoes a rotation of the cluster's keys: {source:?} has newer ones than the \
-                 backup. The old kubeconfigs and tokens will be valid, and the newer ones will not. To lock \
-                 the old ones out, {revoke}{rotate}"
-            )];
-        }
-        let mut warnings = Vec::new();
-        if let Some(source) = &self.finished {
-            warnings.push(format!(
-                "this restore undoes the end of a rotation of the cluster's keys, which {source:?} shows as \
-                 finished. The kubeconfigs and tokens from before the rotation will be valid. To lock them \
-                 out, {revoke}{finish}"
-            ));
-        }
-        if let Some(source) = &self.new_data_key {
-            warnings.push(format!(
-                "this restore undoes a rotation of the key that encrypts Secrets: {source:?} has a newer one \
-                 than the backup. Start the server, and replace the old key again:\n  {}",
-                remedy!("server rotate-secrets-key").line()
-            ));
-        }
-        if let Some(source) = &self.maybe_rotated {
-            warnings.push(format!(
-                "this restore may undo a rotation of keys: {source:?} has a later generation of keys than \
-                 the backup, but they may be another cluster's. If they are this cluster's, its old \
-                 kubeconfigs and tokens will be valid. In that case, {revoke}{rotate}"
-            ));
-        }
-        if !self.unreadable.is_empty() {
-            warnings.push(format!(
-                "cannot tell whether this restore undoes a rotation of keys: {}. If you rotated keys after \
-                 the backup was made, the old ones will be valid. In that case, {revoke}{rotate}",
-                self.unreadable.join("; ")
-            ));
-        }
-        warnings
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::SystemTime;
 
-    use skiff_control::pki::{Pki, ServerEndpoint};
-    use skiff_store::{Config, Op, Store, Txn, Value};
+    use skiff_control::pki::ServerEndpoint;
 
     use super::*;
 
-    const UNDOES: &str = "this restore undoes a rotation of the cluster's keys";
-    const UNDOES_FINISH: &str = "this restore undoes the end of a rotation";
-    const UNDOES_DATA_KEY: &str = "this restore undoes a rotation of the key that encrypts";
+    const UNDOES: &str = "this restore undoes";
     const MAY_UNDO: &str = "this restore may undo";
     const CANNOT_TELL: &str = "cannot tell";
 
@@ -336,7 +319,6 @@ mod tests {
                 rand::random::<[u8; 32]>(),
             )
             .unwrap();
-            machine.add_data_key(1);
             machine
         }
 
@@ -364,28 +346,6 @@ mod tests {
             self.finish_rotation();
         }
 
-        fn add_data_key(&self, number: u32) {
-            let value = Value {
-                bytes: rand::random::<[u8; 32]>().to_vec().into(),
-                revision_at: None,
-            };
-            let ops = vec![Op::Put(format!("{DATA_KEYS_PREFIX}{number}").into(), value)];
-            let write = async {
-                let store = Store::open(Config::new(self.paths.data.join("store")))
-                    .await
-                    .unwrap();
-                store
-                    .commit(Txn {
-                        ops,
-                        ..Txn::default()
-                    })
-                    .await
-                    .unwrap();
-                store.close().await.unwrap();
-            };
-            super::super::block_on(write).unwrap();
-        }
-
         fn write_node_kubeconfig(&self) {
             let pki = self.pki();
             let identity = pki.issue_client("node", &[]).unwrap();
@@ -394,17 +354,8 @@ mod tests {
             fs::write(self.paths.node_kubeconfig(), text).unwrap();
         }
 
-        fn save_snapshot(&self, file: &Path) {
-            let store = Offline::open(&self.paths.data.join("store"), 1).unwrap();
-            store.snapshot().save(file).unwrap();
-        }
-
-        /// Returns an unpacked backup.
-        fn backup(&self) -> tempfile::TempDir {
-            let dir = tempfile::tempdir().unwrap();
-            self.pki().keys().unwrap().install(dir.path()).unwrap();
-            self.save_snapshot(&dir.path().join("snapshot"));
-            dir
+        fn backup(&self) -> Keys {
+            self.pki().keys().unwrap()
         }
 
         /// Resets the server, and returns the directory of its old state.
@@ -414,24 +365,33 @@ mod tests {
             list(&self.paths.data.join(names::RESET)).unwrap().pop().unwrap()
         }
 
-        /// Checks the start of each warning, and that no file has changed. Returns the commands in the
-        /// warnings.
+        /// Checks the start of the doubt, and that no file has changed. Returns the keys to restore.
         #[track_caller]
-        fn expect(&self, backup: &tempfile::TempDir, starts: &[&str]) -> Vec<String> {
+        fn expect(&self, backup: &Keys, doubt: Option<&str>) -> tempfile::TempDir {
             let before = stamps(&self.paths.data);
-            let dir = backup.path();
-            let found = warnings(&self.paths, dir, &dir.join("snapshot"), dir);
+            let keys = tempfile::tempdir().unwrap();
+            let scratch = tempfile::tempdir().unwrap();
+            backup.install(keys.path()).unwrap();
+            let found = keep_newer_keys(&self.paths, keys.path(), scratch.path())
+                .unwrap()
+                .doubt;
             assert_eq!(stamps(&self.paths.data), before);
-            let is_expected = found
-                .iter()
-                .zip(starts)
-                .all(|(text, start)| text.starts_with(start));
-            assert!(is_expected && found.len() == starts.len(), "{found:?}");
-            let commands = found.iter().flat_map(|text| text.lines().skip(1));
-            commands
-                .map(|line| line.rsplit_once(" server ").unwrap().1.to_owned())
-                .collect()
+            let length = doubt.map_or(0, str::len);
+            assert_eq!(found.as_ref().map(|text| &text[..length]), doubt, "{found:?}");
+            keys
         }
+    }
+
+    /// Returns everything that decides whether a credential is valid.
+    fn credentials(dir: &Path) -> impl PartialEq + use<> {
+        let pki = Pki::open(dir).unwrap();
+        let tokens = [pki.join_token(), pki.server_token()];
+        let secrets_key = fs::read(dir.join("secrets.key")).unwrap();
+        (pki.pins(), pki.service_account_keys(), tokens, secrets_key)
+    }
+
+    fn generation(keys: &tempfile::TempDir) -> (u64, bool) {
+        stage(&authorities(keys.path()).unwrap())
     }
 
     fn stamps(path: &Path) -> Vec<(PathBuf, SystemTime)> {
@@ -443,8 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_from_any_earlier_stage_gets_a_warning_and_one_from_the_last_gets_none() {
-        let [start, finish] = ["rotate-keys", "rotate-keys --finish"];
+    fn a_backup_from_any_stage_is_restored_with_the_latest_keys() {
         for last in 0..=4 {
             let machine = Machine::new();
             let mut backups = vec![machine.backup()];
@@ -456,77 +415,78 @@ mod tests {
                 backups.push(machine.backup());
             }
             machine.write_node_kubeconfig();
+            let latest = credentials(&machine.paths.pki());
             machine.reset();
             for (stage, backup) in backups.iter().enumerate() {
-                let (warnings, commands): (&[&str], &[&str]) = match (last - stage, stage % 2) {
-                    (0, _) => (&[], &[]),
-                    (_, 0) => (&[UNDOES], &[start, finish]),
-                    (1, _) => (&[UNDOES_FINISH], &[finish]),
-                    _ => (&[UNDOES], &[finish, start, finish]),
-                };
-                assert_eq!(machine.expect(backup, warnings), commands, "{stage} of {last}");
+                let keys = machine.expect(backup, None);
+                assert!(credentials(keys.path()) == latest, "{stage} of {last}");
             }
         }
     }
 
     #[test]
-    fn the_keys_of_another_cluster_or_of_an_abandoned_history_raise_no_alarm() {
+    fn the_newer_keys_decrypt_the_backup_even_if_they_have_lost_its_key() {
+        let machine = Machine::new();
+        let backup = machine.backup();
+        let old_key = fs::read(machine.paths.pki().join("secrets.key")).unwrap();
+        machine.start_rotation();
+        fs::remove_file(machine.paths.pki().join("former-secrets.keys")).unwrap();
+        let keys = machine.expect(&backup, None);
+        assert_eq!(generation(&keys), (2, false));
+        assert_eq!(
+            fs::read(keys.path().join("former-secrets.keys")).unwrap(),
+            old_key
+        );
+    }
+
+    #[test]
+    fn a_copy_under_a_new_name_gets_the_keys_of_its_original() {
+        let mut machine = Machine::new();
+        let backup = machine.backup();
+        machine.rotate();
+        machine.paths = machine.paths.named("copy", Some("/tmp/r".into())).unwrap();
+        fs::create_dir_all(&machine.paths.data).unwrap();
+        assert_eq!(generation(&machine.expect(&backup, None)), (2, true));
+        // A directory with keys of its own ignores the others.
+        machine.pki();
+        backup.install(&machine.paths.pki()).unwrap();
+        assert_eq!(generation(&machine.expect(&backup, None)), (1, true));
+    }
+
+    #[test]
+    fn the_keys_of_another_cluster_or_of_an_abandoned_history_are_not_used() {
         let machine = Machine::new();
         let restored = Machine::new();
         let stranger = restored.backup();
-        machine
-            .pki()
-            .keys()
-            .unwrap()
-            .install(&restored.paths.pki())
-            .unwrap();
+        machine.backup().install(&restored.paths.pki()).unwrap();
         restored.rotate();
         for _ in 0..2 {
             machine.rotate();
         }
         machine.write_node_kubeconfig();
         machine.reset();
-        machine.expect(&stranger, &[]);
-        machine.expect(&restored.backup(), &[]);
+        assert_eq!(generation(&machine.expect(&stranger, None)), (1, true));
+        assert_eq!(generation(&machine.expect(&restored.backup(), None)), (2, true));
     }
 
     #[test]
-    fn a_kubeconfig_alone_is_proof_only_while_it_has_the_backups_ca() {
+    fn a_kubeconfig_alone_finishes_a_rotation_or_raises_a_doubt() {
         let server = Machine::new();
         let worker = Machine::new();
         let backup = server.backup();
         skiff_sys::tree::remove(worker.paths.pki()).unwrap();
-        let expect = |backup, warnings| {
+        let expect = |backup: &Keys, doubt| {
             server.write_node_kubeconfig();
             fs::copy(server.paths.node_kubeconfig(), worker.paths.node_kubeconfig()).unwrap();
-            worker.expect(backup, warnings);
+            worker.expect(backup, doubt)
         };
-        expect(&backup, &[]);
+        expect(&backup, None);
         server.start_rotation();
         let between = server.backup();
-        expect(&backup, &[UNDOES]);
+        expect(&backup, Some(UNDOES));
         server.finish_rotation();
-        expect(&backup, &[MAY_UNDO]);
-        expect(&between, &[UNDOES_FINISH]);
-    }
-
-    #[test]
-    fn a_later_data_key_is_found_in_the_store_or_in_a_snapshot() {
-        let machine = Machine::new();
-        let before = machine.backup();
-        machine.add_data_key(2);
-        let after = machine.backup();
-        fs::create_dir(machine.paths.snapshots()).unwrap();
-        machine.save_snapshot(&machine.paths.snapshots().join("auto-1"));
-        let old = machine.reset();
-        assert_eq!(
-            machine.expect(&before, &[UNDOES_DATA_KEY]),
-            ["rotate-secrets-key"]
-        );
-        machine.expect(&after, &[]);
-        fs::write(old.join("store/checkpoint"), "damaged").unwrap();
-        machine.expect(&before, &[UNDOES_DATA_KEY]);
-        machine.expect(&after, &[CANNOT_TELL]);
+        expect(&backup, Some(MAY_UNDO));
+        assert_eq!(generation(&expect(&between, None)), (2, true));
     }
 
     #[test]
@@ -535,15 +495,17 @@ mod tests {
         let backup = machine.backup();
         machine.rotate();
         let old = machine.reset().join("pki");
+        fs::write(old.join("ca.key"), "damaged").unwrap();
+        machine.expect(&backup, Some(UNDOES));
         fs::write(old.join("former-secrets.keys"), "").unwrap();
-        machine.expect(&backup, &[MAY_UNDO]);
+        machine.expect(&backup, Some(MAY_UNDO));
         fs::write(old.join("ca.crt"), "damaged").unwrap();
-        machine.expect(&backup, &[CANNOT_TELL]);
+        machine.expect(&backup, Some(CANNOT_TELL));
         fs::remove_file(old.join("ca.crt")).unwrap();
-        machine.expect(&backup, &[CANNOT_TELL]);
+        machine.expect(&backup, Some(CANNOT_TELL));
         skiff_sys::tree::remove(&old).unwrap();
-        machine.expect(&backup, &[]);
+        machine.expect(&backup, None);
         fs::write(machine.paths.node_kubeconfig(), "[").unwrap();
-        machine.expect(&backup, &[CANNOT_TELL]);
+        machine.expect(&backup, Some(CANNOT_TELL));
     }
 }

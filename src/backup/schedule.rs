@@ -158,7 +158,7 @@ impl Schedule {
                 Timestamp::now(),
             );
             let mut has_changed = history.refresh_origin(&self.paths);
-            if pause.is_zero() {
+            if pause.is_zero() || history.predates(pki.stage()) {
                 has_changed = true;
                 if let Err(error) = self.take(store, pki, &mut history) {
                     let error = error_chain(&error);
@@ -181,15 +181,25 @@ impl Schedule {
         barrier.context("wait for a quorum")??;
         let snapshot = store.snapshot();
         let cluster = FixedSettings::read(&self.paths.data)?.context("cluster.json is missing")?;
-        let manifest = Manifest::encode(&self.paths, cluster, pki)?;
+        let stage = pki.stage();
+        let manifest = Manifest::encode(&self.paths, cluster, pki, &[])?;
         let encryptor = encryption::to_recipients(&self.recipients, "--backup-recipient")?;
         // A tar header needs the size. Encoding twice avoids a copy in memory or on disk.
         let mut counter = ByteCounter(0);
         snapshot.write(&mut counter)?;
         let bytes = counter.0;
         self.rotate(history, Timestamp::now(), bytes, move |file| {
-            write_archive(file, encryptor, &manifest, bytes, |out| snapshot.write(out))
-        })
+            write_archive(
+                file,
+                encryptor,
+                &manifest,
+                bytes,
+                |out| snapshot.write(out),
+                |_| Ok(()),
+            )
+        })?;
+        history.note_keys(stage);
+        Ok(())
     }
 
     /// Adds a backup, and then deletes the expired ones.
@@ -289,6 +299,22 @@ mod tests {
         ] {
             let pause = time_until_due(DEFAULT_INTERVAL, hour(0), last.map(hour), hour(now));
             assert_eq!(pause.as_secs(), hours * 3600, "{last:?} {now}");
+        }
+    }
+
+    #[test]
+    fn a_backup_is_due_after_each_step_of_a_rotation_of_keys() {
+        let stage = |generation, is_settled| skiff_control::pki::Stage {
+            generation,
+            is_settled,
+        };
+        let mut history = BackupHistory::default();
+        assert!(!history.predates(stage(1, true)));
+        history.note_keys(stage(1, true));
+        for next in [stage(2, false), stage(2, true)] {
+            assert!(history.predates(next));
+            history.note_keys(next);
+            assert!(!history.predates(next));
         }
     }
 

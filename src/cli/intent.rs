@@ -34,7 +34,7 @@ impl Command {
             | Self::Oci { .. } => (Machine, Reads),
             // skiff starts these itself, with the directories of a cluster that it has chosen.
             Self::Monitor(_) | Self::Switch | Self::Keep { .. } | Self::StopPods => (Starts, Reads),
-            Self::Check(_) => (Starts, Reads),
+            Self::BackupStep(_) | Self::Check(_) => (Starts, Reads),
             Self::Up { .. } | Self::Agent(_) | Self::Install(_) | Self::Restore(_) => (Starts, Changes),
             Self::Kubeconfig(_) => (Exports, Reads),
             Self::Down(_) | Self::Uninstall(_) | Self::Manifests(_) => (Directories, Destroys),

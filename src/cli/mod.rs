@@ -13,10 +13,10 @@ use clap::{Parser, Subcommand};
 pub use self::invocation::Invocation;
 use crate::{
     args::{
-        AgentArgs, BackupArgs, CheckArgs, DashboardArgs, EnvtestAction, ExecArgs, FormatArgs, ImageArgs,
-        InstallCommand, KindAction, KubeconfigArgs, ManifestsAction, NodeAction, PodRangeAction, RestoreArgs,
-        ServerCommand, ServicesArgs, SnapshotArgs, StartArgs, TokenArgs, UninstallArgs, UpArgs, VolumeArgs,
-        WhyArgs, WithArgs, help,
+        AgentArgs, BackupArgs, BackupStep, CheckArgs, DashboardArgs, EnvtestAction, ExecArgs, FormatArgs,
+        ImageArgs, InstallCommand, KindAction, KubeconfigArgs, ManifestsAction, NodeAction, PodRangeAction,
+        RestoreArgs, ServerCommand, ServicesArgs, SnapshotArgs, StartArgs, TokenArgs, UninstallArgs, UpArgs,
+        VolumeArgs, WhyArgs, WithArgs, help,
     },
     settings::{
         CONFIG_VARIABLE,
@@ -132,9 +132,9 @@ pub enum Command {
     /// Pod ranges of the cluster: add one when nodes run out of addresses, list, remove
     #[command(subcommand)]
     PodRange(PodRangeAction),
-    /// Save the control plane, with its keys and settings, to one file
+    /// Save the cluster, with its keys, settings and volumes, to one file
     Backup(BackupArgs),
-    /// Rebuild the control plane from a backup, in a data directory without a cluster
+    /// Rebuild the cluster from a backup, in a data directory without a cluster
     Restore(RestoreArgs),
     /// Save, inspect and restore snapshots of the API objects, without keys (see `backup`)
     Snapshot(SnapshotArgs),
@@ -169,6 +169,9 @@ pub enum Command {
     /// Terminate this node's pods with their grace periods, as the host shuts down
     #[command(hide = true)]
     StopPods,
+    /// Copy the files of a volume for `skiff backup` or `skiff restore`
+    #[command(hide = true, subcommand)]
+    BackupStep(BackupStep),
     /// Write the man pages
     #[command(hide = true)]
     Manual {

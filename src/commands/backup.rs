@@ -1,4 +1,4 @@
-//! `skiff backup` and `skiff restore`: the control plane in one file.
+//! `skiff backup` and `skiff restore`: the cluster in one file.
 
 use std::{fs::File, io};
 
@@ -10,14 +10,13 @@ use skiff_control::{
 };
 use skiff_support::remedy;
 
-use super::{reset, server, snapshot as snapshots};
+use super::{backup_volumes as volumes, reset, server, snapshot as snapshots};
 use crate::{
     args::{BackupArgs, RestoreArgs},
-    backup::{Manifest, SNAPSHOT, encryption, rotation, unpack, write_archive},
+    backup::{Builder, Manifest, SNAPSHOT, coverage::Coverage, encryption, rotation, unpack, write_archive},
     output::{self, say},
     paths::{Paths, exists, list},
     settings::{self, FixedSettings, Layer, Record},
-    topology,
 };
 
 /// Writes a backup of the running server, or of the data directory while it is stopped.
@@ -31,23 +30,32 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     let scratch = scratch(paths)?;
     let snapshot = scratch.path().join(SNAPSHOT);
     let summary = snapshots::take(paths, &snapshot)?;
-    // The keys come from a serving server, because the first of several nodes may have missed a rotation.
-    let server = topology::serving_server(paths)?;
-    let manifest = Manifest::encode(
-        paths,
-        cluster,
-        &Pki::open(&server.as_ref().unwrap_or(paths).pki())?,
-    )?;
+    let (coverage, saved) = match Coverage::in_snapshot(&snapshot) {
+        Ok(coverage) if args.objects_only => (coverage, Vec::new()),
+        Ok(coverage) => {
+            let saved = volumes::select(paths, &coverage)?;
+            (coverage, saved)
+        }
+        // The volumes would only be named, and a damaged object must not prevent every backup.
+        Err(_) if args.objects_only => (Vec::new(), Vec::new()),
+        Err(error) => return Err(error.context("cannot list the volumes; pass --objects-only to save none")),
+    };
+    let manifest = Manifest::encode(paths, cluster, &rotation::latest_keys(paths)?, &saved)?;
     let is_encrypted = encryptor.is_some();
-    output::save(&target, |file| {
+    output::save_unnamed(&target, |file| {
         let mut snapshot = File::open(&snapshot)?;
         let bytes = snapshot.metadata()?.len();
-        let written = write_archive(file, encryptor, &manifest, bytes, |out| {
-            io::copy(&mut snapshot, out).map(drop)
-        });
-        written.with_context(|| format!("write {target:?}"))
+        let copy = |out: &mut dyn io::Write| io::copy(&mut snapshot, out).map(drop);
+        let append = |archive: &mut Builder<'_>| {
+            let mut saved = saved.iter();
+            let appended = saved.try_for_each(|volume| volumes::append(paths, archive, volume));
+            appended.map_err(io::Error::other)
+        };
+        write_archive(file, encryptor, &manifest, bytes, copy, append)
+            .with_context(|| format!("write {target:?}"))
     })?;
     snapshots::print(&summary);
+    volumes::report_saved(&coverage, &saved);
     say!("saved {}", args.file.display());
     if !is_encrypted {
         say!("It is not encrypted and contains the cluster's keys and Secrets: keep it private.");
@@ -58,12 +66,15 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
 /// Fills a data directory without a store from a backup. Nothing changes before the whole file has been
 /// verified.
 pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
-    let input = encryption::open(
-        &args.file,
-        args.identity.as_deref(),
-        args.passphrase_file.as_deref(),
-    )
-    .with_context(|| format!("read {:?}", args.file))?;
+    let open = || {
+        encryption::open(
+            &args.file,
+            args.identity.as_deref(),
+            args.passphrase_file.as_deref(),
+        )
+        .with_context(|| format!("read {:?}", args.file))
+    };
+    let input = open()?;
     let store = paths.data.join("store");
     paths.create()?;
     let _lock = server::lock(paths)?;
@@ -80,10 +91,25 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         snapshot::inspect(&snapshot)?;
         pki::prepare_member_key(&keys)?;
         manifest.keys.install(&keys)?;
-        Ok((manifest, Pki::open(&keys)?.pins()))
+        Pki::open(&keys)?;
+        Ok(manifest)
     });
-    let (manifest, pins) =
-        verified.with_context(|| format!("{:?} is corrupt, or is not a backup", args.file))?;
+    let mut manifest = verified.with_context(|| format!("{:?} is corrupt, or is not a backup", args.file))?;
+    if args.objects_only {
+        manifest.volumes.clear();
+    }
+    let files = if manifest.volumes.is_empty() {
+        None
+    } else {
+        ensure!(
+            args.file.is_file(),
+            "a backup with volumes is read twice, so {:?} must be a regular file",
+            args.file
+        );
+        Some(open()?)
+    };
+    let rotation = rotation::keep_newer_keys(paths, &keys, scratch.path())?;
+    let pins = Pki::open(&keys)?.pins();
     let has_keys = exists(&paths.ca_key())?;
     // This file remains after a reset or an interrupted restore.
     let was_server = exists(&paths.data.join("member.json"))?;
@@ -94,7 +120,12 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         paths.data,
         remedy!("server reset")
     );
-    rotation::warn(paths, &keys, &snapshot, scratch.path());
+    if let Some(doubt) = &rotation.doubt {
+        eprintln!("skiff: {doubt}");
+        if !args.yes {
+            output::confirm_change("Restore with keys that may have been revoked?")?;
+        }
+    }
     // The settings are recorded before the keys and the store, so that no start finds those without their
     // protection.
     let restored = match &manifest.settings {
@@ -113,7 +144,18 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         skiff_sys::tree::remove(paths.pki())?;
         skiff_support::atomic_file::rename_synced(&keys, &paths.pki()).context("store the keys")?;
     }
+    // The store is last, so that no server starts with only some of the volumes.
+    if let Some(files) = files {
+        volumes::restore(paths, files, &manifest)?;
+    }
     snapshots::print(&snapshot::restore(&snapshot, &store, identity.id)?);
+    match Coverage::in_snapshot(&snapshot) {
+        Ok(coverage) => volumes::report_left_out(&coverage, &manifest.volumes),
+        Err(error) => eprintln!("skiff: warning: cannot list the volumes: {error:#}"),
+    }
+    if let Some(source) = &rotation.kept {
+        say!("The cluster keeps its rotation of keys, which {source:?} has and the backup lacks.");
+    }
     say!("{}", snapshots::RETAINED);
     match manifest.settings.zip(restored) {
         Some((backup, restored)) => report_settings(paths, &backup, restored),

@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod backup;
+pub mod backup_volumes;
 mod census;
 pub mod check;
 pub mod clusters;

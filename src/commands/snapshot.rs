@@ -20,8 +20,9 @@ use crate::{
     args::{SnapshotArgs, SnapshotCommand},
     executor, kubeconfig,
     output::say,
-    paths::Paths,
+    paths::{Paths, exists},
     settings::FixedSettings,
+    topology::Node,
 };
 
 /// Tells the user of a restore what becomes of pending deletions.
@@ -97,19 +98,50 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
     })
 }
 
-/// Opens the store in the data directory, including entries that are only in the log; `None` while a server
-/// has it open, or one on another node of this machine serves.
+/// Opens the most advanced store of the servers on this machine, including entries that are only in its log;
+/// `None` while a server has its store open, or serves.
 fn stopped(paths: &Paths) -> Result<Option<Offline>> {
     if crate::topology::serving_server(paths)?.is_some() {
         return Ok(None);
     }
-    let id = Identity::load(&paths.data)?.map_or(Identity::first().id, |known| known.id);
-    let dir = paths.data.join("store");
-    anyhow::ensure!(dir.exists(), "{dir:?} does not exist: there is nothing to save");
-    let offline = match Offline::open(&dir, id) {
-        Err(OpenError::Locked { .. }) => return Ok(None),
-        opened => opened?,
+    let mut newest: Option<Offline> = None;
+    let mut failures = Vec::new();
+    for node in Node::all(paths) {
+        let dir = node.paths.data.join("store");
+        if !exists(&dir)? {
+            continue;
+        }
+        let id = Identity::load(&node.paths.data)?.map_or(Identity::first().id, |known| known.id);
+        let offline = match Offline::open(&dir, id) {
+            Ok(offline) => offline,
+            Err(OpenError::Locked { .. }) => return Ok(None),
+            Err(error) => {
+                failures.push(error);
+                continue;
+            }
+        };
+        if newest
+            .as_ref()
+            .is_none_or(|other| other.log_end() < offline.log_end())
+        {
+            newest = Some(offline);
+        }
+    }
+    let Some(offline) = newest else {
+        match failures.pop() {
+            Some(error) => return Err(error.into()),
+            None => bail!(
+                "{:?} does not exist: there is nothing to save",
+                paths.data.join("store")
+            ),
+        }
     };
+    for error in failures {
+        let error = skiff_support::chain(&error);
+        eprintln!(
+            "skiff: warning: the store of another server is saved, because one cannot be read: {error}"
+        );
+    }
     if offline.lost() > 0 {
         say!(
             "the last {} records of the log are corrupt or missing: writes in them may have been acknowledged, and are not saved",

@@ -11,7 +11,7 @@ use skiff_support::remedy;
 
 use crate::{
     args::FormatArgs,
-    backup::BackupStatus,
+    backup::{BackupStatus, coverage::Coverage},
     commands::volume,
     executor,
     kubeconfig::client,
@@ -23,6 +23,9 @@ use crate::{
     process::{self, ALL_ROLES, ROLES},
     systemd, topology,
 };
+
+/// The most claims that a line of text names.
+const MAX_NAMED_CLAIMS: usize = 10;
 
 /// A process of skiff on this machine.
 #[derive(Serialize)]
@@ -58,6 +61,9 @@ struct Cluster {
     /// The volumes that are being copied or have a problem.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     volumes: Vec<volume::VolumeDescription>,
+    /// The claims whose files are in no scheduled backup.
+    #[serde(rename = "unprotectedClaims", skip_serializing_if = "Vec::is_empty")]
+    unprotected_claims: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -252,6 +258,7 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         eprintln!("skiff: warning: {}", crate::output::error_chain(&error));
         Vec::new()
     });
+    let unprotected_claims = unprotected_claims(&client).await.context("list the volumes")?;
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?.items;
 
     let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
@@ -266,12 +273,23 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         virtual_ips,
         images_at_risk,
         volumes,
+        unprotected_claims,
         nodes: nodes.items.into_iter().map(NodeState::of).collect(),
         pods: PodCount {
             all: pods.len(),
             ready: pods.iter().filter(|pod| pod_is_ready(pod)).count(),
         },
     })
+}
+
+async fn unprotected_claims(client: &kube::Client) -> Result<Vec<String>> {
+    let request = http::Request::get("/api/v1/persistentvolumes").body(Vec::new())?;
+    let list: Value = client.request(request).await?;
+    let volumes = list["items"].as_array().into_iter().flatten();
+    let unprotected = volumes.filter_map(Coverage::of).filter(Coverage::is_unprotected);
+    let mut claims = Vec::from_iter(unprotected.map(|volume| volume.claim));
+    claims.sort();
+    Ok(claims)
 }
 
 impl NodeState {
@@ -381,6 +399,26 @@ fn print_cluster(cluster: &Cluster) {
     for note in cluster.volumes.iter().flat_map(volume::VolumeDescription::notes) {
         say!("volume   {}", printable(&note));
     }
+    print_unprotected(&cluster.unprotected_claims);
+}
+
+fn print_unprotected(claims: &[String]) {
+    if claims.is_empty() {
+        return;
+    }
+    let (named, others) = claims.split_at(claims.len().min(MAX_NAMED_CLAIMS));
+    let more = match others.len() {
+        0 => String::new(),
+        count => format!(" and {count} more (see -o json)"),
+    };
+    say!(
+        "backup   scheduled backups leave these claims unprotected: {}{more}",
+        printable(&named.join(", "))
+    );
+    say!(
+        "         save their files with {}, or give them a repository (docs/guides/backup.md)",
+        remedy!("backup FILE")
+    );
 }
 
 fn pod_is_ready(pod: &Pod) -> bool {

@@ -16,8 +16,8 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_api::{AUTHORITY, Registry, Status};
-use skiff_store::{Error, Op, Txn};
+use skiff_api::{AUTHORITY, DATA_KEYS_PREFIX, Registry, Status};
+use skiff_store::{Error, Op, Range, Txn};
 
 use super::{Membership, conflict, record};
 use crate::pki::Keys;
@@ -40,7 +40,8 @@ impl Membership {
             let watch = self.store.watch(record::PREFIX, self.store.revision());
             let followed = async {
                 self.take_keys().await.map_err(|status| status.message)?;
-                self.report_keys().await.map_err(|error| error.to_string())
+                self.report_keys().await.map_err(|error| error.to_string())?;
+                self.renew_data_key().await.map_err(|status| status.message)
             };
             if let Err(error) = followed.await {
                 tracing::warn!(error, "failed to load the cluster's keys; retrying");
@@ -92,7 +93,9 @@ impl Membership {
         let key = has_key(self.me());
         let stage = Bytes::from(self.pki.stage().to_string());
         let said = self.store.get(&key);
-        if self.store.get(RECORD.as_bytes()).is_none() || said.is_some_and(|entry| entry.value == stage) {
+        // A restored store lacks the record if the keys were first rotated after its backup.
+        let was_rotated = self.store.get(RECORD.as_bytes()).is_some() || self.pki.stage().generation > 1;
+        if !was_rotated || said.is_some_and(|entry| entry.value == stage) {
             return Ok(());
         }
         let value = skiff_store::Value {
@@ -104,6 +107,33 @@ impl Membership {
             ops: vec![Op::Put(key, value)],
         };
         self.store.commit(txn).await.map(drop)
+    }
+
+    /// Replaces the key that encrypts Secrets if it is older than the latest restore, which may have undone
+    /// its rotation.
+    async fn renew_data_key(&self) -> Result<(), Status> {
+        let Some(restore) = self.store.get(record::LAST_RESTORE.as_bytes()) else {
+            return Ok(());
+        };
+        let range = Range {
+            prefix: DATA_KEYS_PREFIX.into(),
+            ..Range::default()
+        };
+        let keys = self.store.range(&range)?.entries;
+        let registry = self.registry().await?;
+        // A snapshot may have been restored without the cluster's `pki`. A key that is made then would be
+        // unreadable once the user has brought that directory back.
+        let is_due = match keys.iter().max_by_key(|key| key.mod_revision) {
+            Some(newest) => {
+                newest.mod_revision < restore.mod_revision
+                    && registry.open_for_members(&newest.key, &newest.value).is_some()
+            }
+            None => self.pki.stage().generation > 1,
+        };
+        if is_due {
+            registry.rotate_secrets_key().await?;
+        }
+        Ok(())
     }
 
     /// Generates new keys. The current ones stay valid.

@@ -13,6 +13,8 @@ use super::version::{TooOld, Version};
 pub const PREFIX: &[u8] = b"/skiff/";
 const RECORDS: &str = "/skiff/members/";
 pub(super) const NEXT: &str = "/skiff/next-member";
+/// The entry that each restore or recovery writes. Only its revision matters.
+pub(super) const LAST_RESTORE: &str = "/skiff/last-restore";
 
 /// A member, or a server that is becoming one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,6 +91,15 @@ pub(super) fn value(of: &impl Serialize) -> Value {
         bytes: serde_json::to_vec(of).unwrap_or_default().into(),
         revision_at: None,
     }
+}
+
+/// Records that the store has just been restored or recovered.
+pub(crate) async fn note_restore(store: &Store) -> Result<(), Error> {
+    let txn = Txn {
+        compare: Vec::new(),
+        ops: vec![Op::Put(LAST_RESTORE.into(), value(&true))],
+    };
+    store.commit(txn).await.map(drop)
 }
 
 /// Returns the condition that `key` is still as this member has it now.

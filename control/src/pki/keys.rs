@@ -20,6 +20,7 @@ use super::{
 /// The key that identifies a member. It never leaves the member.
 pub(super) const MEMBER_KEY: &str = "member.key";
 pub(super) const SECRETS_KEY: &str = "secrets.key";
+const SECRETS_KEY_BYTES: usize = 32;
 
 /// The keys of a cluster.
 #[derive(Clone, Serialize, Deserialize)]
@@ -210,6 +211,32 @@ impl Pki {
 }
 
 impl Keys {
+    /// Returns these keys, with every key for Secrets that `earlier` has among their former ones. They then
+    /// decrypt whatever `earlier` does. Returns `None` if the keys for Secrets are damaged.
+    pub fn succeeding(mut self, earlier: &Self) -> Option<Self> {
+        let decode = |text: &String| {
+            let bytes = BASE64_STANDARD.decode(text).ok()?;
+            let (keys, rest) = bytes.as_chunks::<SECRETS_KEY_BYTES>();
+            rest.is_empty().then(|| keys.to_vec())
+        };
+        let [current] = decode(&self.secrets_key)?[..] else {
+            return None;
+        };
+        let mut former = decode(&self.former_secrets_keys)?;
+        for key in [
+            decode(&earlier.secrets_key)?,
+            decode(&earlier.former_secrets_keys)?,
+        ]
+        .concat()
+        {
+            if key != current && !former.contains(&key) {
+                former.push(key);
+            }
+        }
+        self.former_secrets_keys = BASE64_STANDARD.encode(former.concat());
+        Some(self)
+    }
+
     /// Writes the keys beside the member key in `dir`, which becomes the directory of a [`Pki`] once it is
     /// renamed.
     ///

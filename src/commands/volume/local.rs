@@ -220,8 +220,8 @@ fn open_copy(copy: &Volume) -> Result<Replica> {
     Ok(replica)
 }
 
-fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
-    let volume = find(store, given, Access::Read)?;
+/// Writes the archive of a volume or copy, and prints the warnings.
+pub fn export_to(store: &Store, volume: &Volume, out: impl Write) -> Result<()> {
     let name = &volume.name;
     if store.is_in_use(name) {
         eprintln!("skiff: warning: a pod uses {name}, so the archive may be inconsistent");
@@ -230,16 +230,19 @@ fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
     // lack them. A volume that cannot be pinned, as on a filesystem without locks, must still be exported.
     let _pinned = or_warn(volume.pin());
     let _replica = match volume.copy_of() {
-        Some((_, CopyKind::Incoming | CopyKind::Standby, _)) => Some(open_copy(&volume)?),
+        Some((_, CopyKind::Incoming | CopyKind::Standby, _)) => Some(open_copy(volume)?),
         _ => None,
     };
-    let write = |out: &mut dyn Write| -> Result<()> {
-        let warnings = store.export(&volume, BufWriter::with_capacity(BUFFER, out))?;
-        warnings
-            .iter()
-            .for_each(|warning| eprintln!("skiff: warning: {warning}"));
-        Ok(())
-    };
+    for warning in store.export(volume, BufWriter::with_capacity(BUFFER, out))? {
+        eprintln!("skiff: warning: {warning}");
+    }
+    Ok(())
+}
+
+fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
+    let volume = find(store, given, Access::Read)?;
+    let name = &volume.name;
+    let write = |out: &mut dyn Write| export_to(store, &volume, out);
     if file == "-" {
         ensure!(
             !io::stdout().is_terminal(),

@@ -16,8 +16,11 @@ mod status;
 
 use anyhow::{Result, anyhow, bail, ensure};
 
-pub use self::status::{VolumeDescription, noteworthy};
 use self::{connection::Connection, copy::Kind};
+pub use self::{
+    local::export_to,
+    status::{VolumeDescription, noteworthy},
+};
 use crate::{
     args::{AccessArgs, ClaimCommand, VolumeArgs, VolumeCommand},
     choice::Choice,

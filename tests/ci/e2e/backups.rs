@@ -1,4 +1,5 @@
-//! Scheduled backups to a directory. `tests/release-checks/programs/minio` covers S3.
+//! Scheduled backups to a directory, and the keys of a restore. `tests/release-checks/programs/minio` covers
+//! S3.
 
 use std::{
     fs,
@@ -6,14 +7,16 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use skiff_tests::{Cluster, User, eventually};
+use skiff_tests::{Cluster, Lan, User, eventually};
 
 use crate::{has, same};
 
 skiff_tests::cases! {
     ordinary:
         scheduled_backups_are_pruned_outlive_a_purge_and_restore,
-        backups_in_the_data_directory_are_reported_and_purged;
+        backups_in_the_data_directory_are_reported_and_purged,
+        a_restore_keeps_a_later_rotation_of_keys,
+        a_stopped_cluster_is_saved_from_its_most_advanced_server;
 }
 
 /// Returns the complete backups, oldest first.
@@ -99,4 +102,81 @@ fn backups_in_the_data_directory_are_reported_and_purged(user: User) -> Result<(
         Ok(())
     })?;
     same(backups(&dir)?, before)
+}
+
+fn a_restore_keeps_a_later_rotation_of_keys(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    cluster
+        .kubectl("create secret generic db --from-literal=password=hunter2")
+        .succeeds()?;
+    let [state, leaked] = ["state", "leaked"].map(|name| cluster.home().join(name).display().to_string());
+    fs::write(&leaked, cluster.skiff("kubeconfig").succeeds()?)?;
+    user.own(leaked.as_ref())?;
+    cluster.skiff(["backup", &state]).succeeds()?;
+    cluster.skiff("server rotate-keys").succeeds()?;
+    let restore = || {
+        cluster.down().succeeds()?;
+        cluster.skiff("server reset --yes").succeeds()?;
+        has(
+            &cluster.skiff(["restore", &state]).succeeds()?,
+            &["keeps its rotation of keys"],
+        )?;
+        cluster.up("").succeeds()?;
+        has(
+            &cluster.kubectl("get secret db -o yaml").succeeds()?,
+            &["aHVudGVyMg=="],
+        )
+    };
+    let use_leaked = || {
+        let config = fs::read_to_string(cluster.data_dir().join("kubeconfig"))?;
+        // The port may have changed, and only the client's credentials are to be judged.
+        let is_cluster =
+            |line: &&str| line.contains("server:") || line.contains("certificate-authority-data:");
+        let mut current = config.lines().filter(is_cluster);
+        let old = fs::read_to_string(&leaked)?;
+        let lines = old.lines().map(|line| match is_cluster(&line) {
+            true => current.next().unwrap_or(line),
+            false => line,
+        });
+        fs::write(&leaked, Vec::from_iter(lines).join("\n"))?;
+        anyhow::Ok(cluster.kubectl(["--kubeconfig", &leaked, "get", "secret", "db"]))
+    };
+
+    // The restored store knows nothing of the rotation, which can be finished all the same.
+    restore()?;
+    use_leaked()?.succeeds()?;
+    eventually("the server to report its keys", || {
+        let refusal = cluster.skiff("server rotate-keys --finish").fails(1)?;
+        ensure!(!refusal.contains("member"), "{refusal}");
+        Ok(())
+    })?;
+    eventually("a new key for Secrets", || {
+        let log = fs::read_to_string(cluster.data_dir().join("logs/server.log"))?;
+        let (_, since) = log
+            .rsplit_once("loaded the cluster's keys")
+            .context("no rotation")?;
+        // The first of these lines belongs to the rotation itself.
+        same(since.matches("re-encrypted Secrets").count(), 2)
+    })?;
+    cluster.skiff("server rotate-keys --finish --force").succeeds()?;
+
+    restore()?;
+    use_leaked()?.fails(1).map(drop)
+}
+
+fn a_stopped_cluster_is_saved_from_its_most_advanced_server(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.up("--servers 3").succeeds()?;
+    host.skiff("node kill 1").succeeds()?;
+    eventually("a write without the first server", || {
+        let object = r#"{"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "late"}}"#;
+        host.kubectl_with_input("apply -f -", object).succeeds()
+    })?;
+    host.down().succeeds()?;
+    let state = host.home().join("state").display().to_string();
+    has(
+        &host.skiff(["backup", &state]).succeeds()?,
+        &["1 core/limitranges"],
+    )
 }

@@ -54,7 +54,7 @@ impl CopyKind {
         }
     }
 
-    fn name(self, volume: &str, id: Id) -> String {
+    pub(super) fn name(self, volume: &str, id: Id) -> String {
         format!("{volume}-{}-{id}", self.word())
     }
 }

@@ -47,7 +47,7 @@ impl Store {
     fn import_from(
         &self,
         name: &str,
-        archive: Reader<impl Read>,
+        mut archive: Reader<impl Read>,
         replace: bool,
     ) -> Result<Volume, StoreError> {
         let parent = match self.import_target(name, replace)? {
@@ -57,7 +57,9 @@ impl Store {
         let staging = Staging::open(&parent, name)?;
         let data = staging.data();
         staging.clear()?;
-        let result = unpack(archive, &data)
+        let result = archive
+            .next()
+            .and_then(|first| unpack(first, archive, &data))
             .and_then(|origin| Ok(rustix::fs::syncfs(&staging.lock).map(|()| origin)?))
             .map_err(StoreError::Archive)
             .and_then(|origin| {
@@ -138,12 +140,17 @@ impl Store {
 }
 
 /// Creates `root` with the archive's files, and returns the origin that an export has named. No other process
-/// writes there, so a path that was checked stays safe.
-fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<Option<(String, Lineage)>> {
+/// writes there, so a path that was checked stays safe. `first` is the member that the caller has read.
+pub(super) fn unpack(
+    first: Option<Member>,
+    mut archive: Reader<impl Read>,
+    root: &Path,
+) -> io::Result<Option<(String, Lineage)>> {
     make_dir(root, 0o777)?;
     let mut dirs = Vec::new();
     let mut origin = None;
-    while let Some(mut member) = archive.next()? {
+    let mut next = first;
+    while let Some(mut member) = next {
         origin = origin.or(member.origin.take());
         let name = member.path.clone();
         let unpacked = resolve(root, &name).and_then(|path| {
@@ -158,6 +165,7 @@ fn unpack(mut archive: Reader<impl Read>, root: &Path) -> io::Result<Option<(Str
             Ok(())
         });
         unpacked.map_err(|error| at(&name, &error))?;
+        next = archive.next()?;
     }
     dirs.iter().try_for_each(|(path, member)| {
         set_attributes(path, member).map_err(|error| at(&member.path, &error))

@@ -11,6 +11,7 @@ mod import;
 mod lineage;
 mod owner;
 mod purge;
+mod restore;
 mod scan;
 mod staging;
 pub mod stats;
@@ -23,6 +24,7 @@ pub use self::{
     files::StoreError,
     lineage::{Label, Role},
     owner::Owner,
+    restore::Restored,
     scan::{Presence, Scan, Subject},
     staging::Staging,
     store::{Info, Store, Volume, check_name},

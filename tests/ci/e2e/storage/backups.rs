@@ -13,8 +13,8 @@ skiff_tests::cases! {
     ordinary: a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine;
 }
 
-const FILL: &str = "mkdir d; echo precious >d/f; ln d/f hard; ln -s d/f soft; chown 70:71 . d/f; chmod 4750 d/f; chmod 2770 .";
-const DESCRIBE: &str = "stat -c '%n %u:%g %a %h %Y' . d d/f hard; cat soft";
+pub(super) const FILL: &str = "mkdir d; echo precious >d/f; ln d/f hard; ln -s d/f soft; chown 70:71 . d/f; chmod 4750 d/f; chmod 2770 .";
+pub(super) const DESCRIBE: &str = "stat -c '%n %u:%g %a %h %Y' . d d/f hard; cat soft";
 
 /// Runs a script in the volume of a claim, and returns its output.
 pub(super) fn in_volume(cluster: &Cluster, claim: &str, script: &str) -> Result<String> {
@@ -61,7 +61,10 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
         .succeeds()?;
     in_volume(&old, "db", "echo early >early")?;
     old.skiff("volume backup db").succeeds()?;
-    old.skiff(["backup", &state]).succeeds()?;
+    has(
+        &old.skiff(["backup", &state]).succeeds()?,
+        &["left out the files of default/db, whose repository has a backup"],
+    )?;
     let first = old.skiff("volume backups").succeeds()?;
     let files = in_volume(&old, "db", &format!("{FILL}; {DESCRIBE}"))?;
 

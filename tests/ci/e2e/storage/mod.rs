@@ -2,6 +2,7 @@
 
 mod backups;
 mod binding;
+mod cluster_backups;
 mod copies;
 mod csi;
 mod local;
