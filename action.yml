@@ -13,6 +13,7 @@ inputs:
     default: ${{ job.status }}
 
 # A composite action has no step at the end of the job. The two programs only call packaging/action/cluster.
+# node24 is the newest runtime for actions that actionlint knows.
 runs:
   using: node24
   main: packaging/action/start.mjs

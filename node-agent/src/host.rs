@@ -2,6 +2,7 @@
 
 use std::{fs, path::Path};
 
+use skiff_pod::processes::proc_bytes;
 use skiff_pod_spec::{Capacity, huge_pages::Pool};
 use tracing::warn;
 
@@ -54,15 +55,6 @@ fn pool(dir: &Path) -> Option<Pool> {
         page_size: kib * 1024,
         bytes: (pages * kib * 1024).try_into().ok()?,
     })
-}
-
-/// Returns the bytes of a `Name: 123 kB` line, as in `/proc/meminfo`.
-pub(crate) fn proc_bytes(text: &str, name: &str) -> Option<u64> {
-    let line = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
-    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
-    Some(kib * 1024)
 }
 
 #[cfg(test)]

@@ -74,7 +74,7 @@ pub fn enter() {
     let mut command = command(&program);
     if command.get_program() != program {
         let error = command.args(std::env::args_os().skip(1)).env(ENTERED, "1").exec();
-        eprintln!("skiff agent: cannot run systemd-run ({error}); pods get no limits");
+        eprintln!("skiff agent: cannot run systemd-run ({error}); pods get no cgroups, and so no CPU limits");
     }
 }
 

@@ -10,13 +10,14 @@ use crate::{
 
 /// Each row has a part of the kubelet's message for a container that cannot be created, and the remedy.
 #[rustfmt::skip]
-const REFUSALS: [(&str, &str); 7] = [
+const REFUSALS: [(&str, &str); 8] = [
     ("runAsNonRoot and image will run as root", "Set securityContext.runAsUser of container {container} to a UID other than 0, such as 65534. If the image needs root, remove runAsNonRoot."),
     ("runAsNonRoot and image has non-numeric user", "Set securityContext.runAsUser of container {container} to the UID of the image's user, because runAsNonRoot cannot check a name."),
     ("runAsUser breaks non-root policy", "Change runAsUser of container {container} from 0 to another UID, such as 65534. If the image needs root, remove runAsNonRoot."),
     ("has no range in /etc/subuid", "Give the node's user subordinate IDs with the commands that `skiff check` prints there, or set runAsUser and runAsGroup of container {container} to 0."),
     ("no matching entries in passwd file", "Set securityContext.runAsUser of container {container} to a UID, or add that user to the image."),
     ("no matching entries in group file", "Set securityContext.runAsUser and runAsGroup of container {container} to numbers, or add that group to the image."),
+    ("AppArmor profile \"skiff-default\" is not loaded", "Load the profile with the command that `skiff check` prints on the pod's node."),
     ("no command specified", "Give container {container} a command, because its image has none."),
 ];
 

@@ -11,7 +11,7 @@ use skiff_protocol::privileges::SAFE_SYSCTLS;
 use crate::{
     allocation::Conflict,
     arrivals::Lookup,
-    container::apparmor::Request,
+    container::apparmor::{self, Request},
     context::Context,
     failure::{Cause, Failure},
     model::{self, View},
@@ -136,8 +136,8 @@ fn refusal_on(
         return Some((SYSCTL, format!("forbidden sysctl: {why}")));
     }
     if wants_apparmor_profile(pod) && !has_apparmor() {
-        let text = "Cannot enforce AppArmor: AppArmor is not enabled on the host; use a node that has it, or remove the profile from the pod";
-        return Some((APPARMOR, text.into()));
+        let text = format!("Cannot enforce AppArmor: {}", apparmor::Error::NotEnabled);
+        return Some((APPARMOR, text));
     }
     None
 }
@@ -209,11 +209,9 @@ fn namespace(sysctl: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns whether any container requests a `Localhost` AppArmor profile.
+/// Returns whether a container requests an AppArmor profile. An ephemeral container fails alone.
 fn wants_apparmor_profile(pod: &Pod) -> bool {
-    pod::containers(pod)
-        .iter()
-        .any(|(_, container)| matches!(Request::of(pod, container), Request::Localhost(_)))
+    pod::init_and_main(pod).any(|container| Request::of(pod, container).is_profile())
 }
 
 #[cfg(test)]
@@ -275,7 +273,7 @@ mod tests {
             None
         );
         let default = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
-        assert_eq!(reason(json!({"securityContext": default})), None);
+        assert_eq!(reason(json!({"securityContext": default})), Some(APPARMOR));
     }
 
     #[test]
@@ -289,7 +287,7 @@ mod tests {
         };
         assert_eq!(
             ["localhost/x", "runtime/default", "unconfined"].map(reason),
-            [Some(APPARMOR), None, None]
+            [Some(APPARMOR), Some(APPARMOR), None]
         );
     }
 }

@@ -7,10 +7,15 @@ use tracing::debug;
 
 use crate::{cgroup, context::Context, handle::Handle};
 
-/// The supervisor refused a cgroup update, or did not answer.
+/// The reason that a resize was not applied.
 #[derive(Debug, thiserror::Error)]
-#[error(transparent)]
-pub(crate) struct ResizeError(io::Error);
+pub(crate) enum ResizeError {
+    /// The supervisor refused a cgroup update or did not answer, or the usage could not be read.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("unable to set memory limit to {limit} (current usage: {usage})")]
+    MemoryInUse { limit: u64, usage: u64 },
+}
 
 /// Updates the cgroups of a running container and of its pod to their current resources. Does nothing without
 /// cgroups. With `pod_follows`, a refused update of the pod's cgroup is no error, because [`resize_pod`] sets
@@ -43,7 +48,7 @@ pub(crate) async fn resize(
         }
         first.or_else(|_| pod.update_pod(&whole))
     });
-    changed.await.map_err(ResizeError)
+    changed.await.map_err(ResizeError::Io)
 }
 
 /// Updates the pod's cgroup to its current resources. Does nothing without cgroups.
@@ -62,7 +67,7 @@ pub(crate) async fn resize_pod(
     handle
         .call(move |pod| pod.update_pod(&whole))
         .await
-        .map_err(ResizeError)
+        .map_err(ResizeError::Io)
 }
 
 /// Updates the pod's cgroup before a container starts, in case the pod was resized while that container was

@@ -136,7 +136,7 @@ fn seconds(count: i64, if_negative: u64) -> Duration {
 }
 
 /// Sends SIGKILL and waits for the exit.
-async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
+pub(crate) async fn kill(handle: &Arc<Handle>, id: &str, exited: &CancellationToken) {
     let container = id.to_owned();
     let killed = handle.call(move |supervisor| supervisor.kill(&container, nix::libc::SIGKILL, true));
     match killed.await {

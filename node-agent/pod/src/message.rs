@@ -14,6 +14,7 @@ use crate::{
     container,
     handle::{Handle, Notice},
     lifecycle::HookError,
+    memory_limit::{Excess, Limits},
     probe,
     sandbox::SandboxError,
 };
@@ -45,6 +46,8 @@ pub(crate) enum Msg {
     SupervisorGone(u32),
     /// A probe has a new verdict.
     Probed(String, u32, probe::Verdict),
+    /// A sample of the pod's memory under these limits, with those that it exceeds.
+    MemorySampled(Arc<Limits>, Vec<Excess>),
     /// The pod exceeds a limit of ephemeral storage, or its node is under pressure.
     Evicted(crate::failure::Failure),
     /// The host is shutting down.

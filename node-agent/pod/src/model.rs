@@ -272,6 +272,28 @@ pub struct Instance {
     /// The state of the container's in-place resize.
     #[serde(skip)]
     pub resize: Step,
+    /// How the agent enforces the memory limit of the current instance.
+    #[serde(default, skip_serializing_if = "MemoryCheck::is_off")]
+    pub memory_check: MemoryCheck,
+}
+
+/// The agent's part in enforcing the memory limit of an instance.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemoryCheck {
+    /// The instance has a memory cgroup, or was adopted and has not yet been seen within its limits. An
+    /// upgrade thus does not kill a container that had outgrown its limit before.
+    #[default]
+    Off,
+    /// The instance is killed if a sample exceeds a limit.
+    Sampled,
+    /// A sample has exceeded a limit, and the instance is being killed.
+    Exceeded,
+}
+
+impl MemoryCheck {
+    pub(crate) fn is_off(&self) -> bool {
+        *self == Self::Off
+    }
 }
 
 /// A probe failure that stops a container.

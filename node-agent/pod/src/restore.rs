@@ -19,7 +19,7 @@ use tracing::warn;
 use crate::{
     handle::Handle,
     message::{self, Msg},
-    model::{self, Ended, State, View},
+    model::{self, Ended, MemoryCheck, State, View},
     supervisors,
 };
 
@@ -137,6 +137,7 @@ fn take_over(view: &mut View, state: &ContainerState, messages: &mut Vec<Msg>) {
         instance.last = instance.state.ended().cloned().or(instance.last.take());
         instance.attempt = attempt;
         instance.state = State::Creating;
+        instance.memory_check = MemoryCheck::Off;
     }
     if state.started_at == 0 {
         // Created and never started; creating it again removes it first.
@@ -230,8 +231,10 @@ pub(crate) fn lost(started_at: Option<Timestamp>, container_id: String) -> Ended
 }
 
 /// Returns `Completed`, `Error` or `OOMKilled`.
-pub(crate) fn reason(exit: &Exit) -> &'static str {
-    if exit.oom_killed {
+pub(crate) fn reason(exit: &Exit, memory_check: MemoryCheck) -> &'static str {
+    // An instance may have exited by itself before the agent's signal arrived.
+    let was_killed = memory_check == MemoryCheck::Exceeded && exit.signal == Some(libc::SIGKILL);
+    if exit.oom_killed || was_killed {
         "OOMKilled"
     } else if exit.code == 0 {
         "Completed"

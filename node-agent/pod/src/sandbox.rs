@@ -26,6 +26,13 @@ pub(crate) enum SandboxError {
     RuntimeClass(#[from] runtime_class::Error),
     #[error("resourceClaims are not supported by skiff")]
     ResourceClaims,
+    /// Other IDs would need ID-mapped mounts of the pod's images and volumes, which only the host's root can
+    /// create.
+    #[error(
+        "a rootless node cannot give a pod its own user namespace; remove hostUsers: false to share that of the \
+         node's other pods, or {USE_A_ROOT_NODE}"
+    )]
+    RootlessOwnUsers,
     #[error("start the supervisor")]
     StartSupervisor(#[source] io::Error),
     #[error(
@@ -66,6 +73,10 @@ pub(crate) async fn create(
     if spec.resource_claims.iter().flatten().next().is_some() {
         return Err(SandboxError::ResourceClaims);
     }
+    let own_users = pod::own_users(pod);
+    if own_users && context.config.rootless {
+        return Err(SandboxError::RootlessOwnUsers);
+    }
     if let Some(message) = cgroup::unenforced_warning(pod, &context.config.cgroups) {
         context
             .node
@@ -84,7 +95,7 @@ pub(crate) async fn create(
         shared_pid: spec.share_process_namespace.unwrap_or(false),
         host_pid: spec.host_pid.unwrap_or(false),
         users: None,
-        sysctls: sysctls::of(pod, &context.config),
+        sysctls: sysctls::of(pod),
         cgroup: cgroups.any.then(|| cgroup::pod_path(run_dir, pod)),
         resources: cgroups
             .any
@@ -92,11 +103,6 @@ pub(crate) async fn create(
     };
     let owner = Arc::clone(context);
     let object = Arc::clone(pod);
-    let own_users = pod::own_users(pod) && !context.config.rootless;
-    if pod::own_users(pod) && !own_users {
-        let events = &context.node.events;
-        events.warn_pod(pod, "UserNamespaceShared", users::shared_warning());
-    }
     let supervisor = blocking(move || {
         // The directory gets the same mode whether the sandbox or a volume is set up first.
         supervisors::create_pod_dir(&sandbox.dir)?;

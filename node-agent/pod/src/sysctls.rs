@@ -13,14 +13,14 @@ const MAX_PING_GROUP: u32 = u32::MAX - 1;
 
 /// Returns the sysctls to set in a new sandbox; the pod network sets those of interfaces. Reads `/proc` only
 /// for a pod that names groups.
-pub(crate) fn of(pod: &Pod, config: &crate::Config) -> Vec<(String, String)> {
+pub(crate) fn of(pod: &Pod) -> Vec<(String, String)> {
     let mut all = Vec::new();
     for sysctl in sysctls::of(pod).filter(|sysctl| !sysctl.is_of_interfaces()) {
         let value = match parse_range(&sysctl.value) {
             Some(asked) if sysctl.name == PING_GROUPS => {
                 // A new network namespace has an empty range already, and its usual spelling `1 0` needs a
                 // group 1.
-                let Some(groups) = mapped_part(&asked, &group_map(pod, config)) else {
+                let Some(groups) = mapped_part(&asked, &group_map(pod)) else {
                     continue;
                 };
                 format!("{} {}", groups.start(), groups.end())
@@ -40,8 +40,8 @@ fn parse_range(text: &str) -> Option<RangeInclusive<u32>> {
 }
 
 /// Returns the groups of the pod's user namespace.
-fn group_map(pod: &Pod, config: &crate::Config) -> Vec<IdRange> {
-    if pod::own_users(pod) && !config.rootless {
+fn group_map(pod: &Pod) -> Vec<IdRange> {
+    if pod::own_users(pod) {
         // The pod's host IDs are contiguous, so their start does not matter.
         return parse_map(&format!("0 0 {USERS}"));
     }

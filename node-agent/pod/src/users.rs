@@ -5,20 +5,11 @@ use std::{collections::BTreeSet, io, ops::Range, path::Path};
 use parking_lot::{Mutex, MutexGuard};
 use skiff_runtime::supervisor::{self, Sandbox, USERS};
 
-use crate::{context::USE_A_ROOT_NODE, supervisors};
+use crate::supervisors;
 
 /// IDs that neither host users nor other container managers use. Source: systemd, "Users, Groups, UIDs and
 /// GIDs on systemd Systems".
 const IDS: Range<u32> = 0x7000_0000..0x7ffe_0000;
-
-/// Returns the warning for such a pod on a rootless node. Other IDs would need ID-mapped mounts of the pod's
-/// images and volumes, which only the host's root can create.
-pub(super) fn shared_warning() -> String {
-    format!(
-        "hostUsers: false has no effect on a rootless node: the pod shares one user namespace with the node's other \
-         pods, and its root is the user who runs skiff; to give the pod its own users, {USE_A_ROOT_NODE}"
-    )
-}
 
 /// Held until the pod's supervisor has saved the range; its state file is the authoritative record.
 static ALLOCATION_LOCK: Mutex<()> = Mutex::new(());

@@ -88,7 +88,10 @@ pub(super) fn status(
     } else {
         let reason = cgroups.reason.as_deref();
         let reason = reason.unwrap_or("the controllers are not available");
-        let text = format!("limits of {} are not enforced: {reason}", missing.join(", "));
+        let mut text = format!("no cgroup enforces limits of {}: {reason}", missing.join(", "));
+        if missing.contains(&"memory") {
+            text.push_str("; memory limits are enforced by sampling");
+        }
         ObservedCondition::new("CgroupLimits", false, "LimitsNotEnforced", &text)
     };
     if let Some(warning) = swap::warning(cgroups, &capacity) {

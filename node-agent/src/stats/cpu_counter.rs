@@ -6,7 +6,9 @@
 
 use std::collections::HashMap;
 
-use super::{host::NS_PER_TICK, processes::Process};
+use skiff_pod::processes::Process;
+
+use super::host::NS_PER_TICK;
 
 /// The CPU time of one container.
 #[derive(Debug, Default)]

@@ -3,9 +3,9 @@
 use std::{fs, io};
 
 use jiff::Timestamp;
+use skiff_pod::processes::proc_bytes;
 
 use super::snapshot::{Counters, Interface, Limits, Memory, Traffic, Usage};
-use crate::host::proc_bytes;
 
 /// `/proc` counts 100 clock ticks per second on every supported architecture.
 pub(super) const NS_PER_TICK: u64 = 10_000_000;

@@ -10,9 +10,9 @@ mod cgroup;
 mod cpu_counter;
 mod disk;
 mod host;
-mod processes;
 mod prometheus;
 mod rates;
+mod resident;
 mod sampler;
 mod share;
 mod snapshot;
@@ -31,7 +31,7 @@ use skiff_tasks::offload::{blocking, on_path};
 use skiff_volume::{Volumes, usage};
 use tokio::sync::Mutex;
 
-pub(crate) use self::processes::Processes;
+pub(crate) use self::resident::resident_bytes;
 use self::{disk::EphemeralStorage, sampler::Sampler, share::NodeShare, snapshot::Snapshot};
 
 /// How long a snapshot is reused.

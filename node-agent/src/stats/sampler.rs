@@ -13,6 +13,7 @@ use skiff_pod::{
     Config, PodState, PodWorker,
     cgroup::{container_resources, pod_path, pod_resources},
     model,
+    processes::Processes,
 };
 use skiff_pod_spec::{pod, resources::inherit_limits};
 use skiff_runtime::supervisor::{self, Inspection};
@@ -21,8 +22,8 @@ use super::{
     cgroup,
     cpu_counter::CpuCounter,
     host,
-    processes::{self, Processes},
     rates::{MIN_WINDOW, Rates},
+    resident,
     share::NodeShare,
     snapshot::{ContainerUsage, Counters, Limits, NodeUsage, PodUsage, Snapshot, Usage},
 };
@@ -195,7 +196,7 @@ impl PodCpuCounter {
             let counters = Counters {
                 cpu_ns: cpu_counter.total_ns(),
                 throttling: None,
-                memory: processes::memory(&members),
+                memory: resident::memory(&members),
             };
             pod.memory += counters.memory;
             containers.insert(container.id.clone(), counters);

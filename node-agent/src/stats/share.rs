@@ -4,10 +4,11 @@
 use std::collections::HashMap;
 
 use rustix::time::{ClockId, clock_gettime};
+use skiff_pod::processes::Process;
 use skiff_pod_spec::pod;
 
 use super::{
-    processes::{self, Process},
+    resident,
     snapshot::{Counters, PodUsage},
 };
 
@@ -23,7 +24,7 @@ impl NodeShare {
     /// Returns the node's counters. Blocks.
     pub fn measure(&mut self, pods: &[PodUsage]) -> Counters {
         let before = std::mem::take(&mut self.last_ns);
-        let mut memory = processes::memory(&[Process {
+        let mut memory = resident::memory(&[Process {
             pid: std::process::id(),
             ..Process::default()
         }]);

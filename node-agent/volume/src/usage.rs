@@ -93,8 +93,13 @@ pub fn on_disk(dirs: &PodDirs, pod: &Pod) -> Usage {
 
 /// Measures a pod's memory-backed emptyDir volumes and its `/dev/shm`. Blocks.
 pub fn in_memory(dirs: &PodDirs, pod: &Pod) -> Usage {
+    Usage::of(memory_paths(dirs, pod))
+}
+
+/// Returns the mount points of a pod's memory-backed emptyDir volumes and of its `/dev/shm`.
+pub fn memory_paths(dirs: &PodDirs, pod: &Pod) -> Vec<PathBuf> {
     let volumes = empty_dirs(dirs, pod, Medium::Memory).map(|(.., path)| path);
-    Usage::of(volumes.chain([dirs.shm()]))
+    volumes.chain([dirs.shm()]).collect()
 }
 
 /// Returns the limits of a pod. A memory-backed volume is limited by the size of its file system instead.

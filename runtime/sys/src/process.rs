@@ -553,6 +553,19 @@ pub fn set_personality(domain: u64) -> io::Result<()> {
     check(done).map(drop)
 }
 
+/// Returns whether two processes have one address space, as a child of vfork(2) and its parent do. Source:
+/// kcmp(2).
+///
+/// # Errors
+/// `ESRCH` if one has exited; `EPERM` without the right to trace; `ENOSYS` without `CONFIG_KCMP`.
+pub fn share_memory(one: u32, other: u32) -> io::Result<bool> {
+    const KCMP_VM: libc::c_long = 1;
+    let [one, other, unused] = [one, other, 0].map(libc::c_long::from);
+    // SAFETY: the arguments are integers.
+    let order = unsafe { libc::syscall(libc::SYS_kcmp, one, other, KCMP_VM, unused, unused) };
+    Ok(check(order as i32)? == 0)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::fd::AsFd;

@@ -40,7 +40,7 @@ pub(super) fn check() -> Option<Finding> {
     Some(Finding::limited(
         what,
         format!(
-            "{DEFAULT_NAME} is not loaded: containers are unconfined, and the host's profiles attach to their programs"
+            "{DEFAULT_NAME} is not loaded: containers that ask for RuntimeDefault do not start; others are unconfined, and the host's profiles attach to their programs"
         ),
         remedies.join(" && "),
     ))

@@ -22,7 +22,7 @@ pub(super) fn check() -> Finding {
         };
         return Finding::limited(
             what,
-            "the kernel has disabled the memory controller: pods run without memory limits, and their memory use is unknown",
+            "the kernel has disabled the memory controller: memory limits are sampled",
             remedy,
         );
     }
@@ -33,14 +33,14 @@ pub(super) fn check() -> Finding {
     if !Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
         return Finding::limited(
             what,
-            "version 1: rootless resource limits need version 2; pods run without limits",
+            "version 1: rootless cgroups need version 2; pods have no CPU limits, and memory limits are sampled",
             Distribution::detect().add_kernel_parameter("systemd.unified_cgroup_hierarchy=1"),
         );
     }
     let Some(manager) = scope::manager() else {
         return Finding::limited(
             what,
-            "version 2, but no systemd user instance is running to delegate a cgroup: pods run without limits",
+            "version 2, but no systemd user instance is running to delegate a cgroup: pods have no CPU limits, and memory limits are sampled",
             format!("loginctl enable-linger {}", login()),
         );
     };
@@ -64,7 +64,7 @@ pub(super) fn check() -> Finding {
     Finding::limited(
         what,
         format!(
-            "version 2, but {} not delegated to you: pods run without those limits",
+            "version 2, but {} not delegated to you: a CPU limit needs cpu, and without memory a memory limit is sampled",
             missing.join(", ")
         ),
         "mkdir -p /etc/systemd/system/user@.service.d && printf '[Service]\\nDelegate=cpu cpuset io memory pids\\n' \
@@ -85,7 +85,7 @@ fn in_this_cgroup() -> Finding {
     match Place::detect() {
         Place::Docker | Place::Podman if offered.version == Version::None => Finding::limited(
             what,
-            "this container may not create cgroups: pods run without limits of their own",
+            "this container may not create cgroups: pods have no CPU limits, and memory limits are sampled",
             "# for limits, run skiff as root in a container with --privileged",
         ),
         _ => Finding::new(Level::Limited, what, reason),

@@ -163,6 +163,9 @@ pub(super) fn validate(attributes: &Attributes<'_>, object: &Value) -> Result<Ve
     if may_exceed_limits && storage.runs(Plugin::LimitRanger) {
         limits::check(storage, resource, object)?;
     }
+    if storage.runs(Plugin::Priority) {
+        pod::check_single_default(attributes, object)?;
+    }
     let mut warnings = Vec::new();
     if writes_spec(operation) && storage.runs(Plugin::PodSecurity) {
         warnings = security::check(attributes, object)?;
@@ -194,7 +197,6 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
         warnings.extend(super::rootless::warnings(attributes, object));
         warnings.extend(super::cluster_dns::warning(attributes, object));
         warnings.extend(sleep_warnings);
-        warnings.extend(pod::second_default_warning(attributes, object)?);
     }
     Ok(warnings)
 }

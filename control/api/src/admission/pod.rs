@@ -81,29 +81,22 @@ fn default_classes(storage: &Storage) -> Result<Vec<Arc<Value>>, Status> {
     Ok(classes)
 }
 
-/// Warns of a PriorityClass that becomes a second default. Kubernetes refuses it, but earlier releases of
-/// skiff accepted it.
-pub(super) fn second_default_warning(
-    attributes: &Attributes<'_>,
-    object: &Value,
-) -> Result<Option<String>, Status> {
+/// Refuses a PriorityClass that would become a second default.
+pub(super) fn check_single_default(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     if !attributes.resource.is("scheduling.k8s.io", "priorityclasses")
         || object["globalDefault"] != true
         || attributes.old.is_some_and(|old| old["globalDefault"] == true)
     {
-        return Ok(None);
+        return Ok(());
     }
     let defaults = default_classes(attributes.storage)?;
     let other = defaults
         .iter()
         .map(|class| meta::name(class))
         .find(|name| *name != meta::name(object));
-    Ok(other.map(|other| {
-        format!(
-            "globalDefault: the PriorityClass {other} is a default too, and pods get the default with the lowest \
-             value; set globalDefault on only one class"
-        )
-    }))
+    let Some(other) = other else { return Ok(()) };
+    let why = format!("PriorityClass {other} is already marked as default. Only one default can exist");
+    Err(Status::forbidden(attributes.resource, meta::name(object), &why))
 }
 
 /// Fills in `spec.priority` from the class.

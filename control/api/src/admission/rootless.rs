@@ -1,5 +1,5 @@
 //! Warnings about objects that need root, in a cluster whose nodes are all rootless, and about
-//! `hostUsers: false`, which a rootless node ignores.
+//! `hostUsers: false`, with which a pod does not start on a rootless node.
 //!
 //! A user namespace can mount tmpfs, binds and FUSE, but no network filesystem or disk, and its capabilities
 //! do not count in the host's network namespace. Source: user_namespaces(7).
@@ -57,8 +57,8 @@ pub(super) fn warnings(attributes: &Attributes<'_>, object: &Value) -> Vec<Strin
         && may_run_rootless(attributes.storage, spec)
     {
         found.push(format!(
-            "{path}.hostUsers: has no effect on skiff's rootless nodes, where all pods share one user namespace whose root is the \
-             user who runs skiff"
+            "{path}.hostUsers: the pod will not start on a rootless node, which cannot give it a user namespace of its own; \
+             remove the field, or select a node that runs as root"
         ));
     }
     found

@@ -67,7 +67,8 @@ pub(super) fn check(attributes: &Attributes<'_>, new: &Value) -> Result<Vec<Stri
 }
 
 /// Describes the violations of a pod or a template. The standards let a pod with `hostUsers: false` run as
-/// root and unmask `/proc`, which is safe only on a node that honours that field.
+/// root and unmask `/proc`, which is safe only in a user namespace of its own. A rootless node has none for
+/// a pod that an agent of 0.5.0 or earlier starts or has started, and such a pod can get more containers.
 fn violations(storage: &Storage, standard: &Standard, pod: &Value) -> Option<String> {
     let found = standard.violations(pod);
     if found.is_some() || !rootless::asks_for_own_users(&pod["spec"]) {
@@ -77,7 +78,7 @@ fn violations(storage: &Storage, standard: &Standard, pod: &Value) -> Option<Str
     sharing["spec"]["hostUsers"] = true.into();
     let broken = standard.violations(&sharing)?;
     rootless::may_run_rootless(storage, &pod["spec"]).then(|| {
-        format!("{broken}; hostUsers: false does not allow this, because it has no effect on rootless nodes")
+        format!("{broken}; hostUsers: false does not allow this, because a rootless node could get the pod")
     })
 }
 

@@ -53,7 +53,7 @@ impl Support {
         }
     }
 
-    /// Returns the controllers out of `cpu`, `memory` and `pids` that are not enforced here.
+    /// Returns the controllers out of `cpu`, `memory` and `pids` that cgroups lack here.
     pub fn missing(&self) -> Vec<&'static str> {
         ["cpu", "memory", "pids"]
             .into_iter()
@@ -61,7 +61,7 @@ impl Support {
             .collect()
     }
 
-    fn has(&self, controller: &str) -> bool {
+    pub(crate) fn has(&self, controller: &str) -> bool {
         self.controllers.iter().any(|have| have == controller)
     }
 
@@ -243,13 +243,14 @@ pub(crate) fn unenforced_warning(pod: &Pod, support: &Support) -> Option<String>
     (!sentences.is_empty()).then(|| sentences.join(". "))
 }
 
-/// Names the limits a pod asks for that are not enforced here.
+/// Names the limits a pod asks for that are not enforced here. Without a cgroup, [`crate::memory_limit`]
+/// enforces those of memory.
 fn unenforced<'a>(pod: &'a Pod, support: &Support) -> Vec<&'a str> {
     let all: Vec<Option<&ResourceRequirements>> = init_and_main(pod)
         .map(|container| container.resources.as_ref())
         .chain(pod.spec.iter().map(|spec| spec.resources.as_ref()))
         .collect();
-    ["cpu", "memory"]
+    ["cpu"]
         .into_iter()
         .filter(|name| !support.has(name))
         .chain(
@@ -400,9 +401,10 @@ mod tests {
 
     #[test]
     fn missing_controllers_name_the_limits_they_would_enforce() {
+        let both = pod(json!({"limits": {"cpu": "1", "memory": "64Mi"}}));
+        assert_eq!(unenforced(&both, &Support::default()), ["cpu"]);
+        let warning = unenforced_warning(&both, &Support::default()).expect("warning");
         let pod = pod(json!({"limits": {"memory": "64Mi"}}));
-        assert_eq!(unenforced(&pod, &Support::default()), vec!["memory"]);
-        let warning = unenforced_warning(&pod, &Support::default()).expect("warning");
         assert!(warning.contains("`skiff check`"), "{warning}");
         let memory = Support {
             any: true,

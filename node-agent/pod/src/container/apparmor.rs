@@ -14,9 +14,17 @@ const ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 /// `Unconfined`.
 const OWN_PROFILE: &str = "skiff";
 
-/// The reason that a `Localhost` profile cannot be applied.
+/// The reason that the profile which a container asks for cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
+    #[error(
+        "AppArmor is not enabled on the host; use a node that has it, or remove the profile from the pod"
+    )]
+    NotEnabled,
+    #[error(
+        "AppArmor profile {DEFAULT_NAME:?} is not loaded on this node; `skiff check` there prints the command that loads it"
+    )]
+    DefaultNotLoaded,
     #[error(
         "AppArmor profile {0:?} is not loaded on this node; load it there with `sudo apparmor_parser -r FILE`"
     )]
@@ -61,6 +69,11 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// Returns whether the container asks for a profile, without which it must not run.
+    pub fn is_profile(self) -> bool {
+        matches!(self, Self::RuntimeDefault | Self::Localhost(_))
+    }
+
     fn from_field(profile: &'a AppArmorProfile) -> Self {
         match profile.type_.as_str() {
             "Unconfined" => Self::Unconfined,
@@ -84,27 +97,21 @@ pub(super) fn profile<'a>(
     pod: &'a Pod,
     container: &'a Container,
 ) -> Result<Option<&'a str>, Error> {
-    match Request::of(pod, container) {
+    let has_default = || has_default(context.config.rootless);
+    select(Request::of(pod, container), apparmor::is_enabled(), has_default)
+}
+
+fn select(
+    request: Request<'_>,
+    is_enabled: bool,
+    has_default: impl Fn() -> bool,
+) -> Result<Option<&str>, Error> {
+    match request {
+        // Admission has not seen an ephemeral container.
+        _ if request.is_profile() && !is_enabled => Err(Error::NotEnabled),
         Request::Localhost(name) => localhost(name).map(Some),
-        Request::Unset | Request::RuntimeDefault if has_default(context.config.rootless) => {
-            Ok(Some(DEFAULT_NAME))
-        }
-        // The kubelet refuses such a pod, but released versions of skiff run it.
-        Request::RuntimeDefault => {
-            let cause = if apparmor::is_enabled() {
-                format!(
-                    "{DEFAULT_NAME} is not loaded on this node; `skiff check` there prints the command that loads it"
-                )
-            } else {
-                "AppArmor is not enabled on this node; use a node that has it, or remove the profile from the pod".to_owned()
-            };
-            let message = format!(
-                "Container {} runs without an AppArmor profile: {cause}",
-                container.name
-            );
-            context.node.events.warn_pod(pod, "AppArmorNotEnforced", message);
-            Ok(None)
-        }
+        Request::Unset | Request::RuntimeDefault if is_enabled && has_default() => Ok(Some(DEFAULT_NAME)),
+        Request::RuntimeDefault => Err(Error::DefaultNotLoaded),
         Request::Unset | Request::Unconfined => Ok(None),
     }
 }
@@ -131,9 +138,6 @@ fn has_default(rootless: bool) -> bool {
     // This lock is held during a load, so that containers that start together run one parser.
     static IS_FIRST: Mutex<bool> = Mutex::new(true);
 
-    if !apparmor::is_enabled() {
-        return false;
-    }
     let is_loaded = || apparmor::check(DEFAULT_NAME).is_ok();
     if rootless {
         return is_loaded();
@@ -184,6 +188,20 @@ mod tests {
         assert_request(&privileged, "", &none, Request::Unconfined);
         assert_request(&privileged, "runtime/default", &none, Request::Unconfined);
         assert_request(&privileged, "localhost/x", &none, Request::Localhost("x"));
+    }
+
+    #[test]
+    fn a_container_that_asks_for_the_default_profile_never_runs_without_it() {
+        let asked = Request::RuntimeDefault;
+        assert!(matches!(select(asked, true, || true), Ok(Some(DEFAULT_NAME))));
+        assert!(matches!(
+            select(asked, true, || false),
+            Err(Error::DefaultNotLoaded)
+        ));
+        assert!(matches!(select(asked, false, || false), Err(Error::NotEnabled)));
+        for is_enabled in [true, false] {
+            assert!(matches!(select(Request::Unset, is_enabled, || false), Ok(None)));
+        }
     }
 
     #[test]

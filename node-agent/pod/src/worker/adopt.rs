@@ -60,6 +60,7 @@ impl Worker {
                 earlier_releases::link_adopted_log(&self.dirs, pod::uid(&self.pod), &name, attempt);
                 self.recover_user(&name, attempt).await;
                 self.exits.insert(name.clone(), CancellationToken::new());
+                self.kill_if_exceeded(&name);
                 self.unprobed.push((name, attempt));
             }
             if matches!(self.view.sandbox, Sandbox::Ready(_)) {

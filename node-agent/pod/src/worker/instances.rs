@@ -16,7 +16,7 @@ use super::{Worker, container_name, hold};
 use crate::{
     cgroup_update, container, lifecycle,
     message::Msg,
-    model::{self, Ended, FailedProbe, Image, Sandbox, State, Step},
+    model::{self, Ended, FailedProbe, Image, MemoryCheck, Sandbox, State, Step},
     plan, probe, restore, status,
 };
 
@@ -123,6 +123,11 @@ impl Worker {
         instance.given = Some(container.resources.clone().unwrap_or_default());
         instance.pod_level = Some(pod_level(&allocated));
         instance.resize = Step::Absent;
+        instance.memory_check = if self.context.config.cgroups.has("memory") {
+            MemoryCheck::Off
+        } else {
+            MemoryCheck::Sampled
+        };
         instance.hold = None;
         instance.unhealthy = None;
         instance.again = false;
@@ -518,7 +523,7 @@ impl Worker {
         let ended = Ended {
             code: exit.code,
             signal: exit.signal,
-            reason: restore::reason(exit).into(),
+            reason: restore::reason(exit, instance.memory_check).into(),
             message,
             started_at: Some(restore::timestamp(state.started_at)),
             finished_at: restore::timestamp(exit.finished_at),

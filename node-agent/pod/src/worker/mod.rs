@@ -3,6 +3,7 @@
 
 mod adopt;
 mod instances;
+mod memory;
 mod resizing;
 mod sandboxing;
 
@@ -35,6 +36,7 @@ use crate::{
     failure::Failure,
     handle::Handle,
     instance_files,
+    memory_limit::Limits,
     message::Msg,
     model::{Hold, Sandbox, Step, View},
     plan::{self, Action, Plan},
@@ -81,6 +83,7 @@ pub(crate) fn start(
         stops: HashMap::new(),
         refresh: None,
         usage: None,
+        memory_watch: None,
         host_ports: None,
         announced: HashMap::new(),
         unprobed: Vec::new(),
@@ -143,6 +146,8 @@ struct Worker {
     refresh: Option<volume::Refresher>,
     /// The task that watches the pod's disk usage.
     usage: Option<AbortHandle>,
+    /// The task that samples the pod's memory, with the limits that it compares with.
+    memory_watch: Option<(Arc<Limits>, AbortOnDropHandle<()>)>,
     /// Opens the pod's host ports.
     host_ports: Option<AbortHandle>,
     /// Instances whose back-off has been announced.
@@ -190,6 +195,7 @@ impl Worker {
                 self.leaving.cancel();
                 self.context.allocations.release(pod::uid(&self.pod));
             }
+            self.watch_memory();
             self.announce(&plan);
             self.publish(&plan, now);
             self.save();
@@ -376,6 +382,7 @@ impl Worker {
             Msg::SupervisorGone(pid) if self.handle.as_ref().is_some_and(|handle| handle.pid() != pid) => {}
             Msg::SupervisorGone(_) => self.supervisor_gone(),
             Msg::Probed(name, attempt, verdict) => self.probed(&name, attempt, verdict),
+            Msg::MemorySampled(limits, excesses) => self.memory_sampled(&limits, &excesses),
             Msg::Evicted(failure) => {
                 // It replaces a failure that allows a grace period, but not the outcome of a pod that has
                 // just finished.
@@ -481,6 +488,7 @@ impl Worker {
             task.abort();
         }
         drop(self.refresh);
+        drop(self.memory_watch);
         self.context.devices.release(pod::uid(&self.pod)).await;
         let all = [self.dirs.run, self.dirs.data, self.dirs.logs];
         // The object is gone, so failures are events on the Node.

@@ -108,9 +108,13 @@ impl Worker {
         }
         let context = self.context.clone();
         let pod = self.pod.clone();
+        let fits = self.check_lower_memory_limits(Some(&container));
         self.spawn(async move {
             let id = model::instance_id(&name, attempt);
-            let result = cgroup_update::resize(&context, &pod, &handle, &container, id, pod_follows).await;
+            let result = match fits.await {
+                Ok(()) => cgroup_update::resize(&context, &pod, &handle, &container, id, pod_follows).await,
+                Err(error) => Err(error),
+            };
             Msg::Resized(name, attempt, pod, result)
         });
     }
@@ -158,8 +162,12 @@ impl Worker {
         self.save();
         let context = self.context.clone();
         let pod = self.pod.clone();
+        let fits = self.check_lower_memory_limits(None);
         self.spawn(async move {
-            let result = cgroup_update::resize_pod(&context, &pod, &handle).await;
+            let result = match fits.await {
+                Ok(()) => cgroup_update::resize_pod(&context, &pod, &handle).await,
+                Err(error) => Err(error),
+            };
             Msg::PodResized(pod, result)
         });
     }

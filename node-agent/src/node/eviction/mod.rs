@@ -18,6 +18,7 @@ use skiff_pod::{
     PodWorker, Pods,
     model::{Sandbox, View},
     pressure::Condition,
+    processes::Processes,
 };
 use skiff_pod_spec::{NodeDirs, pod};
 use skiff_tasks::{
@@ -34,7 +35,7 @@ use self::{
     threshold::Signal,
 };
 use super::images::{ImageCollector, SleepingImages};
-use crate::stats::Processes;
+use crate::stats::resident_bytes;
 
 /// How long to wait for an evicted pod to release its resources, or for a worker to adopt its pod.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -294,7 +295,9 @@ fn candidates(node_dirs: &NodeDirs, workers: &[PodWorker], signal: Signal) -> Ve
         let pod = worker.state.pod();
         let dirs = node_dirs.pod(&pod);
         let usage = match signal.condition() {
-            Condition::Memory => processes.memory(supervisor) + usage::in_memory(&dirs, &pod).bytes,
+            Condition::Memory => {
+                resident_bytes(&processes.descendants(supervisor)) + usage::in_memory(&dirs, &pod).bytes
+            }
             Condition::Disk => amount(usage::on_disk(&dirs, &pod), signal),
             Condition::Pid => processes.threads(supervisor),
         };

@@ -72,7 +72,7 @@ fn measure(signal: Signal, data_dir: &Path) -> Option<(u64, u64)> {
     match signal {
         Signal::Memory => {
             let meminfo = fs::read_to_string("/proc/meminfo").ok()?;
-            let bytes = |name| crate::host::proc_bytes(&meminfo, name);
+            let bytes = |name| skiff_pod::processes::proc_bytes(&meminfo, name);
             bytes("MemAvailable").zip(bytes("MemTotal"))
         }
         Signal::NodeBytes | Signal::NodeInodes => disk(data_dir),

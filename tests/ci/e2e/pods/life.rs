@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use serde_json::json;
-use skiff_tests::{Cluster, User, container_status, eventually, is_ready, pod, shell_pod};
+use skiff_tests::{Cluster, container_status, eventually, is_ready, pod, shell_pod};
 
 use crate::{has, same};
 
@@ -213,13 +213,9 @@ fn pre_stop_runs_within_the_grace_period(cluster: &Cluster) -> Result<()> {
 }
 
 fn a_container_that_takes_too_much_memory_is_killed(cluster: &Cluster) -> Result<()> {
-    if cluster.user() == User::Ordinary {
-        // Without them the pod gets an event, which another test sees.
-        skiff_test_skip::unavailable("rootless memory limits need delegated cgroups");
-        return Ok(());
-    }
     let ns = cluster.namespace()?;
-    let mut object = shell_pod("p", &cluster.image("v1")?, "tail /dev/zero");
+    let script = "exec busybox dd if=/dev/zero of=/dev/null bs=64M";
+    let mut object = shell_pod("p", &cluster.image("v1")?, script);
     object["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "16Mi"}});
     ns.apply(&[object])?;
     let pod = ns.wait_pod("p", "to fail", |pod| {

@@ -16,6 +16,7 @@ mod kubelet;
 mod life;
 mod limits;
 mod many;
+mod memory;
 mod network;
 mod probes;
 mod resize;

@@ -18,12 +18,12 @@ skiff_tests::cases! {
 }
 
 /// Requests new resources for the only container.
-fn resize(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<()> {
+pub(super) fn resize(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<()> {
     patch(ns, json!({"containers": [guaranteed("main", cpu, memory)]}))
 }
 
 /// Returns a container's name and resources.
-fn guaranteed(name: &str, cpu: &str, memory: &str) -> Value {
+pub(super) fn guaranteed(name: &str, cpu: &str, memory: &str) -> Value {
     let amounts = json!({"cpu": cpu, "memory": memory});
     json!({"name": name, "resources": {"limits": amounts, "requests": amounts}})
 }
@@ -39,14 +39,14 @@ fn patch(ns: &Namespace<'_>, spec: Value) -> Result<()> {
 }
 
 /// Returns the reason of a condition that is present during a resize.
-fn condition(pod: &Pod, kind: &str) -> Option<String> {
+pub(super) fn condition(pod: &Pod, kind: &str) -> Option<String> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let found = conditions.iter().find(|condition| condition.type_ == kind)?;
     Some(found.reason.clone().unwrap_or_default())
 }
 
 /// Waits until the container has these limits, and returns its restart count.
-fn given(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<i32> {
+pub(super) fn given(ns: &Namespace<'_>, cpu: &str, memory: &str) -> Result<i32> {
     let wanted = json!({"cpu": cpu, "memory": memory});
     let has_it = |pod: &Pod| {
         let is_over = ["PodResizePending", "PodResizeInProgress"]
@@ -226,18 +226,16 @@ fn containers_follow_a_resize_of_their_pod(cluster: &Cluster) -> Result<()> {
     wait_for("150m", "96Mi", Some("Infeasible"))?;
     enforced(&ns, 15_000, 96 << 20)?;
 
-    if cluster.user() == User::Root {
-        // Each container fits into the new limit, but both together do not.
-        for name in ["main", "other"] {
-            let fill = format!("head -c 25000000 /dev/zero >/dev/shm/{name}");
-            ns.kubectl(["exec", "p", "-c", name, "--", "sh", "-c", fill.as_str()])
-                .succeeds()?;
-        }
-        ask("150m", "40Mi")?;
-        ns.wait_pod("p", "to keep its memory", |pod| {
-            condition(pod, "PodResizeInProgress").as_deref() == Some("Error")
-        })?;
+    // Each container fits into the new limit, but both together do not.
+    for name in ["main", "other"] {
+        let fill = format!("head -c 25000000 /dev/zero >/dev/shm/{name}");
+        ns.kubectl(["exec", "p", "-c", name, "--", "sh", "-c", fill.as_str()])
+            .succeeds()?;
     }
+    ask("150m", "40Mi")?;
+    ns.wait_pod("p", "to keep its memory", |pod| {
+        condition(pod, "PodResizeInProgress").as_deref() == Some("Error")
+    })?;
     ask("300m", "80Mi")?;
     let resized = wait_for("300m", "80Mi", None)?;
     for name in ["main", "other"] {

@@ -16,7 +16,8 @@ skiff_tests::cases! {
         a_profile_of_the_node_filters_calls,
         sysctls_are_set_in_the_namespaces_of_the_pod,
         the_namespaces_of_the_host_are_there_for_who_asks,
-        only_a_rootless_node_says_what_it_cannot_give;
+        only_a_rootless_node_says_what_it_cannot_give,
+        a_pod_gets_the_confinement_that_it_asks_for_or_does_not_start;
 }
 
 /// Runs a script with this security context and returns what it printed.
@@ -207,19 +208,42 @@ fn the_namespaces_of_the_host_are_there_for_who_asks(cluster: &Cluster) -> Resul
 fn only_a_rootless_node_says_what_it_cannot_give(cluster: &Cluster) -> Result<()> {
     let ns = cluster.namespace()?;
     let mut object = shell_pod("p", &cluster.image("v1")?, "true");
-    object["spec"]["hostUsers"] = json!(false);
     object["spec"]["containers"][0]["securityContext"] = json!({"privileged": true});
     ns.apply(&[object])?;
     // A node writes the events of a namespace in order, so the warnings come before this one.
     eventually("the start", || {
         has(&ns.kubectl("get events").succeeds()?, &["Container started"])
     })?;
-    for reason in ["PrivilegesLimited", "UserNamespaceShared"] {
-        let events = ns.kubectl(format!(
-            "get events --field-selector type=Warning,reason={reason}"
-        ));
-        let has_remedy = events.succeeds()?.contains("`sudo skiff install`");
-        same((reason, has_remedy), (reason, cluster.user() == User::Ordinary))?;
+    let events = ns.kubectl("get events --field-selector type=Warning,reason=PrivilegesLimited");
+    let has_remedy = events.succeeds()?.contains("`sudo skiff install`");
+    same(has_remedy, cluster.user() == User::Ordinary)
+}
+
+fn a_pod_gets_the_confinement_that_it_asks_for_or_does_not_start(cluster: &Cluster) -> Result<()> {
+    let ns = cluster.namespace()?;
+    let image = cluster.image("v1")?;
+    let mut users = shell_pod("users", &image, "cat /proc/self/uid_map");
+    users["spec"]["hostUsers"] = json!(false);
+    let mut profiled = shell_pod("profiled", &image, "cat /proc/self/attr/current");
+    profiled["spec"]["securityContext"] = json!({"appArmorProfile": {"type": "RuntimeDefault"}});
+    ns.apply(&[users, profiled])?;
+    if cluster.user() == User::Root {
+        has(&ns.wait_succeeded("users")?, &[" 65536"])?;
+    } else {
+        ns.wait_pod("users", "to be refused", |pod| {
+            let status = json!(pod.status).to_string();
+            status.contains("cannot give a pod its own user namespace") && status.contains("Pending")
+        })?;
+    }
+    // The host decides which of the three happens.
+    let is_refused =
+        |status: &str| status.contains("Cannot enforce AppArmor") || status.contains("is not loaded");
+    let settled = ns.wait_pod("profiled", "to end or be refused", |pod| {
+        let status = json!(pod.status);
+        status["phase"] == "Succeeded" || is_refused(&status.to_string())
+    })?;
+    if !is_refused(&json!(settled.status).to_string()) {
+        has(&ns.wait_succeeded("profiled")?, &["skiff-default"])?;
     }
     Ok(())
 }

@@ -22,20 +22,16 @@ fn pod(name: &str) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pod_gets_the_priority_of_its_class_or_of_the_lowest_default() -> anyhow::Result<()> {
+async fn a_pod_gets_the_priority_of_its_class_or_of_the_only_default() -> anyhow::Result<()> {
     let (cluster, admin) = server().await?;
     let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
-    let high = json!({"metadata": {"name": "high"}, "value": 9, "globalDefault": true});
-    let first = admin.post(classes, &high).await?;
-    assert_eq!((first.code, first.warnings()), (201, String::new()));
     let low =
         json!({"metadata": {"name": "low"}, "value": 1, "globalDefault": true, "preemptionPolicy": "Never"});
-    let second = admin.post(classes, &low).await?;
-    assert!(
-        second
-            .warnings()
-            .contains("the PriorityClass high is a default too")
-    );
+    create(&admin, classes, low).await?;
+    let high =
+        |is_default: bool| json!({"metadata": {"name": "high"}, "value": 9, "globalDefault": is_default});
+    assert_eq!(admin.post(classes, &high(true)).await?.code, 403);
+    create(&admin, classes, high(false)).await?;
 
     let mut named = pod("named");
     named["spec"]["priorityClassName"] = json!("high");

@@ -105,7 +105,9 @@ async fn host_users_false_warns_and_relaxes_nothing_where_a_node_is_rootless() -
         let answer = admin.post(&format!("{DEFAULT}/pods?dryRun=All"), &pod).await?;
         anyhow::Ok((
             answer.code,
-            answer.warnings().contains("spec.hostUsers: has no effect"),
+            answer
+                .warnings()
+                .contains("spec.hostUsers: the pod will not start"),
         ))
     };
     let node = |name: &str, rootless: &str| json!({"metadata": {"name": name, "annotations": {"skiff/rootless": rootless}}});

@@ -204,7 +204,9 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     )?;
 
     let mut second = with_gpu("second")?;
-    second["spec"]["hostUsers"] = json!(false);
+    // A rootless node starts no pod with its own users.
+    let host_users = user == User::Ordinary;
+    second["spec"]["hostUsers"] = json!(host_users);
     ns.apply(&[second])?;
     if user == User::Root {
         ns.wait_pod("second", "to be refused", |pod| {
@@ -235,7 +237,7 @@ fn cdi_devices_are_allocated_without_a_plugin(user: User) -> Result<()> {
     machine.wait_counts("a.test/closed", "1", if user == User::Root { "1" } else { "0" })?;
     let sharing = |name| machine.pod(name, json!({"a.test/shared": 2}));
     let mut right = sharing("right")?;
-    right["spec"]["hostUsers"] = json!(false);
+    right["spec"]["hostUsers"] = json!(host_users);
     ns.apply(&[sharing("left")?, right])?;
     prints(&ns, "left", PROBE, "stick-a")?;
     prints(&ns, "right", PROBE, "stick-a")?;
@@ -313,7 +315,7 @@ fn host_paths_are_opened_through_the_groups_of_the_user(machine: &Machine, ns: &
     prints(ns, "directory", &in_directory, "stick-a stick-b stick-c")?;
     prints(ns, "unasked", PROBE, "")?;
     eventually("the events", || {
-        let texts = ["name that group in supplementalGroups", "UserNamespaceShared"];
+        let texts = ["name that group in supplementalGroups"];
         has(&ns.kubectl("get events").succeeds()?, &texts)
     })
 }

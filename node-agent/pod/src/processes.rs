@@ -1,24 +1,29 @@
-//! Usage of process trees. Reads `/proc`, which unlike cgroups is there for every rootless node.
+//! The process trees of pods. Reads `/proc`, which unlike cgroups is there for every rootless node.
 
-use std::{collections::HashMap, fs};
-
-use super::snapshot::Memory;
-use crate::host::proc_bytes;
+use std::{
+    collections::{HashMap, HashSet},
+    fs, io,
+    path::Path,
+};
 
 /// A snapshot of the machine's processes.
 #[derive(Debug, Default)]
-pub(crate) struct Processes {
+pub struct Processes {
     by_parent: HashMap<u32, Vec<Process>>,
 }
 
 /// One process. Times are in clock ticks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Process {
+pub struct Process {
+    /// The PID in the agent's namespace.
     pub pid: u32,
+    /// The PID of its parent.
     pub parent: u32,
+    /// The number of its threads.
     pub threads: u64,
     /// Since boot. Tells it from an earlier process with the same pid.
     pub start_time: u64,
+    /// Its own CPU time.
     pub cpu: u64,
     /// CPU time of the children that it has reaped.
     pub reaped_cpu: u64,
@@ -28,13 +33,27 @@ impl Processes {
     /// Reads all processes; those that exit meanwhile are left out. Blocks.
     pub fn read() -> Self {
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let read = |entry: fs::DirEntry| {
-            entry.file_name().to_str()?.parse::<u32>().ok()?;
-            parse_stat(&String::from_utf8_lossy(
-                &fs::read(entry.path().join("stat")).ok()?,
-            ))
-        };
+        let read = |entry: fs::DirEntry| read_process(entry.file_name().to_str()?.parse().ok()?);
         Self::of(entries.filter_map(read))
+    }
+
+    /// Reads at least the descendants of `root`, at a cost that does not grow with the machine's other
+    /// processes. A process whose sibling exits meanwhile may be missed. Blocks.
+    pub(crate) fn below(root: u32) -> Self {
+        // A kernel without CONFIG_PROC_CHILDREN lacks these lists.
+        if !Path::new("/proc/thread-self/children").exists() {
+            return Self::read();
+        }
+        let mut seen = HashSet::from([root]);
+        let mut queue = children(root);
+        let mut found = Vec::new();
+        while let Some(pid) = queue.pop() {
+            if seen.insert(pid) {
+                found.extend(read_process(pid));
+                queue.extend(children(pid));
+            }
+        }
+        Self::of(found)
     }
 
     fn of(processes: impl IntoIterator<Item = Process>) -> Self {
@@ -50,13 +69,8 @@ impl Processes {
         self.descendants(root).iter().map(|process| process.threads).sum()
     }
 
-    /// Returns the resident bytes of the processes below `root`. Blocks.
-    pub fn memory(&self, root: u32) -> u64 {
-        memory(&self.descendants(root)).working_set
-    }
-
     /// Returns the processes of each container of a pod, given the containers' first processes. Blocks.
-    pub(super) fn of_containers(&self, supervisor: u32, first: &[u32]) -> Vec<Vec<Process>> {
+    pub fn of_containers(&self, supervisor: u32, first: &[u32]) -> Vec<Vec<Process>> {
         // A process that has exited, or that hides its namespace, is only left out of the statistics.
         self.split(supervisor, first, |pid| {
             fs::read_link(format!("/proc/{pid}/ns/mnt")).ok()
@@ -89,8 +103,8 @@ impl Processes {
         containers
     }
 
-    /// Lists parents before their children.
-    fn descendants(&self, root: u32) -> Vec<Process> {
+    /// Lists the processes below `root`, parents before their children.
+    pub fn descendants(&self, root: u32) -> Vec<Process> {
         let children = |pid| self.by_parent.get(&pid).into_iter().flatten().copied();
         let mut found: Vec<Process> = children(root).collect();
         let mut next = 0;
@@ -104,26 +118,39 @@ impl Processes {
     }
 }
 
-/// Adds up the resident memory of processes. Blocks.
-pub(super) fn memory(processes: &[Process]) -> Memory {
-    let mut sum = Memory::default();
-    for Process { pid, .. } in processes {
-        let read = |file: &str, all, anonymous| {
-            let text = fs::read(format!("/proc/{pid}/{file}")).ok()?;
-            let text = String::from_utf8_lossy(&text);
-            Some((proc_bytes(&text, all)?, proc_bytes(&text, anonymous).unwrap_or(0)))
-        };
-        // Pss counts pages that forked processes share once, but needs ptrace access.
-        let found = read("smaps_rollup", "Pss", "Pss_Anon").or_else(|| read("status", "VmRSS", "RssAnon"));
-        let (resident, anonymous) = found.unwrap_or_default();
-        sum += Memory {
-            usage: resident,
-            working_set: resident,
-            rss: anonymous,
-            cache: resident.saturating_sub(anonymous),
-        };
+/// Returns the bytes of a `Name: 123 kB` line, as in `/proc/meminfo`.
+pub fn proc_bytes(text: &str, name: &str) -> Option<u64> {
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
+}
+
+/// Reads a file of a process lossily, because its name need not be UTF-8.
+pub(crate) fn read_file(pid: u32, file: &str) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}"))?).into_owned())
+}
+
+/// Returns `None` for a process that has exited.
+fn read_process(pid: u32) -> Option<Process> {
+    parse_stat(&read_file(pid, "stat").ok()?)
+}
+
+/// Lists the children of all threads of a process. One that has exited has none.
+fn children(pid: u32) -> Vec<u32> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut found = Vec::new();
+    for list in threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()) {
+        found.extend(
+            list.split_whitespace()
+                .filter_map(|child| child.parse::<u32>().ok()),
+        );
     }
-    sum
+    found
 }
 
 /// Source: proc_pid_stat(5).
@@ -162,10 +189,12 @@ mod tests {
 
     #[test]
     fn this_process_counts_towards_its_parent() {
-        let processes = Processes::read();
         let parent = std::os::unix::process::parent_id();
-        assert!(processes.threads(parent) >= 1);
-        assert!(processes.memory(parent) > 1 << 20);
+        for processes in [Processes::read(), Processes::below(parent)] {
+            assert!(processes.threads(parent) >= 1);
+            let below = processes.descendants(parent);
+            assert!(below.iter().any(|process| process.pid == std::process::id()));
+        }
     }
 
     #[test]
