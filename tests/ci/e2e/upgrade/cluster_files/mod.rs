@@ -1,8 +1,9 @@
-//! The clusters that releases 0.3.0 and 0.4.0 left on disk (`tests/golden/record-clusters` and
-//! `record-lineage`).
+//! The clusters that releases 0.3.0 to 0.5.0 left on disk (`tests/golden/record-clusters`, `record-lineage`
+//! and `record-settings`).
 
 mod lineage;
 mod named;
+mod settings;
 mod single;
 
 use std::{
@@ -13,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use skiff_tests::{Host, eventually, run_with_input, shell_pod};
+use skiff_tests::{Host, Output, eventually, run_with_input, shell_pod};
 
 use super::golden;
 use crate::same;
@@ -25,6 +26,50 @@ const IMAGE: &str = "golden.test/hello:v1";
 const DESCRIBE: &str = "cat link; stat -c '%a %h %Y' dir/fixed";
 /// The mode, the number of links and the modification time of a file that every recorded volume has.
 const ATTRIBUTES: &str = "640 2 1000000000";
+
+/// A named cluster. Dropping it purges the cluster, before the host checks for leftovers.
+struct NamedCluster<'h> {
+    host: &'h Host,
+    name: &'static str,
+}
+
+impl NamedCluster<'_> {
+    fn data_dir(&self) -> PathBuf {
+        self.host.data_dir().join("clusters").join(self.name)
+    }
+
+    fn skiff(&self, words: &str) -> Output {
+        self.host.skiff(format!("--name {} {words}", self.name))
+    }
+
+    fn skiff_json(&self, words: &str) -> Result<Value> {
+        Ok(serde_json::from_str(
+            &self.skiff(&format!("{words} -o json")).succeeds()?,
+        )?)
+    }
+
+    fn kubectl_words(&self, words: &str) -> String {
+        format!("--kubeconfig {}/kubeconfig {words}", self.data_dir().display())
+    }
+
+    fn kubectl(&self, words: &str) -> Result<String> {
+        self.host.kubectl(self.kubectl_words(words)).succeeds()
+    }
+
+    fn run_pod(&self, pod: &Value) -> Result<String> {
+        run_pod(self.host, &self.data_dir().join("kubeconfig"), pod)
+    }
+
+    fn run_in(&self, claims: &[&str], script: &str) -> Result<String> {
+        self.run_pod(&pod_in_claims("reader", claims, script))
+    }
+}
+
+impl Drop for NamedCluster<'_> {
+    fn drop(&mut self) {
+        let _ = self.skiff("down --purge --yes");
+    }
+}
 
 /// Returns the flag that makes a node pull [`IMAGE`] from the registry of the tests.
 fn mirror_flag(host: &Host) -> Result<String> {

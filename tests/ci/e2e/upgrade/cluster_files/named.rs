@@ -9,10 +9,10 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use skiff_tests::{Host, Lan, Output, User, eventually, shell_pod};
+use skiff_tests::{Lan, User, eventually, shell_pod};
 
 use super::{
-    ATTRIBUTES, DESCRIBE, IMAGE, install, mirror_flag, pod_in_claims, read_json, recorded_status, run_pod,
+    ATTRIBUTES, DESCRIBE, IMAGE, NamedCluster, install, mirror_flag, read_json, recorded_status,
     set_store_origin,
 };
 use crate::{has, same, upgrade::inventory::Inventory};
@@ -21,52 +21,14 @@ skiff_tests::cases! {
     ordinary: the_named_cluster_of_release_0_3_0_opens_whole;
 }
 
-/// The cluster `shop`. Dropping it purges the cluster, before the host checks for leftovers.
-struct Shop<'h>(&'h Host);
-
-impl Shop<'_> {
-    fn data_dir(&self) -> PathBuf {
-        self.0.data_dir().join("clusters/shop")
-    }
-
-    fn skiff(&self, words: &str) -> Output {
-        self.0.skiff(format!("--name shop {words}"))
-    }
-
-    fn skiff_json(&self, words: &str) -> Result<Value> {
-        Ok(serde_json::from_str(
-            &self.skiff(&format!("{words} -o json")).succeeds()?,
-        )?)
-    }
-
-    fn kubectl_words(&self, words: &str) -> String {
-        format!("--kubeconfig {}/kubeconfig {words}", self.data_dir().display())
-    }
-
-    fn kubectl(&self, words: &str) -> Result<String> {
-        self.0.kubectl(self.kubectl_words(words)).succeeds()
-    }
-
-    fn run_pod(&self, pod: &Value) -> Result<String> {
-        run_pod(self.0, &self.data_dir().join("kubeconfig"), pod)
-    }
-
-    fn run_in(&self, claims: &[&str], script: &str) -> Result<String> {
-        self.run_pod(&pod_in_claims("reader", claims, script))
-    }
-}
-
-impl Drop for Shop<'_> {
-    fn drop(&mut self) {
-        let _ = self.skiff("down --purge --yes");
-    }
-}
-
 fn the_named_cluster_of_release_0_3_0_opens_whole(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
     install(&host, "0.3.0/named-cluster")?;
-    let shop = Shop(&host);
+    let shop = NamedCluster {
+        host: &host,
+        name: "shop",
+    };
     set_store_origin(&shop.data_dir(), "store-origin.json", "/changed")?;
     // Without the volume itself, nothing can replace the recorded standby copy before the failover.
     let lost = recorded_status(&host, "failed-over")?["volume"].take();
@@ -82,9 +44,9 @@ fn the_named_cluster_of_release_0_3_0_opens_whole(user: User) -> Result<()> {
     continues_its_standby_copy_and_backups(&shop).context("later copies")
 }
 
-fn has_its_nodes_flags_and_objects(shop: &Shop<'_>) -> Result<()> {
+fn has_its_nodes_flags_and_objects(shop: &NamedCluster<'_>) -> Result<()> {
     has(
-        &shop.0.skiff("clusters").succeeds()?,
+        &shop.host.skiff("clusters").succeeds()?,
         &["shop", "running", "127.0.0.1:16010"],
     )?;
     let fields =
@@ -93,7 +55,7 @@ fn has_its_nodes_flags_and_objects(shop: &Shop<'_>) -> Result<()> {
         shop.kubectl(&format!("get nodes -o jsonpath={fields}"))?.as_str(),
         "node-1 node-2,10.243.0.101 10.243.0.102,37 37",
     )?;
-    let recorded = Inventory::parse(&fs::read_to_string(shop.0.home().join("objects.json"))?)?;
+    let recorded = Inventory::parse(&fs::read_to_string(shop.host.home().join("objects.json"))?)?;
     let objects = shop.kubectl("get nodes,deployments,replicasets,services,configmaps,pods -o json")?;
     recorded.survives_in(&Inventory::parse(&objects)?)?;
 
@@ -105,25 +67,25 @@ fn has_its_nodes_flags_and_objects(shop: &Shop<'_>) -> Result<()> {
     )
 }
 
-fn serves_its_images(shop: &Shop<'_>) -> Result<()> {
+fn serves_its_images(shop: &NamedCluster<'_>) -> Result<()> {
     let rows = |list: &str| -> Vec<String> {
         let rows = list.lines().filter(|row| !row.contains("<local>"));
         rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" "))
             .collect()
     };
-    let recorded = fs::read_to_string(shop.0.home().join("images.txt"))?;
+    let recorded = fs::read_to_string(shop.host.home().join("images.txt"))?;
     has(&recorded, &["golden.test/note:v1", "(replaced)"])?;
     same(rows(&shop.skiff("image list").succeeds()?), rows(&recorded))?;
 
     // The layout `note` is the image as it was imported.
-    let layout = shop.0.home().join("note");
+    let layout = shop.host.home().join("note");
     let blob = |descriptor: &Value| -> Result<(String, PathBuf)> {
         let digest = descriptor["digest"].as_str().context("a digest")?;
         Ok((digest.into(), layout.join("blobs").join(digest.replace(':', "/"))))
     };
     let serves = |path: &str, file: &Path| -> Result<()> {
         let words = shop.kubectl_words(&format!("get --raw /skiff/v1/registry/golden.test/note/{path}"));
-        let answer = shop.0.kubectl_command(words).output()?;
+        let answer = shop.host.kubectl_command(words).output()?;
         ensure!(answer.stdout == fs::read(file)?, "{path}: {answer:?}");
         Ok(())
     };
@@ -141,12 +103,12 @@ fn serves_its_images(shop: &Shop<'_>) -> Result<()> {
     same(shop.run_pod(&pod)?.as_str(), "current\n")
 }
 
-fn wakes_its_deployment(shop: &Shop<'_>) -> Result<()> {
+fn wakes_its_deployment(shop: &NamedCluster<'_>) -> Result<()> {
     let state = "get service web -o jsonpath={.status.conditions[0].reason}";
     same(shop.kubectl(state)?.as_str(), "Asleep")?;
     // `skiff up` does not wait for the listeners of NodePorts.
     let answer = eventually("the NodePort", || {
-        shop.0
+        shop.host
             .run("curl", "-sSf --noproxy * http://127.64.1.1:30080")?
             .succeeds()
     })?;
@@ -158,10 +120,10 @@ fn wakes_its_deployment(shop: &Shop<'_>) -> Result<()> {
     })
 }
 
-fn has_its_volumes_and_copies(shop: &Shop<'_>) -> Result<()> {
+fn has_its_volumes_and_copies(shop: &NamedCluster<'_>) -> Result<()> {
     for claim in ["data", "monday", "failed-over"] {
         let status = shop.skiff_json(&format!("volume status {claim}"))?;
-        let recorded = recorded_status(shop.0, claim)?;
+        let recorded = recorded_status(shop.host, claim)?;
         for field in [
             "/volume",
             "/node",
@@ -212,9 +174,9 @@ fn has_its_volumes_and_copies(shop: &Shop<'_>) -> Result<()> {
 }
 
 /// Checks that the line `wednesday` in the claim `data` reaches its recorded standby copy and repository.
-fn continues_its_standby_copy_and_backups(shop: &Shop<'_>) -> Result<()> {
+fn continues_its_standby_copy_and_backups(shop: &NamedCluster<'_>) -> Result<()> {
     let written = Timestamp::now();
-    let location = json!({"stringData": {"RESTIC_REPOSITORY": shop.0.home().join("repository")}});
+    let location = json!({"stringData": {"RESTIC_REPOSITORY": shop.host.home().join("repository")}});
     shop.kubectl(&format!(
         "patch secret -n kube-system backup-repository-nas -p {location}"
     ))?;
