@@ -14,7 +14,6 @@ use kube::config::Kubeconfig;
 use rustls::{
     Error, RootCertStore,
     client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
-    crypto::ring,
     pki_types::ServerName,
 };
 use secrecy::ExposeSecret as _;
@@ -344,10 +343,12 @@ fn pinned(pin: &str, shown: PresentedChain<'_>) -> Result<Vec<u8>, Error> {
         .ok_or_else(|| Error::General("this is not the cluster that the token is for".into()))?;
     let mut roots = RootCertStore::empty();
     roots.add(ca.clone().into_owned())?;
-    let verifier =
-        WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider()))
-            .build()
-            .map_err(|e| Error::General(e.to_string()))?;
+    let verifier = WebPkiServerVerifier::builder_with_provider(
+        roots.into(),
+        Arc::new(skiff_socket::tls::ring_provider()),
+    )
+    .build()
+    .map_err(|e| Error::General(e.to_string()))?;
     let PresentedChain {
         certificate,
         intermediates,

@@ -312,7 +312,6 @@ mod tests {
     use rustls::{
         RootCertStore,
         client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
-        crypto::ring,
         pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
     };
 
@@ -343,10 +342,12 @@ mod tests {
     fn takes(believed: &str, shown: &str) -> bool {
         let mut roots = RootCertStore::empty();
         chain(believed).into_iter().for_each(|ca| roots.add(ca).unwrap());
-        let verifier =
-            WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::new(ring::default_provider()))
-                .build()
-                .unwrap();
+        let verifier = WebPkiServerVerifier::builder_with_provider(
+            roots.into(),
+            Arc::new(skiff_socket::tls::ring_provider()),
+        )
+        .build()
+        .unwrap();
         let chain = chain(shown);
         let name = ServerName::try_from("kubernetes").unwrap();
         verifier

@@ -7,7 +7,7 @@ use std::{
 
 use parking_lot::RwLock;
 use rcgen::KeyPair;
-use rustls::{ClientConfig, SignatureScheme, client::ResolvesClientCert, crypto::ring, sign::CertifiedKey};
+use rustls::{ClientConfig, SignatureScheme, client::ResolvesClientCert, sign::CertifiedKey};
 use skiff_auth::User;
 
 use super::{
@@ -121,7 +121,7 @@ impl Tls {
     reason = "members speak only TLS 1.3, with the cluster's own keys"
 )]
 fn client(pki: &Pki, holder: Arc<ClientCertResolver>) -> Result<Arc<ClientConfig>, PkiError> {
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(skiff_socket::tls::ring_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(PkiError::Tls)?
         .with_root_certificates(roots(pki)?)

@@ -119,7 +119,7 @@ mod tests {
     fn a_certificate_has_every_group_of_its_request_and_only_the_granted_usages() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(&dir.path().join("pki")).unwrap();
-        let provider = rustls::crypto::ring::default_provider().into();
+        let provider = skiff_socket::tls::ring_provider().into();
         let roots = crate::pki::serving::roots(&pki).unwrap();
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider)
             .build()

@@ -11,7 +11,6 @@ use rustls::{
     DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
     SupportedProtocolVersion,
     client::danger::HandshakeSignatureValid,
-    crypto::ring,
     pki_types::{CertificateDer, UnixTime, pem::PemObject as _},
     server::{
         ClientHello, ResolvesServerCert, ServerSessionMemoryCache, StoresServerSessions,
@@ -75,7 +74,7 @@ impl ServingCertificate {
             names: RwLock::new(names),
             clients: clients.clone(),
         });
-        let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+        let mut config = ServerConfig::builder_with_provider(Arc::new(skiff_socket::tls::ring_provider()))
             .with_protocol_versions(min.versions())
             .map_err(PkiError::Tls)?
             .with_client_cert_verifier(clients.clone())
@@ -147,7 +146,7 @@ impl ClientVerifier {
 
 impl TrustedCas {
     fn new(pki: &Pki) -> Result<Self, PkiError> {
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(skiff_socket::tls::ring_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(roots(pki)?.into(), provider)
             .allow_unauthenticated()
             .build()

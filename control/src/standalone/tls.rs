@@ -5,7 +5,6 @@ use std::sync::Arc;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
     server::{
         WebPkiClientVerifier,
@@ -52,7 +51,7 @@ impl Tls {
         };
         let chain = certificates(&self.certificate).map_err(loading("serving certificate"))?;
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(loading("serving key"))?;
-        ServerConfig::builder_with_provider(ring::default_provider().into())
+        ServerConfig::builder_with_provider(skiff_socket::tls::ring_provider().into())
             .with_protocol_versions(self.min_version.versions())
             .and_then(|builder| {
                 builder
@@ -97,8 +96,10 @@ impl Clients {
         for authority in &authorities {
             roots.add(authority.clone())?;
         }
-        let issued =
-            WebPkiClientVerifier::builder_with_provider(roots.into(), ring::default_provider().into());
+        let issued = WebPkiClientVerifier::builder_with_provider(
+            roots.into(),
+            skiff_socket::tls::ring_provider().into(),
+        );
         Ok(Self {
             authorities,
             issued: issued.build()?,

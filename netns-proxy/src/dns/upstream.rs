@@ -500,7 +500,7 @@ mod tests {
     fn large_answers_are_not_cached() {
         let is_cached = |records: usize, strings: usize, bytes: usize| {
             let mut message = Message::response(7, OpCode::Query);
-            let text = RData::TXT(TXT::new(vec!["a".repeat(bytes); strings]));
+            let text = RData::TXT(TXT::try_new(std::iter::repeat_n(vec![b'a'; bytes], strings)).unwrap());
             message.answers = vec![Record::from_rdata(Name::root(), 60, text); records];
             keep_for(&message).is_some()
         };

@@ -19,7 +19,7 @@ impl Share {
     pub fn grow_to(&mut self, bytes: usize) -> Result<()> {
         let more = (bytes / UNIT_BYTES).saturating_sub(self.0);
         if more > 0 {
-            let taken = UNITS.fetch_update(Relaxed, Relaxed, |used| {
+            let taken = UNITS.try_update(Relaxed, Relaxed, |used| {
                 Some(used + more).filter(|used| *used <= MAX_UNITS)
             });
             taken.map_err(|_| Error::NoMemory)?;

@@ -108,7 +108,7 @@ pub fn run(
     descriptors::raise();
     fatal::exit_on_panic();
     // An error only means that another part of the process was first.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = skiff_socket::tls::ring_provider().install_default();
     let mut handover = Handover::default();
     let predecessor = Predecessor::find(&config.dir, &mut handover, reached)?;
     let runtimes = Runtimes::start(tokio::runtime::Builder::new_current_thread(), 1)

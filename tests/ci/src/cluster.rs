@@ -121,7 +121,7 @@ impl Cluster {
         user.available()?;
         need_disk(Path::new("/tmp"))?;
         let kubectl = need("kubectl")?;
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = skiff_socket::tls::ring_provider().install_default();
         let dir = loop {
             let dir = TempDir::with_prefix_in("skiff-", "/tmp").context("make a folder")?;
             if leftovers::claim_name(dir.path()) {

@@ -120,7 +120,7 @@ impl Members {
     }
 
     fn start_on(isolation: Isolation, count: usize, options: impl Words) -> Result<Self> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = skiff_socket::tls::ring_provider().install_default();
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         runtime.worker_threads(2).enable_all();
         if let Some(lan) = &isolation.lan {

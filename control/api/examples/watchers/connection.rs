@@ -9,7 +9,7 @@ use hyper::{Request, Response, body::Incoming, client::conn::http1};
 use rustls::{
     ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::ring::{cipher_suite, default_provider},
+    crypto::ring::cipher_suite,
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::{net::TcpStream, time::timeout};
@@ -28,7 +28,7 @@ pub struct Api {
 
 impl Api {
     pub fn new(url: &str, token: &str) -> anyhow::Result<Self> {
-        let mut provider = default_provider();
+        let mut provider = skiff_socket::tls::ring_provider();
         // This is the order that Go clients, and so most Kubernetes clients, use on CPUs with AES
         // instructions.
         provider.cipher_suites = vec![
@@ -159,7 +159,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        default_provider()
+        skiff_socket::tls::ring_provider()
             .signature_verification_algorithms
             .supported_schemes()
     }

@@ -103,16 +103,15 @@ mod tests {
     async fn read(trusted: &Root, signer: &Root, change: Change) -> io::Result<String> {
         let key = KeyPair::generate().unwrap();
         let leaf = ca_params(change).signed_by(&key, signer).unwrap();
-        let config =
-            rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-                .with_safe_default_protocol_versions()
-                .unwrap()
-                .with_no_client_auth()
-                .with_single_cert(
-                    vec![leaf.der().clone()],
-                    PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
-                )
-                .unwrap();
+        let config = rustls::ServerConfig::builder_with_provider(skiff_socket::tls::ring_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(
+                vec![leaf.der().clone()],
+                PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+            )
+            .unwrap();
         let (near, far) = tokio::io::duplex(1 << 16);
         tokio::spawn(async move {
             let mut stream = tokio_rustls::TlsAcceptor::from(Arc::new(config))

@@ -116,7 +116,7 @@ impl Cluster {
         open: impl FnOnce(PathBuf) -> F,
         configure: impl FnOnce(&mut Config),
     ) -> anyhow::Result<Self> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = skiff_socket::tls::ring_provider().install_default();
         let dir = tempfile::tempdir()?;
         let ca_key = KeyPair::generate()?;
         let mut params = CertificateParams::default();

@@ -216,7 +216,7 @@ impl MemoryApi {
     fn spend(&self) -> Result<(), ApiError> {
         let spent = self
             .budget
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| match left {
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| match left {
                 0 => None,
                 left if left > 0 => Some(left - 1),
                 left => Some(left),

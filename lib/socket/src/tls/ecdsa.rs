@@ -5,10 +5,12 @@ use std::sync::LazyLock;
 use p256::ecdsa::{Error, signature::hazmat::PrehashVerifier as _};
 use rustls::{
     SignatureScheme,
-    crypto::{WebPkiSupportedAlgorithms, ring},
+    crypto::WebPkiSupportedAlgorithms,
     pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id},
 };
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
+
+use super::ring_provider;
 
 /// The signature algorithms of ring, followed by those of this module.
 pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::new(|| {
@@ -21,7 +23,7 @@ pub(super) static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> = LazyLock::ne
         (ECDSA_NISTP384_SHA384, &Ecdsa(Curve::P521, Hash::Sha384)),
         (ECDSA_NISTP256_SHA256, &Ecdsa(Curve::P521, Hash::Sha256)),
     ];
-    let base = ring::default_provider().signature_verification_algorithms;
+    let base = ring_provider().signature_verification_algorithms;
     let mut all = base.all.to_vec();
     let mut mapping = base.mapping.to_vec();
     for (scheme, algorithm) in added {

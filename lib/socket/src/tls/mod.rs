@@ -20,6 +20,15 @@ use rustls::{
 
 pub use self::authorities::{Authorities, host_roots};
 
+/// Returns the cryptography of every TLS connection, which is that of ring.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but aws-lc would be a second library beside it"
+)]
+pub fn ring_provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
 /// Returns the algorithms by which the signatures of servers are verified: those of ring, and ECDSA on P-521
 /// or with SHA-512.
 pub fn signature_algorithms() -> &'static WebPkiSupportedAlgorithms {
@@ -41,7 +50,7 @@ pub fn client_with(verifier: Arc<dyn ServerCertVerifier>) -> ConfigBuilder<Clien
 pub fn client() -> ConfigBuilder<ClientConfig, WantsVerifier> {
     let provider = CryptoProvider {
         signature_verification_algorithms: *signature_algorithms(),
-        ..ring::default_provider()
+        ..ring_provider()
     };
     ClientConfig::builder_with_provider(provider.into())
         .with_safe_default_protocol_versions()

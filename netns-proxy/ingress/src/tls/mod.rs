@@ -10,7 +10,8 @@ use std::sync::{Arc, LazyLock};
 
 pub use backend::{BackendTls, BackendTlsOptions, SubjectName};
 pub use certificate::{Certificate, CertificateError, Roots};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 pub use server::ClientValidation;
 
-static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(skiff_socket::tls::ring_provider()));

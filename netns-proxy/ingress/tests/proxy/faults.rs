@@ -77,7 +77,7 @@ async fn presenting(
 ) -> SocketAddr {
     let key = ring::sign::any_supported_type(&key.serialize_der().try_into().unwrap()).unwrap();
     let certified = CertifiedKey::new(vec![certificate.to_vec().into()], key);
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ServerConfig::builder_with_provider(Arc::new(skiff_socket::tls::ring_provider()))
         .with_protocol_versions(&[version])
         .unwrap()
         .with_no_client_auth()

@@ -172,10 +172,10 @@ impl Zone {
         let labels: Vec<&str> = labels.iter().map(String::as_str).rev().collect();
         match labels.as_slice() {
             [] => self.answer_apex(name, kind),
-            ["dns-version"] => answer(
-                kind,
-                [record(name, RData::TXT(TXT::new(vec!["1.1.0".to_owned()])))],
-            ),
+            ["dns-version"] => {
+                let version = TXT::try_from("1.1.0".to_owned()).expect("the text fits into a record");
+                answer(kind, [record(name, RData::TXT(version))])
+            }
             ["svc" | "pod"] => Answer::NoData,
             ["svc" | "pod", namespace] => {
                 if self.has_namespace(namespace) {

@@ -464,7 +464,7 @@ async fn the_nodes_login_files_are_used_and_a_broken_one_is_named() {
 async fn an_insecure_registry_may_use_tls_and_gets_the_client_certificate() {
     let [own, client] =
         ["other.test", "client"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(skiff_socket::tls::ring_provider());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(client.cert.der().clone()).unwrap();
     let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());

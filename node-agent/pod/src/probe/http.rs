@@ -221,7 +221,7 @@ mod tests {
     /// Runs an action against a new server. Its certificate is one that rustls cannot parse, like those of
     /// X.509 v1.
     async fn probe(mut action: Value) -> Result<u16, ProbeFailure> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(skiff_socket::tls::ring_provider());
         let key = rcgen::KeyPair::generate()
             .unwrap()
             .serialize_der()

@@ -25,7 +25,7 @@ pub(super) fn server_config(kubeconfig: &Path, names: Vec<String>) -> anyhow::Re
     for root in CertificateDer::pem_slice_iter(&BASE64_STANDARD.decode(authorities)?) {
         roots.add(root.context("parse the cluster CA")?)?;
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(skiff_socket::tls::ring_provider());
     let clients = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .allow_unauthenticated()
         // During a CA rotation, hints would keep clients from offering a cross-signed certificate.

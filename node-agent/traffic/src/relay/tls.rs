@@ -7,7 +7,7 @@ use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
     SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::{CryptoProvider, ring},
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
     server::{
         WebPkiClientVerifier,
@@ -61,7 +61,7 @@ impl Identity {
         for root in CertificateDer::pem_slice_iter(&ca) {
             roots.add(root.context("the CA")?)?;
         }
-        let mut provider = ring::default_provider();
+        let mut provider = skiff_socket::tls::ring_provider();
         // AES-128-GCM goes first: it is the fastest suite on processors with AES instructions, and as secure
         // as any.
         provider

@@ -51,14 +51,13 @@ impl Authority {
             clippy::disallowed_methods,
             reason = "the benchmark talks only to the cluster"
         )]
-        let mut config =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(Arc::clone(&self.roots))
-                .with_client_auth_cert(
-                    vec![certificate.der().clone()],
-                    PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
-                )?;
+        let mut config = ClientConfig::builder_with_provider(Arc::new(skiff_socket::tls::ring_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(Arc::clone(&self.roots))
+            .with_client_auth_cert(
+                vec![certificate.der().clone()],
+                PrivatePkcs8KeyDer::from(key.serialize_der()).into(),
+            )?;
         config.resumption = Resumption::disabled();
         Ok(config)
     }
