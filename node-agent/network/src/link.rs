@@ -85,7 +85,9 @@ fn create_veth(name: &str, own: LinkMessageBuilder<LinkVeth>, mut other: LinkMes
     // two.
     let queues = [LinkAttribute::NumTxQueues(1), LinkAttribute::NumRxQueues(1)];
     other.attributes.extend(queues.clone());
-    let mut message = own.set_info_data(InfoData::Veth(InfoVeth::Peer(other))).build();
+    let mut message = own
+        .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(other)]))
+        .build();
     message.attributes.extend(queues);
     Request::route(
         format!("create veth pair {name}"),

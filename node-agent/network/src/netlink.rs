@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST, NetlinkSerializable};
+use netlink_packet_core::{Emitable as _, NLM_F_ACK, NLM_F_REQUEST, NetlinkMessagePayload as _};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
 use nix::sys::socket::{
@@ -51,8 +51,10 @@ pub(crate) struct Request {
 impl Request {
     /// A rtnetlink request; `flags` besides REQUEST and ACK.
     pub fn route(what: impl Into<String>, flags: u16, message: &RouteNetlinkMessage) -> Self {
-        let mut body = vec![0; message.buffer_len()];
-        message.serialize(&mut body);
+        let mut body = Vec::new();
+        message
+            .emit(&mut body)
+            .expect("the attributes are numbers, addresses and skiff's own names");
         Self {
             what: what.into(),
             kind: message.message_type(),

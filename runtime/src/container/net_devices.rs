@@ -11,7 +11,8 @@ use std::{
 };
 
 use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+    Emitable as _, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
+    NetlinkPayload,
 };
 use netlink_packet_route::{
     RouteNetlinkMessage,
@@ -247,9 +248,10 @@ impl NetlinkNamespace {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
         request.header.sequence_number = 1;
-        request.finalize();
-        let mut bytes = vec![0; request.header.length as usize];
-        request.serialize(&mut bytes);
+        let mut bytes = Vec::new();
+        request
+            .emit(&mut bytes)
+            .map_err(|e| invalid(format!("invalid rtnetlink request: {e}")))?;
         self.socket.send(&bytes, 0)?;
         let mut answers = Vec::new();
         loop {
@@ -263,12 +265,8 @@ impl NetlinkNamespace {
                 rest = rest.get(length..).unwrap_or_default();
                 match message.payload {
                     NetlinkPayload::Done(_) => return Ok(answers),
-                    NetlinkPayload::Error(e) => {
-                        return match e.code {
-                            None => Ok(answers),
-                            Some(code) => Err(io::Error::from_raw_os_error(code.get().abs())),
-                        };
-                    }
+                    NetlinkPayload::Error(e) if e.is_ack() => return Ok(answers),
+                    NetlinkPayload::Error(e) => return Err(io::Error::from_raw_os_error(e.code.abs())),
                     NetlinkPayload::InnerMessage(inner) => answers.push(inner),
                     _ => (),
                 }

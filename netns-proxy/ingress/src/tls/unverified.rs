@@ -5,10 +5,6 @@
 //! any X.509 version, and RSA from 1024 bits.
 
 use rsa::{Pkcs1v15Sign, Pss, RsaPublicKey, pkcs1::DecodeRsaPublicKey as _, traits::PublicKeyParts as _};
-use rsa_sha2::{
-    Digest, Sha256, Sha384, Sha512,
-    digest::{DynDigest, const_oid::AssociatedOid},
-};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, PeerMisbehaved, ProtocolVersion,
     SignatureScheme as Scheme,
@@ -16,13 +12,17 @@ use rustls::{
     pki_types::{CertificateDer, ServerName, UnixTime, alg_id},
     server::danger::{ClientCertVerified, ClientCertVerifier},
 };
+use sha2::{
+    Digest, Sha256, Sha384, Sha512,
+    digest::{FixedOutputReset, const_oid::AssociatedOid},
+};
 
 use skiff_socket::tls::signature_algorithms;
 
 use super::public_key::PublicKey;
 
 /// The sizes of the RSA keys that are too small for ring, and are accepted.
-const SMALL_RSA_BITS: std::ops::Range<usize> = 1024..2048;
+const SMALL_RSA_BITS: std::ops::Range<u32> = 1024..2048;
 
 /// Generates the methods that the two verifiers share.
 macro_rules! verify_signatures {
@@ -159,14 +159,14 @@ impl Proof<'_> {
     /// Checks the signature of an RSA key that is too small for ring. `H` is the hash of the scheme.
     fn passes_small_rsa<H>(self, key: &PublicKey<'_>, padding: Padding) -> bool
     where
-        H: Digest + DynDigest + AssociatedOid + Send + Sync + 'static,
+        H: Digest + FixedOutputReset + AssociatedOid,
     {
         let digest = H::digest(self.message);
         let verified = match padding {
             Padding::Pkcs1 => {
                 small_rsa(key).map(|key| key.verify(Pkcs1v15Sign::new::<H>(), &digest, self.signature))
             }
-            Padding::Pss => small_rsa(key).map(|key| key.verify(Pss::new::<H>(), &digest, self.signature)),
+            Padding::Pss => small_rsa(key).map(|key| key.verify(Pss::<H>::new(), &digest, self.signature)),
         };
         verified == Some(Ok(()))
     }
