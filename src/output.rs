@@ -24,6 +24,13 @@ macro_rules! say {
 
 pub(crate) use say;
 
+/// Returns the command that purges the cluster, with the clause that says what it deletes. Advice names a
+/// purge only in this way, and after every harmless remedy.
+pub fn purge_advice() -> String {
+    let purge = skiff_support::remedy!("down --purge");
+    format!("{purge}, which deletes the cluster's objects, images, keys and volumes on this machine")
+}
+
 /// Writes to standard output.
 pub fn write(text: Arguments<'_>) {
     note(io::stdout().write_fmt(text));

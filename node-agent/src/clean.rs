@@ -1,24 +1,54 @@
-//! `skiff down`: stops all pods of a node whose agent is not running and removes what they left. Idempotent,
-//! and safe at any time.
+//! `skiff down`: stops all pods of a node whose agent is not running, and removes what a reboot would.
+//! Idempotent, and safe at any time.
 
-use std::{collections::BTreeSet, io, path::Path};
+use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
 use anyhow::Context as _;
 use futures::future::join_all;
+use k8s_openapi::api::core::v1::{Pod, Volume};
 use skiff_pod::{offline, saved, supervisors};
 use skiff_runtime::supervisor;
 use skiff_volume::{self as volume, entries};
-use tracing::{debug, warn};
+use tracing::warn;
 
 use crate::{Config, enter, node::shutdown::is_plugin};
 
-/// How [`clean`] stops the containers.
+/// The longest grace period of most pods. It is short, because a user waits, also for containers that ignore
+/// their signal.
+const SHORT_GRACE: Duration = Duration::from_secs(10);
+/// The longest grace period of a pod that may have data to save. A host's shutdown allows about as long.
+const LONG_GRACE: Duration = Duration::from_secs(90);
+
+/// How [`clean`] stops the pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stopping {
-    /// The containers get their stop signals and a few seconds first.
+    /// The containers get their stop signals first. The logs and `emptyDir` volumes stay.
     Graceful,
-    /// The containers are killed at once.
+    /// The containers are killed at once, as by a power cut. The logs and `emptyDir` volumes stay.
     Immediate,
+    /// The pods never run again, so all their files are deleted. Only those whose volumes may outlive the
+    /// node get their stop signals first.
+    Final,
+}
+
+impl Stopping {
+    /// Returns the longest time that a pod gets to end by itself; `None` if it is killed at once.
+    fn grace_limit(self, pod: &Pod) -> Option<Duration> {
+        let mut volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        match (self, volumes.any(is_persistent)) {
+            (Self::Graceful, true) => Some(LONG_GRACE),
+            (Self::Graceful, false) | (Self::Final, true) => Some(SHORT_GRACE),
+            (Self::Immediate, _) | (Self::Final, false) => None,
+        }
+    }
+}
+
+/// Whether a volume's data lives outside its pod's directory.
+fn is_persistent(volume: &Volume) -> bool {
+    volume.persistent_volume_claim.is_some()
+        || volume.ephemeral.is_some()
+        || volume.host_path.is_some()
+        || volume.nfs.is_some()
 }
 
 /// Stops all pods of a node whose agent is not running and removes every mount, process, cgroup and namespace
@@ -41,10 +71,13 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     let mounts_of_host = paths.mounts()?;
     // Directories written by users of pods can only be removed from inside their user namespace.
     let entered = enter::enter(&config.run_dir).context("enter the pods' namespaces")?;
-    if stopping == Stopping::Graceful {
-        terminate(config)?;
-    }
+    // CSI drivers end last, because they have to release the volumes of the others.
+    let (plugins, ordinary): (Vec<_>, Vec<_>) = saved::load_readable(&config.run_dir)?
+        .into_iter()
+        .partition(|one| is_plugin(&one.pod));
+    terminate(config, &ordinary, stopping)?;
     unpublish(config)?;
+    terminate(config, &plugins, stopping)?;
     let mut first = None;
     let mut may_be_running = false;
     for dir in supervisors::pod_dirs(&config.run_dir)? {
@@ -85,33 +118,35 @@ pub fn clean(config: &Config, stopping: Stopping) -> anyhow::Result<()> {
     }
     let data = &config.data_dir;
     let run = &config.run_dir;
-    let parents = [data.join("pods"), data.join("logs"), run.join("pods")];
+    let mut parents = Vec::new();
+    let mut links = None;
+    if stopping == Stopping::Final {
+        parents.extend([data.join("pods"), data.join("logs")]);
+        links = Some(data.join(skiff_host_paths::log_links::DIR));
+    } else {
+        // The next agent removes these files and the logs if their pods have been deleted meanwhile.
+        block_on(volume::set_aside(&config.dirs(), &entries(&data.join("pods"))))??;
+    }
+    parents.push(run.join("pods"));
     let pods: Vec<_> = parents.iter().flat_map(|parent| entries(parent)).collect();
     block_on(volume::remove(&config.dirs(), &pods))??;
     volume::unmount(&skiff_pod_network::mount_point(&run.join("network")))?;
     volume::unmount(&skiff_pod_network::stand_in_files(&run.join("network")).0)?;
-    let links = data.join(skiff_host_paths::log_links::DIR);
-    let mut rest = [&parents[..], &[links], &entries(run)[..]].concat();
+    let mut rest = [&parents[..], links.as_slice(), &entries(run)[..]].concat();
     // Files last: the lock marks the directory as skiff's for the next attempt.
     rest.sort_by_key(|path| !path.is_dir());
     rest.iter().try_for_each(skiff_sys::tree::remove)?;
     first.map_or(Ok(()), Err)
 }
 
-/// Lets the containers end by themselves, except those of CSI drivers, which have yet to release volumes.
-fn terminate(config: &Config) -> io::Result<()> {
-    // A corrupt file must not prevent the cleanup, which then kills all pods.
-    let pods = saved::load_all(&config.run_dir).unwrap_or_else(|error| {
-        debug!(
-            error = skiff_support::chain(&error),
-            "cannot stop the pods gracefully"
-        );
-        Vec::new()
-    });
+/// Lets the containers of these pods end by themselves.
+fn terminate(config: &Config, pods: &[saved::SavedPod], stopping: Stopping) -> io::Result<()> {
     let runtime = runtime()?;
     let dirs = config.dirs();
-    let ordinary = pods.iter().filter(|one| !is_plugin(&one.pod));
-    runtime.block_on(join_all(ordinary.map(|one| offline::terminate(&dirs, one))));
+    let endings = pods
+        .iter()
+        .filter_map(|one| Some(offline::terminate(&dirs, one, stopping.grace_limit(&one.pod)?)));
+    runtime.block_on(join_all(endings));
     // The runtime is shut down without waiting for a supervisor that hangs.
     runtime.shutdown_background();
     Ok(())
@@ -127,7 +162,7 @@ fn unpublish(config: &Config) -> io::Result<()> {
     let mut stopped = BTreeSet::new();
     for uid in skiff_csi::offline::pods(&config.data_dir) {
         let [run, data] = [&config.run_dir, &config.data_dir].map(|dir| dir.join("pods").join(&uid));
-        if supervisors::stop(&run).is_ok() && block_on(volume::remove(&config.dirs(), &[data]))?.is_ok() {
+        if supervisors::stop(&run).is_ok() && block_on(volume::set_aside(&config.dirs(), &[data]))?.is_ok() {
             stopped.insert(uid);
         }
     }
@@ -141,4 +176,28 @@ fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
 
 fn runtime() -> io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_with_data_to_save_gets_longest_and_is_signalled_even_by_a_purge() {
+        let limits = |volume| {
+            let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": [volume]}});
+            let pod = serde_json::from_value(pod).unwrap();
+            [Stopping::Graceful, Stopping::Final, Stopping::Immediate].map(|how| how.grace_limit(&pod))
+        };
+        assert_eq!(
+            limits(json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}})),
+            [Some(LONG_GRACE), Some(SHORT_GRACE), None]
+        );
+        assert_eq!(
+            limits(json!({"name": "v", "emptyDir": {}})),
+            [Some(SHORT_GRACE), None, None]
+        );
+    }
 }

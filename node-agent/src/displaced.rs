@@ -107,7 +107,7 @@ impl Displaced {
     ) -> anyhow::Result<()> {
         handover.retain(&[]);
         // A failure is only logged, because an exit would lead to another attempt every few seconds.
-        if let Err(error) = crate::clean(config, crate::Stopping::Immediate) {
+        if let Err(error) = crate::clean(config, crate::Stopping::Final) {
             warn!(
                 error = format!("{error:#}"),
                 "failed to remove this node's pods; run `skiff down`"

@@ -63,9 +63,16 @@ pub enum NodeAction {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Remove the pods of the stopped node with these directories
+    /// Stop the pods of the stopped node with these directories
     #[command(hide = true)]
-    Clean,
+    Clean {
+        /// Send no stop signals
+        #[arg(long)]
+        kill: bool,
+        /// Delete the pods' logs and emptyDir volumes too
+        #[arg(long, conflicts_with = "kill")]
+        purge: bool,
+    },
     /// Supervise the switch
     #[command(hide = true)]
     SwitchMonitor,

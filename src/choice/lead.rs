@@ -88,6 +88,30 @@ impl KubeconfigTarget {
     }
 }
 
+/// Returns the file that keeps kubeconfigs from saying which cluster they mean: one that cannot be read, or
+/// that lacks its current context. A purge leaves the kubeconfigs of its cluster in that state. The file
+/// `own` is known to mean the selected cluster, whatever it holds.
+pub fn dangling<'f>(files: &'f [PathBuf], own: &Path) -> Option<&'f PathBuf> {
+    let is_own = |file: &Path| {
+        let dirs = file.parent().zip(own.parent());
+        file.file_name() == own.file_name() && dirs.is_some_and(|(dir, own)| crate::paths::is_same(dir, own))
+    };
+    let mut without_context = None;
+    for file in files.iter().filter(|file| **file != Path::new("/dev/null")) {
+        if is_own(file) {
+            return None;
+        }
+        let Some(config) = read(file) else {
+            return Some(file);
+        };
+        if config.current_context.is_some_and(|name| !name.is_empty()) {
+            return cluster_of(files, None).is_none().then_some(file);
+        }
+        without_context = without_context.or(Some(file));
+    }
+    without_context
+}
+
 /// Reads a kubeconfig if it is a regular file. A pipe could not be read a second time.
 fn read(file: &Path) -> Option<Kubeconfig> {
     file.metadata()

@@ -3,7 +3,8 @@
 //! The *selected* cluster is the one that skiff's own flags, variables and configuration file give: a named
 //! one, or else the unnamed one. A kubeconfig *leads* to a cluster if its context is one of skiff's, on this
 //! machine or on another. A command *follows* `$KUBECONFIG` if that leads elsewhere, unless the user has
-//! pinned the selected cluster. A kubeconfig that leads to no cluster of skiff changes nothing.
+//! pinned the selected cluster. A kubeconfig that leads to a cluster of another kind changes nothing. One
+//! that leads nowhere *dangles*, and stops a destructive command.
 
 mod access;
 mod lead;
@@ -20,6 +21,7 @@ use crate::{
     output::shell_word,
     paths::{self, Paths, is_marked, named},
     settings::Source,
+    topology::Node,
 };
 
 /// A value, with its origin.
@@ -127,6 +129,10 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
     let elsewhere = lead.filter(|_| !agrees);
     let exists = selected.has_cluster();
 
+    if effect == Effect::Destroys {
+        refuse_dangling(selectors, &selected, &base)?;
+    }
+
     let follows = match &selectors.kubeconfig {
         Some(file) => {
             ensure!(reach != Reach::Machine, "this command takes no --kubeconfig");
@@ -177,7 +183,7 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         && match effect {
             Effect::Reads => kubeconfig_use == KubeconfigUse::Followed && exists,
             Effect::Changes => kubeconfig_use == KubeconfigUse::Followed || has_several(),
-            // A kubeconfig that does not agree may be that of a cluster which has just been purged.
+            // The user may take the cluster of a foreign kubeconfig for the one that the command acts on.
             Effect::Destroys => {
                 is_ambient || has_several() || (!files.is_empty() && !agrees && !selectors.is_typed())
             }
@@ -190,6 +196,29 @@ pub fn choose(selectors: &Selectors, reach: Reach, effect: Effect) -> Result<Cho
         kubeconfig_use,
         is_notable,
     })
+}
+
+/// Refuses a destructive command if `$KUBECONFIG` dangles, because the user may mean a cluster that has just
+/// been purged.
+fn refuse_dangling(selectors: &Selectors, selected: &Paths, base: &Paths) -> Result<()> {
+    let is_chosen = selectors.is_typed() || selectors.kubeconfig.is_some() || selectors.context.is_some();
+    if is_chosen || !has_data(selected) {
+        return Ok(());
+    }
+    if let Some(file) = lead::dangling(&selectors.ambient, &selected.admin_kubeconfig()) {
+        bail!(
+            "KUBECONFIG names {file:?}, which is missing or selects no cluster, as after a purge; nothing was changed. To act on {}, \
+             unset KUBECONFIG or pass {}",
+            describe(selected),
+            flags(selected, base)
+        );
+    }
+    Ok(())
+}
+
+/// Whether a cluster has anything to lose, if only the volumes that a purge has kept.
+fn has_data(paths: &Paths) -> bool {
+    paths.has_cluster() || is_marked(&paths.data) || !Node::others(paths).is_empty()
 }
 
 /// Decides whether a command follows `$KUBECONFIG`, which leads to another cluster than the selected one.
@@ -223,7 +252,7 @@ fn follows_ambient(
             // kubectl does.
             _ => is_local || exists,
         };
-    if effect == Effect::Destroys && (exists || (may_follow && reach != Reach::Api)) {
+    if effect == Effect::Destroys && (exists || (reach != Reach::Api && (may_follow || has_data(selected)))) {
         let flags = match lead {
             KubeconfigTarget::Local(found) => format!("{} or {}", flags(found, base), flags(selected, base)),
             KubeconfigTarget::Remote(_) if reach == Reach::Api => {

@@ -149,6 +149,9 @@ fn flags_always_win_and_no_command_destroys_or_changes_a_cluster_unannounced() {
                 let case = format!("{selectors:?} {reach:?} {effect:?}");
                 let found = outcome(&selectors, reach, effect);
                 match (is_typed || !disagrees || reach == Starts, effect) {
+                    (_, Destroys) if !is_typed && ["broken", "missing"].contains(&ambient) => {
+                        assert_eq!(found, "refused", "{case}");
+                    }
                     (true, _) => assert_eq!(found, alone, "{case}"),
                     (false, Destroys) => assert_eq!(found, "refused", "{case}"),
                     (false, _) => assert!([&*alone, ambient].contains(&&*found), "{case}"),
@@ -162,6 +165,37 @@ fn flags_always_win_and_no_command_destroys_or_changes_a_cluster_unannounced() {
             }
         }
     }
+}
+
+#[test]
+fn what_a_purge_leaves_of_a_kubeconfig_leads_no_deletion_to_another_cluster() {
+    let machine = Machine::new(true);
+    std::fs::write(machine.kubeconfig("unmerged"), "{contexts: []}").unwrap();
+    std::fs::write(machine.kubeconfig("contextless"), "{current-context: gone}").unwrap();
+    skiff_sys::tree::remove(named::data_dir(&machine.base, "shop")).unwrap();
+    let check = |files: &[&str], expected: &str| {
+        let selectors = Selectors {
+            ambient: files.iter().map(|file| machine.kubeconfig(file)).collect(),
+            ..machine.selectors("")
+        };
+        assert_eq!(outcome(&selectors, Directories, Destroys), expected, "{files:?}");
+    };
+    for file in ["shop", "copy", "unmerged", "contextless"] {
+        check(&[file], "refused");
+    }
+    check(&["shop", "unnamed"], "refused");
+    check(&["shop", "foreign"], "refused");
+    check(&["unnamed", "shop"], "unnamed");
+    check(&["unmerged", "foreign"], "unnamed");
+    check(&["/dev/null"], "unnamed");
+
+    // A purge has left only the unnamed cluster's volumes, and the user deletes those in the same shell.
+    for name in ["pki", "kubeconfig"] {
+        skiff_sys::tree::remove(machine.base.join(name)).unwrap();
+    }
+    check(&["unnamed"], "unnamed");
+    check(&["shop"], "refused");
+    check(&["copy"], "refused");
 }
 
 #[test]

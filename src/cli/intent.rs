@@ -46,7 +46,7 @@ impl Command {
             | Self::Backup(_) => (Directories, Reads),
             Self::Kubectl { .. } | Self::Dashboard(_) | Self::Why(_) => (Api, Reads),
             Self::Node(action) => match action {
-                NodeAction::Clean | NodeAction::SwitchMonitor => (Starts, Reads),
+                NodeAction::Clean { .. } | NodeAction::SwitchMonitor => (Starts, Reads),
                 NodeAction::List(_) => (Directories, Reads),
                 NodeAction::Add { .. }
                 | NodeAction::Start { .. }

@@ -32,7 +32,7 @@ use crate::{
     propagate_version = true,
     after_help = "Start here:\n  skiff up                                   start a cluster for this user\n  \
                   export KUBECONFIG=$(skiff kubeconfig --path)\n  kubectl get nodes\n  \
-                  skiff down --purge                         stop it and remove everything"
+                  skiff down                                 stop it; its data stays"
 )]
 pub struct Cli {
     /// Cluster to act on; `skiff up` creates it [default: the one that $KUBECONFIG leads to, else the unnamed

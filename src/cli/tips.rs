@@ -47,7 +47,12 @@ fn advice(error: &clap::Error, words: &[&str]) -> Option<String> {
         let commands = equivalent(&words)?
             .split("; ")
             .map(|command| format!("'{program} {command}'"));
-        let meant = Vec::from_iter(commands).join(" and then ");
+        let mut meant = Vec::from_iter(commands).join(" and then ");
+        if meant.ends_with(" down --purge'") {
+            meant = format!(
+                "'{program} down' to stop the cluster, or {meant} to delete it with its objects, images, keys and volumes"
+            );
+        }
         return Some(format!(
             "unrecognized subcommand '{unknown}'\n\n  tip: use {meant}"
         ));

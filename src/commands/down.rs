@@ -1,4 +1,4 @@
-//! `skiff down`: stops everything and leaves nothing behind.
+//! `skiff down`: stops everything as a reboot would, and with `--purge` leaves nothing behind.
 
 use anyhow::{Context, Result, ensure};
 use skiff_node_agent::Stopping;
@@ -6,15 +6,16 @@ use skiff_support::remedy;
 
 use crate::{
     local_nodes, monitor, node,
-    paths::{IN_DATA, IN_RUN, Paths, check_own, exists, remove},
+    output::say,
+    paths::{IN_DATA, IN_RUN, Paths, check_own, exists, is_marked, named, remove},
     process,
     settings::{FixedSettings, Record},
     systemd::{self, services},
-    teardown::{Consent, Policies, PurgeArgs, lock_stopped, purge, record_policies},
+    teardown::{Consent, Policies, PurgeArgs, lock_stopped, purge},
     topology,
 };
 
-/// Stops the processes, then removes their pods, mounts, namespaces, cgroups and files.
+/// Stops the processes, then the pods, and removes their mounts, namespaces and cgroups.
 pub fn run(paths: &Paths, args: &PurgeArgs) -> Result<()> {
     // Services without their data would start a new cluster at the next boot.
     match args.purge {
@@ -43,9 +44,9 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
         true => Some(topology::lock(paths)?),
         false => None,
     };
-    let policies = Policies::ask(paths);
-    let consent = Consent::obtain(paths, args, &policies)?;
-    let other_nodes = local_nodes::remove::Purge::prepare(paths, args, &policies)?;
+    let has_data = is_marked(&paths.data) || !topology::Node::others(paths).is_empty();
+    let consent = Consent::obtain(paths, args)?;
+    let other_nodes = local_nodes::remove::Purge::prepare(paths, args)?;
     paths.secure_run_dir()?;
     // A service, a process or a node that is overlooked would run on without its data.
     if args.purge {
@@ -56,8 +57,12 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
         }
     }
     Record::preserve(paths);
+    let stopping = match args.purge {
+        true => Stopping::Final,
+        false => Stopping::Graceful,
+    };
     if nodes_lock.is_some() {
-        local_nodes::stop::down(paths)?;
+        local_nodes::stop::down(paths, stopping)?;
     }
     services::stop(paths)?;
     // The monitor stops first, or it would restart the others. Each process in turn gets time to drain.
@@ -85,35 +90,47 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
         .flatten()
         .unwrap_or_default();
     let config = node::agent_config(paths, &Default::default(), &fixed);
-    let stopping = if args.purge {
-        Stopping::Immediate
-    } else {
-        Stopping::Graceful
-    };
     // The process must still be single-threaded: `clean` enters the agent's namespaces, where files of other
     // UIDs can be removed.
     skiff_node_agent::clean(&config, stopping).context("clean up after the pods")?;
     remove(&paths.run, IN_RUN)?;
-    record_policies(paths, &policies);
-    let others_keep_volumes = other_nodes.finish(paths, &policies)?;
-    if let Some(consent) = consent {
-        let keeps_volumes = purge(paths, &consent, remedy::program())? || others_keep_volumes;
-        let exception = if keeps_volumes {
-            " except for those volumes"
+    let mut keeps_data = false;
+    if let Some(consent) = &consent {
+        // With `--yes` the policies decide nothing, so no store is opened.
+        let policies = match args.yes {
+            true => Policies::Elsewhere,
+            false => Policies::load(paths)?,
+        };
+        keeps_data |= other_nodes.finish(paths, &policies)?;
+        keeps_data |= purge(paths, consent, &policies, remedy::program())?;
+    }
+    if !has_data {
+        report_absence(paths);
+    } else if !args.purge {
+        say!("skiff is down; its data stays in {}", paths.data.display());
+    } else {
+        let exception = if keeps_data {
+            " except for what is listed above"
         } else {
             ""
         };
-        crate::output::say!("skiff is down, its data is removed{exception}");
+        say!("skiff is down, its data is removed{exception}");
         node::image_cache::mention();
-    } else {
-        crate::output::say!(
-            "skiff is down; its data stays in {} ({} removes it)",
-            paths.data.display(),
-            remedy!("down --purge")
-        );
     }
     if let Some(start) = start {
-        crate::output::say!("The services start again at boot, or with `{start}`.");
+        say!("The services start again at boot, or with `{start}`.");
     }
     Ok(())
+}
+
+/// Says that the chosen cluster does not exist. That is no error, so that a script can always clean up.
+fn report_absence(paths: &Paths) {
+    let data = paths.data.display();
+    match paths.name() {
+        Some(name) => say!("there is no cluster named {name}, so no data was touched; see `skiff clusters`"),
+        None if named::names(&paths.data).is_empty() => say!("skiff is down; it has no data in {data}"),
+        None => say!(
+            "there is no unnamed cluster in {data}, and the named ones are unchanged; see `skiff clusters`"
+        ),
+    }
 }

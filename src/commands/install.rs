@@ -252,8 +252,8 @@ fn check_conflicts(paths: &Paths, plan: &Plan<'_>, units: &[(&str, String)]) -> 
         (Some(server), _) if server.port == 0 => bail!("a service needs a fixed --port"),
         (Some(_), None) if paths.is_node_only() => {
             bail!(
-                "this machine is a node of a cluster: give --join to make it a server too, or run {}",
-                remedy!("down --purge")
+                "this machine is a node of a cluster: give --join to make it a server too. Or leave that cluster with {}",
+                output::purge_advice()
             )
         }
         (None, None) if NodeCredentials::load(paths)?.is_none() => {

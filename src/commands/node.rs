@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde::Serialize;
-use skiff_node_agent::lan;
+use skiff_node_agent::{Stopping, lan};
 use skiff_support::remedy;
 
 use crate::{
@@ -57,7 +57,9 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
             require_quorum(cluster, &layout, &state)?;
             remove::run(cluster, layout, state, *node, *yes)
         }),
-        NodeAction::Clean => stop::clean(cluster),
+        NodeAction::Clean { kill: true, .. } => stop::clean(cluster, Stopping::Immediate),
+        NodeAction::Clean { purge: true, .. } => stop::clean(cluster, Stopping::Final),
+        NodeAction::Clean { .. } => stop::clean(cluster, Stopping::Graceful),
         NodeAction::SwitchMonitor => monitor::run_for_switch(cluster),
     }
 }

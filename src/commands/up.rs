@@ -203,16 +203,16 @@ fn check_start(paths: &Paths, settings: &Settings) -> Result<()> {
     check::require_settings(paths, settings)?;
     ensure!(
         !super::reset::is_waiting(paths),
-        "this server was reset, or its joining was not finished: run {} or {}, or start over after {}",
+        "this server was reset, or its joining was not finished: run {} or {}. Or start over with {}",
         remedy!("server --join URL --token-file FILE"),
         remedy!("restore BACKUP"),
-        remedy!("down --purge")
+        crate::output::purge_advice()
     );
     ensure!(
         !paths.is_node_only(),
-        "this machine is a node of a cluster whose servers are elsewhere: {} starts its agent, and {} makes it forget that cluster",
+        "this machine is a node of a cluster whose servers are elsewhere: {} starts its agent, and --name creates a separate cluster. Or leave that cluster with {}",
         remedy!("agent"),
-        remedy!("down --purge")
+        crate::output::purge_advice()
     );
     check::warn_of_single_id();
     node::image_cache::warn_if_unwritable();

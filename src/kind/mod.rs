@@ -226,8 +226,8 @@ fn purge(cluster: &Cluster) -> Result<()> {
     cluster::run(cluster.skiff().args(["down", "--purge", "--yes"]))
 }
 
-/// Deletes a cluster and its contexts. It is no error if they are gone.
-fn delete(base: &Paths, name: &str, files: &Kubeconfig) -> Result<()> {
+/// Deletes a cluster and its contexts, and returns whether it existed. It is no error if they are gone.
+fn delete(base: &Paths, name: &str, files: &Kubeconfig) -> Result<bool> {
     let delete = || {
         let cluster = Cluster::new(base, name)?;
         let exists = cluster.exists()?;
@@ -236,13 +236,15 @@ fn delete(base: &Paths, name: &str, files: &Kubeconfig) -> Result<()> {
                 "{:?} stays, because it belongs to another cluster of skiff",
                 cluster.paths.data
             ));
-            return Ok(());
+            return Ok(false);
         }
         let unmerged = kubeconfig::remove_merged_from(&files.files(), &cluster.paths);
         if exists {
             purge(&cluster)?;
+        } else {
+            warn(&format!("there is no cluster {name:?}; see `kind get clusters`"));
         }
-        unmerged
+        unmerged.map(|()| exists)
     };
     delete().with_context(|| format!("failed to delete cluster {name:?}"))
 }
@@ -257,7 +259,8 @@ fn delete_several(base: &Paths, names: &[String], all: bool, files: &Kubeconfig)
     for name in &names {
         // As in kind, a failure neither stops the others nor changes the exit code.
         match delete(base, name, files) {
-            Ok(()) => deleted.push(name),
+            Ok(true) => deleted.push(name),
+            Ok(false) => {}
             Err(error) => eprintln!("{}", error_chain(&error)),
         }
     }

@@ -48,7 +48,7 @@ pub fn run(cluster: &Paths, mut layout: Layout, mut state: State, id: NodeId, ye
         .context("delete the Node and its pods")?;
     let skiff = node.paths.program();
     skiff_node_agent::map_ids()?;
-    teardown::purge(&node.paths, &consent, &skiff)?;
+    teardown::purge(&node.paths, &consent, &Policies::Elsewhere, &skiff)?;
     layout.members.remove(&id);
     layout.profiles.remove(&id);
     layout.save(cluster)?;
@@ -84,45 +84,40 @@ fn find_member(cluster: &Paths, name: &str) -> Result<Option<u64>> {
         .and_then(|member| member["id"].as_u64()))
 }
 
-/// The part of `skiff down` that handles the data of all nodes but the first.
+/// The part of `skiff down --purge` that handles the data of all nodes but the first.
 pub struct Purge {
     /// The nodes, each with the consent to purge it and its `skiff` command.
-    nodes: Vec<(Node, Option<Consent>, String)>,
+    nodes: Vec<(Node, Consent, String)>,
 }
 
 impl Purge {
     /// Obtains the consent to a purge for each node. Changes nothing.
-    pub fn prepare(cluster: &Paths, args: &PurgeArgs, policies: &Policies) -> Result<Self> {
-        let prepare = |node: Node| {
-            let consent = Consent::obtain(&node.paths, args, policies)?;
-            let skiff = node.paths.program();
-            Ok((node, consent, skiff))
-        };
-        // Without a layout, only volumes that an earlier purge kept are this cluster's.
-        let nodes = Node::others(cluster)
-            .into_iter()
-            .filter(|node| Layout::exists(&cluster.data) || node.is_purged());
-        Ok(Self {
-            nodes: nodes.map(prepare).collect::<Result<_>>()?,
-        })
+    pub fn prepare(cluster: &Paths, args: &PurgeArgs) -> Result<Self> {
+        let mut nodes = Vec::new();
+        for node in Node::others(cluster) {
+            // Without a layout, only volumes that an earlier purge kept are this cluster's.
+            if (Layout::exists(&cluster.data) || node.is_purged())
+                && let Some(consent) = Consent::obtain(&node.paths, args)?
+            {
+                let skiff = node.paths.program();
+                nodes.push((node, consent, skiff));
+            }
+        }
+        Ok(Self { nodes })
     }
 
-    /// Records the reclaim policies, and purges with consent. The nodes must be stopped. Returns whether
-    /// volumes are kept.
+    /// Purges the nodes, which must be stopped. Returns whether any of their data is kept.
     pub fn finish(self, cluster: &Paths, policies: &Policies) -> Result<bool> {
-        let mut keeps_volumes = false;
+        let mut keeps_data = false;
         for (node, consent, skiff) in &self.nodes {
             skiff_node_agent::map_ids()?;
-            teardown::record_policies(&node.paths, policies);
-            if let Some(consent) = consent {
-                keeps_volumes |= teardown::purge(&node.paths, consent, skiff)?;
-            }
+            keeps_data |= teardown::purge(&node.paths, consent, policies, skiff)?;
         }
         // A first start that was killed has created the directory, but no layout.
         if !self.nodes.is_empty() || is_marked(&cluster.data) {
             // The directory stays while a node keeps data or volumes in it.
             let _ = std::fs::remove_dir(cluster.data.join(DIR));
         }
-        Ok(keeps_volumes)
+        Ok(keeps_data)
     }
 }

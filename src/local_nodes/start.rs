@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use skiff_control::pki::Pki;
-use skiff_node_agent::lan::Host;
+use skiff_node_agent::{Stopping, lan::Host};
 use skiff_support::remedy;
 
 use super::{options, stop, switch};
@@ -59,7 +59,7 @@ pub fn up(
     let started = start(cluster, &layout, state, &nodes, timeout);
     // A lone switch would hold the ports, and keep the user from correcting the flags.
     if started.is_err() && is_fresh && nodes.iter().all(|node| node.process("server").is_none()) {
-        stop::down(cluster)?;
+        stop::down(cluster, Stopping::Graceful)?;
     }
     started.map(|_| nodes.len())
 }
@@ -85,7 +85,7 @@ pub fn start(
         ensure!(!member.is_leaving, "{}", half_removed(node.id));
         if let Entry::Vacant(entry) = state.topology.hosts.entry(node.id.0) {
             // An interrupted kill leaves processes in a namespace that has no link.
-            stop::halt(std::slice::from_ref(node))?;
+            stop::halt(std::slice::from_ref(node), Stopping::Immediate)?;
             entry.insert(Host {
                 is_server: member.is_server,
                 partition: 0,

@@ -6,6 +6,7 @@ pub mod names;
 mod run_dir;
 
 use std::{
+    ffi::OsString,
     fs::File,
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
@@ -129,6 +130,23 @@ impl Paths {
     /// dropped.
     pub fn pin_run_dir(&self) -> Result<File> {
         locator().pin(self)
+    }
+
+    /// Returns the UIDs of the pods that may be running. A pod that is stopped has no containers.
+    pub fn started_pods(&self) -> Result<Vec<OsString>> {
+        let mut started = Vec::new();
+        for pod in list(&self.data.join("agent/pods"))? {
+            // A directory that cannot be inspected may have containers.
+            if !matches!(exists(&pod.path().join("containers")), Ok(false)) {
+                started.push(pod.file_name());
+            }
+        }
+        Ok(started)
+    }
+
+    /// Whether there are [started pods](Self::started_pods). True if they cannot be listed.
+    pub fn may_have_started_pods(&self) -> bool {
+        !self.started_pods().is_ok_and(|pods| pods.is_empty())
     }
 
     /// Whether the agent's data is within its run directory, which `skiff down` empties.

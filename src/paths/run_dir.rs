@@ -6,7 +6,6 @@
 
 use std::{
     fs::{self, File},
-    io::ErrorKind,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::Duration,
@@ -175,10 +174,7 @@ impl RunDirLocator {
         let pinned = File::open(data).and_then(|dir| dir.lock_shared().map(|()| dir));
         let pinned = pinned.with_context(|| format!("lock {data:?}"))?;
         self.check(paths)?;
-        let has_pods = match fs::read_dir(data.join("agent/pods")) {
-            Ok(mut pods) => pods.next().is_some(),
-            Err(error) => error.kind() != ErrorKind::NotFound,
-        };
+        let has_pods = paths.may_have_started_pods();
         let forwarder = paths.forwarder();
         let opened = if_present(File::open(&forwarder)).with_context(|| format!("open {forwarder:?}"))?;
         let has_agent = opened.is_some_and(|file| file.try_lock_shared().is_err());
@@ -373,7 +369,11 @@ mod tests {
         created(at("data/agent/pods/uid"), at("b/agent/pods/uid"));
         assert_eq!(locator.find(&paths.data, false, None), at("b"));
         let elsewhere = created(at("data"), at("elsewhere"));
+        fs::create_dir(at("data/agent/pods/uid/containers")).unwrap();
         let error = locator.pin(&elsewhere).unwrap_err().to_string();
         assert!(error.contains("cannot tell"), "{error}");
+        // A pod that `skiff down` has stopped keeps its directory, without containers.
+        fs::remove_dir(at("data/agent/pods/uid/containers")).unwrap();
+        locator.pin(&elsewhere).unwrap();
     }
 }

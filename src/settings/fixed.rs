@@ -7,10 +7,7 @@ use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 use skiff_control::{DualRange, Pool, pod_ranges::PodRange};
 use skiff_node_agent::HostRoutes;
-use skiff_support::{
-    remedy,
-    versioned::{Format, FormatError},
-};
+use skiff_support::versioned::{Format, FormatError};
 
 use super::{Entry, Layer, ServerArgs, Source};
 use crate::{
@@ -68,17 +65,28 @@ impl FixedSettings {
         if let Some(first) = first {
             ensure!(
                 first == now,
-                "this cluster was started with --cluster-cidr {} --service-cidr {} --cluster-domain {}: give the same, \
-                 or start a new one after {}",
-                first.cluster_cidr,
-                first.service_cidr,
-                first.cluster_domain,
-                remedy!("down --purge")
+                "this cluster was started with {}, which cannot change: leave the setting out, or create another cluster with a new \
+                 --name. Or start over with {}",
+                first.flags_unlike(&now),
+                crate::output::purge_advice()
             );
             return Ok(now);
         }
         now.record(data)?;
         Ok(now)
+    }
+
+    /// Returns the flags of the settings in which `other` differs.
+    fn flags_unlike(&self, other: &Self) -> String {
+        let flags = |of: &Self| {
+            [
+                format!("--cluster-cidr {}", of.cluster_cidr),
+                format!("--service-cidr {}", of.service_cidr),
+                format!("--cluster-domain {}", of.cluster_domain),
+            ]
+        };
+        let others = flags(other);
+        Vec::from_iter(flags(self).into_iter().filter(|flag| !others.contains(flag))).join(" ")
     }
 
     /// Returns the defaults for a data directory without recorded settings. Its ranges avoid the host's

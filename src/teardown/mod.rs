@@ -1,16 +1,21 @@
 //! Locks and removes the data of a stopped node.
 
 mod consent;
+mod policies;
 
-use std::{fs::File, time::Duration};
+use std::{fs::File, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use skiff_sys::mount_table;
 
-pub use self::consent::{Consent, Policies, PurgeArgs};
+pub use self::{
+    consent::{Consent, PurgeArgs},
+    policies::Policies,
+};
 use crate::{
     node::volumes,
-    paths::{IN_DATA, Paths, if_present, list, named, remove},
+    output::say,
+    paths::{IN_DATA, Paths, if_present, named, remove},
     process,
 };
 
@@ -22,22 +27,32 @@ pub fn lock_stopped(paths: &Paths) -> Result<Vec<File>> {
     Ok(locks)
 }
 
-/// Records the reclaim policies with a node's volumes, and only warns of a failure.
-pub fn record_policies(paths: &Paths, policies: &Policies) {
-    if let Err(error) = policies.record(&volumes::store(paths)) {
-        eprintln!("skiff: warning: failed to record a volume's reclaim policy: {error:#}");
-    }
-}
-
-/// Removes the data of a stopped node, from within its pods' user namespace. Returns whether volumes are
-/// kept.
-pub fn purge(paths: &Paths, consent: &Consent, skiff: &str) -> Result<bool> {
-    let purged = consent.purge(&volumes::store(paths), skiff);
+/// Removes the data of a stopped node, from within its pods' user namespace. Lists the data that it keeps,
+/// and returns whether there is any.
+pub fn purge(paths: &Paths, consent: &Consent, policies: &Policies, skiff: &str) -> Result<bool> {
+    let linked = linked_dirs(paths);
+    let purged = consent.purge(&volumes::store(paths), policies, skiff);
     let keeps_volumes = purged.context("remove the node's data")?;
     let rest: Vec<_> = IN_DATA.iter().copied().filter(|name| *name != "agent").collect();
     named::remove_if_empty(&paths.data);
     remove(&paths.data, &rest)?;
-    Ok(keeps_volumes)
+    for (name, target) in &linked {
+        say!("kept {}, because `{name}` was a link to it", target.display());
+    }
+    Ok(keeps_volumes || !linked.is_empty())
+}
+
+/// Returns the entries of the data directory that are links to directories, with their targets. A purge
+/// follows no link.
+fn linked_dirs(paths: &Paths) -> Vec<(&'static str, PathBuf)> {
+    let target = |name: &&'static str| {
+        let path = paths.data.join(name);
+        if !path.is_symlink() || !path.is_dir() {
+            return None;
+        }
+        Some((*name, path.canonicalize().ok()?))
+    };
+    IN_DATA.iter().filter_map(target).collect()
 }
 
 /// Fails if no agent has used the run directory, and yet a process has the files of one of the node's pods
@@ -47,13 +62,13 @@ fn check_no_stray_pod(paths: &Paths) -> Result<()> {
     if paths.run.join("agent/lock").exists() {
         return Ok(());
     }
-    let pods = list(&paths.data.join("agent/pods"))?;
+    let pods = paths.started_pods()?;
     if pods.is_empty() {
         return Ok(());
     }
     let pods: Vec<_> = pods
         .iter()
-        .map(|pod| format!("/pods/{}/", pod.file_name().display()))
+        .map(|pod| format!("/pods/{}/", pod.display()))
         .collect();
     let user = mount_table::find_process(|mount| pods.iter().any(|pod| mount.mentions(pod)))
         .context("look for processes of this node's pods")?;
@@ -103,6 +118,23 @@ mod tests {
             assert!(error.contains("--run-dir"), "{error}");
         }
         assert_eq!(lock_data_dir(&paths, Duration::ZERO).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_purge_admits_that_it_keeps_a_store_behind_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().join("data"), dir.path().join("run"));
+        let disk = dir.path().join("disk");
+        std::fs::create_dir(&disk).unwrap();
+        for has_link in [false, true] {
+            std::fs::create_dir(&paths.data).unwrap();
+            if has_link {
+                std::os::unix::fs::symlink(&disk, paths.data.join("store")).unwrap();
+            }
+            let keeps_data = purge(&paths, &Consent::All, &Policies::Elsewhere, "skiff").unwrap();
+            assert_eq!(keeps_data, has_link);
+            assert!(disk.exists() && !paths.data.exists());
+        }
     }
 
     #[test]

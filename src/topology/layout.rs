@@ -19,7 +19,8 @@ use crate::{
 
 const FORMAT: Format = Format {
     version: 2,
-    remedy: "purge the cluster and create it again",
+    remedy: "restore it from a copy. Or save the volumes with the command `volume export`, and create the cluster again after a \
+             purge, which deletes its objects, images, keys and volumes",
 };
 /// The format of a layout without profiles, which releases that know none can still read.
 const WITHOUT_PROFILES: Format = Format { version: 1, ..FORMAT };
@@ -158,8 +159,8 @@ impl Layout {
         }
         ensure!(
             !cluster.ca_key().exists() && !cluster.data.join("store").exists(),
-            "only a new cluster can have several nodes on this machine: give it a new --name, or run {} first",
-            remedy!("down --purge")
+            "only a new cluster can have several nodes on this machine: leave the flags out, or create one with a new --name. Or start over with {}",
+            crate::output::purge_advice()
         );
         // Once a layout exists, commands take every directory in `nodes` for a node of this cluster.
         ensure!(

@@ -10,14 +10,14 @@ use skiff_pod_spec::{
 };
 use skiff_runtime::supervisor;
 use skiff_tasks::offload::on_path;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 use tracing::debug;
 
 use crate::{exec, handle::Handle, lifecycle::signal_number, model, saved::SavedPod};
 
-/// The longest grace period in seconds. It is short, because a user waits, also for containers that ignore
-/// their signal.
-const MAX_GRACE_SECONDS: i64 = 10;
+/// The time that a container has after a signal that is sent only at the end of the grace period, because a
+/// hook or another container has used that up. The kubelet grants the same.
+const EXTENSION: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How to stop a running container.
@@ -30,23 +30,24 @@ struct Stop {
 }
 
 /// Runs the preStop commands of a pod and sends its stop signals, to sidecars last. Returns when its
-/// containers have exited, or at the end of its grace period. A blocking thread may outlive the call if the
-/// supervisor hangs.
-pub async fn terminate(dirs: &NodeDirs, saved: &SavedPod) {
+/// containers have exited, or at the end of its grace period, which `limit` shortens. A blocking thread may
+/// outlive the call if the supervisor hangs.
+pub async fn terminate(dirs: &NodeDirs, saved: &SavedPod, limit: Duration) {
     let spec = saved.pod.spec.as_ref();
-    let seconds = spec.and_then(|spec| spec.termination_grace_period_seconds);
-    let seconds = seconds.unwrap_or(MAX_GRACE_SECONDS).min(MAX_GRACE_SECONDS);
-    if seconds <= 0 {
-        return;
-    }
-    let grace = Duration::from_secs(seconds.unsigned_abs());
+    let grace = match spec.and_then(|spec| spec.termination_grace_period_seconds) {
+        Some(..=0) => return,
+        Some(seconds) => Duration::from_secs(seconds.unsigned_abs()).min(limit),
+        None => limit,
+    };
+    let deadline = Instant::now() + grace;
     let dirs = dirs.pod(&saved.pod);
-    if let Ok(Err(error)) = timeout(grace, stop_all(&dirs, saved)).await {
+    // The containers and then the sidecars may each get an extension.
+    if let Ok(Err(error)) = timeout_at(deadline + 2 * EXTENSION, stop_all(&dirs, saved, deadline)).await {
         debug!(%error, "terminate a pod without an agent");
     }
 }
 
-async fn stop_all(dirs: &PodDirs, saved: &SavedPod) -> io::Result<()> {
+async fn stop_all(dirs: &PodDirs, saved: &SavedPod, deadline: Instant) -> io::Result<()> {
     let dir = dirs.run.clone();
     let adopt = move || {
         // A paused process handles no signal.
@@ -58,7 +59,12 @@ async fn stop_all(dirs: &PodDirs, saved: &SavedPod) -> io::Result<()> {
     for kinds in [&[Kind::Init, Kind::Main][..], &[Kind::Sidecar][..]] {
         let round = stops(saved, kinds);
         // A container that fails here has exited, or is killed afterwards.
-        let _ = join_all(round.into_iter().map(|one| stop(dirs, namespace, &handle, one))).await;
+        let _ = join_all(
+            round
+                .into_iter()
+                .map(|one| stop(dirs, namespace, &handle, one, deadline)),
+        )
+        .await;
     }
     Ok(())
 }
@@ -86,15 +92,30 @@ fn stops(saved: &SavedPod, kinds: &[Kind]) -> Vec<Stop> {
     found
 }
 
-async fn stop(dirs: &PodDirs, namespace: &str, handle: &Arc<Handle>, stop: Stop) -> io::Result<()> {
+async fn stop(
+    dirs: &PodDirs,
+    namespace: &str,
+    handle: &Arc<Handle>,
+    stop: Stop,
+    deadline: Instant,
+) -> io::Result<()> {
     let Stop { id, hook, signal } = stop;
     if let Some(command) = hook
-        && let Err(error) = exec::run(dirs, namespace, handle, &id, command, 0).await
+        && Instant::now() < deadline
+        && let Ok(Err(error)) =
+            timeout_at(deadline, exec::run(dirs, namespace, handle, &id, command, 0)).await
     {
         debug!(%error, "run a preStop hook without an agent");
     }
+    let now = Instant::now();
+    let end = if now < deadline { deadline } else { now + EXTENSION };
     let target = id.clone();
     handle.call(move |pod| pod.kill(&target, signal, false)).await?;
+    timeout_at(end, exited(handle, &id)).await?
+}
+
+/// Waits until a container has exited.
+async fn exited(handle: &Arc<Handle>, id: &str) -> io::Result<()> {
     loop {
         let all = handle.call(|pod| pod.list()).await?;
         if !all.iter().any(|state| state.id == id && state.exit.is_none()) {

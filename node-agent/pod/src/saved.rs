@@ -91,6 +91,24 @@ pub fn load_all(run_dir: &Path) -> Result<Vec<SavedPod>, Error> {
     Ok(all)
 }
 
+/// Loads the pods whose files can be read, so that a corrupt file does not cost the others their signal.
+///
+/// # Errors
+/// Fails if the pods cannot be listed.
+pub fn load_readable(run_dir: &Path) -> io::Result<Vec<SavedPod>> {
+    let mut all = Vec::new();
+    for dir in supervisors::pod_dirs(run_dir)? {
+        match load(&dir) {
+            Ok(pod) => all.extend(pod),
+            Err(error) => warn!(
+                error = skiff_support::chain(&error),
+                "cannot stop a pod gracefully"
+            ),
+        }
+    }
+    Ok(all)
+}
+
 fn load(dir: &Path) -> Result<Option<SavedPod>, Error> {
     let path = dir.join(FILE);
     let bytes = match fs::read(&path) {

@@ -73,7 +73,7 @@ pub use self::{
     projected::Refresher,
     propagation::HostMounts,
     provisioned::{info, is_discarded, subject},
-    remove::{remove, tear_down},
+    remove::{remove, set_aside, tear_down},
     setup::SetUpFailure,
 };
 use self::{context::Context, local::stats::Stats, objects::Objects};

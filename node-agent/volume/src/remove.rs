@@ -52,6 +52,33 @@ pub async fn remove(node: &NodeDirs, dirs: &[PathBuf]) -> Result<(), Error> {
     outcome
 }
 
+/// Tears down the volumes in these data directories of stopped pods, and deletes all but the volumes on disk,
+/// such as an `emptyDir`. The pods get those back when they run again. Idempotent.
+///
+/// # Errors
+/// Returns the first error, after trying all directories.
+pub async fn set_aside(node: &NodeDirs, dirs: &[PathBuf]) -> Result<(), Error> {
+    let mut outcome = Ok(());
+    for dir in dirs {
+        outcome = outcome.and(set_aside_one(node, dir).await);
+    }
+    outcome
+}
+
+async fn set_aside_one(node: &NodeDirs, dir: &Path) -> Result<(), Error> {
+    let run_dir = node.run.join("pods").join(dir.file_name().unwrap_or_default());
+    let recorded = tear_down_recorded(dir, &run_dir).await;
+    let dir = dir.to_owned();
+    unblock(move || {
+        let unmounted = unmount_all(&dir).map_err(Error::Remove);
+        recorded.and(unmounted)?;
+        let mut rest = list(&dir).map_err(Error::Remove)?;
+        rest.retain(|path| !path.ends_with(SCRATCH));
+        rest.iter().try_for_each(tree::remove).map_err(Error::Remove)
+    })
+    .await
+}
+
 async fn remove_one(node: &NodeDirs, dir: &Path) -> Result<(), Error> {
     let recorded = match dir.strip_prefix(node.data.join("pods")) {
         Ok(uid) => tear_down_recorded(dir, &node.run.join("pods").join(uid)).await,
@@ -250,6 +277,28 @@ pub(super) mod tests {
 
         assert!(!pod.exists() && !at("run/pods/a/holds/pv").exists());
         assert!(at("run/pods/b/holds/pv").exists());
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_is_set_aside_keeps_only_its_volumes_on_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let node = NodeDirs {
+            data: root.path().join("data"),
+            run: root.path().join("run"),
+        };
+        let pods = [node.data.join("pods/a")];
+        for dir in ["volumes/cache", "containers/main/0/upper"] {
+            fs::create_dir_all(pods[0].join(dir)).unwrap();
+            fs::write(pods[0].join(dir).join("file"), "data").unwrap();
+        }
+        Record::new("emptyDir", None).save(&pods[0], "cache").unwrap();
+
+        set_aside(&node, &pods).await.unwrap();
+
+        assert_eq!(list(&pods[0]).unwrap(), [pods[0].join(SCRATCH)]);
+        assert!(pods[0].join("volumes/cache/file").exists());
+        super::remove(&node, &pods).await.unwrap();
+        assert!(!pods[0].exists());
     }
 
     #[test]

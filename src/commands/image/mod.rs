@@ -111,10 +111,14 @@ async fn remove(target: &Target, reference: &str) -> Result<()> {
     };
     let only_here =
         |reason: &anyhow::Error| eprintln!("skiff: removing from this machine only: {}", error_chain(reason));
+    let mut place = " from this machine only";
     match &target.remote {
         Ok(remote) => match remove_from_cluster(remote, reference).await {
             Err(error) if was_found && matches!(remote::status(&error), Some(403 | 503)) => only_here(&error),
-            removed => was_found |= removed?,
+            removed => {
+                was_found |= removed?;
+                place = "";
+            }
         },
         Err(reason) => only_here(reason),
     }
@@ -124,7 +128,7 @@ async fn remove(target: &Target, reference: &str) -> Result<()> {
             reference: reference.into()
         }
     );
-    say!("removed {reference}");
+    say!("removed {reference}{place}");
     Ok(())
 }
 

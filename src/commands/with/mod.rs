@@ -83,7 +83,7 @@ pub fn run(base: &Paths, selectors: &Selectors, args: &WithArgs, given: &GivenSe
         let is_removed = keeper.wait().await?.success();
         ensure!(
             is_removed || code != 0,
-            "the cluster was not removed: run {}",
+            "the temporary cluster was not removed: {} deletes it, with its volumes",
             remedy!("down --purge --yes").via(&paths.program())
         );
         Ok(code)

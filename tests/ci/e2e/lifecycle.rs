@@ -84,7 +84,7 @@ fn up_starts_a_ready_node_and_down_leaves_nothing(user: User) -> Result<()> {
     drop(ns);
     let left = cluster.left_after_down();
     ensure!(left.is_empty(), "{left:#?}");
-    has(&cluster.skiff("down --purge").succeeds()?, &["skiff is down"])?;
+    has(&cluster.skiff("down --purge").succeeds()?, &["it has no data in"])?;
     has(&cluster.skiff("status").fails(1)?, &["no cluster runs here"])
 }
 

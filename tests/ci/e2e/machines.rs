@@ -100,8 +100,7 @@ fn a_backup_rebuilds_the_cluster_with_its_secrets_and_ranges(user: User) -> Resu
     let encrypted = file("encrypted");
     old.skiff(format!("backup {encrypted} --recipient {recipient}"))
         .succeeds()?;
-    // The advice is for this user, although the command ends inside a user namespace.
-    has(&old.down().succeeds()?, &["`skiff down --purge`"])?;
+    has(&old.down().succeeds()?, &["its data stays in"])?;
     has(
         &old.skiff(format!("backup {plain}")).succeeds()?,
         &["not encrypted"],

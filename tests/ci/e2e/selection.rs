@@ -110,6 +110,7 @@ const ROOT_DIFFERS: &[&str] = &[
     "pods::cleanup",
     "pods::configuration::volumes_of_every_kind_are_mounted",
     "pods::devices",
+    "pods::restart::files_and_logs_outlast_down_and_a_reboot_but_not_their_pod",
     "pods::storage",
     "storage::local",
     "storage::nfs",

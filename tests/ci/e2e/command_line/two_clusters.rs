@@ -76,7 +76,12 @@ fn commands_follow_kubeconfig_and_a_purge_refuses_to(user: User) -> Result<()> {
     }
 
     shell.export_kubeconfig(kubeconfig.into());
-    for words in ["--name shop down --purge", "clusters"] {
+    for words in [
+        "--name shop down --purge",
+        "down --purge",
+        "--name shop down --purge",
+        "clusters",
+    ] {
         shell.skiff(words)?;
     }
     shell.export_kubeconfig(host.home().join("other.yaml"));

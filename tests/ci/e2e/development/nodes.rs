@@ -339,7 +339,7 @@ fn volumes_go_with_their_node_only_by_consent(user: User) -> Result<()> {
         .succeeds()?;
     has(
         &host.skiff("down --purge").succeeds()?,
-        &["policy is Retain", "except for those volumes"],
+        &["policy is Retain", "except for what is listed above"],
     )?;
     ensure!(
         host.data_dir()

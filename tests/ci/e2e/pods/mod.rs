@@ -20,6 +20,7 @@ mod memory;
 mod network;
 mod probes;
 mod resize;
+mod restart;
 mod saved;
 mod security;
 mod sidecars;

@@ -392,7 +392,10 @@ fn a_retain_that_the_agent_has_not_seen_survives_a_later_purge(user: User) -> Re
         }
     }
     volume.set_policy(&cluster, "Retain")?;
-    cluster.down().succeeds()?;
+    for server in cluster.processes_with(Role::Server) {
+        server.kill();
+        eventually("its end", || same(server.is_alive(), false))?;
+    }
     has(&cluster.skiff("down --purge").succeeds()?, &["policy is Retain"])?;
     volume.is_intact()
 }
