@@ -404,10 +404,11 @@ pub fn server_names(addresses: &[IpAddr], extra: &[String], domain: &str) -> Vec
 }
 
 fn new_key_pem(subject: &str) -> Result<String, PkiError> {
-    let key = KeyPair::generate().map_err(|source| PkiError::Certificate {
-        subject: subject.into(),
-        source,
-    })?;
+    let key =
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|source| PkiError::Certificate {
+            subject: subject.into(),
+            source,
+        })?;
     Ok(key.serialize_pem())
 }
 
