@@ -45,6 +45,11 @@ pub enum Error {
     Setup(#[source] reqwest::Error),
     #[error("the proxy {0} is not supported: its URL must start with http:// or https://")]
     ProxyScheme(String),
+    #[error(
+        "the variable {0} is malformed: write it as http://[USER:PASSWORD@]HOST[:PORT], and percent-encode \
+         the special characters of the login, such as %23 for #"
+    )]
+    ProxyVariable(String),
     #[error("connect to {route}: the proxy answered {status}")]
     ProxyRefused { route: Route, status: StatusCode },
     /// No response arrived, or an incomplete one. The message ends with the innermost cause.
@@ -102,6 +107,15 @@ pub fn authority(url: &Url) -> String {
     format!("{}{port}", url.host_str().unwrap_or_default())
 }
 
+/// Follows up to `most` redirects, but none to a URL whose proxy cannot be used.
+fn redirects(most: usize, proxies: Arc<Proxies>) -> Policy {
+    let limited = Policy::limited(most);
+    Policy::custom(move |attempt| match proxies.choose(attempt.url()) {
+        Ok(_) => limited.redirect(attempt),
+        Err(error) => attempt.error(error),
+    })
+}
+
 /// A pool of connections, which clones share.
 #[derive(Clone)]
 pub struct Client {
@@ -115,14 +129,16 @@ pub struct Client {
 impl Client {
     /// Creates a client that obeys the proxy variables of this process. `tls` comes from `skiff_socket::tls`.
     pub fn new(tls: ClientConfig, options: Options) -> Result<Self, Error> {
-        let proxies = Proxies::from_variables(|name| std::env::var(name).ok());
+        let proxies =
+            Proxies::from_variables(|name| Some(std::env::var_os(name)?.to_string_lossy().into_owned()));
         Self::with_proxies(tls, options, proxies)
     }
 
     fn with_proxies(tls: ClientConfig, options: Options, proxies: Proxies) -> Result<Self, Error> {
         let proxies = Arc::new(proxies);
         let chooser = Arc::clone(&proxies);
-        let proxy = Proxy::custom(move |url| chooser.choose(url).cloned());
+        // A URL whose proxy cannot be used never gets here: `execute` and `redirects` refuse it.
+        let proxy = Proxy::custom(move |url| chooser.choose(url).ok().flatten().cloned());
         let builder = Self::builder(&tls, proxy)
             .connect_timeout(options.connect_timeout)
             .https_only(options.is_https_only);
@@ -132,7 +148,7 @@ impl Client {
         };
         let builder = match options.max_redirects {
             0 => builder,
-            most => builder.redirect(Policy::limited(most)),
+            most => builder.redirect(redirects(most, Arc::clone(&proxies))),
         };
         Ok(Self {
             inner: builder.build().map_err(Error::Setup)?,
@@ -166,16 +182,7 @@ impl Client {
     /// Sends a request that has been built, and returns a response of any status.
     pub async fn execute(&self, request: Request) -> Result<Response, Error> {
         let url = request.url().clone();
-        // reqwest would bypass a proxy whose scheme it does not know.
-        if let Some(proxy) = self.proxies.choose(&url)
-            && !matches!(proxy.scheme(), "http" | "https")
-        {
-            return Err(Error::ProxyScheme(format!(
-                "{}://{}",
-                proxy.scheme(),
-                authority(proxy)
-            )));
-        }
+        self.proxies.choose(&url)?;
         let error = match self.inner.execute(request).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
@@ -193,7 +200,11 @@ impl Client {
     /// Asks the proxy once more for a tunnel to `url`, because reqwest discards the status of a refusal.
     /// Returns `None` unless it refuses again, and the caller then reports the first error.
     async fn tunnel_refusal(&self, url: &Url) -> Option<StatusCode> {
-        let proxy = self.proxies.choose(url).filter(|_| url.scheme() == "https")?;
+        let proxy = self
+            .proxies
+            .choose(url)
+            .ok()?
+            .filter(|_| url.scheme() == "https")?;
         let client = Self::builder(&self.tls, Proxy::all(proxy.clone()).ok()?)
             .build()
             .ok()?;
@@ -231,7 +242,7 @@ impl Client {
     fn route(&self, url: &Url) -> Route {
         Route {
             server: authority(url),
-            proxy: self.proxies.choose(url).map(authority),
+            proxy: self.proxies.choose(url).ok().flatten().map(authority),
         }
     }
 }

@@ -5,11 +5,20 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use url::{Host, Url};
 
+use super::{Error, authority};
+
 /// The values of `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
 pub(super) struct Proxies {
-    http: Option<Url>,
-    https: Option<Url>,
+    http: Option<Setting>,
+    https: Option<Setting>,
     exceptions: Vec<Exception>,
+}
+
+/// A variable that names a proxy.
+struct Setting {
+    name: String,
+    /// `None` if the value is malformed.
+    url: Option<Url>,
 }
 
 /// An entry of `NO_PROXY`.
@@ -31,18 +40,19 @@ enum Hosts {
 impl Proxies {
     /// Reads each variable in upper case, and in lower case if that is missing or empty.
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Self {
-        let value = |name: &str| {
-            let spellings = [variable(name), variable(&name.to_lowercase())];
-            spellings.into_iter().flatten().find(|value| !value.is_empty())
+        let find = |name: &str| {
+            let mut spellings = [name.to_owned(), name.to_lowercase()].into_iter();
+            spellings.find_map(|name| {
+                let value = variable(&name).filter(|value| !value.is_empty())?;
+                Some((name, value))
+            })
         };
         let proxy = |name: &str| {
-            let proxy = parse_proxy(&value(name)?);
-            if proxy.is_none() {
-                tracing::warn!(name, "ignoring a proxy variable that is not a URL");
-            }
-            proxy
+            let (name, value) = find(name)?;
+            let url = parse_proxy(&value);
+            Some(Setting { name, url })
         };
-        let exceptions = value("NO_PROXY").unwrap_or_default().to_lowercase();
+        let exceptions = find("NO_PROXY").unwrap_or_default().1.to_lowercase();
         Self {
             http: proxy("HTTP_PROXY"),
             https: proxy("HTTPS_PROXY"),
@@ -51,7 +61,25 @@ impl Proxies {
     }
 
     /// Returns the proxy for `url`, or `None` for a direct connection.
-    pub fn choose(&self, url: &Url) -> Option<&Url> {
+    ///
+    /// # Errors
+    /// If the request needs a proxy that cannot be used. reqwest would go around it.
+    pub fn choose(&self, url: &Url) -> Result<Option<&Url>, Error> {
+        let Some(setting) = self.setting_for(url) else {
+            return Ok(None);
+        };
+        match &setting.url {
+            Some(proxy) if matches!(proxy.scheme(), "http" | "https") => Ok(Some(proxy)),
+            Some(proxy) => Err(Error::ProxyScheme(format!(
+                "{}://{}",
+                proxy.scheme(),
+                authority(proxy)
+            ))),
+            None => Err(Error::ProxyVariable(setting.name.clone())),
+        }
+    }
+
+    fn setting_for(&self, url: &Url) -> Option<&Setting> {
         let proxy = match url.scheme() {
             "http" => self.http.as_ref()?,
             "https" => self.https.as_ref()?,
@@ -72,12 +100,14 @@ impl Proxies {
     }
 }
 
-/// Parses a URL, or `HOST[:PORT]` as a proxy that speaks plain HTTP.
+/// Parses `[SCHEME://][USER:PASSWORD@]HOST[:PORT]`. Without a scheme, the proxy speaks plain HTTP.
 fn parse_proxy(text: &str) -> Option<Url> {
-    match Url::parse(text) {
-        Ok(url) if url.has_host() => Some(url),
-        _ => Url::parse(&format!("http://{text}")).ok(),
-    }
+    let (scheme, rest) = text.trim().split_once("://").unwrap_or(("http", text.trim()));
+    // Each of these characters ends the host of a URL. Within a login, it would make the user the host.
+    let has_only_authority = !rest.trim_end_matches('/').contains(['/', '\\', '?', '#']);
+    let is_scheme = scheme.chars().all(|letter| letter.is_ascii_alphanumeric());
+    let url = Url::parse(&format!("{scheme}://{rest}")).ok()?;
+    (has_only_authority && is_scheme && url.has_host()).then_some(url)
 }
 
 impl Exception {
@@ -132,7 +162,7 @@ mod tests {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| value.to_string())
         });
-        proxies.choose(&url.parse().unwrap()).map(Url::to_string)
+        proxies.choose(&url.parse().unwrap()).unwrap().map(Url::to_string)
     }
 
     #[test]
@@ -142,8 +172,8 @@ mod tests {
             ("p.test:3128", "http://p.test:3128/"),
             ("127.0.0.1:3128", "http://127.0.0.1:3128/"),
             ("https://p.test", "https://p.test/"),
-            ("socks5://p.test", "socks5://p.test"),
-            ("other://p.test", "other://p.test"),
+            (" http://p.test/ ", "http://p.test/"),
+            ("http://me:a%23b@p.test", "http://me:a%23b@p.test/"),
             ("me:word@p.test:3128", "http://me:word@p.test:3128/"),
             ("http://me:p@ss@p.test", "http://me:p%40ss@p.test/"),
         ] {
@@ -151,6 +181,33 @@ mod tests {
                 chosen(&[("HTTP_PROXY", value)], "http://a.test").unwrap(),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn a_malformed_proxy_fails_the_requests_that_need_it_and_only_its_name_is_shown() {
+        for value in [
+            "http://me:word#@p.test",
+            "http://me:4711#word@p.test",
+            "http://me:4711/word@p.test",
+            "http://me:word?@p.test",
+            r"http://OFFICE\me:word@p.test",
+            "me:word#more@p.test",
+            "me:word://more@p.test",
+            "http://me:word",
+            "http//p.test:3128",
+            "http://",
+        ] {
+            let proxies = Proxies::from_variables(|name| (name == "https_proxy").then(|| value.to_owned()));
+            let choose = |url: &str| proxies.choose(&url.parse().unwrap());
+            let refused = choose("https://a.test");
+            assert!(
+                matches!(refused, Err(Error::ProxyVariable(name)) if name == "https_proxy"),
+                "{value}"
+            );
+            for direct in ["http://a.test", "https://localhost"] {
+                assert_eq!(choose(direct).unwrap(), None);
+            }
         }
     }
 

@@ -78,6 +78,27 @@ async fn a_proxy_of_another_protocol_is_not_bypassed() {
 }
 
 #[tokio::test]
+async fn a_redirect_does_not_go_around_a_malformed_proxy() {
+    let (server, _heads) =
+        serve("HTTP/1.1 302 \r\nLocation: https://a.test/\r\nContent-Length: 0\r\n\r\n").await;
+    let tls = Authorities::only(Vec::new()).client().with_no_client_auth();
+    let proxies = Proxies::from_variables(|name| (name == "HTTPS_PROXY").then(|| "me:4711#@p".to_owned()));
+    let options = Options {
+        max_redirects: 1,
+        ..OPTIONS
+    };
+    let client = Client::with_proxies(tls, options, proxies).unwrap();
+    let refused = client
+        .send(client.request(Method::GET, format!("http://{server}")))
+        .await;
+    let error = refused.unwrap_err().to_string();
+    assert!(
+        error.contains("HTTPS_PROXY is malformed") && !error.contains("4711"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
 async fn a_body_is_limited() {
     let (server, _heads) = serve("HTTP/1.1 200 \r\n\r\nlarge").await;
     let refused = get("", &format!("http://{server}")).await;
