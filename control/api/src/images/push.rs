@@ -105,7 +105,7 @@ fn describe(
             format!("the manifest has the digest {digest}"),
         ));
     }
-    let document: Document = serde_json::from_slice(bytes).map_err(invalid)?;
+    let document: Document = skiff_formats::go_json::from_slice(bytes).map_err(invalid)?;
     let implied = if document.manifests.is_some() {
         INDEX_TYPE
     } else {

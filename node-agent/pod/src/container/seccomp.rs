@@ -76,7 +76,7 @@ fn load(dir: &Path, name: &Path) -> Result<serde_json::Value, LoadError> {
         return Err(LoadError::OutsideDirectory);
     }
     let text = fs::read(dir.join(name))?;
-    let profile: oci_spec::runtime::LinuxSeccomp = serde_json::from_slice(&text)?;
+    let profile: oci_spec::runtime::LinuxSeccomp = skiff_formats::go_json::from_slice(&text)?;
     Ok(serde_json::to_value(profile)?)
 }
 
@@ -85,6 +85,18 @@ mod tests {
     use serde_json::{from_value, json};
 
     use super::*;
+
+    #[test]
+    fn the_rules_of_a_profile_count_in_any_letter_case() {
+        let dir = tempfile::tempdir().unwrap();
+        let rule = json!({"Names": ["mount"], "Action": "SCMP_ACT_ERRNO", "ErrnoRet": 1, "args": null});
+        let profile = json!({"defaultAction": "SCMP_ACT_ALLOW", "Syscalls": [rule]});
+        fs::write(dir.path().join("profile"), profile.to_string()).unwrap();
+        assert_eq!(
+            load(dir.path(), Path::new("profile")).unwrap()["syscalls"],
+            json!([{"names": ["mount"], "action": "SCMP_ACT_ERRNO", "errnoRet": 1}])
+        );
+    }
 
     #[test]
     fn without_the_default_only_those_who_ask_are_filtered() {

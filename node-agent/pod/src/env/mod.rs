@@ -252,6 +252,8 @@ pub(crate) fn arguments(
     });
     let command = container.command.as_deref().filter(|command| !command.is_empty());
     let args = container.args.as_deref().filter(|args| !args.is_empty());
+    // `ENTRYPOINT [""]` resets the entrypoint of a base image, as in containerd and Docker.
+    let entrypoint: &[String] = if entrypoint == [""] { &[] } else { entrypoint };
     match (command, args) {
         (Some(command), args) => [expanded(command), expanded(args.unwrap_or_default())].concat(),
         (None, Some(args)) => [entrypoint.to_vec(), expanded(args)].concat(),
@@ -436,6 +438,16 @@ mod tests {
             run(json!({"name": "x", "command": ["r"], "args": ["s"]})),
             ["r", "s"]
         );
+    }
+
+    #[test]
+    fn an_entrypoint_of_one_empty_word_is_none() {
+        let run = |value| {
+            let container: Container = serde_json::from_value(value).expect("container");
+            arguments(&container, &[String::new()], &["c".to_owned()], &[])
+        };
+        assert_eq!(run(json!({"name": "x"})), ["c"]);
+        assert_eq!(run(json!({"name": "x", "args": ["a"]})), ["a"]);
     }
 
     #[test]
