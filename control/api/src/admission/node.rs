@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use serde_json::Value;
 use skiff_auth::node::BALANCER_LEASES;
+use skiff_protocol::names::node::SERVER;
 use skiff_resources::{
     Part, Resource,
     value::{get, list, same, text},
@@ -227,6 +228,12 @@ pub(super) fn check_update(
         if let Some(label) = restricted_labels(new, old).first() {
             return refuse(format!("is not allowed to modify labels: {label}"));
         }
+        // The node of a removed server could name a current one, and be trusted with pull secrets again.
+        if new["metadata"]["annotations"][SERVER] != old["metadata"]["annotations"][SERVER] {
+            return refuse(format!(
+                "node \"{node}\" is not allowed to modify the annotation {SERVER}"
+            ));
+        }
         if let Some(field) = changed_field(&NODE_FIELDS, new, old) {
             return refuse(format!("node \"{node}\" is not allowed to modify {field}"));
         }
@@ -313,6 +320,17 @@ mod tests {
         let pods = skiff_resources::find_kind("v1", "Pod").unwrap();
         let refused = check_create(&RequestContext::internal(node, "agent"), pods, &pod);
         assert_eq!(refused.unwrap_err().code, 403);
+    }
+
+    #[test]
+    fn a_node_does_not_choose_the_server_that_it_is_beside() {
+        let user = User::authenticated("system:node:n1", &["system:nodes"]);
+        let ctx = RequestContext::internal(user, "agent");
+        let nodes = skiff_resources::find_kind("v1", "Node").unwrap();
+        let node = |member: &str| json!({"metadata": {"name": "n1", "annotations": {SERVER: member}}});
+        let update = |member| check_update(&ctx, nodes, Part::Status, &node(member), &node("1"));
+        assert!(update("1").is_ok());
+        assert_eq!(update("2").unwrap_err().code, 403);
     }
 
     #[test]

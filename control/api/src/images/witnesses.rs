@@ -12,6 +12,7 @@ use skiff_protocol::{
     names::node::{CONTROL_PLANE, SERVER},
 };
 use skiff_resources::value::list;
+use skiff_store::Members;
 
 use super::{
     ImageService,
@@ -38,25 +39,28 @@ enum Witnesses {
     Workers(Vec<String>),
 }
 
-/// Whether a node shares a server's data directory, and so can read the store and the cluster's keys. A node
-/// cannot give itself the label.
-fn is_beside_server(node: &Value) -> bool {
+/// Whether a node shares a current server's data directory, and so can read the store and the cluster's keys.
+/// A node cannot give itself the label or the annotation.
+fn is_beside_server(node: &Value, members: &Members) -> bool {
     let metadata = &node["metadata"];
-    metadata["labels"][CONTROL_PLANE].is_string() && metadata["annotations"][SERVER].is_string()
+    let is_named = |member: u64| metadata["annotations"][SERVER].as_str() == Some(&member.to_string());
+    metadata["labels"][CONTROL_PLANE].is_string() && members.all().any(is_named)
 }
 
 /// Chooses the witnesses of a report. The oldest workers are chosen, so that nodes that join later cannot
 /// confirm each other.
-fn choose(reporter: &str, mut nodes: Vec<Arc<Value>>) -> Witnesses {
+fn choose(reporter: &str, mut nodes: Vec<Arc<Value>>, members: &Members) -> Witnesses {
     if nodes
         .iter()
-        .any(|node| meta::name(node) == reporter && is_beside_server(node))
+        .any(|node| meta::name(node) == reporter && is_beside_server(node, members))
     {
         return Witnesses::Reporter;
     }
     nodes.retain(|node| meta::name(node) != reporter && has_condition(node, "Ready", "True"));
     nodes.sort_by_cached_key(|node| meta::text(node, "metadata.creationTimestamp").to_owned());
-    let (trusted, workers): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| is_beside_server(node));
+    let (trusted, workers): (Vec<_>, Vec<_>) = nodes
+        .into_iter()
+        .partition(|node| is_beside_server(node, members));
     let first = |nodes: &[Arc<Value>]| -> Vec<String> {
         let names = nodes.iter().map(|node| meta::name(node).to_owned());
         names.take(WITNESSES).collect()
@@ -99,7 +103,8 @@ pub(super) async fn confirm(
         image: report.image.clone(),
         logins,
     };
-    match choose(node, holders::nodes(service)?.collect()) {
+    let members = service.storage.store().members().borrow().clone();
+    match choose(node, holders::nodes(service)?.collect(), &members) {
         Witnesses::Reporter => Ok(Some(digest.to_owned())),
         Witnesses::BesideServers(witnesses) => {
             let query = query(logins(service, pod));
@@ -176,11 +181,12 @@ mod tests {
     fn nodes(names: &[&str]) -> Vec<Arc<Value>> {
         let node = |(age, name): (usize, &&str)| {
             let has = |word| name.contains(word).then_some("");
+            let member = if name.contains("removed") { "2" } else { "1" };
             Arc::new(json!({
                 "metadata": {
                     "name": name, "creationTimestamp": format!("202{age}-01-01T00:00:00Z"),
                     "labels": {CONTROL_PLANE: has("server").or(has("labelled"))},
-                    "annotations": {SERVER: has("server").or(has("annotated"))},
+                    "annotations": {SERVER: has("server").or(has("annotated")).map(|_| member)},
                 },
                 "status": {"conditions": [{"type": "Ready", "status": has("down").map_or("True", |_| "Unknown")}]},
             }))
@@ -191,9 +197,21 @@ mod tests {
     #[test]
     fn only_a_node_beside_a_server_is_its_own_witness() {
         let names = |names: &[&str]| Vec::from_iter(names.iter().map(|name| name.to_string()));
-        let all = ["a", "annotated", "labelled", "server-down", "server"];
+        let members = Members {
+            voters: vec![1],
+            learners: Vec::new(),
+        };
+        let choose = |reporter: &str, nodes| choose(reporter, nodes, &members);
+        let all = [
+            "a",
+            "annotated",
+            "labelled",
+            "server-removed",
+            "server-down",
+            "server",
+        ];
         assert_eq!(choose("server", nodes(&all)), Witnesses::Reporter);
-        for reporter in ["a", "annotated", "labelled", "unknown"] {
+        for reporter in ["a", "annotated", "labelled", "server-removed", "unknown"] {
             assert_eq!(
                 choose(reporter, nodes(&all)),
                 Witnesses::BesideServers(names(&["server"]))
