@@ -123,13 +123,18 @@ impl Config {
     }
 
     pub(crate) fn images(&self, entered: EnteredNamespaces) -> skiff_image::Config {
+        let sharing = if entered.rootless {
+            skiff_image::LoginSharing::Nothing
+        } else {
+            skiff_image::LoginSharing::RootOwned
+        };
         skiff_image::Config {
             dir: self.data_dir.join("images"),
             insecure_registries: self.insecure_registries.clone(),
             mirrors: self.mirrors.clone(),
             registries: self.registries.clone(),
             user_xattr: entered.rootless,
-            user_files: skiff_image::UserFiles::from_environment(entered.user),
+            user_files: skiff_image::UserFiles::from_environment(entered.user, sharing),
             user_cache: self.user_cache(),
             is_temporary: self.is_temporary,
         }

@@ -216,10 +216,10 @@ pub fn open_images(config: &Config) -> anyhow::Result<skiff_image::ImageStore> {
         data_dir: config.data_dir.clone(),
         lock: config.run_dir.join(LOCK_FILE),
     };
-    Ok(
-        skiff_image::ImageStore::open(config.images(entered))?
-            .with_listener_check(std::sync::Arc::new(check)),
-    )
+    let mut images = config.images(entered);
+    // A command pulls for the user who runs it, and not for a pod.
+    images.user_files.sharing = skiff_image::LoginSharing::All;
+    Ok(skiff_image::ImageStore::open(images)?.with_listener_check(std::sync::Arc::new(check)))
 }
 
 /// Moves an ordinary user's process into a new user namespace with the agent's id mapping, where files have

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use skiff_image::LoginScope;
 
 use crate::settings::values::{absolute, dns_label, mirror, registry};
 
@@ -60,16 +61,23 @@ pub enum ImageCommand {
         #[arg(long)]
         name: Option<String>,
     },
-    /// Pull an image from a registry to this machine
+    /// Pull an image with your own logins, for every pod on this machine
     Pull {
         /// registry/name:tag or registry/name@sha256:…
         reference: String,
     },
-    /// Let podman, buildah, skopeo, Docker and Tilt push to the cluster's registry
+    /// Let podman, buildah, skopeo, Docker and Tilt push to the cluster's registry, or lend a login to pods
     Login {
         /// Print the password instead, for another client
         #[arg(long)]
         print_token: bool,
+        /// Instead, let every pod on this machine pull from this registry, or a path in it, with your Docker
+        /// or podman login
+        #[arg(long, value_name = "REGISTRY", conflicts_with = "print_token")]
+        lend: Option<LoginScope>,
+        /// Instead, take back what --lend has allowed
+        #[arg(long, value_name = "REGISTRY", conflicts_with_all = ["print_token", "lend"])]
+        withdraw: Option<LoginScope>,
     },
     /// List the cluster's images with the nodes that hold them, and this machine's
     #[command(alias = "ls")]

@@ -84,8 +84,12 @@ impl Command {
                 let reach = if image.local { Directories } else { Api };
                 match image.command {
                     ImageCommand::List => (reach, Reads),
+                    ImageCommand::Pull { .. }
+                    | ImageCommand::Login { lend: Some(_), .. }
+                    | ImageCommand::Login {
+                        withdraw: Some(_), ..
+                    } => (Directories, Changes),
                     ImageCommand::Import { .. } | ImageCommand::Login { .. } => (reach, Changes),
-                    ImageCommand::Pull { .. } => (Directories, Changes),
                     ImageCommand::Prune { .. } | ImageCommand::Remove { .. } => (reach, Destroys),
                 }
             }

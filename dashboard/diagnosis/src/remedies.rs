@@ -55,6 +55,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("InvalidImageName InspectFailed", Restated, "Correct the image's name."),
     ("InvalidImagePullSecret FailedToRetrieveImagePullSecret", Unhealthy, "Create the Secret that the message names with `kubectl create secret docker-registry -n {namespace}`."),
     ("RegistryUnavailable ImageNotResolved LocalImage", Limit, "The pod runs an image that may be outdated. Restart it when the registry answers again."),
+    ("ImportNotUsed", Limit, "To run the imported image, set imagePullPolicy to IfNotPresent, or import it under a name that no registry has."),
     ("ImageGCFailed FreeDiskSpaceFailed", Retried, "Free disk space on node {node}, for example with `skiff image prune --all`."),
     // Containers
     ("CrashLoopBackOff Error Restarting BackOff Failed", Restated, "Read the container's log with `kubectl logs`, with --previous after a restart, and check its command and configuration."),

@@ -44,6 +44,10 @@ pub(crate) fn prepare(dir: &Path, is_temporary: bool) -> Result<(), Error> {
 impl ImageStore {
     /// Renames a complete layer to its final name.
     pub(crate) fn publish(&self, layer: Scratch, target: &Path) -> Result<(), Error> {
+        // The layer was delivered again only as proof. A rename would replace an empty one under its mounts.
+        if target.is_dir() {
+            return Ok(());
+        }
         if !self.inner.config.is_temporary {
             let synced = File::open(layer.path()).and_then(|f| Ok(rustix::fs::syncfs(f)?));
             synced.map_err(|e| Error::store("sync", target, e))?;

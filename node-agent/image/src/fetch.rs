@@ -21,6 +21,7 @@ use crate::{
     BlobKey, BlobWriter, Error, Image, ImageStore, Progress,
     index::{Index, Names, Record},
     manifest::{Descriptor, ImageConfig, Manifest},
+    provenance::Provenance,
     user_cache,
 };
 
@@ -124,24 +125,28 @@ impl ImageStore {
         progress: &Progress,
     ) -> Result<Image, Error> {
         let _hold = self.hold(self.layer_dirs(&config.diff_ids));
+        let provenance = Provenance::of_pull(names);
         // The loop repeats if `skiff image remove` has taken a layer that was in the store.
         loop {
             let diff_ids = config.diff_ids.clone();
             let blobs = manifest.layers.clone();
-            let find_missing = move |store: &Self| -> Vec<_> {
-                let missing = store.missing_layers(&diff_ids, &blobs).into_iter();
-                missing
+            let own = provenance.clone();
+            let find_missing = move |store: &Self| -> Result<Vec<_>, Error> {
+                let missing = store.missing_layers(&diff_ids, &blobs, &own)?.into_iter();
+                Ok(missing
                     .map(|(diff_id, blob)| (diff_id.to_owned(), blob.clone()))
-                    .collect()
+                    .collect())
             };
-            let missing = self.on_disk(find_missing).await;
+            let missing = self.on_disk(find_missing).await?;
             let sizes = missing.iter().map(|(_, blob)| blob.size);
             progress.start(sizes.fold(0, u64::saturating_add));
             let deadline = Instant::now() + self.inner.neighbour_timeout;
             // Collected, because a stream over the closure is not `Send` in the compiler's eyes.
             let layers: Vec<_> = missing
                 .iter()
-                .map(|(diff_id, blob)| self.fetch_once(source, blob, diff_id, deadline, progress))
+                .map(|(diff_id, blob)| {
+                    self.fetch_once(source, &provenance, blob, diff_id, deadline, progress)
+                })
                 .collect();
             stream::iter(layers)
                 .buffer_unordered(PARALLEL_LAYERS)
@@ -164,6 +169,7 @@ impl ImageStore {
     async fn fetch_once(
         &self,
         source: &impl LayerSource,
+        provenance: &Provenance,
         blob: &Descriptor,
         diff_id: &str,
         deadline: Instant,
@@ -172,12 +178,19 @@ impl ImageStore {
         // A layer can be packed into a blob of any size, so the blob is part of the source.
         let origin = format!("{} {}", source.name(), blob.digest);
         let _turn = self.layer_turn(diff_id, &origin, deadline).await;
-        let wanted = diff_id.to_owned();
-        if self.on_disk(move |store| store.has_layer(&wanted)).await {
+        let receipt = (diff_id.to_owned(), provenance.clone());
+        let wanted = receipt.clone();
+        if self
+            .on_disk(move |store| store.has_received(&wanted.0, &wanted.1))
+            .await
+        {
             progress.advance(blob.size);
             return Ok(());
         }
-        source.layer(blob, diff_id).await
+        source.layer(blob, diff_id).await?;
+        self.on_disk(move |store| store.note_received(&receipt.0, &receipt.1))
+            .await;
+        Ok(())
     }
 
     /// Starts to unpack a layer from the chunks that are sent. The future resolves after the sender is

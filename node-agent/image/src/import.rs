@@ -11,6 +11,7 @@ use crate::{
     index::{Names, Record},
     locks::Hold,
     platform::Host,
+    provenance::Provenance,
 };
 
 /// Images whose layers are verified and unpacked, and which have no names in the store yet.
@@ -38,11 +39,15 @@ impl ImageStore {
         self.inner.tmp.path()
     }
 
-    /// Unpacks the missing layers of an archive's images for this platform; blocks.
+    /// Unpacks the layers of an archive's images for this platform, unless they may be reused; blocks.
     pub fn unpack(&self, archive: &Archive, progress: &Progress) -> Result<Import, Error> {
+        let mut delivered = BTreeSet::new();
         let unpack = |image: LocalImage| {
             let hold = self.hold(self.layer_dirs(&image.config.diff_ids));
-            let missing = self.missing_layers(&image.config.diff_ids, &image.layers);
+            let mut missing =
+                self.missing_layers(&image.config.diff_ids, &image.layers, &Provenance::ARCHIVE)?;
+            // The images of one archive may share layers.
+            missing.retain(|(diff_id, _)| delivered.insert((*diff_id).to_owned()));
             // The sizes are only for the progress. The loop below reports a file that cannot be opened.
             let files = missing
                 .iter()

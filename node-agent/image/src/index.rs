@@ -73,6 +73,15 @@ impl Record {
         self.tags.iter().chain(&self.digests).chain(&self.inner_digests)
     }
 
+    /// Returns the origins of the image's tags. An import by 0.2.0 has none, and counts as very old.
+    pub fn tag_origins(&self) -> BTreeMap<String, Origin> {
+        if self.used.is_some() || !self.origins.is_empty() {
+            return self.origins.clone();
+        }
+        let origin = Origin::Imported(SystemTime::UNIX_EPOCH);
+        self.tags.iter().map(|tag| (tag.clone(), origin)).collect()
+    }
+
     /// Returns whether the image has lost all names that it was pulled or imported with. Its digests may
     /// still lead to it.
     pub fn is_dangling(&self) -> bool {

@@ -6,6 +6,8 @@
 //! `layers/<hex of the diff id>` (unpacked, and complete as long as it has that name) and `tmp/` (layers
 //! being unpacked or removed; the next open removes a crash's leftovers). `layers/<hex>.dirs` is a layer that
 //! the store makes itself; see `stack.rs`. `blobs/` has the blobs that other nodes read.
+//! `receipts/` shows who has delivered a layer (`provenance.rs`), and `lent-logins.json` which of the user's
+//! logins pods may use (`credentials/loans.rs`).
 //!
 //! A *hold* protects layers from removal (`locks.rs`). A *pin* protects the blobs of a cluster image
 //! (`blobs/pins.rs`). A *turn* is the set of locks under which a pull does work that other pulls need too
@@ -27,6 +29,7 @@ mod manifest;
 mod peers;
 mod platform;
 mod progress;
+mod provenance;
 mod readers;
 mod reference;
 mod registry;
@@ -49,7 +52,7 @@ use std::{
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use oci_spec::distribution::Reference;
@@ -59,7 +62,7 @@ use skiff_tasks::shares::Limiter;
 
 pub use archive::{Archive, Section, Upload};
 pub use blobs::{BlobKey, BlobReader, BlobWriter, Chunks};
-pub use credentials::{Credentials, Keyring};
+pub use credentials::{Credentials, Keyring, LoginScope};
 pub use import::Import;
 pub use index::Origin;
 use index::{Index, Names, Record};
@@ -76,7 +79,7 @@ use scratch::Scratch;
 pub use survey::{PendingSurvey, Survey};
 use tracing::Instrument as _;
 pub use user_cache::UserCache;
-pub use user_files::{HostUser, UserFiles};
+pub use user_files::{HostUser, LoginSharing, UserFiles};
 
 /// Ends the name of an image's layer of inherited directories, so that it is never taken for a diff id.
 const DIRECTORIES_SUFFIX: &str = ".dirs";
@@ -123,10 +126,21 @@ pub struct Image {
     pub origins: BTreeMap<String, Origin>,
     /// Whether a pod needs a pull secret for some of the image's names; see [`ImageStore::admits`].
     pub is_restricted: bool,
+    is_imported: bool,
     hold: Option<Arc<Hold>>,
 }
 
 impl Image {
+    /// Returns the origin of the name by which the image was found; `None` if a registry gave that name. The
+    /// digests and the ID of an import count as imported long ago.
+    pub fn origin(&self, full_name: &str) -> Option<Origin> {
+        if self.tags.iter().any(|tag| tag == full_name) {
+            return self.origins.get(full_name).copied();
+        }
+        self.is_imported
+            .then_some(Origin::Imported(SystemTime::UNIX_EPOCH))
+    }
+
     /// Returns whether the image came from the manifest or index with this digest.
     pub fn has_digest(&self, digest: &str) -> bool {
         self.digests.iter().any(|name| name.ends_with(digest))
@@ -267,7 +281,10 @@ impl ImageStore {
     }
 
     fn open_with(config: Config, neighbour_timeout: Duration) -> Result<Self, Error> {
-        for dir in ["layers", "tmp"].into_iter().chain(blobs::DIRECTORIES) {
+        for dir in ["layers", "tmp", provenance::RECEIPTS]
+            .into_iter()
+            .chain(blobs::DIRECTORIES)
+        {
             let dir = &config.dir.join(dir);
             std::fs::DirBuilder::new()
                 .recursive(true)
@@ -408,7 +425,8 @@ impl ImageStore {
             size: record.size,
             process: record.process.clone(),
             layers: stack::mountable(&self.layer_dirs(&record.layers)),
-            origins: record.origins.clone(),
+            origins: record.tag_origins(),
+            is_imported: record.used.is_none(),
             is_restricted: !record.readers.is_empty(),
             hold: None,
         }
@@ -434,15 +452,6 @@ impl ImageStore {
 
     fn layer_dirs(&self, layers: &[String]) -> Vec<PathBuf> {
         layers.iter().map(|layer| self.layer_dir(layer)).collect()
-    }
-
-    /// Pairs each layer that is not in the store with its source, once.
-    fn missing_layers<'a, T>(&self, diff_ids: &'a [String], sources: &'a [T]) -> Vec<(&'a str, &'a T)> {
-        let mut seen = HashSet::new();
-        let layers = diff_ids.iter().map(String::as_str).zip(sources);
-        layers
-            .filter(|(diff_id, _)| seen.insert(*diff_id) && !self.has_layer(diff_id))
-            .collect()
     }
 
     /// Returns whether a layer is known to be unpacked. Any other layer is fetched again.
@@ -520,11 +529,25 @@ impl ImageStore {
             }
             let is_imported = record.used.is_none();
             let layers = record.layers.clone();
+            let process = record.process.clone();
+            let mut names = names.clone();
+            // An import without its tag can be deleted, so only the user's own pull takes that tag.
+            if names.origin.is_none() && !self.namespace.is_empty() {
+                let is_local_import = |tag: &String| {
+                    index.find(tag).is_some_and(|(_, owner)| {
+                        matches!(owner.tag_origins().get(tag), Some(Origin::Imported(_)))
+                            && is_complete(&owner.layers)
+                    })
+                };
+                names.tags.retain(|tag| !is_local_import(tag));
+            }
             let known = index.images.entry(id.to_owned()).or_insert(record);
             known.used = known.used.filter(|_| !is_imported);
             // A record of 0.1.0 lacks the layer of inherited directories.
             known.layers = layers;
-            index.add_names(id, names);
+            // Releases up to 0.5.0 have dropped the keys of a config that were in another letter case.
+            known.process = process;
+            index.add_names(id, &names);
             Ok(Some(self.held_image(id, &index.images[id])))
         })
     }

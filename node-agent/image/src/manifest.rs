@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde::{Deserialize, Deserializer, de::IgnoredAny};
+use serde::{Deserialize, de::IgnoredAny};
 use sha2::{Digest, Sha256, Sha384, Sha512};
+use skiff_formats::go_json;
 
 use crate::{
     ImageProcess,
@@ -15,13 +16,14 @@ use crate::{
 pub const MAX_DOCUMENT_BYTES: usize = 16 << 20;
 /// Most nested indexes that are read to find one image.
 const MAX_INDEXES: usize = 16;
+const NOT_A_MANIFEST: &str = "not an image manifest or index";
 
 #[derive(Clone, Debug, Deserialize)]
 pub struct Descriptor {
     pub digest: String,
     #[serde(default)]
     pub size: u64,
-    #[serde(default, deserialize_with = "nullable")]
+    #[serde(default)]
     pub annotations: BTreeMap<String, String>,
     pub platform: Option<Platform>,
 }
@@ -36,11 +38,21 @@ pub struct Manifest {
 #[derive(Deserialize)]
 pub struct Document {
     pub config: Option<Descriptor>,
-    #[serde(default, deserialize_with = "nullable")]
+    #[serde(default)]
     pub layers: Vec<Descriptor>,
     pub manifests: Option<Vec<Descriptor>>,
     #[serde(rename = "fsLayers")]
     schema1_layers: Option<IgnoredAny>,
+}
+
+/// Checks that a response is a manifest or an index.
+pub fn check_document(bytes: &[u8]) -> Result<()> {
+    let document: Document = go_json::from_slice(bytes).context(NOT_A_MANIFEST)?;
+    ensure!(
+        document.config.is_some() || document.manifests.is_some(),
+        NOT_A_MANIFEST
+    );
+    Ok(())
 }
 
 /// A depth-first search through nested indexes for the best manifest. The caller does the I/O: it gives each
@@ -76,7 +88,7 @@ impl Search {
     /// # Errors
     /// If the document is invalid, or no entry is left that this machine can run.
     pub fn visit(&mut self, bytes: &[u8]) -> Result<Step> {
-        let document: Document = serde_json::from_slice(bytes).context("not an image manifest or index")?;
+        let document: Document = go_json::from_slice(bytes).context(NOT_A_MANIFEST)?;
         let Some(entries) = document.manifests else {
             ensure!(
                 document.schema1_layers.is_none(),
@@ -180,7 +192,7 @@ impl ImageConfig {
     /// Parses the config of an image whose manifest lists `layers` layers.
     pub fn parse(bytes: &[u8], layers: usize) -> Result<Self> {
         let not_an_image = "this is not a container image";
-        let config: RawConfig = serde_json::from_slice(bytes).context(not_an_image)?;
+        let config: RawConfig = go_json::from_slice(bytes).context(not_an_image)?;
         let diff_ids = config.rootfs.context(not_an_image)?.diff_ids;
         for diff_id in &diff_ids {
             ensure!(
@@ -195,13 +207,13 @@ impl ImageConfig {
         );
         let process = config.config;
         let process = ImageProcess {
-            entrypoint: process.entrypoint.unwrap_or_default(),
-            cmd: process.cmd.unwrap_or_default(),
-            env: process.env.unwrap_or_default(),
-            working_dir: process.working_dir.unwrap_or_default(),
-            user: process.user.unwrap_or_default(),
-            stop_signal: process.stop_signal.unwrap_or_default(),
-            volumes: process.volumes.unwrap_or_default().into_keys().collect(),
+            entrypoint: process.entrypoint,
+            cmd: process.cmd,
+            env: process.env,
+            working_dir: process.working_dir,
+            user: process.user,
+            stop_signal: process.stop_signal,
+            volumes: process.volumes.into_keys().collect(),
         };
         Ok(Self { process, diff_ids })
     }
@@ -209,32 +221,27 @@ impl ImageConfig {
 
 #[derive(Deserialize)]
 struct RawConfig {
-    #[serde(default, deserialize_with = "nullable")]
+    #[serde(default)]
     config: RawProcess,
     rootfs: Option<RootFs>,
 }
 
 #[derive(Deserialize)]
 struct RootFs {
-    #[serde(default, deserialize_with = "nullable")]
+    #[serde(default)]
     diff_ids: Vec<String>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct RawProcess {
-    entrypoint: Option<Vec<String>>,
-    cmd: Option<Vec<String>>,
-    env: Option<Vec<String>>,
-    working_dir: Option<String>,
-    user: Option<String>,
-    stop_signal: Option<String>,
-    volumes: Option<BTreeMap<String, IgnoredAny>>,
-}
-
-/// Go writes `null` for empty lists, maps and pointers.
-pub fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
-    Option::deserialize(from).map(Option::unwrap_or_default)
+    entrypoint: Vec<String>,
+    cmd: Vec<String>,
+    env: Vec<String>,
+    working_dir: String,
+    user: String,
+    stop_signal: String,
+    volumes: BTreeMap<String, IgnoredAny>,
 }
 
 #[cfg(test)]
@@ -244,6 +251,21 @@ mod tests {
     #[test]
     fn a_diff_id_that_would_be_a_path_is_refused() {
         assert!(ImageConfig::parse(br#"{"rootfs":{"diff_ids":["sha256:../../../../etc"]}}"#, 1).is_err());
+    }
+
+    #[test]
+    fn keys_count_in_any_case_and_a_later_null_does_not_make_the_user_root() {
+        let text = br#"{"Config":{"user":"app","User":null,"cmd":["run"]},"config":null,"RootFS":{}}"#;
+        let process = ImageConfig::parse(text, 0).unwrap().process;
+        assert_eq!(
+            (process.user, process.cmd),
+            ("app".into(), vec!["run".to_owned()])
+        );
+
+        let digest = sha256(b"");
+        let index = format!(r#"{{"Manifests":[{{"Digest":"{digest}","Annotations":null}}]}}"#);
+        let step = Search::new().visit(index.as_bytes()).unwrap();
+        assert!(matches!(step, Step::Read(next) if next == digest));
     }
 
     #[test]

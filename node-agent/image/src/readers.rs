@@ -127,6 +127,11 @@ impl Record {
         }
     }
 
+    /// Returns whether every pod may run the image.
+    pub(crate) fn is_open(&self) -> bool {
+        self.decide("", &Claim::default()) == Decision::Allowed
+    }
+
     fn is_open_in(&self, repository: &str) -> bool {
         !self.readers.contains_key(repository) && self.names().any(|name| repository_of(name) == repository)
     }

@@ -16,7 +16,9 @@ use crate::{
     blobs::CacheSelection,
     index::{self, Index},
     locks::Purpose,
-    name, size_of, sweep,
+    name,
+    provenance::RECEIPTS,
+    size_of, sweep,
 };
 
 /// Length of the prefix of a layer's name that identifies it.
@@ -159,11 +161,15 @@ impl ImageStore {
         Ok(freed)
     }
 
-    /// Removes abandoned uploads and the selected cached blobs, and returns their bytes. A failure must not
-    /// stop the removal of images.
+    /// Removes abandoned uploads, the selected cached blobs and the receipts of layers, and returns their
+    /// bytes. A failure must not stop the removal of images.
     fn remove_blobs(&self, cached: CacheSelection) -> u64 {
         let warn = |error: &std::io::Error| tracing::warn!(%error, "failed to remove unused blobs");
-        let results = [self.evict_blobs(cached), self.remove_abandoned(None)];
+        let results = [
+            self.evict_blobs(cached),
+            self.remove_abandoned(None),
+            self.remove_files(RECEIPTS, |_, _| true),
+        ];
         results
             .into_iter()
             .flat_map(|freed| freed.inspect_err(warn))

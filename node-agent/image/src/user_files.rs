@@ -1,6 +1,10 @@
 //! Where Docker, podman and containerd keep a user's logins and per-registry certificates.
 
-use std::{ffi::OsString, path::PathBuf};
+use std::{
+    ffi::OsString,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
 
 /// Files that pulls read. They are read again for each pull, and need not exist.
 #[derive(Clone, Debug, Default)]
@@ -11,6 +15,32 @@ pub struct UserFiles {
     pub certificate_dirs: Vec<PathBuf>,
     /// The user as whom credential helpers run. `None` stands for the user of this process.
     pub user: Option<HostUser>,
+    /// The logins that pulls may use for a registry for which the user has lent none.
+    pub sharing: LoginSharing,
+}
+
+/// Selects among the login files and client certificates of [`UserFiles`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LoginSharing {
+    /// None, for the pods of a rootless node: the logins are a person's.
+    #[default]
+    Nothing,
+    /// Those that root owns, for the pods of a node that runs as root, as with the kubelet. Under `sudo -E`,
+    /// the others are a person's.
+    RootOwned,
+    /// All, for the user's own command.
+    All,
+}
+
+impl LoginSharing {
+    /// Returns whether a pull may use the login in this file; blocks.
+    pub(crate) fn allows(self, file: &Path) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::RootOwned => file.metadata().is_ok_and(|file| file.uid() == 0),
+            Self::All => true,
+        }
+    }
 }
 
 /// The IDs that an ordinary user had before becoming root of the agent's user namespace.
@@ -24,8 +54,11 @@ pub struct HostUser {
 
 impl UserFiles {
     /// The usual places for `user`, or else for root. Source: containers-auth.json(5), containers-certs.d(5).
-    pub fn from_environment(user: Option<HostUser>) -> Self {
-        Self::new(std::env::var_os, user)
+    pub fn from_environment(user: Option<HostUser>, sharing: LoginSharing) -> Self {
+        Self {
+            sharing,
+            ..Self::new(std::env::var_os, user)
+        }
     }
 
     fn new(variable: impl Fn(&'static str) -> Option<OsString>, user: Option<HostUser>) -> Self {
@@ -54,6 +87,7 @@ impl UserFiles {
             logins: logins.into_iter().flatten().collect(),
             certificate_dirs: parents.map(|dir| dir.join("certs.d")).collect(),
             user,
+            sharing: LoginSharing::Nothing,
         }
     }
 }
@@ -61,6 +95,16 @@ impl UserFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_pods_of_root_get_no_file_of_another_user() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        if nix::unistd::geteuid().is_root() {
+            assert!(LoginSharing::RootOwned.allows(file.path()));
+            std::os::unix::fs::chown(file.path(), Some(1000), None).unwrap();
+        }
+        assert!(!LoginSharing::RootOwned.allows(file.path()));
+    }
 
     #[test]
     fn variables_move_the_login_files() {

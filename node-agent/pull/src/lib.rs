@@ -4,6 +4,7 @@
 //! The main path starts at [`Puller::ensure`]. The module [`share`] exchanges cluster images with other
 //! nodes.
 
+mod deadline;
 mod plan;
 mod registry;
 mod secrets;
@@ -20,12 +21,16 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 use skiff_image::{Image, ImageStore, Origin};
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{NodeDirs, pod};
-use skiff_protocol::{events::Severity, image::Resolution};
+use skiff_protocol::{
+    events::Severity,
+    image::{Resolution, repository},
+};
 use skiff_support::chain;
 use skiff_tasks::offload::{on_host_path, on_path};
 
 use self::{
-    plan::{Local, Plan, plan},
+    deadline::RegistryDeadlines,
+    plan::{Local, Plan, asks_registry_first, plan},
     registry::{RegistryFailure, RegistryImage, RegistryPull},
 };
 
@@ -79,12 +84,18 @@ pub struct Puller {
     node: Arc<NodeContext>,
     images: ImageStore,
     dirs: NodeDirs,
+    deadlines: Arc<RegistryDeadlines>,
 }
 
 impl Puller {
     /// Pulls into `images`, with the pull secrets that `node` may read.
     pub fn new(node: Arc<NodeContext>, images: ImageStore, dirs: NodeDirs) -> Self {
-        Self { node, images, dirs }
+        Self {
+            node,
+            images,
+            dirs,
+            deadlines: Arc::default(),
+        }
     }
 
     /// Finds or pulls the image of a container, with the kubelet's events.
@@ -135,7 +146,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     let is_current = matches!((&found, &resolution), (Some(image), Ok(Resolution::Found { id, digest, .. })) if image.id == *id || image.has_digest(digest));
     let mut local = found
         .as_ref()
-        .map_or(Local::Absent, |image| match image.origins.get(&full_name) {
+        .map_or(Local::Absent, |image| match image.origin(&full_name) {
             None => Local::Pulled,
             Some(Origin::Cluster) => Local::Cached,
             Some(Origin::Imported(time)) => Local::Imported(time.elapsed().unwrap_or(Duration::MAX)),
@@ -153,6 +164,36 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
         if !is_admitted.map_err(|error| fail(&error, ""))? {
             local = Local::Withheld;
             chosen = plan(policy, local, resolution.as_ref().ok(), false);
+        }
+    }
+    // The ID and the digests of the import that the plan would run.
+    let import: Vec<String> = match (&chosen, &resolution, &found) {
+        (Plan::Cluster, Ok(Resolution::Found { id, digest, .. }), _) => vec![id.clone(), digest.clone()],
+        (_, _, Some(image)) => image.digests.iter().chain([&image.id]).cloned().collect(),
+        _ => Vec::new(),
+    };
+    let is_import = |digest: &str| {
+        import
+            .iter()
+            .any(|known| known.rsplit('@').next() == Some(digest))
+    };
+    let same_as_import = format!("Using the import of image \"{name}\", which is the same as its registry's");
+    // The registry's image is pulled by its digest, so that the import keeps its tag.
+    let mut over_import = None;
+    if asks_registry_first(policy, &chosen, &full_name) {
+        match registry_digest(puller, pod, &full_name).await {
+            Ok(digest) if is_import(&digest) => event(Severity::Normal, "ImportUsed", same_as_import.clone()),
+            Ok(digest) => {
+                over_import = Some(format!("{}@{digest}", repository(&full_name)));
+                chosen = Plan::Registry;
+            }
+            Err(error) => {
+                let text = format!(
+                    "Using the import of image \"{name}\", because its registry did not supply it: {}",
+                    chain(&error)
+                );
+                event(Severity::Normal, "ImportUsed", text);
+            }
         }
     }
     let resolution = match (chosen, found, resolution) {
@@ -206,7 +247,9 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     event(Severity::Normal, "Pulling", format!("Pulling image \"{name}\""));
     let begin = Instant::now();
     let images = puller.images.for_namespace(pod::namespace(pod));
-    let image = if let Ok(Resolution::Found { digest, nodes, .. }) = resolution {
+    let image = if over_import.is_none()
+        && let Ok(Resolution::Found { digest, nodes, .. }) = resolution
+    {
         images
             .pull_from_cluster(&name, &digest, nodes)
             .await
@@ -218,7 +261,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             images: &images,
             pod,
             image: &name,
-            full_name: &full_name,
+            full_name: over_import.as_deref().unwrap_or(&full_name),
             policy,
         };
         match pull.run(&keyring).await {
@@ -244,6 +287,14 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             }
         }
     };
+    if over_import.is_some() && is_import(&image.id) {
+        event(Severity::Normal, "ImportUsed", same_as_import);
+    } else if over_import.is_some() {
+        let text = format!(
+            "Using the registry's image \"{name}\" and not the import, because imagePullPolicy is Always"
+        );
+        event(Severity::Warning, "ImportNotUsed", text);
+    }
     let took = format_duration(begin.elapsed());
     let size = image.size;
     event(
@@ -254,6 +305,26 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
         ),
     );
     Ok(Source::Image(Box::new(image.under_name(&full_name))))
+}
+
+/// Asks the registry which image a tag means, with the pod's credentials and a short timeout.
+///
+/// After any error the import runs. That includes a refusal, which is how many registries say that they do
+/// not have a repository.
+async fn registry_digest(puller: &Puller, pod: &Pod, full_name: &str) -> Result<String, skiff_image::Error> {
+    let request = async {
+        let keyring = secrets::keyring(&puller.node, pod).await;
+        puller.images.resolve(full_name, &keyring).await
+    };
+    let answer = puller
+        .deadlines
+        .limit(pod::namespace(pod), full_name, request)
+        .await;
+    answer.map_err(|late| skiff_image::Error::Pull {
+        reference: full_name.into(),
+        operation: "wait for the registry".into(),
+        source: late.into(),
+    })?
 }
 
 /// Returns whether the pod's status shows an earlier start of this container.

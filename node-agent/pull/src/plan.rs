@@ -10,7 +10,7 @@ pub enum Local {
     Absent,
     /// The image was pulled with a Secret that the pod lacks, so it counts as absent.
     Withheld,
-    /// The image came from a registry, or was stored by an earlier release.
+    /// The image came from a registry.
     Pulled,
     /// The image is a copy of the cluster's.
     Cached,
@@ -41,6 +41,13 @@ impl Plan {
     }
 }
 
+/// Returns whether the registry is asked before a plan is carried out. Under `Always`, an import is only the
+/// fallback for a tag. A digest and an ID mean the same image everywhere.
+pub fn asks_registry_first(policy: &str, plan: &Plan, full_name: &str) -> bool {
+    let is_tag = !full_name.contains('@') && !full_name.starts_with("sha256:");
+    policy == "Always" && is_tag && (*plan == Plan::Cluster || plan.runs_local_image())
+}
+
 /// Chooses the source of an image. `resolution` is `None` if no server answered. `is_current` says that the
 /// resolution names the node's image.
 pub fn plan(policy: &str, local: Local, resolution: Option<&Resolution>, is_current: bool) -> Plan {
@@ -61,6 +68,7 @@ pub fn plan(policy: &str, local: Local, resolution: Option<&Resolution>, is_curr
         (Some(Resolution::Unknown), Local::Cached) => Plan::Present,
         (None, Local::Cached) => Plan::Unconfirmed,
         (None, Local::Absent | Local::Withheld) => Plan::Undecided,
+        (_, Local::Imported(_)) => Plan::Present,
         _ => without_cluster(!matches!(local, Local::Absent | Local::Withheld)),
     }
 }
@@ -95,7 +103,34 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_or_a_restore_never_sends_a_cluster_image_to_a_registry() {
+    fn under_always_every_import_of_a_tag_is_the_fallback_for_its_registry() {
+        let found = Resolution::Found {
+            id: String::new(),
+            digest: String::new(),
+            nodes: Vec::new(),
+            age: Duration::from_secs(10),
+        };
+        let imported = Local::Imported(Duration::ZERO);
+        for (local, resolution) in [
+            (Local::Absent, Some(&found)),
+            (imported, Some(&found)),
+            (imported, Some(&Resolution::Unknown)),
+            (imported, None),
+            (Local::Cached, Some(&Resolution::Unknown)),
+            (Local::Cached, None),
+        ] {
+            let asks = |policy: &str, name: &str| {
+                asks_registry_first(policy, &plan(policy, local, resolution, false), name)
+            };
+            assert!(asks("Always", "r.test/a:1"), "{local:?} {resolution:?}");
+            assert!(!asks("IfNotPresent", "r.test/a:1") && !asks("Always", "r.test/a@sha256:0"));
+        }
+        let pulled = plan("Always", Local::Pulled, Some(&Resolution::Unknown), false);
+        assert_eq!(pulled, Plan::Registry);
+    }
+
+    #[test]
+    fn an_outage_or_a_restore_keeps_the_copy_of_a_cluster_image() {
         assert_eq!(plan("Always", Local::Cached, None, false), Plan::Unconfirmed);
         assert_eq!(plan("Always", Local::Absent, None, false), Plan::Undecided);
         assert_eq!(

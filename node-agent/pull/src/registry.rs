@@ -15,6 +15,7 @@ pub(crate) struct RegistryPull<'a> {
     pub pod: &'a Pod,
     /// The image as the pod names it.
     pub image: &'a str,
+    /// The name to pull. It has a digest in place of a tag that belongs to an import.
     pub full_name: &'a str,
     pub policy: &'a str,
 }
@@ -40,7 +41,7 @@ impl RegistryPull<'_> {
         let progress = Progress::default();
         let result = self
             .images
-            .pull_noting(self.image, keyring, &progress, &mut answers)
+            .pull_noting(self.full_name, keyring, &progress, &mut answers)
             .await;
         self.report(answers.access);
         let error = match result {
@@ -57,7 +58,7 @@ impl RegistryPull<'_> {
         };
         match self
             .images
-            .pull_from_peers(self.image, &recalled.digest, recalled.nodes, reader)
+            .pull_from_peers(self.full_name, &recalled.digest, recalled.nodes, reader)
             .await
         {
             Ok(image) => {

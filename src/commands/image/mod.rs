@@ -1,6 +1,7 @@
 //! `skiff image`: the images of the cluster and of this machine.
 
 mod import;
+mod lend;
 mod list;
 mod login;
 mod push;
@@ -71,7 +72,14 @@ pub fn run(choice: &Choice, args: &ImageArgs, given: &GivenSettings) -> Result<(
             say!("pulled {} ({})", reference, image.id);
             Ok(())
         }
-        ImageCommand::Login { print_token } => {
+        ImageCommand::Login {
+            lend: Some(scope), ..
+        } => lend::lend(choice, scope),
+        ImageCommand::Login {
+            withdraw: Some(scope),
+            ..
+        } => lend::withdraw(choice, scope),
+        ImageCommand::Login { print_token, .. } => {
             executor::runtime()?.block_on(async { login::run(&scope.connect().await?, *print_token).await })
         }
         ImageCommand::List => scope.with_target(async |target| list(target, paths, args.local).await),

@@ -83,6 +83,7 @@ const FEATURES: &[&str] = &[
 /// and routes pods' traffic through the host's kernel.
 const ROOT_DIFFERS: &[&str] = &[
     // These tests concern isolation and the users of containers.
+    "pods::images::a_personal_login_serves_the_command_and_pods_only_if_lent",
     "pods::images::an_image_with_odd_layers_and_volumes_runs",
     "pods::isolation",
     "pods::security",

@@ -190,7 +190,7 @@ impl Files {
     }
 
     pub fn json<T: serde::de::DeserializeOwned>(&self, path: &str) -> Result<T> {
-        serde_json::from_slice(&self.document(path)?).with_context(|| format!("parse {path:?}"))
+        skiff_formats::go_json::from_slice(&self.document(path)?).with_context(|| format!("parse {path:?}"))
     }
 
     /// Reads and verifies a manifest or config of an OCI layout.

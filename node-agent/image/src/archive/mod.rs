@@ -100,8 +100,8 @@ pub struct LocalImage {
     /// Digests of the indexes that lead to it and of its manifest, outermost first. Empty for old
     /// `docker save` archives.
     pub digests: Vec<String>,
-    /// The entries of `index.json` that have the image's name and a platform.
-    platforms: Vec<Value>,
+    /// The entries of `index.json` that have the image's name and a platform, each after its digest.
+    platforms: Vec<(String, Value)>,
     /// Digest of the config.
     pub id: String,
     config_path: String,
@@ -114,10 +114,17 @@ pub struct LocalImage {
 #[serde(rename_all = "PascalCase")]
 struct DockerImage {
     config: String,
-    #[serde(default, deserialize_with = "manifest::nullable")]
+    #[serde(default)]
     repo_tags: Vec<String>,
-    #[serde(deserialize_with = "manifest::nullable")]
+    #[serde(default)]
     layers: Vec<String>,
+}
+
+/// An `index.json` whose entries have all their fields.
+#[derive(Deserialize)]
+struct WholeIndex {
+    #[serde(default)]
+    manifests: Vec<Value>,
 }
 
 fn docker_archive(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
@@ -150,7 +157,7 @@ fn docker_archive(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
 
 fn oci_layout(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
     let index: Document = files.json("index.json")?;
-    let raw: Value = files.json("index.json")?;
+    let whole: WholeIndex = files.json("index.json")?;
     let entries = index.manifests.unwrap_or_default();
     let rank = |entry: &Descriptor| host.rank(entry.platform.as_ref());
     let mut found = Vec::new();
@@ -165,7 +172,7 @@ fn oci_layout(files: &Files, host: &Host) -> Result<Vec<LocalImage>> {
             |at: &usize| label(&entries[*at]) == label(entry) && entries[*at].platform.is_some();
         let platforms = (0..entries.len())
             .filter(is_platform)
-            .map(|at| raw["manifests"][at].clone());
+            .map(|at| (entries[at].digest.clone(), whole.manifests[at].clone()));
         match resolve(files, host, entry, platforms.collect()) {
             Ok(image) => found.push(image),
             Err(error) if error.is::<NoPlatform>() => no_platform = Some(error),
@@ -192,7 +199,12 @@ fn label(entry: &Descriptor) -> Option<&String> {
 }
 
 /// Follows an entry of `index.json` to the manifest for this platform.
-fn resolve(files: &Files, host: &Host, entry: &Descriptor, platforms: Vec<Value>) -> Result<LocalImage> {
+fn resolve(
+    files: &Files,
+    host: &Host,
+    entry: &Descriptor,
+    platforms: Vec<(String, Value)>,
+) -> Result<LocalImage> {
     let mut search = Search::on(host.clone());
     let mut digests = vec![entry.digest.clone()];
     let mut step = search.visit(&files.blob(&entry.digest)?)?;

@@ -90,15 +90,12 @@ impl Archive {
                 self.add_tree(&mut upload, digest, &mut budget)?
             }
             Some(_) => {
-                for entry in &image.platforms {
-                    self.add_platform(
-                        &mut upload,
-                        entry["digest"].as_str().unwrap_or_default(),
-                        &mut budget,
-                    )?;
+                for (digest, _) in &image.platforms {
+                    self.add_platform(&mut upload, digest, &mut budget)?;
                 }
+                let entries = Vec::from_iter(image.platforms.iter().map(|(_, entry)| entry));
                 upload.add_manifest(
-                    &json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": image.platforms}),
+                    &json!({"schemaVersion": 2, "mediaType": INDEX_TYPE, "manifests": entries}),
                 );
             }
         }
@@ -109,7 +106,7 @@ impl Archive {
         ensure!(*budget > 0, "more than {MAX_MANIFESTS} manifests");
         *budget -= 1;
         let bytes = self.files.blob(digest)?;
-        let document: Document = serde_json::from_slice(&bytes)?;
+        let document: Document = skiff_formats::go_json::from_slice(&bytes)?;
         for entry in document.manifests.iter().flatten() {
             self.add_platform(upload, &entry.digest, budget)?;
         }

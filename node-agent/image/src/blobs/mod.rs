@@ -320,7 +320,11 @@ impl ImageStore {
     }
 
     /// Removes the files that `is_due` selects by name and mtime. Returns their bytes.
-    fn remove_files(&self, dir: &str, is_due: impl Fn(&str, SystemTime) -> bool) -> io::Result<u64> {
+    pub(crate) fn remove_files(
+        &self,
+        dir: &str,
+        is_due: impl Fn(&str, SystemTime) -> bool,
+    ) -> io::Result<u64> {
         let mut bytes = 0;
         for entry in self.entries(dir)? {
             // Errors are ignored, because another process may be removing the same file.

@@ -1,15 +1,18 @@
 //! Registry credentials in Docker's format, matched to images by the kubelet's rules.
 //! Source: Kubernetes, "Images", "Interpretation of config.json".
 
+mod loans;
 mod node;
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use anyhow::{Context, Result, anyhow};
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
-use serde_json::Value;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::value::RawValue;
+use skiff_formats::go_json;
 
-pub use self::node::node_logins;
+pub use self::{loans::LoginScope, node::node_logins};
 use crate::{SecretId, reference::canonical_host};
 
 /// Registry credentials.
@@ -80,14 +83,13 @@ impl Keyring {
     /// If the text is not a JSON object, or an entry is malformed. The other entries are still added. The
     /// message has no secret.
     pub fn add_docker_config(&mut self, text: &[u8]) -> Result<()> {
-        self.add_auths(&parse_json(text)?)
+        self.add_auths(&DockerConfig::parse(text)?)
     }
 
-    fn add_auths(&mut self, config: &Value) -> Result<()> {
-        let auths = field(config, "auths").unwrap_or(config).as_object();
+    fn add_auths(&mut self, config: &DockerConfig) -> Result<()> {
         let first = self.0.len();
         let mut result = Ok(());
-        for (key, entry) in auths.into_iter().flatten() {
+        for (key, entry) in config.auths.iter().flatten() {
             match decode(entry) {
                 Ok(credentials) => self.add(key, credentials),
                 Err(error) => result = Err(error.context(format!("the entry for {key:?}"))),
@@ -127,40 +129,62 @@ impl Keyring {
     }
 }
 
-fn parse_json(text: &[u8]) -> Result<Value> {
+/// Docker's `config.json`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct DockerConfig {
+    /// Each entry is read on its own, so that a malformed one spoils no other.
+    auths: Option<BTreeMap<String, Box<RawValue>>>,
+    cred_helpers: BTreeMap<String, String>,
+    creds_store: String,
+}
+
+impl DockerConfig {
+    fn parse(text: &[u8]) -> Result<Self> {
+        let mut config: Self = parse_json(text)?;
+        if config.auths.is_none() {
+            // In a `.dockercfg`, the entries are at the top level.
+            let mut entries: BTreeMap<String, Box<RawValue>> = parse_json(text)?;
+            entries.retain(|_, entry| entry.get().starts_with('{'));
+            config.auths = Some(entries);
+        }
+        Ok(config)
+    }
+}
+
+/// An entry of `auths`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AuthEntry {
+    auth: String,
+    username: String,
+    password: String,
+    identitytoken: String,
+    registrytoken: String,
+}
+
+fn parse_json<T: DeserializeOwned>(text: &[u8]) -> Result<T> {
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let config: Value = serde_json::from_slice(text).context("invalid JSON")?;
-    anyhow::ensure!(config.is_object(), "not a JSON object");
-    Ok(config)
+    go_json::from_slice(text).context("invalid JSON")
 }
 
-/// Go matches JSON field names in any case.
-fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
-    let mut fields = object.as_object()?.iter();
-    fields.find_map(|(key, value)| key.eq_ignore_ascii_case(name).then_some(value))
-}
-
-fn text_field<'a>(object: &'a Value, name: &str) -> Option<&'a str> {
-    field(object, name)?.as_str().filter(|text| !text.is_empty())
-}
-
-fn decode(entry: &Value) -> Result<Credentials> {
-    let text = |name| text_field(entry, name).map(str::to_owned);
-    if let Some(token) = text("identitytoken") {
+fn decode(entry: &RawValue) -> Result<Credentials> {
+    let entry: AuthEntry = parse_json(entry.get().as_bytes())?;
+    let text = |field: String| Some(field).filter(|text| !text.is_empty());
+    if let Some(token) = text(entry.identitytoken) {
         return Ok(Credentials::IdentityToken(token));
     }
     // `auth` wins over `username` and `password`, as in the kubelet.
-    let from_auth = text("auth").map(|mut auth| {
+    let from_auth = text(entry.auth).map(|mut auth| {
         auth.retain(|c| !c.is_ascii_whitespace() && c != '=');
         let pair = String::from_utf8(STANDARD_NO_PAD.decode(auth).ok()?).ok()?;
         let (user, password) = pair.split_once(':')?;
         Some(Credentials::Basic(user.into(), password.into()))
     });
-    let from_fields =
-        text("username").map(|user| Credentials::Basic(user, text("password").unwrap_or_default()));
+    let from_fields = text(entry.username).map(|user| Credentials::Basic(user, entry.password));
     match (
         from_auth,
-        from_fields.or(text("registrytoken").map(Credentials::RegistryToken)),
+        from_fields.or(text(entry.registrytoken).map(Credentials::RegistryToken)),
     ) {
         (Some(Some(credentials)), _) | (_, Some(credentials)) => Ok(credentials),
         (Some(None), None) => Err(anyhow!("`auth` is not USER:PASSWORD in base64")),
@@ -211,7 +235,7 @@ fn glob_matches(glob: &str, host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 

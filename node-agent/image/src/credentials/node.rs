@@ -4,11 +4,11 @@
 use std::{io::ErrorKind, path::Path, process::Stdio, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
+use serde::Deserialize;
 use tokio::{io::AsyncWriteExt, process::Command};
 
-use super::{Credentials, Keyring, Scope, field, parse_json, text_field};
-use crate::{HostUser, UserFiles, reference::docker_hub};
+use super::{Credentials, DockerConfig, Keyring, Scope, parse_json};
+use crate::{HostUser, ImageStore, LoginSharing, reference::docker_hub};
 
 /// The timeout of a credential helper, which may be waiting for a passphrase that never comes.
 const HELPER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -21,17 +21,35 @@ pub struct Logins {
     pub problems: Vec<String>,
 }
 
-/// Reads the logins in `files` for a repository of the registry at `host`.
-pub async fn node_logins(files: &UserFiles, host: &str, repository: &str) -> Logins {
+/// The output of a credential helper.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct HelperOutput {
+    username: String,
+    secret: String,
+}
+
+/// Reads the user's logins that a pull may use for a repository of the registry at `host`. Also returns the
+/// rule that has selected them.
+pub async fn node_logins(store: &ImageStore, host: &str, repository: &str) -> (LoginSharing, Logins) {
+    let wanted = (host.to_owned(), repository.to_owned());
+    let select = move |store: &ImageStore| {
+        let sharing = store.login_sharing(&wanted.0, &wanted.1);
+        let mut files = store.inner.config.user_files.logins.clone();
+        files.retain(|file| sharing.allows(file));
+        (sharing, files)
+    };
+    let (sharing, files) = store.on_disk(select).await;
+    let user = store.inner.config.user_files.user;
     let mut logins = Logins::default();
-    for file in &files.logins {
-        if let Err(error) = read(file, files.user, host, repository, &mut logins.credentials).await {
+    for file in &files {
+        if let Err(error) = read(file, user, host, repository, &mut logins.credentials).await {
             let problem = format!("{}: {error:#}", file.display());
             tracing::warn!(problem, "cannot use a registry login");
             logins.problems.push(problem);
         }
     }
-    logins
+    (sharing, logins)
 }
 
 async fn read(
@@ -43,7 +61,7 @@ async fn read(
 ) -> Result<()> {
     let config = match tokio::fs::read(file).await {
         Ok(text) if text.trim_ascii().is_empty() => return Ok(()),
-        Ok(text) => parse_json(&text)?,
+        Ok(text) => DockerConfig::parse(&text)?,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         // A directory on the way is closed to this user, as is podman's of another user, or the home of
         // root. Its logins are not this user's.
@@ -63,17 +81,15 @@ async fn read(
 }
 
 /// The helper for a registry, and the name under which `docker login` has stored the credentials there.
-fn helper_for<'a>(config: &'a Value, host: &str, repository: &str) -> Option<(&'a str, String)> {
-    let entry = |section| {
-        let mut entries = field(config, section)?.as_object()?.iter();
-        entries.find(|(key, _)| Scope::parse(key).covers(host, repository))
-    };
-    let helper = match entry("credHelpers") {
-        Some((_, helper)) => helper.as_str().filter(|helper| !helper.is_empty())?,
-        None => text_field(config, "credsStore")?,
-    };
+fn helper_for<'a>(config: &'a DockerConfig, host: &str, repository: &str) -> Option<(&'a str, String)> {
+    let covers = |key: &str| Scope::parse(key).covers(host, repository);
+    let own = config.cred_helpers.iter().find(|(key, _)| covers(key));
+    let helper = own.map_or(config.creds_store.as_str(), |(_, helper)| helper.as_str());
+    if helper.is_empty() {
+        return None;
+    }
     let hub = docker_hub();
-    let server = match entry("auths") {
+    let server = match config.auths.iter().flatten().find(|(key, _)| covers(key)) {
         Some((key, _)) if !super::is_glob(key) => key.clone(),
         _ if host == hub.registry() => format!("https://{}/v1/", hub.resolve_registry()),
         _ => host.to_owned(),
@@ -122,12 +138,12 @@ async fn ask_helper(helper: &str, server: &str, user: Option<HostUser>) -> Resul
         );
         return Ok(None);
     }
-    let answer = parse_json(&output.stdout).context("parse its output")?;
-    let secret = text_field(&answer, "Secret").map(str::to_owned);
-    Ok(secret.map(|secret| match text_field(&answer, "Username") {
-        Some("<token>") => Credentials::IdentityToken(secret),
-        user => Credentials::Basic(user.unwrap_or_default().to_owned(), secret),
-    }))
+    let HelperOutput { username, secret } = parse_json(&output.stdout).context("parse its output")?;
+    Ok(match username.as_str() {
+        _ if secret.is_empty() => None,
+        "<token>" => Some(Credentials::IdentityToken(secret)),
+        _ => Some(Credentials::Basic(username, secret)),
+    })
 }
 
 #[cfg(test)]
@@ -154,6 +170,7 @@ mod tests {
             "credHelpers": {"a.test": "cloud", "plain.test": ""},
             "credsStore": "pass",
         });
+        let config = DockerConfig::parse(config.to_string().as_bytes()).unwrap();
         let helper = |host| helper_for(&config, host, "app");
         assert_eq!(helper("a.test"), Some(("cloud", "a.test".into())));
         assert_eq!(helper("b.test"), Some(("pass", "https://b.test".into())));

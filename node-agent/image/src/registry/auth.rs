@@ -7,7 +7,8 @@ use reqwest::{
     Method, Response, StatusCode, Url,
     header::{CONTENT_TYPE, HeaderValue, WWW_AUTHENTICATE},
 };
-use serde_json::Value;
+use serde::Deserialize;
+use skiff_formats::go_json;
 
 use super::http::{Http, RequestError};
 use crate::Credentials;
@@ -59,6 +60,13 @@ pub async fn answer(
     Ok(Some(header))
 }
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct TokenResponse {
+    token: String,
+    access_token: String,
+}
+
 struct TokenRequest {
     realm: Url,
     service: Option<String>,
@@ -100,13 +108,12 @@ impl TokenRequest {
             });
         }
         let body = http.read_body(response).await?;
-        let body: Value =
-            serde_json::from_slice(&body).context("the token service did not answer with JSON")?;
-        let mut tokens = ["token", "access_token"]
+        let body: TokenResponse =
+            go_json::from_slice(&body).context("the token service did not answer with JSON")?;
+        let token = [body.token, body.access_token]
             .into_iter()
-            .filter_map(|name| body[name].as_str());
-        let token = tokens.find(|token| !token.is_empty());
-        Ok(token.context("the token service returned no token")?.to_owned())
+            .find(|token| !token.is_empty());
+        Ok(token.context("the token service returned no token")?)
     }
 
     async fn get(&self, http: &Http, credentials: &Credentials) -> Result<Response, RequestError> {

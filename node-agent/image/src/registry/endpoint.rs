@@ -41,7 +41,7 @@ impl Location {
         );
         ensure!(
             !rest.contains('@'),
-            "credentials do not belong in the URL; use `docker login` or `podman login`"
+            "credentials do not belong in the URL; use a pull secret, or `skiff image login --lend`"
         );
         let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
         let is_plain = !rest.contains(['?', '#', '\\']) && !rest.contains(char::is_whitespace);

@@ -15,6 +15,8 @@ pub(crate) mod mock;
 mod outage_tests;
 #[cfg(test)]
 mod reader_tests;
+#[cfg(test)]
+mod reuse_tests;
 mod session;
 mod settings;
 #[cfg(test)]
@@ -25,6 +27,7 @@ mod turn_tests;
 
 use reqwest::StatusCode;
 use skiff_protocol::image::Access;
+use skiff_support::remedy;
 
 pub use self::{
     access::Answers,
@@ -41,7 +44,7 @@ use self::{
     tls::TlsFiles,
 };
 use crate::{
-    BlobKey, Credentials, Error, Image, ImageStore, Keyring, Progress, Reader, Reference,
+    BlobKey, Credentials, Error, Image, ImageStore, Keyring, LoginSharing, Progress, Reader, Reference,
     credentials::node_logins,
     fetch::LayerSource,
     index::Names,
@@ -111,7 +114,13 @@ impl Goal for DigestOnly {
         let failed = |error| puller.failed(FETCH_MANIFEST, error);
         let digest = match session.manifest_digest(name).await.map_err(failed)? {
             Some(digest) => digest,
-            None => manifest::sha256(&session.document("manifests", name).await.map_err(failed)?),
+            None => {
+                let bytes = session.document("manifests", name).await.map_err(failed)?;
+                // A web server may answer every path with its start page.
+                let checked = manifest::check_document(&bytes);
+                checked.map_err(|error| puller.pull.broken("read the manifest", error))?;
+                manifest::sha256(&bytes)
+            }
         };
         Ok((digest.clone(), vec![digest]))
     }
@@ -215,10 +224,11 @@ impl Pull<'_> {
         let host = canonical_host(&location.host);
         let repository = mirror.map_or(self.reference.repository(), |mirror| &mirror.repository);
         let scope = location.repository(repository);
-        let logins = node_logins(&config.user_files, &host, &scope).await;
+        let (sharing, logins) = node_logins(self.store, &host, &scope).await;
         let mut of_node = config.registries.logins.lookup(&host, &scope);
         of_node.extend(logins.credentials);
         let credentials = self.credentials(&host, &scope, of_node);
+        let could_borrow = sharing == LoginSharing::Nothing && credentials.len() == 1;
         let dirs = Vec::from_iter(
             config
                 .user_files
@@ -228,7 +238,7 @@ impl Pull<'_> {
         );
         let settings = config.registries.tls_of(&host);
         let read = move |_: &ImageStore| {
-            let files = TlsFiles::find(settings, &dirs);
+            let files = TlsFiles::find(settings, &dirs, sharing);
             let certificate = match &files.client {
                 // The connection reads the file again, and reports a failure. If that read succeeds, what the
                 // certificate was granted must not be recorded for the nodes that have none.
@@ -266,6 +276,13 @@ impl Pull<'_> {
                     .iter()
                     .map(|problem| format!("; cannot use the login in {problem}")),
             );
+            // The advice is the same with and without a login, so that it tells a tenant nothing.
+            if could_borrow {
+                let lend = remedy!("image login --lend {}", tries.source.host);
+                reason.push_str(&format!(
+                    "; a private image needs imagePullSecrets, or a login that is lent with {lend}"
+                ));
+            }
         }
         result
     }

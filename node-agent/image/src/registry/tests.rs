@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 
 use super::mock::{Request, Response, Server, serve};
 use crate::{
-    Config, Credentials, Error, Image, Keyring, Mirrors, Progress, Registries, TlsSettings, UserFiles,
+    Config, Credentials, Error, Image, Keyring, LoginSharing, Mirrors, Progress, Registries, TlsSettings,
+    UserFiles,
     testing::{self, Blobs, entry, layer},
 };
 
@@ -265,7 +266,10 @@ async fn an_identity_token_is_exchanged() {
         let is_right = request
             .body
             .starts_with("grant_type=refresh_token&refresh_token=a%2Bb&service=s");
-        Response::new(if is_right { 200 } else { 401 }, r#"{"access_token": "good"}"#)
+        Response::new(
+            if is_right { 200 } else { 401 },
+            r#"{"token": null, "Access_Token": "good"}"#,
+        )
     });
     let config = json!({"auths": {&server.host: {"auth": "MDAwOg==", "identitytoken": "a+b"}}});
     let mut keyring = Keyring::default();
@@ -445,6 +449,7 @@ async fn the_nodes_login_files_are_used_and_a_broken_one_is_named() {
     let config = Config {
         user_files: UserFiles {
             logins: logins.to_vec(),
+            sharing: LoginSharing::All,
             ..UserFiles::default()
         },
         ..Config::default()
@@ -458,6 +463,27 @@ async fn the_nodes_login_files_are_used_and_a_broken_one_is_named() {
     let login = json!({"auths": {&server.host: {"auth": LOGIN.replace("Basic ", "")}}});
     fs::write(&logins[2], login.to_string()).unwrap();
     pull().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_pod_pulls_with_a_personal_login_only_while_it_is_lent() {
+    let server = with_password();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let login = json!({"auths": {&server.host: {"auth": LOGIN.replace("Basic ", "")}}});
+    fs::write(&file, login.to_string()).unwrap();
+    let mut config = Config::default();
+    config.user_files.logins.push(file.path().into());
+    let (_dir, store) = testing::store(config);
+    let pull = async || {
+        let pulled = store.pull(&server.image(), &Credentials::Anonymous).await;
+        pulled.map(drop).map_err(message)
+    };
+    let scope = server.host.parse().unwrap();
+    assert_fails_with(pull().await, &["with no credentials", "image login --lend"]);
+    store.lend_login(&scope).unwrap();
+    pull().await.unwrap();
+    assert!(store.withdraw_login(&scope).unwrap());
+    assert_fails_with(pull().await, &["with no credentials"]);
 }
 
 #[tokio::test]
@@ -481,6 +507,7 @@ async fn an_insecure_registry_may_use_tls_and_gets_the_client_certificate() {
     let config = Config {
         user_files: UserFiles {
             certificate_dirs: vec![dir.path().into()],
+            sharing: LoginSharing::All,
             ..UserFiles::default()
         },
         ..Config::default()
@@ -497,6 +524,14 @@ async fn an_insecure_registry_may_use_tls_and_gets_the_client_certificate() {
     )
     .unwrap();
     pull().await.unwrap();
+    // A client certificate is a personal login too.
+    let mut for_pods = config.clone();
+    for_pods.user_files.sharing = LoginSharing::Nothing;
+    assert!(
+        pull_with(for_pods, &server.image(), &Keyring::default())
+            .await
+            .is_err()
+    );
 
     let settings = TlsSettings {
         client: Some((certificates.join("client.cert"), certificates.join("client.key"))),

@@ -11,6 +11,7 @@ use rustls::{
 use skiff_socket::tls::{Authorities, unverified_client};
 
 use super::{TlsSettings, endpoint::Endpoint};
+use crate::LoginSharing;
 
 /// The certificate files for one registry or mirror.
 #[derive(Clone)]
@@ -22,9 +23,10 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// Adds the files in the host's certificate directories to its settings. Blocks.
-    pub fn find(settings: TlsSettings, dirs: &[PathBuf]) -> Self {
-        let in_dirs = files(dirs, "cert").into_iter().next();
+    /// Adds the files in the host's certificate directories to its settings. A client certificate there is
+    /// a login, so `sharing` must allow it. Blocks.
+    pub fn find(settings: TlsSettings, dirs: &[PathBuf], sharing: LoginSharing) -> Self {
+        let in_dirs = files(dirs, "cert").into_iter().find(|file| sharing.allows(file));
         Self {
             authorities: settings.authority.into_iter().chain(files(dirs, "crt")).collect(),
             client: settings

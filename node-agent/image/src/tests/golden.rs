@@ -42,6 +42,10 @@ fn images_of_version_1_are_found_with_their_layers() {
     );
     let imported = store.find("localhost/imported:v1").unwrap().unwrap();
     assert_eq!(imported.layers, image.layers[..1]);
+    for name in [&imported.tags[0], &imported.digests[0]] {
+        assert!(matches!(imported.origin(name), Some(crate::Origin::Imported(_))));
+    }
+    assert_eq!(image.origin(PULLED), None);
 }
 
 #[test]

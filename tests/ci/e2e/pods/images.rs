@@ -15,7 +15,8 @@ skiff_tests::cases! {
         the_policy_never_uses_what_is_there,
         an_image_is_known_by_its_digest,
         a_private_registry_wants_the_pull_secrets_of_pod_or_account,
-        the_nodes_login_serves_pods_and_the_command,
+        a_personal_login_serves_the_command_and_pods_only_if_lent,
+        the_policy_always_prefers_the_registry_and_leaves_the_import_its_tag,
         an_image_with_odd_layers_and_volumes_runs;
 }
 
@@ -190,7 +191,7 @@ fn a_private_registry_wants_the_pull_secrets_of_pod_or_account(cluster: &Cluster
     same(found.as_str(), "good")
 }
 
-fn the_nodes_login_serves_pods_and_the_command(cluster: &Cluster) -> Result<()> {
+fn a_personal_login_serves_the_command_and_pods_only_if_lent(cluster: &Cluster) -> Result<()> {
     let registry = Registry::private()?;
     let ns = cluster.namespace()?;
     let host = registry.address();
@@ -220,12 +221,79 @@ fn the_nodes_login_serves_pods_and_the_command(cluster: &Cluster) -> Result<()> 
     fs::create_dir(&docker)?;
     let login = json!({"auths": {&host: {"username": "someone", "password": "secret"}}});
     fs::write(docker.join("config.json"), login.to_string())?;
-    let mut pod = shell_pod("p", &image, "echo let in");
-    pod["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
-    ns.apply(&[pod])?;
-    let output = ns.wait_succeeded("p");
+    // Root's own logins are the node's.
+    let must_lend = cluster.user() != User::Root;
+    let outcome = || {
+        let start = |name: &str| {
+            let mut pod = shell_pod(name, &image, "echo let in");
+            pod["spec"]["containers"][0]["imagePullPolicy"] = json!("Always");
+            ns.apply(&[pod])
+        };
+        if must_lend {
+            start("refused")?;
+            eventually("the refusal", || {
+                let advice = format!("image login --lend {host}");
+                has(
+                    &ns.kubectl("get events").succeeds()?,
+                    &["no credentials", &advice],
+                )
+            })?;
+            cluster.skiff(["image", "login", "--lend", &host]).succeeds()?;
+        }
+        start("p")?;
+        ns.wait_succeeded("p")
+    };
+    let output = outcome();
     fs::remove_file(docker.join("config.json"))?;
-    same(output?.as_str(), "let in\n")
+    let withdraw = || cluster.skiff(["image", "login", "--withdraw", &host]);
+    let withdrawn = withdraw().succeeds().is_ok();
+    same((output?.as_str(), withdrawn), ("let in\n", must_lend))?;
+    has(&withdraw().fails(1)?, &["no login is lent"])
+}
+
+fn the_policy_always_prefers_the_registry_and_leaves_the_import_its_tag(cluster: &Cluster) -> Result<()> {
+    let registry = Registry::private()?;
+    let ns = cluster.namespace()?;
+    let host = registry.address();
+    let login = format!("--docker-server={host} --docker-username=someone --docker-password=secret");
+    ns.kubectl(format!("create secret docker-registry login {login}"))
+        .succeeds()?;
+    let dir = tempfile::tempdir_in(cluster.home())?;
+    let base = concat!(env!("CARGO_MANIFEST_DIR"), "/../lib/hello-image.sh");
+    let script =
+        r#"bash "$0" . - && umoci config --image layout:v1 --config.env FROM=import && chmod -R a+rX ."#;
+    run(Command::new("bash").args(["-c", script, base]).current_dir(&dir))?.succeeds()?;
+    let [pushed, local, absent] = ["v1", "v2", "absent"].map(|tag| registry.reference(tag));
+    for (name, flag) in [(&pushed, ""), (&local, " --local"), (&absent, "")] {
+        let layout = dir.path().join("layout");
+        cluster
+            .skiff(format!("image import{flag} --name {name} {}", layout.display()))
+            .succeeds()?;
+    }
+    let runs = |name: &str, image: &str, policy: &str, expected: &str, event: &str| {
+        let mut pod = shell_pod(name, image, "echo ${FROM:-registry}");
+        pod["spec"]["containers"][0]["imagePullPolicy"] = json!(policy);
+        pod["spec"]["imagePullSecrets"] = json!([{"name": "login"}]);
+        ns.apply(&[pod])?;
+        same(ns.wait_succeeded(name)?.trim(), expected)?;
+        eventually("the event", || {
+            let events = format!("get events --field-selector involvedObject.name={name}");
+            has(&ns.kubectl(events).succeeds()?, &[event])
+        })
+    };
+    runs("pushed", &pushed, "Always", "registry", "ImportNotUsed")?;
+    runs("local", &local, "Always", "registry", "ImportNotUsed")?;
+    runs("absent", &absent, "Always", "import", "did not supply it")?;
+    runs("kept", &local, "IfNotPresent", "import", "already present")?;
+    drop(registry);
+    runs("down", &local, "Always", "import", "did not supply it")?;
+    ns.kubectl("delete pods --all").succeeds()?;
+    for name in [&pushed, &local, &absent] {
+        eventually("the removal", || {
+            cluster.skiff(["image", "remove", name]).succeeds()
+        })?;
+    }
+    Ok(())
 }
 
 /// Adds to the test image: a layer with directories, an empty layer twice, and a layer with files but no
