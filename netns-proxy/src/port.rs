@@ -110,7 +110,7 @@ impl Shared {
         match via {
             Via::HostAddress => self.dialer.origin(client.ip()).known_as(client),
             // The node namespace lets no pod forge its address, and the HTTP proxy has checked its clients.
-            Via::ClusterAddress | Via::OwnRoute | Via::ForeignRoute => Some(client),
+            Via::ClusterAddress | Via::OwnRoute | Via::ForeignRoute | Via::ForeignAuth => Some(client),
         }
     }
 

@@ -49,6 +49,6 @@ pub use self::{
 /// The API group.
 pub const GROUP: &str = "gateway.networking.k8s.io";
 /// The `controllerName` of the GatewayClasses that skiff serves.
-pub const CONTROLLER: &str = "skiff.dev/gateway";
+pub const CONTROLLER: &str = skiff_protocol::gateway::CONTROLLER;
 /// The GatewayClass that skiff creates.
 pub const BUILT_IN_CLASS: &str = "skiff";

@@ -1,5 +1,5 @@
 //! Evaluates NetworkPolicies for one connection, as the server must before it lets a client wake a Service,
-//! and to warn of a policy that would block DNS.
+//! and as `skiff why` does to find the policy that blocks the Ingress or DNS.
 //!
 //! Nodes instead compile the same policies into rules for the addresses of running pods
 //! (`node-agent/traffic/src/policy`). A test there compares the two evaluators on generated policies.
@@ -9,7 +9,10 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use skiff_formats::json::{get, int, list, text};
-use skiff_protocol::names::cluster_dns;
+use skiff_protocol::{
+    ingress::identity::{Identity, STAND_INS, StandIn},
+    names::cluster_dns,
+};
 
 use crate::selector::LabelSelector;
 
@@ -50,10 +53,58 @@ fn covers(entry: &Value, protocol: &str, port: i64, named_ports: &BTreeMap<Strin
         && get(entry, "port").is_none_or(|first| port_number(first, named_ports).is_some_and(is_in_range))
 }
 
-/// Returns whether `policy` keeps pods from querying cluster DNS over UDP, although the other `stored`
-/// policies of its namespace apply too. `system` is the namespace of cluster DNS, and an `ipBlock` names
-/// cluster DNS by any of `addresses`, the last of which is in the pod range.
-pub fn blocks_dns(policy: &Value, stored: &Scope, system: &Arc<Value>, addresses: &[IpAddr]) -> bool {
+/// The facts about a cluster that decide which rules admit the proxy of Ingresses and Gateways.
+pub struct ProxyFacts<'a> {
+    /// The Namespaces of the [`STAND_INS`] that exist. Others are ignored.
+    pub namespaces: &'a [Arc<Value>],
+    /// Whether the nodes serve the IngressClass of this name.
+    pub serves_class: &'a dyn Fn(&str) -> bool,
+    /// An address of the pod range, by which an `ipBlock` names the proxy.
+    pub in_pod_range: Option<IpAddr>,
+}
+
+impl ProxyFacts<'_> {
+    /// Returns whether the policies of `target` admit the proxy to a TCP port, as [`allows`] does for a pod.
+    pub fn admits(
+        &self,
+        identity: Identity,
+        target: &End<'_>,
+        port: i64,
+        named_ports: &BTreeMap<String, i64>,
+    ) -> bool {
+        let admits = |pod: Option<(&Scope, &Value)>| {
+            let address = self.in_pod_range;
+            allows(&End { address, pod }, target, port, named_ports)
+        };
+        let mut pods = STAND_INS
+            .iter()
+            .filter(|pod| pod.identity == identity && pod.class.is_none_or(self.serves_class));
+        admits(None)
+            || pods.any(|pod| {
+                let labels = Value::from_iter(pod.labels.iter().copied());
+                admits(Some((&self.scope_of(pod), &labels)))
+            })
+    }
+
+    /// Returns the namespace of a stand-in. It has no policies, because no egress rule applies to the proxy.
+    fn scope_of(&self, pod: &StandIn) -> Scope {
+        let mut all = self.namespaces.iter();
+        let labels = match all.find(|namespace| text(namespace, "metadata.name") == pod.namespace) {
+            Some(existing) => existing["metadata"]["labels"].clone(),
+            None => Value::from_iter(pod.assumed_namespace_labels()),
+        };
+        // Only a `namespaceSelector` can match a namespace without a name.
+        let name = if pod.class.is_none() { pod.namespace } else { "" };
+        Scope {
+            namespace: Arc::new(json!({"metadata": {"name": name, "labels": labels}})),
+            policies: Vec::new(),
+        }
+    }
+}
+
+/// Returns whether the policies of both ends let `client` query cluster DNS over UDP. `system` is the
+/// namespace of cluster DNS, and an `ipBlock` names cluster DNS by any of `addresses`.
+pub fn allows_dns(client: &End<'_>, system: &Scope, addresses: &[IpAddr]) -> bool {
     let port = i64::from(cluster_dns::PORT);
     let named = cluster_dns::PORTS
         .into_iter()
@@ -61,76 +112,14 @@ pub fn blocks_dns(policy: &Value, stored: &Scope, system: &Arc<Value>, addresses
     let named = named.map(|(name, _)| (name.to_owned(), port)).collect();
     let is_query = |entry: &Value| covers(entry, "UDP", port, &named);
     let (key, value) = cluster_dns::LABEL;
-    let resolver_labels = json!({key: value});
-    let no_labels = json!({});
-    let scope = |namespace: &Arc<Value>, policies: Vec<Arc<Value>>| Scope {
-        namespace: Arc::clone(namespace),
-        policies,
+    let labels = json!({key: value});
+    let resolver = |address| End {
+        address,
+        pod: Some((system, &labels)),
     };
-    let others = stored
-        .policies
-        .iter()
-        .filter(|other| text(other, "metadata.name") != text(policy, "metadata.name"))
-        .cloned();
-
-    // The pods of the policy are not known, so only a policy that selects all of them can make up for it.
-    let selector = &policy["spec"]["podSelector"];
-    let wider = others
-        .clone()
-        .filter(|other| other["spec"]["podSelector"] == *selector || selects_all(other));
-    let blocks_egress = |policies| {
-        let own = scope(&stored.namespace, policies);
-        let system = scope(system, Vec::new());
-        let client = End {
-            address: None,
-            pod: Some((&own, &no_labels)),
-        };
-        let mut addresses = addresses.iter().copied().map(Some).chain([None]);
-        !addresses.any(|address| {
-            let pod = Some((&system, &resolver_labels));
-            client.allows(EGRESS, &End { address, pod }, is_query)
-        })
-    };
-    let alone = for_all_pods(policy);
-    let together = wider
-        .map(|other| for_all_pods(&other))
-        .chain([Arc::clone(&alone)]);
-    if blocks_egress(vec![Arc::clone(&alone)]) && blocks_egress(together.collect()) {
-        return true;
-    }
-
-    // A policy beside cluster DNS must admit any pod of another namespace.
-    let blocks_ingress = |policies| {
-        let own = scope(system, policies);
-        let elsewhere = scope(&Arc::default(), Vec::new());
-        let resolver = End {
-            address: None,
-            pod: Some((&own, &resolver_labels)),
-        };
-        let client = End {
-            address: addresses.last().copied(),
-            pod: Some((&elsewhere, &no_labels)),
-        };
-        !resolver.allows(INGRESS, &client, is_query)
-    };
-    let written = Arc::new(policy.clone());
-    text(&stored.namespace, "metadata.name") == cluster_dns::NAMESPACE
-        && blocks_ingress(vec![Arc::clone(&written)])
-        && blocks_ingress(others.chain([written]).collect())
-}
-
-fn selects_all(policy: &Value) -> bool {
-    let selector = &policy["spec"]["podSelector"];
-    list(selector, "matchExpressions").is_empty()
-        && selector["matchLabels"]
-            .as_object()
-            .is_none_or(serde_json::Map::is_empty)
-}
-
-/// Returns a policy with the same egress rules that selects every pod.
-fn for_all_pods(policy: &Value) -> Arc<Value> {
-    let spec = &policy["spec"];
-    Arc::new(json!({"spec": {"policyTypes": spec["policyTypes"], "egress": spec["egress"]}}))
+    let mut addresses = addresses.iter().copied().map(Some).chain([None]);
+    addresses.any(|address| client.allows(EGRESS, &resolver(address), is_query))
+        && resolver(None).allows(INGRESS, client, is_query)
 }
 
 /// Returns the number of a port that is given by its number or its name.

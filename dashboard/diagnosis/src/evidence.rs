@@ -115,6 +115,26 @@ impl<'a> Evidence<'a> {
             .collect()
     }
 
+    /// Finds objects like [`Self::find`], but records no gap if the user may not read them. That suits the
+    /// objects of other namespaces, which a tenant could not change either.
+    pub fn find_if_permitted(
+        &self,
+        (group, kind): (&str, &str),
+        namespace: &str,
+        wanted: impl Fn(&Value) -> bool,
+    ) -> Vec<Subject> {
+        let kinds = self.read("discovery", self.cache.kinds()).unwrap_or_default();
+        let is_forbidden = kinds.get(group, kind).is_some_and(|kind| {
+            let path = kind.resource.collection(self.widen(namespace));
+            let failure = self.cache.collection(&path, "", JSON).failure;
+            matches!(failure, Some(Failure::Forbidden(_)))
+        });
+        if is_forbidden {
+            return Vec::new();
+        }
+        self.find((group, kind), namespace, wanted)
+    }
+
     fn group(
         &self,
         resource: &Resource,

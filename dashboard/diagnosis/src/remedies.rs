@@ -131,6 +131,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("InvalidAnnotation", Followed(Warn), "Correct or remove the annotation."),
     ("SecretNotFound InvalidCertificate CertificateMismatch InvalidSecret", Followed(Bad), "Create the Secret in namespace {namespace}. A certificate must cover the hosts: see `kubectl create secret tls`."),
     ("RouteConflict CertificateConflict", Followed(Bad), "Give the host and path to one Ingress only. The oldest keeps them."),
+    ("UnusableAuthServer", Followed(Bad), "Do what the message says, or give auth-url a server that docs/reference/ingress-annotations.md permits."),
     ("InvalidPath TooLarge UnsupportedBackend UnusableExternalName", Followed(Bad), "Change the rule to one that docs/reference/ingress.md describes."),
     ("RouteErrors", Restated, "Check the Service's pods and their logs."),
     ("BackendNotFound", Restated, "Create the Service, or name an existing one and one of its ports in the route's backendRefs."),

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A route can name any number of namespaces, and each costs watches.
-const MAX_NAMESPACES: usize = 16;
+pub const MAX_NAMESPACES: usize = 16;
 
 type GroupKind = (&'static str, &'static str);
 const POD: GroupKind = ("", "Pod");

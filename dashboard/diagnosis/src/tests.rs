@@ -23,7 +23,12 @@ pub(super) async fn diagnose_target(
 ) -> Vec<String> {
     let group = |name, version, kinds: &[&str]| {
         let entry = |kind: &&str| {
-            json!({"resource": kind.to_lowercase() + "s", "responseKind": {"kind": kind}, "verbs": ["watch"],
+            let plural = match *kind {
+                "Ingress" => "ingresses".to_owned(),
+                "NetworkPolicy" => "networkpolicies".to_owned(),
+                _ => kind.to_lowercase() + "s",
+            };
+            json!({"resource": plural, "responseKind": {"kind": kind}, "verbs": ["watch"],
             "scope": if *kind == "Namespace" { "Cluster" } else { "Namespaced" }})
         };
         json!({"metadata": {"name": name}, "versions": [{"version": version, "resources": Value::from_iter(kinds.iter().map(entry))}]})
@@ -39,11 +44,18 @@ pub(super) async fn diagnose_target(
             "PersistentVolumeClaim"
         ]
     )]);
+    // Only the tests of policies have answers for these kinds.
+    let has_policies = answers["networkpolicies"].is_array();
+    let [networking, gateway_api]: [&[&str]; 2] = match has_policies {
+        true => [&["NetworkPolicy", "Ingress"], &["HTTPRoute"]],
+        false => [&[], &["Gateway"]],
+    };
     answers["apis"] = json!([
+        group("networking.k8s.io", "v1", networking),
         group("batch", "v1", &["Job"]),
         group("policy", "v1", &["PodDisruptionBudget"]),
         group("a.test", "v1", &["Widget"]),
-        group("gateway.networking.k8s.io", "v1", &["Gateway"]),
+        group("gateway.networking.k8s.io", "v1", gateway_api),
         group("apps", "v1", &["Deployment"]),
         group("autoscaling", "v2", &["HorizontalPodAutoscaler"])
     ]);

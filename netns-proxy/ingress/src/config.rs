@@ -9,7 +9,7 @@ use std::{
 };
 
 use ipnet::IpNet;
-use skiff_netns_proxy::remote::Connection;
+use skiff_netns_proxy::{hold::Via, remote::Connection};
 use skiff_socket::budget::{Budget, DESCRIPTORS};
 
 /// Limit on the header section of a request or response, with its first line.
@@ -30,6 +30,13 @@ pub trait Connector: Send + Sync + 'static {
     /// error is a shortage on a node.
     async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection>;
 
+    /// Returns the generation of the connections to `backend` that may be used again, or `None` if a new one
+    /// must be opened. A pooled connection outlives the check that admitted it, so this is asked for every
+    /// request.
+    fn generation(&self, _backend: SocketAddr, _reach: Reach) -> Option<u32> {
+        Some(0)
+    }
+
     /// Whether the source address of a client is forged. Its connection is then reset before any access rule
     /// sees that address.
     fn is_forged(&self, _client: IpAddr) -> bool {
@@ -37,16 +44,26 @@ pub trait Connector: Send + Sync + 'static {
     }
 }
 
-/// The right by which a route uses a backend.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The right by which a route uses a backend. Network policies tell these apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Reach {
-    /// The backend's owner has opened it to the proxy.
+    /// The backend's owner has named it, or has granted the reference.
     #[default]
     Own,
-    /// Someone other than the backend's owner has named it, so its network policies apply.
+    /// Someone else has named it as a backend.
     Foreign,
-    /// The backend's address comes from a tenant's URL, and must not be inside the cluster.
-    Outside,
+    /// Someone else has named it as an authentication server.
+    ForeignAuth,
+}
+
+impl From<Reach> for Via {
+    fn from(reach: Reach) -> Self {
+        match reach {
+            Reach::Own => Self::OwnRoute,
+            Reach::Foreign => Self::ForeignRoute,
+            Reach::ForeignAuth => Self::ForeignAuth,
+        }
+    }
 }
 
 /// Answers pending ACME HTTP-01 challenges.

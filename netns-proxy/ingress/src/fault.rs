@@ -27,7 +27,7 @@ pub enum Fault {
         "the backend refused the connection; check that it listens on the target port, and not only on loopback"
     )]
     Refused,
-    #[error("the connection is not permitted, by a NetworkPolicy or because of the backend's address")]
+    #[error("a NetworkPolicy does not admit the proxy to the backend; `skiff why` prints the rule to add")]
     Denied,
     #[error("the backend or its node cannot be reached")]
     Unreachable,
@@ -72,6 +72,10 @@ pub trait FaultSink: Send + Sync + 'static {
     /// Reports that `route` failed to use `service`, which is `namespace/name`. Runs on a proxy thread, and
     /// must not block. Each fault of a route and Service is reported once in five minutes.
     fn report(&self, route: &Route, service: &str, fault: Fault);
+
+    /// Reports in the same way that the authentication server of `route` gave no answer, so that the client
+    /// got 500.
+    fn report_auth_server(&self, route: &Route, fault: Fault);
 }
 
 impl Fault {

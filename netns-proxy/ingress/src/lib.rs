@@ -54,7 +54,6 @@ use tracing::warn;
 
 use self::{
     access_log::AccessLog,
-    backend::OutsideResolver,
     buffer::Disk,
     front::{Admission, Memory, Servers},
     report::RouteLabels,
@@ -62,7 +61,6 @@ use self::{
     routing::{HostMatching, Ports, Registry},
 };
 pub use self::{
-    backend::is_permitted_outside,
     config::{Challenges, Config, Connector, DiskFloor, DiskSpace, Reach, Timeouts},
     fault::{Fault, FaultSink},
     front::Server,
@@ -90,7 +88,6 @@ struct Shared {
     servers: Servers,
     challenges: OnceLock<Arc<dyn Challenges>>,
     faults: OnceLock<Arc<dyn FaultSink>>,
-    outside: OutsideResolver,
     rate_limiter: RateLimiter,
     access_log: Option<AccessLog>,
     unrouted: AtomicU64,
@@ -121,7 +118,6 @@ impl Proxy {
             servers: Servers::default(),
             challenges: OnceLock::new(),
             faults: OnceLock::new(),
-            outside: OutsideResolver::default(),
             rate_limiter: RateLimiter::default(),
             unrouted: AtomicU64::new(0),
             shed: ShedCounter::new(
@@ -154,15 +150,12 @@ impl Proxy {
     /// Adds or replaces a backend group, and touches no table. Backends that stay keep their pooled
     /// connections.
     pub fn set_backends(&self, name: &str, backends: BackendGroup) {
-        self.0.registry.lock().set_backends(name, &backends, Reach::Own);
+        self.set_backends_with(name, backends, Reach::Own);
     }
 
-    /// Adds or replaces a backend group as [`Self::set_backends`] does, but with [`Reach::Foreign`].
-    pub fn set_foreign_backends(&self, name: &str, backends: BackendGroup) {
-        self.0
-            .registry
-            .lock()
-            .set_backends(name, &backends, Reach::Foreign);
+    /// Adds or replaces a backend group as [`Self::set_backends`] does, but with any [`Reach`].
+    pub fn set_backends_with(&self, name: &str, backends: BackendGroup, reach: Reach) {
+        self.0.registry.lock().set_backends(name, &backends, reach);
     }
 
     /// Removes a backend group. Its routes answer 503.

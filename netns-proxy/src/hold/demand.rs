@@ -1,6 +1,6 @@
 //! Asks for a backend on behalf of held clients.
 
-use std::{collections::HashMap, net::IpAddr, time::Duration};
+use std::{collections::HashMap, net::SocketAddr, time::Duration};
 
 use skiff_support::Backoff;
 use tokio::{
@@ -25,8 +25,9 @@ pub struct Demand {
     pub service: String,
     /// The Service's port.
     pub port: u16,
-    /// The source address that NetworkPolicies see, or `None` if they do not apply.
-    pub client: Option<IpAddr>,
+    /// The client that a [`Dialer`](crate::Dialer) would see, or `None` if NetworkPolicies do not apply. The
+    /// port of a real client is left out.
+    pub client: Option<SocketAddr>,
     pub(super) reply: oneshot::Sender<Verdict>,
 }
 
@@ -49,7 +50,7 @@ impl Demand {
 }
 
 /// The port and the client of a demand.
-pub(super) type Key = (u16, Option<IpAddr>);
+pub(super) type Key = (u16, Option<SocketAddr>);
 
 /// The receiver of the error with which a verdict ends a hold.
 pub(super) type Refusal = watch::Receiver<Option<HoldError>>;

@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 pub use self::{
     demand::{Demand, Verdict},
     gate::{Gate, Settings},
-    visit::{FOREIGN_CLIENT, HoldError, INGRESS_CLIENT, Next, Via, Visit},
+    visit::{AUTH_CLIENT, FOREIGN_CLIENT, HoldError, INGRESS_CLIENT, Next, Via, Visit},
 };
 use crate::{Proxy, exposition::Exposition, netns::Namespace, share::SlotLimiter, succession::Phase};
 

@@ -39,11 +39,12 @@ const ENDS: [&str; 2] = ["held/any/writer", "held/any/reader"];
 const USED: &str = "used ";
 /// The name of each [`Via`] in messages. It is indexed by the variant, so the order is that of the
 /// declaration.
-const PATHS: [(Via, &str); 4] = [
+const PATHS: [(Via, &str); 5] = [
     (Via::ClusterAddress, "cluster"),
     (Via::HostAddress, "host"),
     (Via::OwnRoute, "own"),
     (Via::ForeignRoute, "foreign"),
+    (Via::ForeignAuth, "auth"),
 ];
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);

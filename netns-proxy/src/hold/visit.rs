@@ -25,6 +25,8 @@ use crate::{
 
 /// The client that a [`Dialer`](crate::Dialer) sees for [`Via::OwnRoute`]. No real client has port 0.
 pub const INGRESS_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+/// The client that a [`Dialer`](crate::Dialer) sees for [`Via::ForeignAuth`].
+pub const AUTH_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2)), 0);
 /// The client that a [`Dialer`](crate::Dialer) sees for [`Via::ForeignRoute`].
 pub const FOREIGN_CLIENT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
 
@@ -46,10 +48,25 @@ pub enum Via {
     ClusterAddress,
     /// A node port or an external address.
     HostAddress,
-    /// A route to which the backend's NetworkPolicies do not apply.
+    /// A route that the backend's namespace has written or granted.
     OwnRoute,
-    /// A route of another namespace, to which the backend's NetworkPolicies apply.
+    /// A route of another namespace.
     ForeignRoute,
+    /// The authentication of a route of another namespace.
+    ForeignAuth,
+}
+
+impl Via {
+    /// Returns the client that stands for all clients of a route, or `None` if this path keeps their
+    /// addresses.
+    pub fn route_client(self) -> Option<SocketAddr> {
+        match self {
+            Self::ClusterAddress | Self::HostAddress => None,
+            Self::OwnRoute => Some(INGRESS_CLIENT),
+            Self::ForeignRoute => Some(FOREIGN_CLIENT),
+            Self::ForeignAuth => Some(AUTH_CLIENT),
+        }
+    }
 }
 
 /// The step after a wait.
@@ -324,15 +341,9 @@ impl Visit {
     }
 
     fn demand(&self) -> Key {
-        let client = match self.via {
-            Via::OwnRoute => None,
-            Via::ForeignRoute => Some(FOREIGN_CLIENT.ip()),
-            // Clients on the node always reach its pods.
-            Via::ClusterAddress | Via::HostAddress => {
-                Some(self.client).filter(|client| !client.is_loopback())
-            }
-        };
-        (self.port, client)
+        // Clients on the node always reach its pods.
+        let direct = (!self.client.is_loopback()).then_some(SocketAddr::new(self.client, 0));
+        (self.port, self.via.route_client().or(direct))
     }
 }
 

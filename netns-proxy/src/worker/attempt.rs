@@ -9,7 +9,7 @@ use tracing::debug;
 use crate::{
     accept::is_local_failure,
     balance::Requester,
-    hold::{FOREIGN_CLIENT, INGRESS_CLIENT, Via, Visit},
+    hold::{Via, Visit},
     metrics::add,
     port::{ConnectionGuard, Shared},
     predial::ClientKey,
@@ -83,10 +83,9 @@ impl Attempt {
     pub fn via(port: Arc<Shared>, client: Client, from: SocketAddr, via: Via) -> Self {
         let known_as = port.identify(from, via);
         let visit = known_as.and_then(|known_as| port.visit(from.ip(), known_as.ip(), via));
-        let (from, known_as) = match via {
-            Via::OwnRoute => (INGRESS_CLIENT, INGRESS_CLIENT),
-            Via::ForeignRoute => (FOREIGN_CLIENT, FOREIGN_CLIENT),
-            Via::ClusterAddress | Via::HostAddress => (from, known_as.unwrap_or(from)),
+        let (from, known_as) = match via.route_client() {
+            Some(route) => (route, route),
+            None => (from, known_as.unwrap_or(from)),
         };
         Self {
             port,

@@ -126,7 +126,7 @@ async fn a_hold_ends_with_a_verdict_its_client_or_its_timeout() -> Result<()> {
     let predialer = web.proxy.predialer();
     let to = web.to;
     let pod = tokio::spawn(async move { predialer.cluster_address((CLIENT, 5000).into(), to).await });
-    assert_eq!(web.demand().await?.client, Some(CLIENT));
+    assert_eq!(web.demand().await?.client, Some((CLIENT, 0).into()));
     let client = TcpStream::connect(to).await?;
     web.holds(2).await?;
     pod.abort();

@@ -227,6 +227,8 @@ pub struct PodNetwork {
     peer_network: peer_network::PeerNetwork,
     /// The policy rules, shared with the relays of outbound connections.
     rules: policy::Shared,
+    /// Is notified when `rules` have been replaced.
+    rules_changed: tokio::sync::Notify,
     rules_file: RulesFile,
     translation: Option<Arc<Translation>>,
     /// Whether the kernel has the rules of `kept_clients`.
@@ -321,6 +323,7 @@ impl PodNetwork {
             peer_network: peer_network::PeerNetwork::new(is_world_routed),
             egress: tokio::sync::Mutex::new(Some(egress)),
             rules,
+            rules_changed: tokio::sync::Notify::new(),
             rules_file,
             translation,
             keeps_clients: kept_clients.is_ok(),
@@ -527,6 +530,7 @@ impl PodNetwork {
         let rules = Arc::new(rules);
         self.enforce(&rules).await?;
         *self.rules.write() = Arc::clone(&rules);
+        self.rules_changed.notify_waiters();
         self.rules_file
             .save(&rules)
             .map_err(Error::of("write the rules of network policies"))
@@ -552,6 +556,17 @@ impl PodNetwork {
     /// itself may always reach its pods.
     pub fn allows(&self, flow: policy::Flow) -> bool {
         self.node_address.all().any(|own| own == flow.from) || policy::allows(&self.rules.read(), flow)
+    }
+
+    /// Returns once the rules do not [allow](Self::allows) a flow. Cancel-safe.
+    pub async fn denied(&self, flow: policy::Flow) {
+        loop {
+            let changed = self.rules_changed.notified();
+            if !self.allows(flow) {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Whether an address is one of this node's range, of a pod or not.

@@ -80,8 +80,8 @@ pub struct PodRules {
 
 /// The rules of the pods of this node that have any, by address; by both where a pod has two.
 ///
-/// An entry with an address of the Service range stands for cluster DNS. Without it, as in the rules that
-/// 0.4.0 saved, no rule applies to queries.
+/// An entry with an address of the Service range stands for cluster DNS. Without it, no rule applies to
+/// queries.
 pub type Rules = BTreeMap<IpAddr, PodRules>;
 
 /// Rules that can be replaced while others read them.

@@ -54,11 +54,11 @@ pub(crate) async fn run(
                 let _ = proxy_up.send(Some(outputs));
                 ingress::start(
                     Arc::clone(&context),
-                    Arc::clone(&dialer),
+                    dialer,
                     Arc::clone(&services),
                     Arc::clone(&ingress),
                 );
-                gateway::start(&context, dialer, services, &ingress);
+                gateway::start(&context, services, &ingress);
                 let network = context.network().await;
                 context.tasks.spawn(async move {
                     network.pods_attached().await;

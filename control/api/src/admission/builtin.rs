@@ -100,7 +100,6 @@ fn mutate_additions(attributes: &Attributes<'_>, object: &mut Value) -> Result<(
     super::keys::discard_forbidden(attributes, object);
     super::volume_labels::keep(attributes, object);
     super::sleep::mutate(attributes, object);
-    super::cluster_dns::keep_switch(attributes, object);
     if attributes.updates("secrets") {
         account_token::fill(storage, object)?;
     }
@@ -186,7 +185,6 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
     super::virtual_ip::check(attributes, object)?;
     // A write of the status can change annotations too.
     super::keys::check(attributes, object)?;
-    super::cluster_dns::check_switch(attributes, object)?;
     super::volume_source::check(attributes, object)?;
     let sleep_warnings = super::sleep::check(attributes, object)?;
     let mut warnings = super::gaps::check(attributes, object)?;
@@ -195,7 +193,6 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
         warnings.extend(super::volumes::alias_warning(storage, resource, object));
         warnings.extend(super::volume_settings::check(attributes, object)?);
         warnings.extend(super::rootless::warnings(attributes, object));
-        warnings.extend(super::cluster_dns::warning(attributes, object));
         warnings.extend(sleep_warnings);
     }
     Ok(warnings)

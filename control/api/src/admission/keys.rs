@@ -141,11 +141,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
     (OutOfReach("ingressclasses"), &["skiff.dev/class-aliases"]),
     (
         OutOfReach("namespaces"),
-        &[
-            "skiff.dev/pod-ranges",
-            "skiff.dev/policies-cover-dns",
-            "skiff.dev/restores",
-        ],
+        &["skiff.dev/pod-ranges", "skiff.dev/restores"],
     ),
     (
         OutOfReach("nodes"),

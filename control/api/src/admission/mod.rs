@@ -6,7 +6,6 @@ pub(crate) mod account_token;
 mod attributes;
 mod builtin;
 pub(crate) mod certificate;
-mod cluster_dns;
 mod default_class;
 mod device;
 mod escalation;

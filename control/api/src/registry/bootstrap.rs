@@ -9,7 +9,7 @@ use std::{
 
 use serde_json::{Value, json};
 use skiff_auth::User;
-use skiff_protocol::names::{cluster_dns, endpoint_slice::SERVICE_NAME};
+use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 use skiff_resources::Part;
 use skiff_store::{Compare, Op, Txn};
 use skiff_support::Backoff;
@@ -39,7 +39,7 @@ pub(crate) async fn run(registry: &Registry, advertise: SocketAddr) {
 
 async fn everything(registry: &Registry, advertise: SocketAddr) -> Result<(), Status> {
     registry.fresh(None).await?;
-    let namespaces = NAMESPACES.into_iter().map(|name| namespace(registry, name));
+    let namespaces = NAMESPACES.into_iter().map(namespace);
     ensure_all(registry, namespaces.collect()).await?;
     let mut rest = skiff_auth::bootstrap::objects();
     rest.extend(priority_classes());
@@ -47,14 +47,8 @@ async fn everything(registry: &Registry, advertise: SocketAddr) -> Result<(), St
     ensure_service(registry, advertise).await
 }
 
-/// Returns a namespace of a new cluster. An existing one is never changed, so an older cluster's policies go
-/// on exempting DNS.
-fn namespace(registry: &Registry, name: &str) -> Value {
-    let mut namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-    if name == cluster_dns::NAMESPACE && registry.profile().has_additions {
-        namespace["metadata"]["annotations"] = json!({ (cluster_dns::POLICY_ANNOTATION): "true" });
-    }
-    namespace
+fn namespace(name: &str) -> Value {
+    json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}})
 }
 
 fn priority_classes() -> Vec<Value> {

@@ -6,9 +6,13 @@ use std::{net::IpAddr, sync::Arc};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use skiff_formats::json::{entries, flag, list, text};
-use skiff_protocol::sleep::{Settings, Verdict};
+use skiff_protocol::{
+    ingress::identity::{Identity, STAND_INS},
+    sleep::{Settings, Verdict},
+};
 use skiff_resources::{
-    network_policy::{self, End, Scope},
+    kinds::ingress::{Class, is_built_in},
+    network_policy::{self, End, ProxyFacts, Scope},
     selector::LabelSelector,
 };
 use skiff_sleep_plan::{PodSample, Record};
@@ -40,7 +44,10 @@ pub(super) fn objection(
     let port = list(service, "spec.ports")
         .iter()
         .find(|port| port["port"] == client.port);
-    let Some(port) = port.filter(|_| !monitors.has_client(client.address, None)) else {
+    let proxy = Identity::at(client.address);
+    // The proxy has already left out the monitors among its own clients.
+    let is_monitor = proxy.is_none() && monitors.has_client(client.address, None);
+    let Some(port) = port.filter(|_| !is_monitor) else {
         return Ok(Some(Verdict::Denied));
     };
     if monitors.namespaces.is_empty() && storage.store().count(&policy_prefix(None)) == 0 {
@@ -52,6 +59,10 @@ pub(super) fn objection(
         || running_pods(storage, service),
         |record| Ok(record.pods.clone()),
     )?;
+    if let Some(identity) = proxy {
+        let is_admitted = samples.is_empty() || admits_proxy(storage, identity, &scope, &samples, port)?;
+        return Ok((!is_admitted).then_some(Verdict::Denied));
+    }
     let is_allowed = |pod: Option<Arc<Value>>| {
         let namespace = pod.as_deref().map(meta::namespace);
         let client_scope = namespace.map(|name| read_scope(storage, name)).transpose()?;
@@ -90,6 +101,37 @@ pub(super) fn objection(
         (true, true) => Some(Verdict::Hold),
         (false, _) => Some(Verdict::Denied),
     })
+}
+
+/// Returns whether the proxy of Ingresses and Gateways may connect to the Service port `port` of any sample.
+fn admits_proxy(
+    storage: &Storage,
+    identity: Identity,
+    scope: &Scope,
+    samples: &[PodSample],
+    port: &Value,
+) -> Result<bool, Status> {
+    let mut namespaces = Vec::new();
+    for pod in &STAND_INS {
+        namespaces.extend(storage.try_peek("", "namespaces", "", pod.namespace)?);
+    }
+    let resource = storage.any_version("networking.k8s.io", "ingressclasses");
+    let (_, classes) = storage.all(resource.ok_or_else(Status::no_such_path)?, "")?;
+    let classes = Vec::from_iter(classes.iter().map(|class| Class::of(class)));
+    Ok(samples.iter().any(|sample| {
+        let facts = ProxyFacts {
+            namespaces: &namespaces,
+            serves_class: &|name| is_built_in(Some(name), &classes),
+            in_pod_range: sample.addresses.iter().copied().find(IpAddr::is_ipv4),
+        };
+        let labels = json!(sample.labels);
+        let target = End {
+            address: None,
+            pod: Some((scope, &labels)),
+        };
+        network_policy::port_number(&port["targetPort"], &sample.ports)
+            .is_some_and(|number| facts.admits(identity, &target, number, &sample.ports))
+    }))
 }
 
 fn running_pods(storage: &Storage, service: &Value) -> Result<Vec<PodSample>, Status> {

@@ -22,6 +22,8 @@ pub const MARKER_SERVICE: (&str, &str) = ("kube-system", "skiff-gateway");
 /// Annotation of the Service that holds a Gateway's address: the generation of the Gateway that it was made
 /// for.
 pub const SERVICE_ANNOTATION: &str = "skiff.dev/gateway-generation";
+/// The `controllerName` of the GatewayClasses that skiff serves.
+pub const CONTROLLER: &str = "skiff.dev/gateway";
 /// Annotation of a Node: its [`Report`], as JSON.
 pub const REPORT_ANNOTATION: &str = "skiff.dev/gateway";
 

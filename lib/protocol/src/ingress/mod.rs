@@ -7,6 +7,7 @@ pub mod annotations;
 pub mod challenges;
 pub mod claims;
 pub mod class;
+pub mod identity;
 pub mod nginx;
 pub mod secret_changes;
 pub mod traefik;

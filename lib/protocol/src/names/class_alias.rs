@@ -7,11 +7,13 @@ pub const ANNOTATION: &str = "skiff.dev/class-aliases";
 pub const STORAGE: [&str; 2] = ["standard", "local-path"];
 /// The alias of an IngressClass that also gets the defaults of ingress-nginx.
 pub const NGINX: &str = "nginx";
+/// The alias of an IngressClass that k3s has.
+pub const TRAEFIK: &str = "traefik";
 /// The aliases of the IngressClass, each with the values of `spec.controller` of the controllers that go by
 /// that name.
 pub const INGRESS: [(&str, &[&str]); 2] = [
     (NGINX, &["k8s.io/ingress-nginx", "nginx.org/ingress-controller"]),
-    ("traefik", &["traefik.io/ingress-controller"]),
+    (TRAEFIK, &["traefik.io/ingress-controller"]),
 ];
 
 /// Whether this value of [`ANNOTATION`] turns the aliases on.

@@ -1,8 +1,8 @@
-//! The pod that cluster DNS is to NetworkPolicies, and the switch that makes them apply to it.
+//! The pod that cluster DNS is to NetworkPolicies, and the names that it gives to Services.
 //!
 //! Source: the Deployment `coredns` in `cluster/addons/dns/coredns` of Kubernetes.
 
-/// The namespace of the pod and of [`SERVICE`]. The Namespace has [`POLICY_ANNOTATION`].
+/// The namespace of the pod and of [`SERVICE`].
 pub const NAMESPACE: &str = "kube-system";
 /// The Service that has the address of cluster DNS.
 pub const SERVICE: &str = "kube-dns";
@@ -13,11 +13,17 @@ pub const PORT: u16 = 53;
 /// The name and the protocol of each port.
 pub const PORTS: [(&str, &str); 2] = [("dns", "UDP"), ("dns-tcp", "TCP")];
 
-/// Annotation of [`NAMESPACE`]: whether NetworkPolicies apply to cluster DNS. Clusters that 0.4.0 or an
-/// earlier release created lack it.
-pub const POLICY_ANNOTATION: &str = "skiff.dev/policies-cover-dns";
-
-/// Whether NetworkPolicies apply to cluster DNS, given the value of [`POLICY_ANNOTATION`].
-pub fn is_covered(annotation: Option<&str>) -> bool {
-    annotation == Some("true")
+/// Returns `namespace/name` of the Service that `host` may name for a client in `namespace`, and whether it
+/// can mean nothing else: `name.namespace` could also be a public domain.
+pub fn service_of(host: &str, namespace: &str, cluster_domain: &str) -> Option<(String, bool)> {
+    let labels: Vec<_> = host.trim_end_matches('.').splitn(4, '.').collect();
+    let (name, namespace, is_certain) = match labels[..] {
+        [name, namespace, "svc"] => (name, namespace, true),
+        [name, namespace, "svc", domain] if domain == cluster_domain => (name, namespace, true),
+        _ if host.ends_with('.') => return None,
+        [name, namespace] => (name, namespace, false),
+        [name] => (name, namespace, false),
+        _ => return None,
+    };
+    Some((format!("{namespace}/{name}"), is_certain))
 }

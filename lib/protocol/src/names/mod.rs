@@ -52,7 +52,6 @@ mod tests {
             (pki::NODE_KEY, "skiff.dev/key"),
             (pki::AUTHORITIES, "skiff.dev/authorities"),
             (pki::AUTHORITY, "skiff.dev/authority"),
-            (cluster_dns::POLICY_ANNOTATION, "skiff.dev/policies-cover-dns"),
             (pod_ranges::NAMESPACE, "kube-system"),
             (pod_ranges::ANNOTATION, "skiff.dev/pod-ranges"),
             (topology::ZONE, "topology.kubernetes.io/zone"),

@@ -49,7 +49,8 @@ pub struct Demand {
     pub name: String,
     /// The Service's TCP port.
     pub port: u16,
-    /// The source address that NetworkPolicies would see, or `None` on a path to which they do not apply.
+    /// The source address that NetworkPolicies would see, or `None` on a path to which they do not apply. A
+    /// route has the address of its [`Identity`](crate::ingress::identity::Identity).
     pub client: Option<IpAddr>,
 }
 

@@ -162,7 +162,11 @@ impl Call<'_> {
                 continue;
             };
             let deadline = self.limit.map(|limit| started + limit);
+            let reach = self.group.reach();
+            let generation = self.connector.generation(lease.address(), reach);
             let key = Key {
+                reach,
+                generation: generation.unwrap_or_default(),
                 group: Arc::as_ptr(self.group).addr(),
                 epoch: self.group.epoch(),
                 backend: lease.address(),
@@ -173,7 +177,7 @@ impl Call<'_> {
             }
             // A resend takes a new connection: pooled ones tend to go stale together.
             let pooled = match resends {
-                0 => self.pool.take(key, self.http2, now),
+                0 if generation.is_some() => self.pool.take(key, self.http2, now),
                 _ => None,
             };
             let is_reused = pooled.is_some();

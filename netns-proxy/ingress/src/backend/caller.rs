@@ -4,11 +4,11 @@
 use std::{io, net::IpAddr};
 
 use http::{HeaderMap, HeaderValue, header::USER_AGENT};
-use skiff_netns_proxy::hold::{HoldError, Next, Via, Visit};
+use skiff_netns_proxy::hold::{HoldError, Next, Visit};
 use tokio::net::TcpStream;
 
 use super::Group;
-use crate::{Reach, refusal::Refusal};
+use crate::refusal::Refusal;
 
 /// A request or stream that has passed the access rules. It keeps its Service awake until it is dropped.
 #[derive(Default)]
@@ -24,7 +24,7 @@ enum Obstacle {
     /// No backend listens yet.
     #[default]
     Absent,
-    /// The connection was denied by a NetworkPolicy, or by a node that has yet to learn of the endpoint.
+    /// The connection was denied by a NetworkPolicy.
     Denied,
     /// The backend accepted, but its TLS handshake failed.
     Handshake,
@@ -42,13 +42,8 @@ impl Caller {
         {
             return Self::default();
         }
-        let via = if group.reach() == Reach::Own {
-            Via::OwnRoute
-        } else {
-            Via::ForeignRoute
-        };
         Self {
-            visit: Some(service.gate.enter(service.port, client, via)),
+            visit: Some(service.gate.enter(service.port, client, group.reach().into())),
             obstacle: Obstacle::Absent,
         }
     }
@@ -95,7 +90,7 @@ impl Caller {
         let visit = self.visit.as_mut().ok_or(unheld)?;
         let may_pass = match std::mem::take(&mut self.obstacle) {
             Obstacle::Absent => true,
-            Obstacle::Denied => group.reach() == Reach::Own || visit.outlasts_denial(),
+            Obstacle::Denied => visit.outlasts_denial(),
             Obstacle::Handshake => false,
         };
         // A group that has been removed gets no more endpoints.

@@ -4,16 +4,13 @@ mod body;
 mod call;
 mod caller;
 mod group;
-mod outside;
 mod pool;
 mod spelling;
 
-pub use self::outside::is_permitted_outside;
 pub(crate) use self::{
     body::RequestBody,
     call::{Call, ResponseConnection, StageTimeouts, within},
     caller::Caller,
     group::Group,
-    outside::OutsideResolver,
     pool::Pool,
 };

@@ -22,7 +22,7 @@ use tokio::{
 use tokio_util::either::Either;
 
 use super::{Group, RequestBody, spelling::Http1Sender};
-use crate::config::MAX_HEADER_BYTES;
+use crate::{Reach, config::MAX_HEADER_BYTES};
 
 /// The limit on header fields in an HTTP/1 response. Applications set hundreds of cookies or links.
 const MAX_RESPONSE_FIELDS: usize = 1000;
@@ -99,6 +99,9 @@ pub(super) struct Key {
     pub group: usize,
     pub epoch: u32,
     pub backend: SocketAddr,
+    pub reach: Reach,
+    /// See [`Connector::generation`](crate::Connector::generation).
+    pub generation: u32,
     /// The id of the TLS settings, so that no route uses a connection that another route's settings verified.
     pub tls: Option<u64>,
 }

@@ -6,7 +6,7 @@ use http::{HeaderName, HeaderValue, Method};
 use ipnet::IpNet;
 
 use super::{Template, Upstream};
-use crate::{htpasswd::Passwords, tls::BackendTls};
+use crate::htpasswd::Passwords;
 
 /// The access rules of a route. A request must pass all of them.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -88,20 +88,9 @@ pub struct ExternalAuth {
 /// The server of an [`ExternalAuth`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum AuthServer {
-    /// A Service, and the `Host` that it gets.
-    Service(Upstream, HeaderValue),
+    /// A backend group, and the `Host` that it gets.
+    Group(Upstream, HeaderValue),
     /// Another route of the request's own host, from the same namespace or one that the protected route
     /// shares with. The name is never resolved, because the client chose it.
     SameHost,
-    /// A server outside the cluster. Loopback and link-local addresses are refused.
-    Outside {
-        /// A name or an address.
-        host: String,
-        /// The port.
-        port: u16,
-        /// The `Host` that the server gets.
-        authority: HeaderValue,
-        /// The TLS settings for the server.
-        tls: Option<BackendTls>,
-    },
 }

@@ -112,6 +112,17 @@ impl Exchange {
         });
     }
 
+    /// Tells the route's owner why its authentication server failed, unless that has been done lately.
+    pub(super) fn report_auth_server(&self, fault: Fault) {
+        if let Some(sink) = self.worker().proxy.faults.get()
+            && self
+                .stats()
+                .update(|counters| counters.reported.insert(fault, Instant::now()))
+        {
+            sink.report_auth_server(&self.target.route, fault);
+        }
+    }
+
     /// Tells the route's owner why its backend failed, unless that has been done lately.
     pub(super) fn report(&self, fault: Fault) {
         if let Some(sink) = self.worker().proxy.faults.get()

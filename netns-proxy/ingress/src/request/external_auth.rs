@@ -38,6 +38,9 @@ pub(super) async fn ask(
     let verdict = send(exchange, auth, facts, head).await;
     let response::Parts { status, headers, .. } = verdict.map_err(|error| {
         debug!(route = exchange.target.route.owner, %error, "the authentication server gave no answer");
+        if let Refusal::BadGateway(fault) = error {
+            exchange.report_auth_server(fault);
+        }
         match error {
             Refusal::ForeignAuthServer | Refusal::OverMemory => error,
             _ => Refusal::AuthFailed,
@@ -124,21 +127,10 @@ async fn send(
     let worker = exchange.worker();
     let mut head = subrequest(&exchange.request, auth, facts, original)?;
     let (group, tls, http2) = match &auth.server {
-        AuthServer::Service(upstream, authority) => {
+        AuthServer::Group(upstream, authority) => {
             head.headers.insert(header::HOST, authority.clone());
             let group = exchange.target.side_group(upstream).ok_or(Refusal::NoBackends)?;
             (Arc::clone(group), upstream.tls.clone(), upstream.http2)
-        }
-        AuthServer::Outside {
-            host,
-            port,
-            authority,
-            tls,
-        } => {
-            head.headers.insert(header::HOST, authority.clone());
-            let namespace = exchange.target.route.namespace();
-            let resolved = timeout(TIMEOUT, worker.proxy.outside.resolve(namespace, host, *port)).await;
-            (resolved.map_err(|_| Refusal::ConnectTimeout)?, tls.clone(), false)
         }
         AuthServer::SameHost => {
             let (target, _) = facts.route(exchange.request.client(), &head)?;

@@ -42,8 +42,8 @@ impl Target {
             .guards
             .as_ref()
             .and_then(|guards| match &guards.external.as_ref()?.server {
-                AuthServer::Service(upstream, _) => Some(upstream),
-                _ => None,
+                AuthServer::Group(upstream, _) => Some(upstream),
+                AuthServer::SameHost => None,
             });
         Self {
             key: PathKey::new(&route.path),

@@ -36,6 +36,10 @@ impl FaultSink for Recorded {
         assert_eq!((&*route.owner, service), ("shop/front", "shop/web"));
         self.0.lock().push(fault);
     }
+
+    fn report_auth_server(&self, _: &Route, fault: Fault) {
+        self.0.lock().push(fault);
+    }
 }
 
 /// Sends `request` twice through a new proxy, and returns the one fault that is reported if the status
@@ -119,6 +123,18 @@ fn version_1(key: &KeyPair) -> Vec<u8> {
     let signature = vec![3, 1, 0];
     let signed = sequence(&[serial, empty.repeat(4), key.subject_public_key_info()].concat());
     sequence(&[signed, empty, signature].concat())
+}
+
+#[tokio::test]
+async fn the_failure_of_an_authentication_server_is_reported_once() {
+    let fixture = Fixture::new(&[DENIED]);
+    let recorded = Arc::new(Recorded::default());
+    fixture.proxy.set_fault_sink(recorded.clone());
+    fixture.set_rule(|rule| rule.guards = Some(Arc::new(crate::sleep::authenticated_by("web"))));
+    for _ in 0..2 {
+        assert_has(&fixture.ask("GET /").await, &[" 500 "]);
+    }
+    assert_eq!(*recorded.0.lock(), [Fault::Denied]);
 }
 
 #[tokio::test]

@@ -17,6 +17,7 @@ use hyper::{
     client::conn::{http1, http2},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use skiff_ingress::{
     BackendGroup, BackendProtocol, BackendRef, Config, Connector, Host, IngressPorts, PathMatch, Proxy,
     Reach, Route, RouteReport, RouteTable, Rule, Server, Upstream,
@@ -49,14 +50,14 @@ pub type Body = BoxBody<Bytes, hyper::Error>;
 struct Loopback {
     /// Whether to present connections as streams to another node.
     relayed: bool,
+    generation: Arc<Mutex<Option<u32>>>,
 }
 
 #[async_trait::async_trait]
 impl Connector for Loopback {
-    async fn connect(&self, mut backend: SocketAddr, reach: Reach) -> io::Result<Connection> {
-        // Every outside address stands for loopback.
-        if reach == Reach::Outside {
-            backend.set_ip(LOOPBACK.ip());
+    async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection> {
+        if self.generation(backend, reach).is_none() {
+            return Err(io::ErrorKind::PermissionDenied.into());
         }
         match backend {
             UNRESPONSIVE => return std::future::pending().await,
@@ -71,6 +72,10 @@ impl Connector for Loopback {
         })
     }
 
+    fn generation(&self, _: SocketAddr, _: Reach) -> Option<u32> {
+        *self.generation.lock()
+    }
+
     fn is_forged(&self, client: std::net::IpAddr) -> bool {
         client == FORGED
     }
@@ -81,6 +86,8 @@ pub struct Fixture {
     pub server: Server,
     pub http: SocketAddr,
     pub https: SocketAddr,
+    /// The connector's generation for all backends. With `None`, it denies every connection.
+    pub generation: Arc<Mutex<Option<u32>>>,
 }
 
 impl Fixture {
@@ -103,7 +110,12 @@ impl Fixture {
             ..Config::default()
         };
         adjust(&mut config);
-        let proxy = Proxy::new(config, Arc::new(Loopback { relayed }));
+        let generation = Arc::new(Mutex::new(Some(0)));
+        let connector = Loopback {
+            relayed,
+            generation: Arc::clone(&generation),
+        };
+        let proxy = Proxy::new(config, Arc::new(connector));
         proxy.set_table(table([route("", prefix("/"), "web")]));
         proxy.set_backends("web", group(backends, &[]));
         let listeners = [(); 2].map(|()| std::net::TcpListener::bind(LOOPBACK).unwrap());
@@ -119,6 +131,7 @@ impl Fixture {
             server,
             http,
             https,
+            generation,
         }
     }
 

@@ -51,15 +51,6 @@ pub async fn server() -> Backend {
     .await
 }
 
-fn outside(host: &str, server: &Backend) -> AuthServer {
-    AuthServer::Outside {
-        host: host.into(),
-        port: server.address.port(),
-        authority: "sso.test".parse().unwrap(),
-        tls: None,
-    }
-}
-
 #[tokio::test]
 async fn no_spelling_or_forged_address_passes_a_source_range() {
     let backend = Backend::describing("web").await;
@@ -177,9 +168,8 @@ async fn the_authentication_server_decides_and_alone_states_the_identity() {
     let fixture = Fixture::new(&[backend.address]);
     fixture.proxy.set_backends("sso", group(&[sso.address], &[]));
     for server in [
-        AuthServer::Service(Upstream::plain("sso"), "sso".parse().unwrap()),
+        AuthServer::Group(Upstream::plain("sso"), "sso".parse().unwrap()),
         AuthServer::SameHost,
-        outside("192.0.2.1", &sso),
     ] {
         fixture.proxy.set_table(table([
             guarded("/", |guards| guards.external = external(server)),
@@ -208,17 +198,15 @@ async fn the_authentication_server_decides_and_alone_states_the_identity() {
             );
         }
     }
-    assert_eq!(sso.accepted(), 2);
+    assert_eq!(sso.accepted(), 1);
 }
 
 #[tokio::test]
-async fn neither_loopback_nor_a_catch_all_route_is_asked_for_consent() {
+async fn neither_a_group_without_backends_nor_a_catch_all_route_is_asked_for_consent() {
     let sso = server().await;
     let fixture = Fixture::new(&[sso.address]);
     for server in [
-        outside("localhost", &sso),
-        outside("127.0.0.1", &sso),
-        outside("2130706433", &sso),
+        AuthServer::Group(Upstream::plain("unset"), "sso".parse().unwrap()),
         AuthServer::SameHost,
     ] {
         fixture.proxy.set_table(table([
@@ -330,4 +318,20 @@ async fn a_forged_address_is_neither_allowed_nor_trusted() {
         stream.read_u8().await
     };
     soon(ask).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn a_pooled_connection_serves_only_while_the_connector_vouches_for_it() {
+    let backend = Backend::describing("web").await;
+    let fixture = Fixture::new(&[backend.address]);
+    for (generation, status, connections) in [
+        (Some(0), "200 OK", 1),
+        (Some(0), "200 OK", 1),
+        (None, "502 Bad Gateway", 1),
+        (Some(1), "200 OK", 2),
+    ] {
+        *fixture.generation.lock() = generation;
+        assert_has(&fixture.ask("GET /").await, &[status]);
+        assert_eq!(backend.accepted(), connections);
+    }
 }

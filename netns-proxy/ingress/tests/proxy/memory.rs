@@ -72,7 +72,7 @@ impl Site {
         .await;
         let fixture = Fixture::with(&[web.address], |config| config.memory = MEMORY);
         let external = ExternalAuth {
-            server: AuthServer::Service(Upstream::plain("silent"), "auth.test".parse().unwrap()),
+            server: AuthServer::Group(Upstream::plain("silent"), "auth.test".parse().unwrap()),
             method: Method::GET,
             target: "/".parse().unwrap(),
             return_to: "/".parse().unwrap(),

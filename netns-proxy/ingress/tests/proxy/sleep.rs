@@ -204,8 +204,8 @@ async fn monitors_and_refused_clients_neither_wake_nor_count() {
     assert!(web.proxy.next_demand().now_or_never().is_none());
 }
 
-fn authenticated_by(group: &str) -> Guards {
-    let server = AuthServer::Service(Upstream::plain(group), HeaderValue::from_static("auth"));
+pub fn authenticated_by(group: &str) -> Guards {
+    let server = AuthServer::Group(Upstream::plain(group), HeaderValue::from_static("auth"));
     Guards {
         external: guards::external(server),
         ..Guards::default()

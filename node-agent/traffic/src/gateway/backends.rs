@@ -9,12 +9,9 @@ use skiff_ingress::{BackendGroup, Proxy};
 use skiff_protocol::gateway::{Route, Rule};
 use tokio::sync::watch;
 
-use crate::{
-    relay::ClusterDialer,
-    services::{
-        Table,
-        subscription::{ResolvedService, Services},
-    },
+use crate::services::{
+    Table,
+    subscription::{ResolvedService, Services},
 };
 
 /// A Service's `namespace/name`, and one of its ports.
@@ -53,20 +50,18 @@ pub(super) struct Backends {
     pub uses: Uses,
     table: Arc<Table>,
     services: watch::Receiver<Services>,
-    dialer: Arc<ClusterDialer>,
     proxy: Proxy,
     /// The state of the Service that each group was made from.
     applied: HashMap<ServicePort, Arc<ResolvedService>>,
 }
 
 impl Backends {
-    pub fn new(table: Arc<Table>, dialer: Arc<ClusterDialer>, proxy: Proxy) -> Self {
+    pub fn new(table: Arc<Table>, proxy: Proxy) -> Self {
         Self {
             uses: Uses::default(),
             services: table.gateway_subscription.subscribe(),
             applied: HashMap::new(),
             table,
-            dialer,
             proxy,
         }
     }
@@ -92,7 +87,6 @@ impl Backends {
         }
         if !unused.is_empty() {
             self.table.gateway_subscription.request(self.uses.services());
-            self.admit_peers();
         }
     }
 
@@ -119,17 +113,6 @@ impl Backends {
         }
         let subscription = &self.table.gateway_subscription;
         subscription.acknowledge(subscription.version());
-        drop(services);
-        self.admit_peers();
-    }
-
-    fn admit_peers(&self) {
-        let all = self
-            .applied
-            .iter()
-            .flat_map(|((_, port), service)| group(service, *port, "TCP").backends);
-        self.dialer
-            .set_gateway_backends(all.map(|backend| backend.address).collect());
     }
 
     /// Returns the endpoints of a UDP port.

@@ -22,7 +22,7 @@ use skiff_protocol::gateway::{REPORT_ANNOTATION, Report};
 use tokio::{sync::watch, task::block_in_place, time::Instant};
 
 use self::{backends::Backends, sockets::Sockets, tables::Tables};
-use crate::{annotation, context::Context, ingress, relay::ClusterDialer, services};
+use crate::{annotation, context::Context, ingress, services};
 
 /// How long the Ingress waits for the Gateways' routes. Inherited sockets are closed after 10 s.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,12 +32,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the Gateway controller, which is idle until the cluster has a Gateway. Call it after the Ingress
 /// controller has started.
-pub(crate) fn start(
-    context: &Arc<Context>,
-    dialer: Arc<ClusterDialer>,
-    services: Arc<services::Table>,
-    ingress: &ingress::State,
-) {
+pub(crate) fn start(context: &Arc<Context>, services: Arc<services::Table>, ingress: &ingress::State) {
     let Some(proxy) = ingress.proxy().cloned() else {
         return;
     };
@@ -49,7 +44,7 @@ pub(crate) fn start(
     ));
     let controller = Controller {
         context: Arc::clone(context),
-        backends: Backends::new(Arc::clone(&services), dialer, proxy.clone()),
+        backends: Backends::new(Arc::clone(&services), proxy.clone()),
         tables: Tables::default(),
         sockets: Sockets::default(),
         ingress: ingress.listeners(),

@@ -12,15 +12,15 @@ use skiff_protocol::names::class_alias;
 
 /// The fields of an IngressClass that routing depends on.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Summary {
+pub(crate) struct Summary {
     pub rule: Class,
     pub has_nginx_defaults: bool,
 }
 
 /// All classes, by name.
-pub(super) type Classes = BTreeMap<String, Summary>;
+pub(crate) type Classes = BTreeMap<String, Summary>;
 
-pub(super) fn of(class: IngressClass) -> Summary {
+pub(crate) fn of(class: IngressClass) -> Summary {
     let controller = class.spec.as_ref().and_then(|spec| spec.controller.as_deref());
     let annotation = |key: &str| class.annotations().get(key).map(String::as_str);
     Summary {
@@ -30,7 +30,7 @@ pub(super) fn of(class: IngressClass) -> Summary {
 }
 
 /// Returns whether the nodes serve an Ingress that names this class.
-pub(super) fn is_served(named: Option<&str>, classes: &Classes) -> bool {
+pub(crate) fn is_served(named: Option<&str>, classes: &Classes) -> bool {
     is_built_in(
         named,
         classes.iter().map(|(name, class)| (name.as_str(), class.rule)),

@@ -7,12 +7,11 @@ use std::{
 };
 
 use skiff_ingress::Reach;
-use skiff_netns_proxy::{Dialer as _, remote::Connection, source::Origin};
-use skiff_pod_network::DualRange;
+use skiff_netns_proxy::{Dialer as _, hold::Via, remote::Connection, source::Origin};
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::relay::{ClusterDialer, FOREIGN_CLIENT, INGRESS_CLIENT};
+use crate::relay::ClusterDialer;
 
 /// Dials a local pod from the node namespace, a remote one through the relay, and any other address from the
 /// host.
@@ -20,26 +19,18 @@ pub(super) struct Connector {
     pub dialer: Arc<ClusterDialer>,
     /// The agent's runtime.
     pub runtime: Handle,
-    /// The addresses of pods and of Services.
-    pub cluster: [DualRange; 2],
+}
+
+/// Returns the client that stands for a route.
+fn client_of(reach: Reach) -> SocketAddr {
+    let via = Via::from(reach);
+    via.route_client().expect("a reach is that of a route")
 }
 
 #[async_trait::async_trait]
 impl skiff_ingress::Connector for Connector {
     async fn connect(&self, backend: SocketAddr, reach: Reach) -> io::Result<Connection> {
-        if reach == Reach::Outside
-            && self
-                .cluster
-                .iter()
-                .any(|range| range.contains(backend.ip().to_canonical()))
-        {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
-        let client = if reach == Reach::Own {
-            INGRESS_CLIENT
-        } else {
-            FOREIGN_CLIENT
-        };
+        let client = client_of(reach);
         if let Some(node) = self.dialer.remote(backend.ip()) {
             // Relay connections are pooled with the Service proxy's, so they must outlive the HTTP proxy's
             // runtimes.
@@ -48,7 +39,7 @@ impl skiff_ingress::Connector for Connector {
                 .spawn(async move { node.open(backend, client).await });
             return AbortOnDropHandle::new(opening).await?;
         }
-        if reach != Reach::Own && !self.dialer.admits(client, backend) {
+        if !self.dialer.admits(client, backend) {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
         let socket = self
@@ -57,6 +48,10 @@ impl skiff_ingress::Connector for Connector {
             .tcp_connect(backend, None)
             .await?;
         Ok(Connection::Socket(socket))
+    }
+
+    fn generation(&self, backend: SocketAddr, reach: Reach) -> Option<u32> {
+        self.dialer.generation(client_of(reach), backend)
     }
 
     fn is_forged(&self, client: IpAddr) -> bool {

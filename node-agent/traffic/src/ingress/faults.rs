@@ -1,4 +1,4 @@
-//! Records the reason for a 502 as an event of the Ingress or the route.
+//! Records the reason for a 502, or for the failure of an `auth-url`, as an event of the Ingress or the route.
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use skiff_ingress::{Fault, FaultSink, Route};
@@ -13,6 +13,13 @@ impl FaultSink for Events {
     fn report(&self, route: &Route, service: &str, fault: Fault) {
         let reason = format!("Backend{fault:?}");
         let message = format!("502 for Service {service}: {fault}");
+        self.0
+            .record(reference(route), Severity::Warning, &reason, message);
+    }
+
+    fn report_auth_server(&self, route: &Route, fault: Fault) {
+        let reason = format!("Backend{fault:?}");
+        let message = format!("500 for the server of auth-url: {fault}");
         self.0
             .record(reference(route), Severity::Warning, &reason, message);
     }

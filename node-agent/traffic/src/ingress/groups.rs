@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
-    net::SocketAddr,
     sync::Arc,
 };
 
@@ -10,10 +9,7 @@ use k8s_openapi::api::core::v1::ServicePort;
 use skiff_ingress::{BackendGroup, Proxy};
 
 use super::translate::{GroupSource, Plan};
-use crate::{
-    relay::ClusterDialer,
-    services::subscription::{ResolvedService, Services},
-};
+use crate::services::subscription::{ResolvedService, Services};
 
 #[derive(Default)]
 pub(super) struct Groups {
@@ -57,37 +53,21 @@ impl Groups {
     }
 
     /// Gives the proxy the groups of the Services that have changed.
-    pub fn apply(&mut self, proxy: &Proxy, dialer: &ClusterDialer) {
+    pub fn apply(&mut self, proxy: &Proxy) {
         let due = std::mem::take(&mut self.due);
         if due.is_empty() {
             return;
         }
-        dialer.set_ingress_backends(self.opened());
         // A Service that is no longer followed keeps its endpoints until its routes are gone.
         let is_due = |service: &String| due.contains(service) && self.services.contains_key(service);
         for (name, source) in self.sources.iter().filter(|(_, source)| is_due(&source.service)) {
-            match source.is_opened {
-                true => proxy.set_backends(name, self.group(source)),
-                false => proxy.set_foreign_backends(name, self.group(source)),
-            }
+            proxy.set_backends(name, self.group(source));
         }
     }
 
     pub fn group(&self, source: &GroupSource) -> BackendGroup {
         self.port(source)
             .map_or_else(BackendGroup::default, |(_, group)| group.clone())
-    }
-
-    fn opened(&self) -> HashSet<SocketAddr> {
-        let ports = self
-            .sources
-            .values()
-            .filter(|source| source.is_opened)
-            .filter_map(|source| self.port(source));
-        ports
-            .flat_map(|(_, group)| &group.backends)
-            .map(|backend| backend.address)
-            .collect()
     }
 
     fn port(&self, source: &GroupSource) -> Option<&(ServicePort, BackendGroup)> {

@@ -10,7 +10,7 @@
 mod annotations;
 mod budget;
 mod certificate;
-mod class;
+pub(crate) mod class;
 mod compiler;
 mod connector;
 mod external;
@@ -119,8 +119,7 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         config.timeouts.response_header = timeout;
     }
     let connector = Connector {
-        cluster: [context.config.cluster_cidr, context.config.service_cidr],
-        dialer: Arc::clone(&dialer),
+        dialer,
         runtime: succession::runtime(),
     };
     let proxy = state
@@ -149,7 +148,6 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         has_secrets: false,
         warm_up_deadline: None,
         proxy,
-        dialer,
         table,
         state,
         context: Arc::clone(&context),
@@ -168,7 +166,6 @@ struct Changes {
 
 struct Controller {
     context: Arc<Context>,
-    dialer: Arc<ClusterDialer>,
     table: Arc<Table>,
     state: Arc<State>,
     proxy: Proxy,
@@ -302,7 +299,7 @@ impl Controller {
             unused.extend(self.externals.replace(self.shards.plans()));
             self.request_services();
         }
-        self.groups.apply(&self.proxy, &self.dialer);
+        self.groups.apply(&self.proxy);
         let has_new_externals = self.externals.apply(&self.groups.services, &self.proxy);
         if let Some(table) = table {
             let allowed = &self.context.config.registries.services;

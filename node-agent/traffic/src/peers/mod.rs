@@ -63,7 +63,7 @@ const COOLDOWN_PER_NODE: Duration = Duration::from_micros(500);
 struct Listeners {
     key: Key,
     relay_port: u16,
-    _relay: [Task; 2],
+    _relay: [Task; 3],
 }
 
 /// Follows the other nodes forever. `tried` is dropped after the first attempt to configure the peers,
@@ -310,11 +310,15 @@ async fn open_listeners(
         .await
         .context("the tunnel")?;
     let datagrams = dialer.serve_datagrams().await.context("the relay's UDP port")?;
+    let in_tunnel = dialer
+        .serve_in_tunnel()
+        .await
+        .context("the relay's port in the tunnel")?;
     let (relay_port, relay) = dialer.serve(key.port).await.context("the relay's port")?;
     info!(port = key.port, relay_port, kind = ?network.tunnel_kind(), "listening for peer nodes");
     Ok(Listeners {
         key,
         relay_port,
-        _relay: [relay, datagrams],
+        _relay: [relay, in_tunnel, datagrams],
     })
 }

@@ -6,9 +6,13 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use serde_json::{Value, json};
 use skiff_pod_network::policy::{self, Flow};
-use skiff_resources::network_policy::{self, End, Scope};
+use skiff_protocol::ingress::identity::Identity;
+use skiff_resources::network_policy::{self, End, ProxyFacts, Scope};
 
-use super::{select::RuleInputs, tests::pod};
+use super::{
+    select::RuleInputs,
+    tests::{pod, resolver},
+};
 
 const NAMESPACES: [&str; 2] = ["a", "b"];
 /// The namespace, name and address of each pod, and the number of its port `http`.
@@ -95,6 +99,11 @@ fn typed<'o, T: serde::de::DeserializeOwned>(
 fn the_server_and_the_nodes_allow_the_same_connections() {
     let own = PODS.map(|(namespace, name, address, port)| pod(namespace, name, address, port));
     let labels = own.each_ref().map(|pod| json!(pod.labels));
+    let proxy = ProxyFacts {
+        namespaces: &[],
+        serves_class: &|_| false,
+        in_pod_range: Some(resolver().in_pod_range),
+    };
     let mut allowed_and_denied = [0, 0];
     for seed in 0..300 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -104,7 +113,8 @@ fn the_server_and_the_nodes_allow_the_same_connections() {
             namespaces: &typed(scopes.values().map(|scope| &scope.namespace)),
             own: &own,
             others: &[],
-            resolver: None,
+            resolver: &resolver(),
+            classes: &BTreeMap::new(),
         };
         let rules = inputs.rules().all();
         let pod_end = |index: usize| End {
@@ -118,6 +128,16 @@ fn the_server_and_the_nodes_allow_the_same_connections() {
         for (index, (.., http)) in PODS.into_iter().enumerate() {
             let target = pod_end(index);
             let named_ports = BTreeMap::from([("http".to_owned(), http.into())]);
+            for (identity, port) in Identity::ALL.into_iter().flat_map(|one| [(one, 80), (one, 81)]) {
+                let flow = Flow {
+                    from: identity.address(),
+                    to: target.address.unwrap(),
+                    protocol: libc::IPPROTO_TCP as u8,
+                    port,
+                };
+                let by_server = proxy.admits(identity, &target, port.into(), &named_ports);
+                assert_eq!(policy::allows(&rules, flow), by_server, "seed {seed}: {flow:?}");
+            }
             // A pod that sleeps cannot be its own client.
             let clients = Vec::from_iter((0..PODS.len()).filter(|client| *client != index).map(pod_end));
             for source in clients.iter().chain([&outsider]) {

@@ -1,10 +1,10 @@
-//! Tests of the policies that users write for CoreDNS, against the nodes' rules and the server's warning.
+//! Tests of the policies that users write for CoreDNS, against the nodes' rules and the evaluator of `skiff why`.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use serde_json::{Value, json};
 use skiff_pod_network::policy::{self, Flow, Rules};
-use skiff_resources::network_policy::{Scope, blocks_dns};
+use skiff_resources::network_policy::{End, Scope, allows_dns};
 
 use super::{
     select::RuleInputs,
@@ -26,7 +26,7 @@ fn policies(namespace: &str, specs: &[Value]) -> Vec<Arc<Value>> {
 }
 
 /// Returns the rules of a node with one pod in the namespace `a`.
-fn rules(policies: &[Arc<Value>], covers_dns: bool) -> Rules {
+fn rules(policies: &[Arc<Value>]) -> Rules {
     let typed = |policy: &Arc<Value>| {
         (
             policy.to_string(),
@@ -41,20 +41,17 @@ fn rules(policies: &[Arc<Value>], covers_dns: bool) -> Rules {
         own: &[pod("a", "web", CLIENT, 80)],
         others: &[],
         namespaces: &BTreeMap::from(namespaces),
-        resolver: covers_dns.then_some(&resolver),
+        resolver: &resolver,
+        classes: &BTreeMap::new(),
     };
     inputs.rules().all()
 }
 
-/// Returns whether the policies of a namespace let UDP and TCP queries through. Checks that the server would
-/// warn of the first policy exactly if UDP is denied.
+/// Returns whether the policies of a namespace let UDP and TCP queries through. Checks that `skiff why` agrees
+/// about UDP.
 fn passes(name: &str, specs: &[Value]) -> [bool; 2] {
     let policies = policies(name, specs);
-    assert!(
-        !rules(&policies, false).contains_key(&DNS.into()),
-        "an older cluster"
-    );
-    let rules = rules(&policies, true);
+    let rules = rules(&policies);
     let passes = [libc::IPPROTO_UDP, libc::IPPROTO_TCP].map(|protocol| {
         let flow = Flow {
             from: CLIENT.parse().unwrap(),
@@ -64,18 +61,17 @@ fn passes(name: &str, specs: &[Value]) -> [bool; 2] {
         };
         !rules.contains_key(&DNS.into()) || policy::allows(&rules, flow)
     });
-    let stored = Scope {
-        namespace: Arc::new(namespace(name)),
-        policies,
+    let [own, system] = ["a", "kube-system"].map(|one| Scope {
+        namespace: Arc::new(namespace(one)),
+        policies: if one == name { policies.clone() } else { Vec::new() },
+    });
+    let labels = json!({"app": "web"});
+    let client = End {
+        address: CLIENT.parse().ok(),
+        pod: Some((&own, &labels)),
     };
     let addresses: [IpAddr; 2] = [DNS.into(), resolver().in_pod_range];
-    let warns = blocks_dns(
-        &stored.policies[0],
-        &stored,
-        &Arc::new(namespace("kube-system")),
-        &addresses,
-    );
-    assert_eq!(warns, !passes[0], "{specs:?}");
+    assert_eq!(allows_dns(&client, &system, &addresses), passes[0], "{specs:?}");
     passes
 }
 
@@ -174,5 +170,5 @@ fn only_ingress_policies_of_its_own_namespace_close_cluster_dns() {
     let deny = [deny];
     assert_eq!(passes("kube-system", &deny), [false, false]);
     assert_eq!(passes("a", &deny), [true, true]);
-    assert!(rules(&[], true).is_empty(), "no policy, no table");
+    assert!(rules(&[]).is_empty(), "no policy, no table");
 }

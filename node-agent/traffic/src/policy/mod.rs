@@ -6,6 +6,9 @@ mod agreement_tests;
 mod cache;
 #[cfg(test)]
 mod dns_tests;
+mod proxy;
+#[cfg(test)]
+mod proxy_tests;
 mod resolver;
 mod scope;
 mod select;
@@ -30,16 +33,15 @@ use futures::{
 };
 use k8s_openapi::api::{
     core::v1::{Namespace, Pod},
-    networking::v1::NetworkPolicy,
+    networking::v1::{IngressClass, NetworkPolicy},
 };
-use kube::{Api, Client, ResourceExt as _, runtime::watcher::Config};
+use kube::{Api, Client, runtime::watcher::Config};
 use skiff_node_client::{
     readiness::{Obstacle, Readiness},
     retry,
 };
 use skiff_pod_network::{PodAddress, policy::Rules};
 use skiff_pod_spec::pod::{namespace, uid};
-use skiff_protocol::names::cluster_dns;
 use skiff_support::chain;
 use skiff_tasks::offload::in_place;
 use tokio::{
@@ -53,12 +55,13 @@ use self::{
     cache::WatchCache,
     resolver::Resolver,
     scope::{PeerNeeds, Scope},
-    select::{PodFacts, RuleInputs, restricts},
+    select::{PodFacts, RuleInputs},
     shares::Shares,
 };
 use crate::{
     context::Context,
     events::{Finder, Problem},
+    ingress::class,
 };
 
 /// The time after an update within which changes are applied together. The first change after a quiet period
@@ -84,8 +87,9 @@ struct Watches {
     namespaces: Option<WatchCache<Namespace, Namespace>>,
     pods: BTreeMap<Scope, WatchCache<Pod, PodFacts>>,
     resolver: Resolver,
-    /// Whether policies apply to cluster DNS. It is watched only while some policy could deny a query.
-    covers_dns: Option<WatchCache<Namespace, bool>>,
+    /// The classes decide for which controllers the proxy stands in. Only a `namespaceSelector` selects
+    /// those, so the classes are watched together with the namespaces.
+    classes: Option<WatchCache<IngressClass, class::Summary>>,
     /// The number of updates that have started a watch since all watches were last listed.
     unsettled: u32,
     /// The time until which all pods and namespaces are watched.
@@ -103,7 +107,7 @@ impl Watches {
             namespaces: None,
             pods: BTreeMap::new(),
             resolver,
-            covers_dns: None,
+            classes: None,
             unsettled: 0,
             wide_until: Instant::now(),
         }
@@ -112,7 +116,7 @@ impl Watches {
     fn are_listed(&self) -> bool {
         self.policies.is_listed
             && self.namespaces.iter().all(|cache| cache.is_listed)
-            && self.covers_dns.iter().all(|cache| cache.is_listed)
+            && self.classes.iter().all(|cache| cache.is_listed)
             && self.pods.values().all(|cache| cache.is_listed)
     }
 
@@ -120,33 +124,11 @@ impl Watches {
     async fn next(&mut self) -> bool {
         let mut all: Vec<BoxFuture<'_, bool>> = vec![self.policies.next().boxed()];
         all.extend(self.namespaces.as_mut().map(|cache| cache.next().boxed()));
-        all.extend(self.covers_dns.as_mut().map(|cache| cache.next().boxed()));
+        all.extend(self.classes.as_mut().map(|cache| cache.next().boxed()));
         for cache in self.pods.values_mut() {
             all.push(cache.next().boxed());
         }
         select_all(all).await.0
-    }
-
-    /// Starts or ends the watch of the switch that makes policies apply to cluster DNS, and returns whether
-    /// it is known to be on.
-    fn follow_dns_switch(&mut self, is_wide: bool) -> bool {
-        let may_deny_queries = |policy: &NetworkPolicy| {
-            policy.metadata.namespace.as_deref() == Some(cluster_dns::NAMESPACE)
-                || policy.spec.as_ref().is_some_and(|spec| restricts(spec, "Egress"))
-        };
-        if !is_wide && !self.policies.objects.values().any(may_deny_queries) {
-            self.covers_dns = None;
-        } else if self.covers_dns.is_none() {
-            self.unsettled += 1;
-            let config = Config::default().fields(&format!("metadata.name={}", cluster_dns::NAMESPACE));
-            let is_on = |namespace: &Namespace| {
-                let value = namespace.annotations().get(cluster_dns::POLICY_ANNOTATION);
-                Some(cluster_dns::is_covered(value.map(String::as_str)))
-            };
-            self.covers_dns = Some(WatchCache::watch(Api::all(self.client.clone()), config, is_on));
-        }
-        let switch = self.covers_dns.as_ref();
-        switch.is_some_and(|cache| cache.objects.get(cluster_dns::NAMESPACE) == Some(&true))
     }
 
     /// Starts and ends watches as the pods of this node need, and returns their rules; `None` until new
@@ -157,22 +139,16 @@ impl Watches {
             self.wide_until = Instant::now() + WIDE_PERIOD;
         }
         let is_wide = Instant::now() < self.wide_until;
-        let covers_dns = self.follow_dns_switch(is_wide);
-        let resolver = covers_dns.then_some(&self.resolver);
         let needs = PeerNeeds::of(self.policies.objects.values(), own);
         // The resolver's clients are all local, so its policies need no pods of other nodes.
-        let of_resolver = resolver.map(|resolver| {
-            PeerNeeds::of(
-                self.policies.objects.values(),
-                std::slice::from_ref(&resolver.pod),
-            )
-        });
-        let needs_namespaces = of_resolver
-            .iter()
-            .chain([&needs])
-            .any(PeerNeeds::has_namespace_selectors);
+        let of_resolver = PeerNeeds::of(
+            self.policies.objects.values(),
+            std::slice::from_ref(&self.resolver.pod),
+        );
+        let needs_namespaces = needs.has_namespace_selectors() || of_resolver.has_namespace_selectors();
         if !is_wide && !needs_namespaces {
             self.namespaces = None;
+            self.classes = None;
         } else if self.namespaces.is_none() {
             self.unsettled += 1;
             let keep = |namespace: &Namespace| Some(namespace.clone());
@@ -180,6 +156,11 @@ impl Watches {
                 Api::all(self.client.clone()),
                 Config::default(),
                 keep,
+            ));
+            self.classes = Some(WatchCache::watch(
+                Api::all(self.client.clone()),
+                Config::default(),
+                |one: &IngressClass| Some(class::of(one.clone())),
             ));
         }
         if self.namespaces.as_ref().is_some_and(|cache| !cache.is_listed) {
@@ -209,12 +190,14 @@ impl Watches {
             .values()
             .flat_map(|cache| cache.objects.values())
             .collect();
+        let no_classes = class::Classes::new();
         let inputs = RuleInputs {
             policies: &self.policies.objects,
             own,
             others: &others,
             namespaces,
-            resolver,
+            resolver: &self.resolver,
+            classes: self.classes.as_ref().map_or(&no_classes, |cache| &cache.objects),
         };
         Some(inputs.rules())
     }

@@ -12,7 +12,8 @@ use super::select::PodFacts;
 pub(super) struct Resolver {
     /// Its facts as a pod, with the address of its Service.
     pub pod: PodFacts,
-    /// An address that a CoreDNS pod could have. An `ipBlock` with this address names the resolver too.
+    /// An address that a CoreDNS pod could have. An `ipBlock` with this address names the resolver too, and
+    /// the proxy of Ingresses and Gateways.
     pub in_pod_range: IpAddr,
 }
 

@@ -23,9 +23,11 @@ use kube::ResourceExt as _;
 use skiff_pod_network::policy::{self, AddressRange, Allow, PodRules, PortRange};
 
 use super::{
+    proxy::{self, ProxyPod},
     resolver::Resolver,
     shares::{Budget, OverBudget, Share, Shares},
 };
+use crate::ingress::class::Classes;
 
 /// The fields of a pod that policies depend on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,15 +116,16 @@ pub(super) struct RuleInputs<'w> {
     /// The pods of other nodes that may be peers of the local pods.
     pub others: &'w [&'w PodFacts],
     pub namespaces: &'w BTreeMap<String, Namespace>,
-    /// Cluster DNS, if policies apply to it.
-    pub resolver: Option<&'w Resolver>,
+    pub resolver: &'w Resolver,
+    pub classes: &'w Classes,
 }
 
 impl RuleInputs<'_> {
     /// Returns the rules of this node's pods.
     pub fn rules(&self) -> Shares {
-        let resolver = self.resolver.map(|resolver| &resolver.pod);
-        let local = || self.own.iter().chain(resolver);
+        let resolver = &self.resolver.pod;
+        let proxy = proxy::pods(self.classes, self.namespaces);
+        let local = || self.own.iter().chain([resolver]);
         let all = || local().chain(self.others.iter().copied());
         let own = by_namespace(local());
         let pods = by_namespace(all());
@@ -138,13 +141,14 @@ impl RuleInputs<'_> {
                 namespaces: self.namespaces,
                 pods: &pods,
                 resolver: self.resolver,
+                proxy: &proxy,
                 budget: Budget::new(own.len(), known),
             };
             Some(evaluation.share(own, policies.get(namespace)?))
         });
         Shares {
             namespaces: shares.collect(),
-            resolver: resolver.and_then(|pod| pod.addresses.first().copied()),
+            resolver: resolver.addresses[0],
         }
     }
 }
@@ -158,7 +162,7 @@ fn by_namespace<'w>(pods: impl Iterator<Item = &'w PodFacts>) -> BTreeMap<&'w st
 }
 
 /// Whether a policy has this type, `Ingress` or `Egress`.
-pub(super) fn restricts(policy: &NetworkPolicySpec, direction: &str) -> bool {
+fn restricts(policy: &NetworkPolicySpec, direction: &str) -> bool {
     policy.policy_types.iter().flatten().any(|kind| kind == direction)
 }
 
@@ -178,7 +182,8 @@ struct Evaluation<'w> {
     namespaces: &'w BTreeMap<String, Namespace>,
     /// The pods of this node and of others, by namespace.
     pods: &'w BTreeMap<&'w str, Vec<&'w PodFacts>>,
-    resolver: Option<&'w Resolver>,
+    resolver: &'w Resolver,
+    proxy: &'w [ProxyPod],
     budget: Budget,
 }
 
@@ -245,7 +250,7 @@ impl<'w> Evaluation<'w> {
     ) -> Result<(), OverBudget> {
         let ingress = policy.ingress.as_ref().filter(|_| restricts(policy, "Ingress"));
         for rule in ingress.into_iter().flatten() {
-            let peers = self.peers(rule.from.as_deref())?;
+            let peers = self.clients(rule.from.as_deref())?;
             for &position in selected {
                 let allowed = self.allowed(&peers, rule.ports.as_deref(), Some(own[position]))?;
                 self.budget.keep_rules(&allowed)?;
@@ -254,7 +259,7 @@ impl<'w> Evaluation<'w> {
         }
         let egress = policy.egress.as_ref().filter(|_| restricts(policy, "Egress"));
         for rule in egress.into_iter().flatten() {
-            let peers = self.peers(rule.to.as_deref())?;
+            let peers = self.peers(rule.to.as_deref(), &[])?;
             let allowed = self.allowed(&peers, rule.ports.as_deref(), None)?;
             for &position in selected {
                 self.budget.keep_rules(&allowed)?;
@@ -344,8 +349,34 @@ impl<'w> Evaluation<'w> {
         Ok(by_number)
     }
 
-    /// Resolves the peers of a rule.
-    fn peers(&mut self, peers: Option<&[NetworkPolicyPeer]>) -> Result<Peers<'w>, OverBudget> {
+    /// Resolves the peers of an ingress rule, among which the proxy of Ingresses and Gateways may be.
+    fn clients(&mut self, from: Option<&[NetworkPolicyPeer]>) -> Result<Peers<'w>, OverBudget> {
+        let mut peers = self.peers(from, &proxy::addresses())?;
+        let Some(mut ranges) = peers.addresses.take() else {
+            return Ok(peers);
+        };
+        let selectors = from.into_iter().flatten().filter(|peer| peer.ip_block.is_none());
+        for peer in selectors {
+            for pod in self.proxy {
+                let is_in_namespace = match &peer.namespace_selector {
+                    Some(selector) => self.budget.selects(Some(selector), &pod.namespace_labels)?,
+                    None => pod.namespace == Some(self.namespace),
+                };
+                if is_in_namespace && self.budget.selects(peer.pod_selector.as_ref(), &pod.labels)? {
+                    ranges.push(IpNet::from(pod.address).into());
+                }
+            }
+        }
+        peers.addresses = Some(policy::merged(ranges));
+        Ok(peers)
+    }
+
+    /// Resolves the peers of a rule. An `ipBlock` has the addresses `as_pods` exactly if it has the pod range.
+    fn peers(
+        &mut self,
+        peers: Option<&[NetworkPolicyPeer]>,
+        as_pods: &[IpNet],
+    ) -> Result<Peers<'w>, OverBudget> {
         // An empty list equals an absent one: any peer.
         let Some(peers) = peers.filter(|peers| !peers.is_empty()) else {
             return Ok(Peers::default());
@@ -358,13 +389,14 @@ impl<'w> Evaluation<'w> {
             if let Some(ip_block) = &peer.ip_block {
                 self.budget
                     .keep(1 + ip_block.except.as_ref().map_or(0, Vec::len))?;
-                let named = block(ip_block);
-                if let Some(Resolver { pod, in_pod_range }) = self.resolver
-                    && named
-                        .iter()
-                        .any(|range| (range.first..=range.last).contains(in_pod_range))
+                let named = block_without(ip_block, as_pods);
+                let Resolver { pod, in_pod_range } = self.resolver;
+                if named
+                    .iter()
+                    .any(|range| (range.first..=range.last).contains(in_pod_range))
                 {
                     ranges.extend(pod.ranges());
+                    ranges.extend(as_pods.iter().copied().map(AddressRange::from));
                 }
                 ranges.extend(named);
                 continue;
@@ -406,9 +438,13 @@ impl<'w> Evaluation<'w> {
 /// Returns the address ranges of an `ipBlock`. A block has none if its range or an exception does not parse,
 /// because leaving out the exception would admit its addresses.
 pub(crate) fn block(block: &IPBlock) -> Vec<AddressRange> {
+    block_without(block, &[])
+}
+
+fn block_without(block: &IPBlock, left_out: &[IpNet]) -> Vec<AddressRange> {
     let except: Result<Vec<IpNet>, _> = block.except.iter().flatten().map(|text| text.parse()).collect();
     match (block.cidr.parse(), except) {
-        (Ok(whole), Ok(except)) => policy::without(whole, &except),
+        (Ok(whole), Ok(except)) => policy::without(whole, &[except.as_slice(), left_out].concat()),
         _ => Vec::new(),
     }
 }

@@ -14,7 +14,7 @@ use super::{
     scope::Scope,
     select::{PodFacts, RuleInputs},
     shares::Shares,
-    tests::pod,
+    tests::{pod, resolver},
 };
 
 /// The packet rules that the simulated kernel takes.
@@ -45,7 +45,8 @@ fn shares(policies: &BTreeMap<String, NetworkPolicy>, own: &[PodFacts], others: 
         own,
         others: &others,
         namespaces: &namespaces,
-        resolver: None,
+        resolver: &resolver(),
+        classes: &BTreeMap::new(),
     }
     .rules()
 }
@@ -157,7 +158,7 @@ async fn peers_that_change_faster_than_they_are_listed_stop_restarting_the_watch
     let mut watches = Watches::new(
         Client::new(tower::service_fn(silent), "default"),
         "n",
-        super::tests::resolver(),
+        resolver(),
         Default::default(),
     );
     let own = pods("red", 1, 1);
@@ -173,7 +174,7 @@ async fn peers_that_change_faster_than_they_are_listed_stop_restarting_the_watch
                 .for_each(|cache| cache.is_listed = true);
             watches.pods.values_mut().for_each(|cache| cache.is_listed = true);
             watches
-                .covers_dns
+                .classes
                 .iter_mut()
                 .for_each(|cache| cache.is_listed = true);
         }

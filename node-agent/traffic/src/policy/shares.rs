@@ -141,8 +141,8 @@ impl Share {
 /// The rules of all namespaces that have policies and pods on this node.
 pub(super) struct Shares {
     pub namespaces: Vec<Share>,
-    /// The address of cluster DNS, if policies apply to it.
-    pub resolver: Option<IpAddr>,
+    /// The address of cluster DNS.
+    pub resolver: IpAddr,
 }
 
 impl Shares {
@@ -152,19 +152,12 @@ impl Shares {
         let mut all: Rules = pods
             .flat_map(|(addresses, rules)| addresses.iter().map(|address| (*address, rules.clone())))
             .collect();
-        if let Some(resolver) = self.resolver {
-            // The resolver's own queries leave from the node, so no egress rule applies to them.
-            let ingress = all.remove(&resolver).and_then(|rules| rules.ingress);
-            // Its entry makes the kernel check queries, which is needless while no rule can deny one.
-            if ingress.is_some() || all.values().any(|rules| rules.egress.is_some()) {
-                all.insert(
-                    resolver,
-                    PodRules {
-                        ingress,
-                        egress: None,
-                    },
-                );
-            }
+        // The resolver's own queries leave from the node, so no egress rule applies to them.
+        let ingress = all.remove(&self.resolver).and_then(|rules| rules.ingress);
+        // Its entry makes the kernel check queries, which is needless while no rule can deny one.
+        if ingress.is_some() || all.values().any(|rules| rules.egress.is_some()) {
+            let egress = None;
+            all.insert(self.resolver, PodRules { ingress, egress });
         }
         all
     }

@@ -70,7 +70,8 @@ fn rules(spec: Value) -> Rules {
         own: &own,
         others: &others.each_ref(),
         namespaces: &namespaces,
-        resolver: None,
+        resolver: &resolver(),
+        classes: &BTreeMap::new(),
     };
     inputs.rules().all()
 }
@@ -226,7 +227,8 @@ fn a_pod_of_two_families_has_its_rules_in_both_and_is_meant_with_both() {
         own: &pods,
         others: &[],
         namespaces: &BTreeMap::new(),
-        resolver: None,
+        resolver: &resolver(),
+        classes: &BTreeMap::new(),
     }
     .rules()
     .all();

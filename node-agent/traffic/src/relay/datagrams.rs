@@ -17,13 +17,13 @@ use skiff_pod_network::policy::Flow;
 use super::{ClusterDialer, RelayPeer};
 
 impl RelayPeer {
-    /// Returns the address at which the node receives relayed datagrams.
-    fn datagram_address(&self) -> SocketAddr {
+    /// Returns the address inside the tunnel at which the node receives relayed datagrams and streams.
+    pub(super) fn tunnel_address(&self) -> SocketAddr {
         SocketAddr::from((self.range.node(), relay::PORT))
     }
 
     /// Whether `sender` has the address from which this node's proxy relays flows. No pod has that address.
-    fn relays_from(&self, sender: SocketAddr) -> bool {
+    pub(super) fn relays_from(&self, sender: SocketAddr) -> bool {
         sender.ip() == self.range.node()
     }
 }
@@ -44,7 +44,7 @@ impl ClusterDialer {
         let (address, dialer) = {
             let peers = self.peers.read();
             let (peer, dialer) = peers.at(backend)?;
-            (peer.datagram_address(), Arc::clone(dialer))
+            (peer.tunnel_address(), Arc::clone(dialer))
         };
         dialer.relays_datagrams().await.then_some(address)
     }
@@ -52,12 +52,8 @@ impl ClusterDialer {
     /// Whether a relayed flow may begin. The tunnel has authenticated the sender's address, and a node may
     /// name only outside clients.
     fn admits_datagrams(&self, sender: SocketAddr, Ends { client, backend }: Ends) -> bool {
-        let peers = self.peers.read();
-        let is_from_node = peers
-            .at(sender.ip())
-            .is_some_and(|(peer, _)| peer.relays_from(sender));
         let flow = Flow::between(Protocol::Udp, SocketAddr::new(client, 0), backend);
-        is_from_node
+        self.is_node(sender)
             && !self.network.is_inside(client)
             && self.network.pod(backend.ip()).is_some()
             && self.network.allows(flow)
@@ -76,7 +72,7 @@ mod tests {
             address: "192.0.2.4:51820".parse().unwrap(),
             key: None,
         };
-        assert_eq!(peer.datagram_address().to_string(), "10.42.4.1:790");
+        assert_eq!(peer.tunnel_address().to_string(), "10.42.4.1:790");
         for (sender, relays) in [
             ("10.42.4.1:20000", true),
             ("10.42.4.2:20000", false),

@@ -4,8 +4,8 @@ use std::{
     io,
     net::SocketAddr,
     sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
     time::{Duration, Instant},
@@ -31,7 +31,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
 use super::{
-    Connection, DEAD_PEER_TIMEOUT, HANDSHAKE_TIMEOUT,
+    Connection, DEAD_PEER_TIMEOUT, HANDSHAKE_TIMEOUT, identity,
     version::{self, Version},
     wire::{self, Purpose, Request, Stream},
 };
@@ -40,6 +40,8 @@ use super::{
 /// after which the tunnel is used. The proxy gives a backend one second if there are others.
 const POOLED_REPLY_TIMEOUT: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout for a new connection inside the tunnel, which may lead through a server.
+const TUNNEL_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between attempts to reconnect to an unreachable agent.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 /// Limits on the number and the age of idle connections.
@@ -101,6 +103,13 @@ pub(super) struct NodeDialer {
     recycle: mpsc::UnboundedSender<Connection>,
     /// The task that reconnects to the agent. Until it succeeds, connections use the tunnel.
     reconnecting: Mutex<Option<AbortOnDropHandle<()>>>,
+    /// How often that task has succeeded, here or in `in_tunnel`.
+    reconnections: Arc<AtomicU32>,
+    connect_timeout: Duration,
+    /// Where the agent listens inside the tunnel.
+    tunnel_address: Option<SocketAddr>,
+    /// The dialer for `tunnel_address`, from its first use.
+    in_tunnel: OnceLock<Box<Self>>,
 }
 
 struct IdlePool {
@@ -158,7 +167,35 @@ impl NodeDialer {
             _collector: AbortOnDropHandle::new(succession::runtime().spawn(collect)),
             recycle,
             reconnecting: Mutex::new(None),
+            reconnections: Arc::default(),
+            connect_timeout: CONNECT_TIMEOUT,
+            tunnel_address: None,
+            in_tunnel: OnceLock::new(),
         }
+    }
+
+    /// Lets the streams of routes reach the agent at this address while its host is unreachable.
+    pub fn with_tunnel_address(mut self, address: SocketAddr) -> Self {
+        self.tunnel_address = Some(address);
+        self
+    }
+
+    fn in_tunnel(&self) -> Option<&Self> {
+        let address = self.tunnel_address?;
+        let dialer = self.in_tunnel.get_or_init(|| {
+            let tls = Arc::clone(&self.agent.tls);
+            let node = self.tunnel.namespace(address.ip());
+            let mut dialer = Self::new(self.name(), address, tls, node, Arc::clone(&self.tunnel));
+            dialer.reconnections = Arc::clone(&self.reconnections);
+            dialer.connect_timeout = TUNNEL_CONNECT_TIMEOUT;
+            Box::new(dialer)
+        });
+        Some(dialer)
+    }
+
+    /// Returns a number that changes whenever the agent is reached again.
+    pub fn reconnections(&self) -> u32 {
+        self.reconnections.load(Relaxed)
     }
 
     /// Takes a connection from the pool. The peer may have closed it.
@@ -196,12 +233,14 @@ impl NodeDialer {
     fn start_reconnecting(&self) {
         let agent = Arc::clone(&self.agent);
         let recycle = self.recycle.clone();
+        let reconnections = Arc::clone(&self.reconnections);
         let task = tokio::spawn(async move {
             loop {
                 sleep(RECONNECT_INTERVAL).await;
                 // A failure is not logged, because the loop repeats it while connections take the tunnel.
                 if let Ok(connection) = agent.connect(HANDSHAKE_TIMEOUT).await {
                     let _ = recycle.send(connection);
+                    reconnections.fetch_add(1, Relaxed);
                     return;
                 }
             }
@@ -224,6 +263,12 @@ impl Opener for NodeDialer {
         };
         if let Some(answer) = self.ask(request).await {
             return answer.map(|connection| self.stream(connection));
+        }
+        if identity::of(client).is_some()
+            && let Some(dialer) = self.in_tunnel()
+            && let Some(answer) = dialer.ask(request).await
+        {
+            return answer.map(|connection| dialer.stream(connection));
         }
         let source = self.tunnel.source(client.ip(), backend.ip());
         let namespace = self.tunnel.namespace(backend.ip());
@@ -277,7 +322,7 @@ impl NodeDialer {
         {
             return Some(self.answered(connection, answer));
         }
-        match self.agent.connect(CONNECT_TIMEOUT).await {
+        match self.agent.connect(self.connect_timeout).await {
             Ok(mut connection) => Some(match ask_on(&mut connection, request).await {
                 Ok(answer) => self.answered(connection, answer),
                 Err(error) => Err(error),

@@ -4,9 +4,13 @@
 //! ```text
 //! client ─► proxy ═ dial ═ TLS over TCP, host to host ═ serve ═► socket in the node namespace ─► backend
 //! ```
+//!
+//! While a host is unreachable, connections take the tunnel as packets. Those of routes use the relay inside
+//! the tunnel instead, because only a request to the relay can name their [`identity`].
 
 mod datagrams;
 mod dial;
+mod identity;
 pub(crate) mod keys;
 mod predial;
 #[cfg(test)]
@@ -18,7 +22,7 @@ mod version;
 mod wire;
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::BTreeMap,
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -26,7 +30,6 @@ use std::{
 };
 
 use parking_lot::RwLock;
-pub(crate) use skiff_netns_proxy::hold::{FOREIGN_CLIENT, INGRESS_CLIENT};
 use skiff_netns_proxy::{
     Dialer, Predial, Protocol,
     accept::{ShedCounter, SpareDescriptor, accept_all},
@@ -36,8 +39,9 @@ use skiff_netns_proxy::{
     remote::{self, Opener},
     source::Origin,
     succession::{self, Phase, Task, sockets},
+    udp,
 };
-use skiff_pod_network::{DualRange, PodNetwork, policy::Flow};
+use skiff_pod_network::{DualRange, PodNetwork};
 use skiff_socket::budget::{DESCRIPTORS, Holder, Pool};
 use skiff_socket::{BufferedSocket, settle};
 use skiff_streaming::transfer::Transfers;
@@ -49,6 +53,7 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
+pub(crate) use self::identity::policy_address;
 use self::{
     dial::NodeDialer,
     predial::Predials,
@@ -100,10 +105,6 @@ pub(crate) struct ClusterDialer {
     transfers: Arc<Transfers>,
     /// The runtime of transfers, which change the image store and so must end when this agent retires.
     control: tokio::runtime::Handle,
-    /// The backends of served Ingresses.
-    ingress_backends: RwLock<HashSet<SocketAddr>>,
-    /// The backends of the routes of Gateways.
-    gateway_backends: RwLock<HashSet<SocketAddr>>,
 }
 
 /// The other nodes, each with its dialer.
@@ -145,8 +146,6 @@ impl ClusterDialer {
             predials: Predials::default(),
             transfers,
             control: tokio::runtime::Handle::current(),
-            ingress_backends: RwLock::default(),
-            gateway_backends: RwLock::default(),
         })
     }
 
@@ -162,13 +161,8 @@ impl ClusterDialer {
     fn dialer(&self, peer: &RelayPeer) -> anyhow::Result<Arc<NodeDialer>> {
         let tls = self.identity().client(&peer.name, peer.key.as_deref())?;
         let network = Arc::clone(&self.network);
-        Ok(Arc::new(NodeDialer::new(
-            &peer.name,
-            peer.address,
-            tls,
-            self.network.host(),
-            network,
-        )))
+        let dialer = NodeDialer::new(&peer.name, peer.address, tls, self.network.host(), network);
+        Ok(Arc::new(dialer.with_tunnel_address(peer.tunnel_address())))
     }
 
     /// Returns the nodes whose agents are unreachable, so that connections to their pods use the tunnel.
@@ -211,17 +205,6 @@ impl ClusterDialer {
         Ok(())
     }
 
-    /// Sets the backends that other nodes' Ingress proxies may reach whatever NetworkPolicies say, as this
-    /// node's proxy does.
-    pub fn set_ingress_backends(&self, backends: HashSet<SocketAddr>) {
-        *self.ingress_backends.write() = backends;
-    }
-
-    /// Sets the backends of Gateway routes, which are opened like those of [`Self::set_ingress_backends`].
-    pub fn set_gateway_backends(&self, backends: HashSet<SocketAddr>) {
-        *self.gateway_backends.write() = backends;
-    }
-
     /// Listens for other agents on the host's `port`, or on any free one if that is taken. Returns the port,
     /// and a handle whose drop stops the listener.
     pub async fn serve(self: &Arc<Self>, port: u16) -> io::Result<(u16, Task)> {
@@ -240,9 +223,34 @@ impl ClusterDialer {
         sockets::offer(name, &listener);
         let listener = succession::in_runtime(|| TcpListener::from_std(listener))?;
         let port = listener.local_addr()?.port();
+        Ok((port, self.accept(listener, |_, _| true)))
+    }
+
+    /// Listens for other agents inside the tunnel, until the returned task is dropped. Pods can connect there
+    /// too, and are reset.
+    pub async fn serve_in_tunnel(self: &Arc<Self>) -> io::Result<Task> {
+        let address = SocketAddr::from((self.network.node_address().v4, udp::relay::PORT));
+        let listener = sockets::tcp_listener(&self.network.node(), address).await?;
+        Ok(self.accept(listener, Self::is_node))
+    }
+
+    /// Whether `sender` has the address from which another node's agent dials through the tunnel.
+    fn is_node(&self, sender: SocketAddr) -> bool {
+        let peers = self.peers.read();
+        peers
+            .at(sender.ip())
+            .is_some_and(|(peer, _)| peer.relays_from(sender))
+    }
+
+    /// Serves the connections whose source `may_be_agent`.
+    fn accept(self: &Arc<Self>, listener: TcpListener, may_be_agent: fn(&Self, SocketAddr) -> bool) -> Task {
         let dialer = Arc::clone(self);
-        let task = Task::serve(async move {
+        Task::serve(async move {
             let serve = |stream: TcpStream, from: SocketAddr| {
+                if !may_be_agent(&dialer, from) {
+                    abort(&stream);
+                    return;
+                }
                 // The second descriptor is for the backend.
                 let Ok(permit) = DESCRIPTORS.take(Pool::Relay, Holder::outside(from.ip()), 2) else {
                     SHED.add();
@@ -262,8 +270,7 @@ impl ClusterDialer {
                 SHED.add();
             };
             accept_all(listener, &SpareDescriptor::default(), shed, serve).await;
-        });
-        Ok((port, task))
+        })
     }
 
     /// Serves one connection of another agent: one stream after another.
@@ -309,8 +316,13 @@ impl ClusterDialer {
             let Ok(Some(backend)) = dialled else { continue };
             let far = Stream::new(connection, home.downgrade());
             let moved = ByteCounts::default();
+            // The other node pools the streams of routes and knows nothing of this node's rules, so a stream
+            // must end for a new policy to hold.
+            let is_pooled = identity::of(request.client).is_some();
+            let flow = identity::flow(request.client, request.backend);
             tokio::select! {
                 relayed = remote::relay(&backend, Box::new(far), &moved) => relayed?,
+                () = self.network.denied(flow), if is_pooled => return Err(io::ErrorKind::PermissionDenied.into()),
                 () = self.keys.replaced(&node, &key) => return Err(io::ErrorKind::PermissionDenied.into()),
             };
             let back = returned.try_recv();
@@ -334,11 +346,19 @@ impl ClusterDialer {
     /// Whether the network policies of a local backend let a client of any node connect. A loopback client
     /// has no privileges here.
     pub fn admits(&self, client: SocketAddr, backend: SocketAddr) -> bool {
-        let is_opened = || {
-            self.ingress_backends.read().contains(&backend) || self.gateway_backends.read().contains(&backend)
-        };
-        client == INGRESS_CLIENT && is_opened()
-            || self.network.allows(Flow::between(Protocol::Tcp, client, backend))
+        self.network.allows(identity::flow(client, backend))
+    }
+
+    /// Returns the generation of the pooled connections of `client` to `backend`, as
+    /// [`skiff_ingress::Connector::generation`] describes it.
+    pub fn generation(&self, client: SocketAddr, backend: SocketAddr) -> Option<u32> {
+        let peers = self.peers.read();
+        match peers.at(backend.ip().to_canonical()) {
+            // The backend's node ends the streams that it no longer admits, but not the connections that
+            // have bypassed its relay.
+            Some((_, dialer)) => Some(dialer.reconnections()),
+            None => self.admits(client, backend).then_some(0),
+        }
     }
 
     /// Whether `node` may name `client`. A node may name its own pods as clients, and any address outside the
@@ -389,8 +409,8 @@ impl Dialer for ClusterDialer {
     }
 
     fn allows(&self, protocol: Protocol, client: SocketAddr, backend: SocketAddr) -> bool {
-        // This client marks a request that a predecessor has handed over.
-        if client == FOREIGN_CLIENT {
+        // Such a client marks a request that a predecessor has handed over.
+        if identity::of(client).is_some() {
             return self.admits(client, backend);
         }
         Dialer::allows(&*self.network, protocol, client, backend)

@@ -21,6 +21,8 @@ use skiff_tasks::shares::{Limiter, Limits};
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
+use crate::relay::policy_address;
+
 /// The limit on concurrent requests to the server.
 const MAX_REQUESTS: usize = 16;
 /// The limit on the queued demands of one Service port.
@@ -112,7 +114,7 @@ async fn post(client: &Client, demand: &Demand) -> Option<Verdict> {
         namespace: namespace.to_owned(),
         name: name.to_owned(),
         port: demand.port,
-        client: demand.client,
+        client: demand.client.map(policy_address),
     };
     let request = Request::post(WAKE_PATH).header(CONTENT_TYPE, "application/json");
     let verdict = client

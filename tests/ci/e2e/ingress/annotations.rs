@@ -4,7 +4,7 @@ use anyhow::Result;
 use serde_json::json;
 use skiff_tests::{Lan, User, eventually};
 
-use super::{curl, events, web};
+use super::{admitting, controller, curl, events, web};
 use crate::{has, same};
 
 const MIDDLEWARE_CRDS: &str = include_str!("../../../../examples/traefik-middleware-crds.yaml");
@@ -24,10 +24,7 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
     .succeeds()?;
     let ns = host.namespace()?;
     let sso = host.namespace()?;
-    sso.apply(&[
-        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"},
-        "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}}),
-    ])?;
+    sso.apply(&[admitting(&[controller()])])?;
     sso.apply(&web(&host, "sso", &host)?)?;
     ns.apply(&web(&host, "web", &host)?)?;
     ns.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "spec": {"controller": "skiff.dev/ingress"},
@@ -96,8 +93,8 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
     ns.kubectl("delete secret users").succeeds()?;
     sign_in("new", "HTTP/1.1 503")?;
 
-    // Naming another namespace's Service does not lift its NetworkPolicy, even if that has opened it for its
-    // own Ingress.
+    // A policy that admits the controller admits neither the auth-url nor the ExternalName of another
+    // namespace.
     sso.kubectl("create ingress sso --rule sso.test/*=sso:80")
         .succeeds()?;
     expect("http://sso.test/", &[], &["Hello from sso-"])?;
@@ -108,9 +105,26 @@ fn a_class_named_nginx_serves_charts_and_access_rules_follow_their_objects(user:
         &curl(&host, &host, "http://external.test/", &[])?,
         &["HTTP/1.1 500"],
     )?;
-    sso.kubectl("delete networkpolicy deny").succeeds()?;
+    let auth_calls =
+        json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "skiff.auth-url"}}});
+    sso.apply(&[admitting(&[controller(), auth_calls])])?;
     expect("http://external.test/", &[], &["Hello from web-"])?;
+    expect("http://alias.test/", &[], &["HTTP/1.1 502"])?;
+    sso.kubectl("delete networkpolicy only").succeeds()?;
     expect("http://alias.test/", &[], &["Hello from sso-"])?;
+
+    ns.apply(&[
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "closed"},
+        "spec": {"podSelector": {}, "policyTypes": ["Egress"]}}),
+    ])?;
+    expect("http://external.test/", &[], &["HTTP/1.1 500"])?;
+    eventually("the rule that the auth-url needs", || {
+        has(
+            &ns.kubectl("describe ingress external").succeeds()?,
+            &["UnusableAuthServer", "to NetworkPolicy closed"],
+        )
+    })?;
+    ns.kubectl("delete networkpolicy closed").succeeds()?;
 
     let annotate = |id: &str| {
         let annotation = format!("traefik.ingress.kubernetes.io/router.middlewares={id}@kubernetescrd");

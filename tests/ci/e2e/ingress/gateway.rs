@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use skiff_tests::{Host, Lan, Namespace, Role, User, eventually};
 
-use super::{HTTP, curl, listens, web};
+use super::{HTTP, admitting, controller, curl, listens, web};
 use crate::{has, same};
 
 skiff_tests::cases! {
@@ -105,8 +105,7 @@ fn gateways_share_the_nodes_ports_while_their_crds_exist(user: User) -> Result<(
             ("TCP", 8443),
         ]),
         route("v1", "TCPRoute", "web"),
-        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"},
-            "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}}),
+        admitting(&[controller()]),
     ])?;
     let addresses = [&near, &far].map(|node| node.address().to_string());
     wait_status(
@@ -125,6 +124,19 @@ fn gateways_share_the_nodes_ports_while_their_crds_exist(user: User) -> Result<(
             eventually("the route", || reaches_web(&near, &format!("{address}:{port}")))?;
         }
     }
+    ns.apply(&[admitting(&[])])?;
+    for address in &addresses {
+        for port in [HTTP, 9000] {
+            eventually("the policy", || {
+                ensure!(reaches_web(&near, &format!("{address}:{port}")).is_err());
+                Ok(())
+            })?;
+        }
+    }
+    ns.apply(&[admitting(&[controller()])])?;
+    eventually("the route", || {
+        reaches_web(&near, &format!("{}:{HTTP}", near.address()))
+    })?;
     datagrams_arrive(&ns, &near, &far)?;
     let stream = near.kubectl("get --raw /apis/internal.skiff.dev/v1/gatewayconfigs?watch=true");
     has(&stream.to_string(), &["only nodes may read"])?;

@@ -5,6 +5,7 @@ mod annotations;
 mod front_door;
 pub mod gateway;
 mod pebble;
+mod policies;
 mod proxy_mode;
 
 use std::{
@@ -33,6 +34,19 @@ const HTTPS: u16 = 8443;
 fn service(name: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name},
         "spec": {"selector": {"app": name}, "ports": [{"name": "http", "port": 80, "targetPort": "http"}]}})
+}
+
+/// Returns the peer of a policy that selects the built-in Ingress and Gateway.
+pub fn controller() -> Value {
+    json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "kube-system"}},
+        "podSelector": {"matchLabels": {"app.kubernetes.io/name": "skiff-ingress"}}})
+}
+
+/// Returns the policy `only`, which isolates all pods of its namespace from all but these peers.
+fn admitting(peers: &[Value]) -> Value {
+    let rules = Vec::from_iter(peers.iter().map(|peer| json!({"from": [peer]})));
+    json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "only"},
+        "spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": rules}})
 }
 
 /// One replica on a node, and its Service.
@@ -97,11 +111,7 @@ fn two_nodes_serve_ingresses_while_any_exists(user: User) -> Result<()> {
     near.wait_nodes_ready(&nodes)?;
     let ns = near.namespace()?;
     ns.apply(&[web(&near, "near", &near)?, web(&near, "far", &far)?].concat())?;
-    // The Ingress reaches isolated pods on either node.
-    ns.apply(&[
-        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"},
-        "spec": {"podSelector": {}, "policyTypes": ["Ingress"]}}),
-    ])?;
+    ns.apply(&[admitting(&[controller()])])?;
     ns.wait_rolled_out("near")?;
     ns.wait_rolled_out("far")?;
     ensure!(

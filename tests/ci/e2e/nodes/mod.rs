@@ -279,7 +279,7 @@ fn get(from: &Netns, address: &str) -> Result<String> {
 }
 
 /// The port on which agents accept connections for their node's backends, unless it is taken.
-const RELAY_PORT: u16 = 51_820;
+pub const RELAY_PORT: u16 = 51_820;
 
 /// Checks policies for direct traffic and for Services, on both nodes.
 fn policies_hold(server: &Host, far: &Host, ns: &Namespace<'_>, there: &str) -> Result<()> {

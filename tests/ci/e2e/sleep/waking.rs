@@ -112,7 +112,23 @@ pub fn denied_clients_wake_nothing(site: &Site) -> Result<()> {
         ensure!(denied.is_err(), "a denied pod connected");
         Ok(())
     })?;
-    app.by_cluster_ip(0)?.get().map(drop)
+    app.by_cluster_ip(0)?.get()?;
+
+    // Without its access rule, the Ingress wakes the Service only once the policy admits it.
+    app.wait_asleep()?;
+    app.is_unmoved_by(|| {
+        app.ns
+            .kubectl("annotate ingress web nginx.ingress.kubernetes.io/whitelist-source-range-")
+            .succeeds()?;
+        eventually("the policy", || {
+            has(&ingress.exchange(ingress.connect()?, "/", "test")?, &[" 503 "])
+        })
+    })?;
+    app.ns.apply(&[
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "controller"},
+        "spec": {"podSelector": {}, "ingress": [{"from": [crate::ingress::controller()]}]}}),
+    ])?;
+    ingress.get().map(drop)
 }
 
 /// This scenario uses up the share of the outside client, so it runs alone.

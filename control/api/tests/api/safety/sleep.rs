@@ -5,6 +5,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 use serde_json::{Value, json};
 use skiff_api::RequestContext;
 use skiff_formats::json::text;
+use skiff_protocol::ingress::identity::{Identity, NAMESPACE_NAME};
 use skiff_protocol::sleep::{
     IGNORE_NAMESPACES, IGNORE_SOURCES, Reason, SAVED_REPLICAS, SLEEP_AFTER, WAKE_PATH,
 };
@@ -254,6 +255,9 @@ async fn writes_to_a_sleeping_workload_keep_restore_or_replace_its_replicas() ->
 async fn only_a_permitted_client_of_a_node_wakes_a_service() -> Result<()> {
     const POD: &str = "10.42.0.7";
     const OUTSIDE: &str = "192.0.2.1";
+    let [controller, auth_url, anonymous] = Identity::ALL.map(|identity| identity.address().to_string());
+    let from_system =
+        json!({"from": [{"namespaceSelector": {"matchLabels": {NAMESPACE_NAME: "kube-system"}}}]});
     let fixture = Fixture::new().await?;
     let Fixture { admin, node, .. } = &fixture;
     for (client, name, code) in [
@@ -335,6 +339,16 @@ async fn only_a_permitted_client_of_a_node_wakes_a_service() -> Result<()> {
             POD,
             "denied",
         ),
+        (
+            "Ingress",
+            json!({"from": [app("client")]}),
+            &*controller,
+            "denied",
+        ),
+        ("Ingress", from_system.clone(), &*controller, "woken"),
+        ("Ingress", from_system.clone(), &*auth_url, "denied"),
+        ("Ingress", from_system, &*anonymous, "denied"),
+        ("Ingress", json!({}), &*anonymous, "woken"),
         ("Egress", json!({"to": [app("other")]}), "10.42.0.0", "woken"),
         // This address may be that of the pod without an address, or that of `skiff exec`.
         ("Egress", json!({}), "10.42.0.8", "woken"),

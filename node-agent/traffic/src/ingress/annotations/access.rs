@@ -5,20 +5,29 @@ use std::time::Duration;
 use http::{HeaderName, HeaderValue, Method, header::HOST, uri::Authority};
 use skiff_ingress::{
     AuthServer, BackendTls, BackendTlsOptions, ExternalAuth, Guards, HeaderEdits, Rate, RateLimits, Template,
-    is_permitted_outside,
+    Upstream,
 };
+use skiff_protocol::names::cluster_dns::service_of;
 
 use super::reader::{Invalid, Reader, cookie_name, header_name, header_value, list, number, parsed};
-use crate::ingress::external::service_of;
+use crate::ingress::external::is_permitted_outside;
 
 const BURST_MULTIPLIER: u32 = 5;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(in crate::ingress) struct Access {
-    /// The guards that need no other object. They lack `basic`, and treat an authentication Service as an
-    /// outside server.
+    /// The guards that need no other object. They lack `basic`, and the group of the authentication server.
     pub guards: Guards,
     pub basic: Option<Basic>,
+    /// The server of `auth-url`, unless that is the request's own host.
+    pub auth_host: Option<AuthHost>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(in crate::ingress) struct AuthHost {
+    /// A name or an address.
+    pub host: String,
+    pub port: u16,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -42,6 +51,7 @@ impl Access {
                 reader.fault(name, format_args!("it needs {needed}"));
             }
         }
+        let (external, auth_host) = external(reader).unzip();
         Self {
             guards: Guards {
                 allow: reader
@@ -49,10 +59,11 @@ impl Access {
                     .or_else(|| reader.ranges("whitelist-source-range")),
                 deny: reader.ranges("denylist-source-range").unwrap_or_default(),
                 satisfy_any: reader.word("satisfy", &["all", "any"]) == Some("any"),
-                external: external(reader),
+                external,
                 ..Guards::default()
             },
             basic: basic(reader),
+            auth_host: auth_host.flatten(),
         }
     }
 
@@ -68,10 +79,7 @@ impl Access {
 
     /// Returns the Service that `auth-url` may name, as [`service_of`] does.
     pub fn auth_service(&self, namespace: &str, cluster_domain: &str) -> Option<(String, bool)> {
-        let AuthServer::Outside { host, .. } = &self.guards.external.as_ref()?.server else {
-            return None;
-        };
-        service_of(host, namespace, cluster_domain)
+        service_of(&self.auth_host.as_ref()?.host, namespace, cluster_domain)
     }
 }
 
@@ -91,15 +99,15 @@ fn basic(reader: &mut Reader<'_>) -> Option<Basic> {
     })
 }
 
-fn external(reader: &mut Reader<'_>) -> Option<ExternalAuth> {
-    let (server, target) = reader.get("auth-url", url)?;
+fn external(reader: &mut Reader<'_>) -> Option<(ExternalAuth, Option<AuthHost>)> {
+    let (server, host, target) = reader.get("auth-url", url)?;
     let method = reader.word(
         "auth-method",
         &["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"],
     );
     let parameter = reader.get("auth-signin-redirect-param", cookie_name);
     let return_to = reader.get("auth-request-redirect", |text| Ok(text.parse()?));
-    Some(ExternalAuth {
+    let external = ExternalAuth {
         server,
         target,
         method: method
@@ -115,7 +123,8 @@ fn external(reader: &mut Reader<'_>) -> Option<ExternalAuth> {
             })
             .unwrap_or_default(),
         always_set_cookie: reader.is_on("auth-always-set-cookie"),
-    })
+    };
+    Some((external, host))
 }
 
 fn passed_header(name: &str) -> Result<HeaderName, Invalid> {
@@ -139,7 +148,7 @@ fn sign_in(page: &str, parameter: &str) -> Result<Template, Invalid> {
     Ok(format!("{page}{separator}{parameter}=$scheme://$http_host$escaped_request_uri").parse()?)
 }
 
-fn url(text: &str) -> Result<(AuthServer, Template), Invalid> {
+fn url(text: &str) -> Result<(AuthServer, Option<AuthHost>, Template), Invalid> {
     let invalid = || Invalid::Expected("an http or https URL whose host is a name, an address or $host");
     let (scheme, rest) = text.split_once("://").ok_or_else(invalid)?;
     let end = rest
@@ -157,7 +166,7 @@ fn url(text: &str) -> Result<(AuthServer, Template), Invalid> {
         authority.split(':').next(),
         Some("$host" | "${host}" | "$http_host" | "$best_http_host")
     ) {
-        return Ok((AuthServer::SameHost, target));
+        return Ok((AuthServer::SameHost, None, target));
     }
     let default_port = match scheme {
         "http" => 80,
@@ -174,28 +183,26 @@ fn url(text: &str) -> Result<(AuthServer, Template), Invalid> {
         .or((parsed.host() == authority).then_some(default_port))
         .ok_or_else(invalid)?;
     let host = parsed.host().trim_matches(['[', ']']).to_ascii_lowercase();
-    // This check only gives a clear event. The proxy checks every address that it dials.
+    // This check only gives a clear event. Every address gets a verdict before the proxy dials it.
     if host == "localhost" || host.parse().is_ok_and(|address| !is_permitted_outside(address)) {
         return Err(Invalid::Expected(
             "a server that has no loopback or link-local address",
         ));
     }
-    // The authentication server's certificate is not verified, as in ingress-nginx.
+    // The certificate of a Service is not verified, as in ingress-nginx. The translation adds the authorities
+    // for any other server.
     let tls = (scheme == "https").then(|| {
         BackendTls::new(BackendTlsOptions {
             server_name: Some(host.clone()),
             ..BackendTlsOptions::default()
         })
     });
-    Ok((
-        AuthServer::Outside {
-            host,
-            port,
-            authority: header_value(authority)?,
-            tls,
-        },
-        target,
-    ))
+    let upstream = Upstream {
+        tls,
+        ..Upstream::default()
+    };
+    let server = AuthServer::Group(upstream, header_value(authority)?);
+    Ok((server, Some(AuthHost { host, port }), target))
 }
 
 pub(super) fn rate_limits(reader: &mut Reader<'_>) -> RateLimits {

@@ -17,7 +17,7 @@ use skiff_ingress::{Filter, HashKey, Limits, Template};
 pub(super) use self::reader::MAX_VALUE_BYTES;
 use self::reader::{Invalid, Reader, seconds, size, switch};
 pub(super) use self::{
-    access::Access,
+    access::{Access, AuthHost},
     balancing::{Canary, Cookie},
 };
 

@@ -6,16 +6,18 @@
 
 use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive, sync::Arc};
 
+use ipnet::IpNet;
 use k8s_openapi::{
     api::networking::v1::{NetworkPolicy, NetworkPolicyEgressRule, NetworkPolicyPort},
     apimachinery::pkg::{apis::meta::v1::LabelSelector, util::intstr::IntOrString},
 };
+use serde_json::json;
 use skiff_pod_network::policy::{AddressRange, merged};
 use skiff_pod_spec::selector::selects;
+use skiff_protocol::ingress::identity::NAMESPACE_NAME;
 
 use crate::policy::block;
 
-const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 /// The limit on the policies, rules, ports and namespace terms of one namespace, which bounds the work for
 /// each address. Beyond it, the policies allow nothing.
 const MAX_TERMS: usize = 1024;
@@ -33,6 +35,7 @@ pub(super) enum Peer<'a> {
 #[derive(Debug, PartialEq)]
 pub(super) struct Policy {
     pub namespace: String,
+    name: String,
     selects_all: bool,
     rules: Vec<Rule>,
 }
@@ -148,6 +151,7 @@ impl Policy {
             selects_all: is_empty(spec.pod_selector.as_ref()),
             rules: rules.map(|rule| Rule::of(rule, &namespace)).collect(),
             namespace,
+            name: policy.metadata.name.unwrap_or_default(),
         })
     }
 }
@@ -172,5 +176,26 @@ impl Egress {
         let allows = |policy: &Arc<Policy>| policy.rules.iter().any(|rule| rule.allows(peer, ports));
         let mut for_all = self.policies.iter().filter(|policy| policy.selects_all);
         self.terms <= MAX_TERMS && (for_all.any(allows) || self.policies.iter().all(allows))
+    }
+
+    /// Says which rule a policy lacks, for a connection that [`Self::allows`] denies.
+    pub fn remedy(&self, peer: Peer<'_>, ports: &RangeInclusive<u16>) -> String {
+        if self.terms > MAX_TERMS {
+            return format!("they have more than {MAX_TERMS} rules, ports and namespace terms");
+        }
+        let to = match peer {
+            Peer::Pods(namespace) => json!({"namespaceSelector": {"matchLabels": name_label(namespace)}}),
+            Peer::Outside(address) => json!({"ipBlock": {"cidr": IpNet::from(address).to_string()}}),
+        };
+        let mut rule = json!({"to": [to]});
+        if ports.start() == ports.end() {
+            rule["ports"] = json!([{"port": ports.start()}]);
+        }
+        let lacks_rule = |policy: &&Arc<Policy>| !policy.rules.iter().any(|rule| rule.allows(peer, ports));
+        let lacking = self.policies.iter().filter(lacks_rule);
+        // One policy for all pods is enough, so it is the best place.
+        let policy = lacking.min_by_key(|policy| (!policy.selects_all, &policy.name));
+        let name = policy.map_or("", |policy| policy.name.as_str());
+        format!("add the egress rule {rule} to NetworkPolicy {name}")
     }
 }

@@ -5,12 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use skiff_ingress::BackendGroup;
+use skiff_ingress::{BackendGroup, Reach};
+use skiff_protocol::names::cluster_dns::service_of;
 
 use super::{
-    ExternalName,
+    ExternalName, Purpose,
     lookup::{Answer, Lookup, Lookups},
-    service_of,
     verdict::{Fault, Restrictions},
 };
 use crate::services::subscription::{ResolvedService, Services};
@@ -87,6 +87,17 @@ impl Entry {
         answer.map_or(Destination::Unknown, Destination::Addresses)
     }
 
+    /// Returns the right by which the proxy uses the name. Policies guard only pods, and the name leads to
+    /// pods only as that of a Service.
+    fn reach(&self) -> Reach {
+        let owner = self.service.as_ref().and_then(|(key, _)| key.split_once('/'));
+        match self.name.purpose {
+            _ if owner.is_some_and(|(namespace, _)| namespace == self.name.namespace) => Reach::Own,
+            Purpose::Backend => Reach::Foreign,
+            Purpose::AuthServer => Reach::ForeignAuth,
+        }
+    }
+
     fn judge(&self, destination: &Destination, restrictions: Option<&Restrictions>) -> Verdict {
         if self.is_excess {
             return Err(Some(Fault::TooMany));
@@ -146,7 +157,7 @@ impl ExternalGroups {
     }
 
     /// Returns the groups whose verdict has changed, by their names.
-    pub fn update(&mut self, services: &Services) -> Vec<(String, BackendGroup)> {
+    pub fn update(&mut self, services: &Services) -> Vec<(String, BackendGroup, Reach)> {
         let mut changed = Vec::new();
         for (group, entry) in &mut self.entries {
             let destination = entry.destination(services, &self.lookups);
@@ -160,7 +171,7 @@ impl ExternalGroups {
             let verdict = entry.judge(&destination, self.restrictions.as_ref());
             entry.judged = Some(destination);
             if entry.verdict.as_ref() != Some(&verdict) {
-                changed.push((group.clone(), verdict.clone().unwrap_or_default()));
+                changed.push((group.clone(), verdict.clone().unwrap_or_default(), entry.reach()));
                 entry.verdict = Some(verdict);
             }
         }
@@ -190,6 +201,7 @@ impl ExternalGroups {
     }
 
     pub fn fault(&self, group: &str) -> Option<Fault> {
-        *self.entries.get(group)?.verdict.as_ref()?.as_ref().err()?
+        let verdict = self.entries.get(group)?.verdict.as_ref()?;
+        verdict.as_ref().err()?.clone()
     }
 }

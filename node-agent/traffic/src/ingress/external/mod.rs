@@ -1,13 +1,14 @@
-//! Gives the proxy the backends of ExternalName Services.
+//! Gives the proxy the backends of ExternalName Services, and the servers of `auth-url` that are outside the
+//! namespaces of their Ingresses.
 //!
 //! ```text
 //! a Service's name ─► its endpoints ─┐
-//! any other name ───► lookup ────────┴─► verdict (nodes, cluster ranges, egress) ─► a foreign group of the proxy
+//! any other name ───► lookup ────────┴─► verdict (nodes, cluster ranges, egress) ─► a group of the proxy
 //! ```
 //!
 //! The proxy dials from the node, on behalf of a tenant who chooses the name and its DNS answers. So it never
-//! sees the name, only the addresses that have passed the verdict. The groups are foreign, so that the
-//! ingress policies of a pod apply.
+//! sees the name, only the addresses that have passed the verdict. The group of another namespace's
+//! Service is foreign, so that a policy which admits the ingress controller does not admit it.
 
 mod egress;
 mod groups;
@@ -31,6 +32,7 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
+pub(super) use self::verdict::is_permitted_outside;
 use self::{
     egress::{Egress, Policy},
     groups::ExternalGroups,
@@ -46,7 +48,7 @@ use crate::{context::Context, events::Problem, ports::notice::KnownNode, service
 /// The interval at which the addresses of this machine's interfaces are read.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One port of an ExternalName Service, as the Ingresses of one namespace use it.
+/// One port of an ExternalName Service or of an authentication server, as the Ingresses of one namespace use it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ExternalName {
     /// The namespace of the Ingresses.
@@ -54,27 +56,21 @@ pub(super) struct ExternalName {
     pub host: String,
     pub port: u16,
     pub protocol: BackendProtocol,
+    pub purpose: Purpose,
 }
 
-/// Returns `namespace/name` of the Service that `host` may name, and whether it can mean nothing else:
-/// `name.namespace` could also be a public domain.
-pub(super) fn service_of(host: &str, namespace: &str, cluster_domain: &str) -> Option<(String, bool)> {
-    let labels: Vec<_> = host.trim_end_matches('.').splitn(4, '.').collect();
-    let (name, namespace, is_certain) = match labels[..] {
-        [name, namespace, "svc"] => (name, namespace, true),
-        [name, namespace, "svc", domain] if domain == cluster_domain => (name, namespace, true),
-        _ if host.ends_with('.') => return None,
-        [name, namespace] => (name, namespace, false),
-        [name] => (name, namespace, false),
-        _ => return None,
-    };
-    Some((format!("{namespace}/{name}"), is_certain))
+/// The use to which Ingresses put a name.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Purpose {
+    Backend,
+    /// The name may lead to a node, because the public name of such a server often leads to the Ingress.
+    AuthServer,
 }
 
 pub(super) struct Externals {
     context: Arc<Context>,
     groups: ExternalGroups,
-    /// Set only while an Ingress uses an ExternalName Service.
+    /// Set only while an Ingress uses such a name.
     watches: Option<Watches>,
 }
 
@@ -138,7 +134,7 @@ impl Externals {
         }
     }
 
-    /// Stores the ExternalName Services of `plans`, and returns the names of the groups that are no longer
+    /// Stores the external names of `plans`, and returns the names of the groups that are no longer
     /// used.
     pub fn replace<'a>(&mut self, plans: impl Iterator<Item = &'a Plan>) -> Vec<String> {
         let unused = self
@@ -177,8 +173,8 @@ impl Externals {
         }
         let changed = self.groups.update(services);
         let has_changed = !changed.is_empty();
-        for (name, group) in changed {
-            proxy.set_foreign_backends(&name, group);
+        for (name, group, reach) in changed {
+            proxy.set_backends_with(&name, group, reach);
         }
         has_changed
     }

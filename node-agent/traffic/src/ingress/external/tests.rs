@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use serde_json::{Value, from_value, json};
-use skiff_ingress::BackendGroup;
+use skiff_ingress::{BackendGroup, Reach};
 use skiff_netns_proxy::Backend;
 use tokio::time::{Instant, timeout};
 
@@ -24,7 +24,7 @@ fn addresses(texts: &str) -> BTreeSet<IpAddr> {
 fn restrictions(specs: &[Value]) -> Restrictions {
     let mut egress = HashMap::<_, Egress>::new();
     for spec in specs {
-        let policy = from_value(json!({"metadata": {"namespace": "a"}, "spec": spec})).unwrap();
+        let policy = from_value(json!({"metadata": {"namespace": "a", "name": "p"}, "spec": spec})).unwrap();
         if let Some(policy) = Policy::of(policy) {
             egress.entry("a".to_owned()).or_default().add(&Arc::new(policy));
         }
@@ -51,6 +51,7 @@ fn name(host: &str) -> ExternalName {
         host: host.into(),
         port: 80,
         protocol: BackendProtocol::Http1,
+        purpose: Purpose::Backend,
     }
 }
 
@@ -77,7 +78,7 @@ fn dialled(group: BackendGroup) -> String {
 
 #[test]
 fn a_name_leads_to_no_node_pod_or_cluster_ip() {
-    let hosts = "127.0.0.1 127.9.9.9 0.0.0.0 :: ::1 ::ffff:127.0.0.1 169.254.169.254 fe80::1 100.100.100.200 fd00:ec2::254 \
+    let hosts = "127.0.0.1 127.9.9.9 0.0.0.0 :: ::1 ::ffff:127.0.0.1 ::127.0.0.1 169.254.169.254 fe80::1 100.100.100.200 fd00:ec2::254 \
                  192.0.2.1 ::ffff:192.0.2.1 2001:db8::1";
     let cluster = "10.42.1.2 ::ffff:10.42.1.2 fd42::5 10.50.0.2 10.43.0.1";
     let verdict = |answer: &str| {
@@ -87,7 +88,7 @@ fn a_name_leads_to_no_node_pod_or_cluster_ip() {
     };
     for (texts, fault) in [(hosts, Fault::Host), (cluster, Fault::Cluster)] {
         for text in texts.split_whitespace() {
-            assert_eq!(verdict(text), Err(fault), "{text}");
+            assert_eq!(verdict(text), Err(fault.clone()), "{text}");
         }
     }
     assert_eq!(
@@ -204,7 +205,7 @@ impl Fixture {
     /// Returns the addresses of each group that has changed.
     fn update(&mut self) -> Vec<String> {
         let changed = self.groups.update(&self.services).into_iter();
-        changed.map(|(_, group)| dialled(group)).collect()
+        changed.map(|(_, group, _)| dialled(group)).collect()
     }
 
     async fn resolve_to(&mut self, answer: &str) -> Vec<String> {
@@ -292,4 +293,45 @@ fn a_further_address_of_another_machine_is_refused_like_its_listed_one() {
     assert_eq!(fault("192.0.2.2"), Some(Fault::Host));
     assert_eq!(fault("198.51.100.2"), Some(Fault::Host));
     assert_eq!(fault(OUTSIDE), None);
+}
+
+fn auth_server(host: &str) -> ExternalName {
+    ExternalName {
+        purpose: Purpose::AuthServer,
+        ..name(host)
+    }
+}
+
+#[test]
+fn an_authentication_server_may_be_at_a_node_and_obeys_egress_policies() {
+    let server = auth_server("x");
+    let verdict = |specs: &[Value], address: &str| {
+        restrictions(specs)
+            .outside(&server, &addresses(address))
+            .map(dialled)
+    };
+    assert_eq!(verdict(&[], "192.0.2.1"), Ok("192.0.2.1:80".into()));
+    assert_eq!(verdict(&[], "127.0.0.1"), Err(Fault::Host));
+    assert_eq!(verdict(&[], "10.42.1.2"), Err(Fault::Cluster));
+
+    let rule = json!({"to": [{"ipBlock": {"cidr": "203.0.113.7/32"}}], "ports": [{"port": 80}]});
+    let remedy = format!("add the egress rule {rule} to NetworkPolicy p");
+    assert_eq!(
+        verdict(&[for_all(json!([]))], OUTSIDE),
+        Err(Fault::Egress(remedy))
+    );
+    assert!(verdict(&[for_all(json!([rule]))], OUTSIDE).is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_service_of_the_own_namespace_is_dialled_as_the_controller() {
+    for (name, expected) in [
+        (name("web.a.svc"), Reach::Own),
+        (name("web.b.svc"), Reach::Foreign),
+        (auth_server("web.b.svc"), Reach::ForeignAuth),
+    ] {
+        let mut fixture = Fixture::new(&[]);
+        fixture.groups.replace([(&name.host, &name)].into());
+        assert_eq!(fixture.groups.update(&fixture.services)[0].2, expected);
+    }
 }

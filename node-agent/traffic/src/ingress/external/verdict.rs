@@ -1,18 +1,18 @@
-//! Decides which addresses behind an ExternalName Service the proxy may dial. No I/O.
+//! Decides which addresses behind an ExternalName Service or an `auth-url` the proxy may dial. No I/O.
 
 use std::{
     collections::{BTreeSet, HashMap},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     ops::RangeInclusive,
 };
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use skiff_ingress::{BackendGroup, is_permitted_outside};
+use skiff_ingress::BackendGroup;
 use skiff_netns_proxy::Backend;
 use skiff_pod_network::DualRange;
 
 use super::{
-    ExternalName,
+    ExternalName, Purpose,
     egress::{Egress, Peer},
     groups::MAX_GROUPS,
 };
@@ -21,8 +21,26 @@ use crate::services::subscription::ResolvedService;
 /// The limit on the addresses outside the cluster that one name leads to.
 const MAX_ADDRESSES: usize = 64;
 
+/// Metadata services that are not link-local: Alibaba's, Azure's and that of AWS over IPv6.
+const METADATA: [IpAddr; 3] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+];
+
+/// Whether a tenant's name may lead to this address. The node's loopback and metadata services trust whoever
+/// reaches them.
+pub(in crate::ingress) fn is_permitted_outside(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_local = match address {
+        IpAddr::V4(address) => address.is_link_local() || address.octets()[0] == 0,
+        IpAddr::V6(address) => address.is_unicast_link_local() || address.to_ipv4().is_some(),
+    };
+    !(is_local || address.is_loopback() || address.is_multicast() || METADATA.contains(&address))
+}
+
 /// The reason why a name has no backends. The text completes "Service X leads to Y, which".
-#[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub(super) enum Fault {
     #[error("a node cannot resolve")]
     NotResolved,
@@ -30,8 +48,9 @@ pub(super) enum Fault {
     Host,
     #[error("is the address of a pod or a cluster IP; name a Service as NAME.NAMESPACE.svc")]
     Cluster,
-    #[error("the egress policies of the Ingress's namespace do not open to all its pods")]
-    Egress,
+    /// The text names a policy, and the rule that it lacks.
+    #[error("the egress policies of the Ingress's namespace do not open to all its pods: {0}")]
+    Egress(String),
     #[error("is no TCP port of an existing Service")]
     NoService,
     #[error("is another ExternalName Service")]
@@ -39,7 +58,7 @@ pub(super) enum Fault {
     #[error("is a Service with an access rule that is not supported")]
     Restricted,
     #[error(
-        "is beyond the {MAX_GROUPS} ports of ExternalName Services that the Ingresses of a namespace may use"
+        "is beyond the {MAX_GROUPS} ports of ExternalName Services and authentication servers that the Ingresses of a namespace may use"
     )]
     TooMany,
 }
@@ -103,9 +122,10 @@ impl Restrictions {
         let backends = keep_permitted(group.backends.iter().cloned(), |address| {
             let port = address.port();
             if self.is_pod(address.ip()) {
-                return *by_port
+                return by_port
                     .entry(port)
-                    .or_insert_with(|| self.check_egress(name, pods, &(port..=port)));
+                    .or_insert_with(|| self.check_egress(name, pods, &(port..=port)))
+                    .clone();
             }
             // The API server, pods on the host's network and hand-written endpoints have such addresses.
             outside += 1;
@@ -128,7 +148,7 @@ impl Restrictions {
     fn check_outside(&self, name: &ExternalName, address: SocketAddr) -> Result<(), Fault> {
         let ip = address.ip().to_canonical();
         let port = address.port();
-        if !is_permitted_outside(ip) || self.hosts.contains(&ip) {
+        if !is_permitted_outside(ip) || (name.purpose == Purpose::Backend && self.hosts.contains(&ip)) {
             return Err(Fault::Host);
         }
         if self.is_pod(ip) || self.service_range.contains(ip) {
@@ -144,7 +164,7 @@ impl Restrictions {
         ports: &RangeInclusive<u16>,
     ) -> Result<(), Fault> {
         match self.egress.get(&name.namespace) {
-            Some(egress) if !egress.allows(peer, ports) => Err(Fault::Egress),
+            Some(egress) if !egress.allows(peer, ports) => Err(Fault::Egress(egress.remedy(peer, ports))),
             _ => Ok(()),
         }
     }

@@ -84,21 +84,42 @@ fn other_invalid_values_are_ignored_with_an_event() {
 }
 
 #[test]
-fn an_authentication_server_in_another_namespace_stays_under_its_policies() {
+fn an_authentication_server_outside_the_namespace_is_an_external_name() {
     for (url, expected) in [
-        ("web.b.svc.cluster.local", Some(false)),
-        ("web.b", Some(false)),
-        ("web:81", Some(true)),
-        ("gone.a", None),
-        ("sso.example.test", None),
+        ("web.b.svc.cluster.local", Some("web.b.svc.cluster.local")),
+        ("web.b", Some("web.b")),
+        ("web:81", None),
+        ("gone.a", Some("gone.a")),
+        ("sso.example.test", Some("sso.example.test")),
     ] {
         let plan = alone(&format!("auth-url=http://{url}/check"));
         let guards = plan.table.routes[0].rule.guards.as_ref().unwrap();
-        let is_opened = match &guards.external.as_ref().unwrap().server {
-            AuthServer::Service(upstream, _) => Some(plan.groups[&upstream.group].is_opened),
-            _ => None,
+        let AuthServer::Group(upstream, _) = &guards.external.as_ref().unwrap().server else {
+            panic!("{url} has no group");
         };
-        assert_eq!(is_opened, expected, "{url}");
+        let external = plan.externals.get(&upstream.group);
+        assert_eq!(external.map(|name| &*name.host), expected, "{url}");
+        assert_eq!(plan.groups.contains_key(&upstream.group), expected.is_none());
+    }
+}
+
+#[test]
+fn the_certificate_of_an_authentication_server_is_verified_unless_it_is_a_service() {
+    for (host, is_verified) in [("sso.example.test", true), ("web.b", false), ("web", false)] {
+        let plan = alone(&format!("auth-url=https://{host}:80/check"));
+        let guards = plan.table.routes[0].rule.guards.as_ref().unwrap();
+        let AuthServer::Group(upstream, _) = &guards.external.as_ref().unwrap().server else {
+            panic!("{host} has no group");
+        };
+        let unverified = skiff_ingress::BackendTls::new(skiff_ingress::BackendTlsOptions {
+            server_name: Some(host.into()),
+            ..Default::default()
+        });
+        assert_eq!(
+            *upstream.tls.as_ref().unwrap() != unverified,
+            is_verified,
+            "{host}"
+        );
     }
 }
 

@@ -9,11 +9,15 @@ use k8s_openapi::{
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use skiff_ingress::BackendProtocol;
+use skiff_ingress::{BackendProtocol, BackendTls, BackendTlsOptions, Roots, Upstream};
 
 use super::Translator;
 use crate::{
-    ingress::{external::ExternalName, source::Source},
+    ingress::{
+        annotations::AuthHost,
+        external::{ExternalName, Purpose},
+        source::Source,
+    },
     services::subscription::ResolvedService,
 };
 
@@ -23,9 +27,6 @@ pub(in crate::ingress) struct GroupSource {
     /// `namespace/name`.
     pub service: String,
     pub port: i32,
-    /// Whether an Ingress of the Service's own namespace uses the port, which opens it to the proxy under any
-    /// NetworkPolicy.
-    pub is_opened: bool,
 }
 
 /// The reason why a reference has no group.
@@ -57,10 +58,59 @@ impl<'a> Translator<'a> {
             );
             return self.unavailable(ingress, "UnsupportedBackend", message);
         }
-        Ok(self.add_group(ingress, key, &port))
+        Ok(self.add_group(ingress, key, &port, Purpose::Backend))
     }
 
-    pub(super) fn find_port(
+    /// Resolves the server of `auth-url`, and completes its `upstream`. Outside the Ingress's namespace
+    /// it is treated like an ExternalName, so that the namespace's egress policies apply.
+    pub(super) fn resolve_auth_server(
+        &mut self,
+        ingress: &Source,
+        AuthHost { host, port }: &AuthHost,
+        upstream: &mut Upstream,
+    ) -> Result<(), ResolveFailure> {
+        let services = self.inputs.services;
+        let access = &ingress.settings.access;
+        let named = access.auth_service(&ingress.namespace, self.inputs.cluster_domain);
+        let service = named
+            .as_ref()
+            .and_then(|(key, _)| services.get(key))
+            .map(|known| &**known);
+        let is_missing = matches!(service, Some(ResolvedService::Missing));
+        let mut protocol = BackendProtocol::Http1;
+        if let Some((key, _)) = named.filter(|(_, is_certain)| *is_certain || !is_missing) {
+            let wanted = ServiceBackendPort {
+                name: None,
+                number: Some((*port).into()),
+            };
+            let found = self.find_port(ingress, &key, &wanted)?;
+            let is_alias = matches!(service, Some(ResolvedService::ExternalName(..)));
+            if is_alias || local_name(ingress, &key).is_some() {
+                upstream.group = self.add_group(ingress, key, &found, Purpose::AuthServer);
+                return Ok(());
+            }
+            protocol = BackendProtocol::from_app_protocol(found.app_protocol.as_deref());
+        } else if upstream.tls.is_some() {
+            // Whoever answers for a server outside the cluster gets the clients' cookies, and can admit
+            // anyone.
+            upstream.tls = Some(BackendTls::new(BackendTlsOptions {
+                server_name: Some(host.clone()),
+                roots: Some(Roots::system()),
+                ..BackendTlsOptions::default()
+            }));
+        }
+        let external = ExternalName {
+            namespace: ingress.namespace.clone(),
+            host: host.clone(),
+            port: *port,
+            protocol,
+            purpose: Purpose::AuthServer,
+        };
+        upstream.group = self.add_external(ingress, &format!("{host}:{port}"), "auth-url", external);
+        Ok(())
+    }
+
+    fn find_port(
         &mut self,
         ingress: &Source,
         key: &str,
@@ -112,49 +162,50 @@ impl<'a> Translator<'a> {
         self.unavailable(ingress, "PortNotFound", message)
     }
 
-    /// Adds a group to the plan. Another namespace gets a group of its own, so that its failures eject no
-    /// backend of the owner's.
-    pub(super) fn add_group(&mut self, ingress: &Source, service: String, port: &ServicePort) -> String {
-        if let Some(ResolvedService::ExternalName(host, _)) =
-            self.inputs.services.get(&service).map(|known| &**known)
-        {
-            return self.add_external(ingress, &service, host, port);
-        }
-        let is_opened = local_name(ingress, &service).is_some();
-        let port = port.port;
-        let name = match is_opened {
-            true => format!("{service}:{port}"),
-            false => format!("{service}:{port} for {}", ingress.namespace),
+    /// Adds the group of a Service of the Ingress's namespace, or of an ExternalName Service, to the plan.
+    fn add_group(
+        &mut self,
+        ingress: &Source,
+        service: String,
+        port: &ServicePort,
+        purpose: Purpose,
+    ) -> String {
+        let name = format!("{service}:{}", port.port);
+        let services = self.inputs.services;
+        let Some(ResolvedService::ExternalName(host, _)) = services.get(&service).map(|known| &**known)
+        else {
+            let port = port.port;
+            self.plan
+                .groups
+                .insert(name.clone(), GroupSource { service, port });
+            return name;
         };
-        self.plan.groups.insert(
-            name.clone(),
-            GroupSource {
-                service,
-                port,
-                is_opened,
-            },
-        );
-        name
-    }
-
-    /// Adds the group of an ExternalName Service. Each namespace has its own, because its egress policies
-    /// apply.
-    fn add_external(&mut self, ingress: &Source, service: &str, host: &str, port: &ServicePort) -> String {
         let number = match port.target_port {
             Some(IntOrString::Int(number @ 1..)) => number,
             _ => port.port,
         };
-        let group = format!("{service}:{} by name for {}", port.port, ingress.namespace);
         let external = ExternalName {
             namespace: ingress.namespace.clone(),
-            host: host.to_owned(),
+            host: host.clone(),
             port: number.try_into().unwrap_or_default(),
             protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
+            purpose,
         };
+        let origin = format!("Service {:?}", local_name(ingress, &service).unwrap_or(&service));
+        self.add_external(ingress, &name, &origin, external)
+    }
+
+    /// Adds the group of a name, which events say that `origin` leads to. Each namespace has its own group,
+    /// because its egress policies apply, and so that its failures eject no backend of the owner's.
+    fn add_external(&mut self, ingress: &Source, name: &str, origin: &str, external: ExternalName) -> String {
+        let (role, reason) = match external.purpose {
+            Purpose::Backend => ("by name", "UnusableExternalName"),
+            Purpose::AuthServer => ("as auth-url", "UnusableAuthServer"),
+        };
+        let group = format!("{name} {role} for {}", ingress.namespace);
+        let subject = format!("{origin} leads to {}:{}", external.host, external.port);
         self.plan.externals.insert(group.clone(), external);
-        let name = local_name(ingress, service).unwrap_or(service);
-        let subject = format!("Service {name:?} leads to {host}:{number}");
-        let problem = ingress.problem("UnusableExternalName", subject);
+        let problem = ingress.problem(reason, subject);
         self.plan.external_users.insert((group.clone(), problem));
         group
     }

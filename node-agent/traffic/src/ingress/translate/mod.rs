@@ -58,7 +58,7 @@ pub(super) struct Plan {
     pub table: RouteTable,
     /// By `namespace/service:port`.
     pub groups: BTreeMap<String, GroupSource>,
-    /// The groups of ExternalName Services.
+    /// The groups of ExternalName Services, and of authentication servers outside their namespaces.
     pub externals: BTreeMap<String, ExternalName>,
     /// The Ingresses that use each of `externals`, as the problem to complete and report while the group is
     /// unusable.

@@ -3,19 +3,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::api::networking::v1::ServiceBackendPort;
 use skiff_ingress::{
     AuthServer, BackendRef, BackendTls, BackendTlsOptions, BasicAuth, Filter, Guards, Host, HttpsRedirect,
     Limits, PathRewrite, Roots, Rule, SubjectName, Upstream,
 };
 
 use super::{Translator, backends::ResolveFailure, owners::wildcard_of, table::Condition};
-use crate::{
-    ingress::{
-        secrets::{Credentials, SecretState, credentials_key},
-        source::{Source, SourceRoute},
-    },
-    services::subscription::ResolvedService,
+use crate::ingress::{
+    secrets::{Credentials, SecretState, credentials_key},
+    source::{Source, SourceRoute},
 };
 
 /// The start of the paths that ingress-nginx serves without a login, by its default for `no-auth-locations`.
@@ -206,32 +202,11 @@ impl<'a> Translator<'a> {
                 passwords,
             });
         }
-        if let Some((key, is_certain)) = access.auth_service(&ingress.namespace, self.inputs.cluster_domain)
-            && (is_certain
-                || self
-                    .inputs
-                    .services
-                    .get(&key)
-                    .is_none_or(|service| **service != ResolvedService::Missing))
+        if let Some(server) = &access.auth_host
             && let Some(external) = &mut guards.external
-            && let AuthServer::Outside {
-                port, authority, tls, ..
-            } = external.server.clone()
+            && let AuthServer::Group(upstream, _) = &mut external.server
         {
-            let wanted = ServiceBackendPort {
-                name: None,
-                number: Some(port.into()),
-            };
-            let port = self.find_port(ingress, &key, &wanted)?;
-            let group = self.add_group(ingress, key, &port);
-            external.server = AuthServer::Service(
-                Upstream {
-                    group,
-                    http2: false,
-                    tls,
-                },
-                authority,
-            );
+            self.resolve_auth_server(ingress, server, upstream)?;
         }
         Ok(guards)
     }

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rustls::{ClientConfig, ClientConnection};
 use skiff_ingress::{BackendGroup, Config, IngressPorts, Mode, Reach, Server, Site, SiteListener};
 use skiff_netns_proxy::remote::Connection;
+use skiff_protocol::names::cluster_dns::service_of;
 
 use super::*;
 use crate::ingress::secrets::Credentials;
@@ -183,7 +184,11 @@ impl Node {
             .backends
             .keys()
             .map(|service| (format!("{service}:80"), service));
-        for (name, service) in own.chain(
+        let foreign = plan.externals.iter().filter_map(|(group, name)| {
+            let (key, _) = service_of(&name.host, &name.namespace, "cluster.local")?;
+            Some((group.clone(), self.backends.get_key_value(&key)?.0))
+        });
+        for (name, service) in own.chain(foreign).chain(
             plan.groups
                 .iter()
                 .map(|(name, source)| (name.clone(), &source.service)),

@@ -1,10 +1,17 @@
 //! Checks for NetworkPolicies that keep all clients from a Service, or a troubled pod from what it needs.
+//! `proxy` checks the backends of the built-in Ingress and Gateway, and `dns` the way to cluster DNS.
 
-use std::collections::HashSet;
+mod dns;
+mod proxy;
+#[cfg(test)]
+mod tests;
 
-use serde_json::Value;
+use std::sync::Arc;
 
-use super::{Case, Report, Subject, Text, routes, scope::NAMESPACE};
+use serde_json::{Value, json};
+use skiff_protocol::ingress::identity::NAMESPACE_NAME;
+
+use super::{Case, Report, Subject, Text, scope::NAMESPACE};
 use crate::{
     api::{PODS, SERVICES},
     format,
@@ -14,15 +21,13 @@ use crate::{
 const POLICY: (&str, &str) = ("networking.k8s.io", "NetworkPolicy");
 
 pub fn check(case: &Case, report: &mut Report) {
-    // The built-in Ingress reaches the pods of its node whatever the policies say, so a closed backend may be
-    // meant.
-    let routes = case.subjects.iter().filter(|subject| routes::is_route(subject));
-    let routed: HashSet<_> = routes.flat_map(|route| routes::backends(&route.object)).collect();
+    let routed = proxy::check(case, report);
     for service in case.of(&SERVICES) {
-        if !routed.contains(&(service.object.namespace(), service.object.name())) {
+        if !routed.contains(&service.object.key()) {
             ingress(case, service, report);
         }
     }
+    dns::check(case, report);
     let troubled = report
         .problems
         .iter_mut()
@@ -36,26 +41,70 @@ pub fn check(case: &Case, report: &mut Report) {
 
 /// Returns a sentence that names the policies which restrict a pod's outbound connections, if there are any.
 pub fn egress_limit(case: &Case, pod: &Value) -> Option<Text> {
-    let isolating = isolating(case, pod, "Egress");
+    let isolating = isolating(case, pod.namespace(), pod, "Egress");
     (!isolating.is_empty()).then(|| {
         format!(
-            "{} restricts where it may connect. Add an egress rule for what it needs, including DNS.",
+            "{} restricts where it may connect. Add an egress rule for what it needs.",
             names(&isolating)
         )
         .into()
     })
 }
 
-/// Returns the policies that restrict one direction of a pod's traffic.
-fn isolating(case: &Case, pod: &Value, direction: &str) -> Vec<Subject> {
-    case.evidence.find(POLICY, pod.namespace(), |policy| {
-        !pod.is("spec.hostNetwork")
-            && policy
-                .items("spec.policyTypes")
-                .iter()
-                .any(|kind| kind == direction)
-            && selects(policy.at("spec.podSelector"), pod.at("metadata.labels"))
-    })
+/// Returns the policies that restrict one direction of the traffic of a pod, or of a template's pods.
+fn isolating(case: &Case, namespace: &str, pod: &Value, direction: &str) -> Vec<Subject> {
+    case.evidence
+        .find(POLICY, namespace, |policy| isolates(policy, pod, direction))
+}
+
+fn isolates(policy: &Value, pod: &Value, direction: &str) -> bool {
+    let mut directions = policy.items("spec.policyTypes").iter();
+    !pod.is("spec.hostNetwork")
+        && directions.any(|kind| kind == direction)
+        && selects(policy.at("spec.podSelector"), pod.at("metadata.labels"))
+}
+
+/// Whether a peer in any rule of these policies has this field. Only then are the objects read that such
+/// peers depend on, which a tenant may lack the right to do.
+fn has_peer(policies: &[Subject], field: &str) -> bool {
+    let rules = policies
+        .iter()
+        .flat_map(|policy| ["spec.ingress", "spec.egress"].map(|rules| policy.object.items(rules)))
+        .flatten();
+    let mut peers = rules
+        .flat_map(|rule| [rule.items("from"), rule.items("to")])
+        .flatten();
+    peers.any(|peer| peer.get(field).is_some())
+}
+
+fn objects(subjects: &[Subject]) -> Vec<Arc<Value>> {
+    Vec::from_iter(subjects.iter().map(|subject| Arc::clone(&subject.object)))
+}
+
+/// Returns a Namespace with only the label that every namespace has.
+fn bare_namespace(name: &str) -> Arc<Value> {
+    Arc::new(json!({"metadata": {"name": name, "labels": {NAMESPACE_NAME: name}}}))
+}
+
+/// Returns the peer that selects the pods with these labels in a namespace.
+fn peer(namespace: &str, labels: &[(&str, &str)]) -> Value {
+    let mut peer = json!({"namespaceSelector": {"matchLabels": {NAMESPACE_NAME: namespace}}});
+    if !labels.is_empty() {
+        peer["podSelector"] = json!({"matchLabels": Value::from_iter(labels.iter().copied())});
+    }
+    peer
+}
+
+/// Returns the advice to append `rule` to a policy's `list`, which is `ingress` or `egress`.
+fn add_rule(policy: &Subject, list: &str, rule: &Value) -> Text {
+    let patch = match policy.object.at("spec")[list].is_array() {
+        true => json!([{"op": "add", "path": format!("/spec/{list}/-"), "value": rule}]),
+        false => json!([{"op": "add", "path": format!("/spec/{list}"), "value": [rule]}]),
+    };
+    policy.fill(
+        "Add the rule with `kubectl patch networkpolicy {name} -n {namespace} --type json -p {patch}`.",
+        &[("patch", &patch.to_string())],
+    )
 }
 
 fn names(policies: &[Subject]) -> String {
@@ -77,7 +126,7 @@ fn ingress(case: &Case, subject: &Subject, report: &mut Report) {
     else {
         return;
     };
-    let policies = isolating(case, pod, "Ingress");
+    let policies = isolating(case, namespace, pod, "Ingress");
     let rules = policies
         .iter()
         .flat_map(|policy| policy.object.items("spec.ingress"));

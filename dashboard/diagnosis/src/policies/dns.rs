@@ -1,0 +1,104 @@
+//! Finds the policies that keep a pod from querying cluster DNS.
+
+use std::{collections::HashSet, net::IpAddr};
+
+use serde_json::{Value, json};
+use skiff_protocol::names::cluster_dns::{self, LABEL, PORT, PORTS};
+use skiff_resources::network_policy::{End, Scope, allows_dns};
+
+use super::{POLICY, add_rule, bare_namespace, has_peer, isolates, isolating, names, objects, peer};
+use crate::{
+    Case, Report, Subject, Text,
+    api::PODS,
+    group_of,
+    object::Object as _,
+    scope::{NAMESPACE, SERVICE},
+};
+
+/// Adds the obstacle to the problems of pods. For a healthy pod it is only a note, because a pod may need no
+/// names.
+pub fn check(case: &Case, report: &mut Report) {
+    if case.of(&PODS).next().is_none() {
+        return;
+    }
+    let (key, value) = LABEL;
+    let resolver = json!({"metadata": {"labels": {key: value}}});
+    let of_resolver = case
+        .evidence
+        .find_if_permitted(POLICY, cluster_dns::NAMESPACE, |policy| {
+            isolates(policy, &resolver, "Ingress")
+        });
+    let mut groups = HashSet::new();
+    let mut noted = HashSet::new();
+    for subject in case.of(&PODS) {
+        let pod = &*subject.object;
+        let asks_cluster_dns = !pod.is("spec.hostNetwork")
+            && !matches!(pod.text("spec.dnsPolicy"), "Default" | "None")
+            && pod.text("status.phase") != "Succeeded"
+            && pod.at("status.podIP").is_string();
+        if !asks_cluster_dns || !groups.insert(group_of(pod)) {
+            continue;
+        }
+        let Some((policies, remedy)) = obstacle(case, pod, &of_resolver) else {
+            continue;
+        };
+        let mut problems = report.problems.iter_mut();
+        let is_of_group =
+            |other: &Subject| other.resource == PODS && group_of(&other.object) == group_of(pod);
+        if let Some(problem) = problems.find(|problem| is_of_group(&problem.subject)) {
+            let why = format!("{policies} keeps it from cluster DNS. ");
+            problem.related.push(Text::from(why) + remedy);
+        } else if noted.insert(remedy.to_string()) {
+            let why = format!("{policies} keeps {} from cluster DNS. ", subject.title(0));
+            report.note(Text::from(why) + remedy);
+        }
+    }
+}
+
+/// Returns the names of the policies that deny a pod's queries, and the remedy.
+fn obstacle(case: &Case, pod: &Value, of_resolver: &[Subject]) -> Option<(String, Text)> {
+    let of_pod = isolating(case, pod.namespace(), pod, "Egress");
+    if of_pod.is_empty() && of_resolver.is_empty() {
+        return None;
+    }
+    let namespace = |name: &str, judges: &[Subject]| {
+        let stored = match has_peer(judges, "namespaceSelector") {
+            true => case.evidence.fetch(NAMESPACE, "", name),
+            false => None,
+        };
+        stored.map_or_else(|| bare_namespace(name), |stored| stored.object)
+    };
+    let own = Scope {
+        namespace: namespace(pod.namespace(), of_resolver),
+        policies: objects(&of_pod),
+    };
+    let mut system = Scope {
+        namespace: namespace(cluster_dns::NAMESPACE, &of_pod),
+        policies: Vec::new(),
+    };
+    let client = End {
+        address: pod.text("status.podIP").parse().ok(),
+        pod: Some((&own, pod.at("metadata.labels"))),
+    };
+    // The pod's own address stands for the pod range.
+    let mut addresses = Vec::from_iter(client.address);
+    if has_peer(&of_pod, "ipBlock") {
+        let service = case
+            .evidence
+            .fetch(SERVICE, cluster_dns::NAMESPACE, cluster_dns::SERVICE);
+        addresses
+            .extend(service.and_then(|service| service.object.text("spec.clusterIP").parse::<IpAddr>().ok()));
+    }
+    let ports = PORTS.map(|(_, protocol)| json!({"port": PORT, "protocol": protocol}));
+    if !allows_dns(&client, &system, &addresses) {
+        let rule = json!({"to": [peer(cluster_dns::NAMESPACE, &[LABEL])], "ports": ports});
+        return Some((names(&of_pod), add_rule(of_pod.first()?, "egress", &rule)));
+    }
+    system.policies = objects(of_resolver);
+    if allows_dns(&client, &system, &addresses) {
+        return None;
+    }
+    let rule = json!({"from": [{"namespaceSelector": {}}], "ports": ports});
+    let policies = format!("{} in {}", names(of_resolver), cluster_dns::NAMESPACE);
+    Some((policies, add_rule(of_resolver.first()?, "ingress", &rule)))
+}
