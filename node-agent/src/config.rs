@@ -225,6 +225,7 @@ impl Config {
             dirs: self.dirs(),
             rootless: entered.rootless,
             single_id: entered.single_id,
+            is_closed: self.loopback.is_local_only,
             cgroups,
             capacity,
             cluster_domain: self.cluster_domain.clone(),

@@ -32,6 +32,8 @@ pub struct Config {
     pub rootless: bool,
     /// Whether the agent's user namespace maps only one user ID.
     pub single_id: bool,
+    /// Whether the cluster is closed to the network.
+    pub is_closed: bool,
     /// The cgroup controllers that pods can be limited with.
     pub cgroups: cgroup::Support,
     /// The machine's resources.

@@ -17,6 +17,7 @@ mod arrivals;
 pub mod cgroup;
 mod cgroup_update;
 mod cleanup;
+mod confine;
 mod container;
 mod context;
 mod debounce;

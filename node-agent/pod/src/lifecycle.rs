@@ -202,7 +202,7 @@ pub(crate) async fn hook(
         // Like the kubelet, ignore the status code of a hook.
         let caller = probe::Caller::Lifecycle;
         let endpoint = probe::Endpoint::of(container, http.host.as_deref(), &http.port, ip)?;
-        let client = probe::Client::of(context, pod);
+        let client = probe::Client::of(context, pod, ip);
         return probe::request(&client, &endpoint, http, caller, Duration::from_secs(3600))
             .await
             .map(drop)

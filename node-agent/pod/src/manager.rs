@@ -33,6 +33,7 @@ use crate::{
     allocation::Allocations,
     arrivals::Arrivals,
     cleanup::Leftovers,
+    confine,
     context::{Config, Context, Dependencies},
     message::Msg,
     model::View,
@@ -91,7 +92,8 @@ impl Pods {
         for SavedPod { pod, view } in &saved {
             restore_allocation(&context, pod, view);
         }
-        for SavedPod { pod, view } in saved {
+        for SavedPod { mut pod, view } in saved {
+            confine::apply(&context, &mut pod, None);
             let uid = uid(&pod).to_owned();
             let running = worker::start(Arc::clone(&context), Arc::new(pod), view, done.clone());
             manager.pods.write().insert(uid, running);
@@ -269,7 +271,9 @@ impl Pods {
         let mut unknown = Vec::new();
         // A pod without a spec stands in for an undecodable one, whose worker goes on with the last version
         // that it got.
-        for pod in pods.into_iter().filter(|pod| pod.spec.is_some()) {
+        for mut pod in pods.into_iter().filter(|pod| pod.spec.is_some()) {
+            let known = self.state(uid(&pod)).map(|state| state.pod());
+            confine::apply(context, &mut pod, known.as_deref());
             if pod::ended(&pod).is_some() {
                 context.allocations.release(uid(&pod));
             }

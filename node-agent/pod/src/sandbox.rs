@@ -164,6 +164,7 @@ pub(crate) async fn attach(
     leaving: &CancellationToken,
 ) -> Result<Option<PodAddress>, SandboxError> {
     let dirs = context.config.dirs.pod(pod);
+    crate::confine::report(context, pod);
     let ip = if pod::host_network(pod) {
         None
     } else {

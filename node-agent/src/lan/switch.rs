@@ -235,7 +235,7 @@ impl Switch {
             egress: config.egress,
             machine: MachineAccess {
                 loopback_ports: config.loopback_ports.clone(),
-                published_at: None,
+                ..MachineAccess::default()
             },
         })
         .await?;

@@ -28,6 +28,8 @@ pub(crate) struct Context {
     pub problems: Problems,
     /// The owners of the host's ports.
     pub ports: Arc<Ports>,
+    /// The port of the kubelet endpoint; 0 if that is off.
+    pub kubelet_port: u16,
     /// The pod network, which is set once when it is up.
     pub network: watch::Sender<Option<Arc<PodNetwork>>>,
     pub proxy: OnceLock<Arc<Proxy>>,

@@ -188,6 +188,7 @@ impl Traffic {
         let traffic = Self {
             context: Arc::new(Context {
                 ports: Arc::new(ports::Ports::of_agent(&config, &node, kubelet_port)),
+                kubelet_port,
                 config,
                 problems: Problems::new(&node.name),
                 node,

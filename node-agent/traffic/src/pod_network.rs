@@ -60,7 +60,13 @@ pub(crate) async fn settings(context: &Context) -> anyhow::Result<skiff_pod_netw
         "the Node has podCIDRs {ranges} in a cluster with {}: delete the Node so that it is assigned new ones",
         context.config.cluster_cidr
     );
-    Ok(network_with(&context.config, ranges))
+    let mut network = network_with(&context.config, ranges);
+    // Pods scrape the kubelet endpoint at the node's address. An address that the user chose is left as it is.
+    let is_chosen = context.config.own_ports.kubelet_address.is_some();
+    let address = context.config.loopback.published_at;
+    let address = address.filter(|_| !is_chosen && context.kubelet_port != 0);
+    network.machine.kubelet = address.map(|ip| (ip, context.kubelet_port).into());
+    Ok(network)
 }
 
 pub(crate) fn dir(config: &Config) -> PathBuf {
@@ -78,6 +84,7 @@ fn network_with(config: &Config, pod_cidr: DualRange) -> skiff_pod_network::Conf
         machine: MachineAccess {
             loopback_ports: config.loopback.shared_ports.clone(),
             published_at: config.loopback.published_at,
+            kubelet: None,
         },
     }
 }

@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | a chosen TCP port, at an address of the machine or at [`OFFLINE_ADDRESS`] | that port on loopback |
 //! | a port that the proxy has only on loopback, at an address of the machine | the proxy, unless a program listens at that address |
+//! | the port of a closed cluster's kubelet endpoint, at an address of the machine | that endpoint, with the same exception |
 
 use std::{
     io,
@@ -28,6 +29,8 @@ pub struct MachineAccess {
     /// The loopback address at which the proxy has the ports that it would otherwise have on the machine's
     /// other addresses.
     pub published_at: Option<IpAddr>,
+    /// The kubelet endpoint, if it listens on loopback only because the cluster does.
+    pub kubelet: Option<SocketAddr>,
 }
 
 impl MachineAccess {
@@ -44,8 +47,8 @@ pub(super) enum Destination {
     Named,
     /// The port that the pod has dialled, on loopback, in either family.
     Loopback,
-    /// A listener of the proxy. The client must have the named address and not a loopback one, which
-    /// NetworkPolicies always admit.
+    /// A listener of the proxy, or the kubelet endpoint. The client must have the named address and not a
+    /// loopback one, which NetworkPolicies always admit.
     Published(SocketAddr),
 }
 
@@ -83,6 +86,9 @@ impl Machine {
             .published_at
             .filter(|ip| ip.is_ipv4() == to.is_ipv4())?;
         let address = SocketAddr::new(ip, to.port());
+        if protocol == Protocol::Tcp && self.access.kubelet == Some(address) {
+            return Some(address);
+        }
         let listens = self.proxy.borrow().as_ref()?.listens(protocol, address);
         listens.then_some(address)
     }

@@ -92,16 +92,19 @@ pub(crate) struct Client {
     /// `None` connects from the host's network namespace.
     pub(super) network: Option<Arc<PodNetwork>>,
     pub(super) is_host_network: bool,
+    /// The address of a [confined](crate::confine) pod, whose loopback stands for the host's.
+    pub(super) confined_at: Option<IpAddr>,
     pub(super) tls: Arc<ClientConfig>,
 }
 
 impl Client {
     /// Returns a client that connects from the node's network namespace. For a `hostNetwork` pod it connects
     /// from the host's, where that has a route.
-    pub fn of(context: &Context, pod: &Pod) -> Self {
+    pub fn of(context: &Context, pod: &Pod, ip: IpAddr) -> Self {
         Self {
             network: context.traffic.network_now(),
             is_host_network: pod::host_network(pod),
+            confined_at: crate::confine::is_confined(pod, &context.node.name).then_some(ip),
             tls: Arc::clone(&context.probe_tls),
         }
     }
@@ -123,8 +126,11 @@ impl Client {
         let mut failed = None;
         let mut errored = None;
         for address in addresses {
-            let connected = match &self.network {
-                Some(network) if !self.is_host_network || network.is_redirected(address.ip()) => {
+            let inside = self.confined_at.filter(|_| address.ip().is_loopback());
+            let inside = inside.and_then(|ip| self.network.as_ref()?.pod(ip));
+            let connected = match (inside, &self.network) {
+                (Some(namespace), _) => namespace.tcp_connect(address, None).await,
+                (None, Some(network)) if !self.is_host_network || network.is_redirected(address.ip()) => {
                     network.connect(address).await
                 }
                 _ => TcpStream::connect(address).await,

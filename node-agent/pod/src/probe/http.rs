@@ -256,6 +256,7 @@ mod tests {
         let client = Client {
             network: None,
             is_host_network: false,
+            confined_at: None,
             tls,
         };
         action["port"] = json!(port);

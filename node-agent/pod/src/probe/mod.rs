@@ -227,7 +227,7 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
             )),
         };
     }
-    let client = Client::of(&target.context, &target.pod);
+    let client = Client::of(&target.context, &target.pod, target.ip);
     let endpoint = |host: &Option<String>, port: &IntOrString| {
         Endpoint::of(&target.container, host.as_deref(), port, target.ip)
             .map_err(|error| ProbeFailure::Errored(chain(&error)))

@@ -63,7 +63,7 @@ impl RegistryServices {
 /// The reason why a claim is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Refusal {
-    /// The address is not one of loopback, and the cluster is `--local-only`.
+    /// The address is not one of loopback, and the cluster is closed to the network.
     LocalOnly,
     /// A conflicting claim was granted.
     Taken { owner: Arc<str>, role: Role },
@@ -198,7 +198,9 @@ impl Refusal {
     pub fn explain(&self, claimant: &str) -> Reserved {
         let (owner, role) = match self {
             Self::LocalOnly => {
-                let owner = "other programs, because --local-only keeps the cluster on loopback".to_owned();
+                let owner =
+                    "other programs, because the cluster stays on loopback unless it is started with --lan"
+                        .to_owned();
                 return Reserved { owner };
             }
             Self::Taken { owner, role } => (owner, *role),

@@ -30,21 +30,26 @@ const MAX_HEADER_BYTES: usize = 8192;
 struct HealthPort {
     port: u16,
     endpoints: Arc<AtomicUsize>,
-    _task: Task,
-    _permit: Permit,
+    /// One task for each address, with the permit for its listener.
+    _listeners: Vec<(Task, Permit)>,
 }
 
 /// The health-check ports that are listened on.
 #[derive(Default)]
 pub(super) struct HealthPorts {
     by_service: HashMap<String, HealthPort>,
-    /// The addresses at which the ports answer; empty for all.
+    /// The addresses at which the ports listen; empty for all.
     addresses: Vec<IpAddr>,
 }
 
 impl HealthPorts {
-    /// Creates ports that answer only where node ports do: at `addresses`, or everywhere if that is empty.
-    pub fn new(addresses: Vec<IpAddr>) -> Self {
+    /// Creates ports that listen only where node ports do: at `addresses`, or everywhere if that is empty.
+    pub fn new(mut addresses: Vec<IpAddr>) -> Self {
+        if addresses.iter().any(IpAddr::is_unspecified) {
+            addresses.clear();
+        }
+        addresses.sort_unstable();
+        addresses.dedup();
         Self {
             by_service: HashMap::new(),
             addresses,
@@ -69,80 +74,75 @@ impl HealthPorts {
             return Ok(());
         }
         self.by_service.remove(name);
-        let permit = DESCRIPTORS.take(Pool::Listeners, Holder::namespace_of(name), 1);
-        let permit = permit.map_err(|error| (everywhere(port), io::Error::from(error)))?;
-        let listener = listen(port).await?;
+        let mut addresses = Vec::from_iter(self.addresses.iter().map(|ip| SocketAddr::new(*ip, port)));
+        if addresses.is_empty() {
+            addresses.push(everywhere(port));
+        }
         let endpoints = Arc::new(AtomicUsize::new(endpoints));
-        let service = name.to_owned();
-        let count = Arc::clone(&endpoints);
-        let addresses = self.addresses.clone();
-        let task = Task::serve(async move {
-            loop {
-                match listener.accept().await {
-                    Ok((stream, _)) if !is_at(&stream, &addresses) => {}
-                    Ok((stream, from)) => {
-                        let Ok(permit) = DESCRIPTORS.take(Pool::Monitoring, Holder::outside(from.ip()), 1)
-                        else {
-                            continue;
-                        };
-                        let answer = answer(&service, count.load(Relaxed));
-                        tokio::spawn(timeout(REQUEST_TIMEOUT, serve(stream, answer, permit)));
-                    }
-                    Err(error) => {
-                        debug!(%error, "a health check was not accepted");
-                        tokio::time::sleep(Duration::from_millis(100)).await;
-                    }
-                }
-            }
-        });
+        let mut listeners = Vec::new();
+        for address in addresses {
+            let permit = DESCRIPTORS.take(Pool::Listeners, Holder::namespace_of(name), 1);
+            let permit = permit.map_err(|error| (address, io::Error::from(error)))?;
+            let accepting = accept(listen(address).await?, name.to_owned(), Arc::clone(&endpoints));
+            listeners.push((Task::serve(accepting), permit));
+        }
         let health = HealthPort {
             port,
             endpoints,
-            _task: task,
-            _permit: permit,
+            _listeners: listeners,
         };
         self.by_service.insert(name.to_owned(), health);
         Ok(())
     }
 }
 
-/// Whether a client has connected to one of `addresses`, which stand for all if there are none.
-fn is_at(stream: &TcpStream, addresses: &[IpAddr]) -> bool {
-    let is_listed = |own: SocketAddr| {
-        addresses
-            .iter()
-            .any(|ip| ip.is_unspecified() || *ip == own.ip().to_canonical())
-    };
-    // A client whose destination cannot be read is refused.
-    addresses.is_empty() || stream.local_addr().is_ok_and(is_listed)
+/// Answers the health checks of one listener.
+async fn accept(listener: TcpListener, service: String, endpoints: Arc<AtomicUsize>) {
+    loop {
+        match listener.accept().await {
+            Ok((stream, from)) => {
+                let Ok(permit) = DESCRIPTORS.take(Pool::Monitoring, Holder::outside(from.ip()), 1) else {
+                    continue;
+                };
+                let answer = answer(&service, endpoints.load(Relaxed));
+                tokio::spawn(timeout(REQUEST_TIMEOUT, serve(stream, answer, permit)));
+            }
+            Err(error) => {
+                debug!(%error, "a health check was not accepted");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
 }
 
-/// Returns the address of a health-check port.
+/// Returns the address of a health-check port that listens on all addresses.
 pub(super) fn everywhere(port: u16) -> SocketAddr {
     SocketAddr::from(([0_u16; 8], port))
 }
 
 /// Takes over the predecessor's listener, or binds a new one.
-async fn listen(port: u16) -> Result<TcpListener, (SocketAddr, io::Error)> {
-    let name = format!("health/host/{port}");
-    let failed = |error| (everywhere(port), error);
+async fn listen(address: SocketAddr) -> Result<TcpListener, (SocketAddr, io::Error)> {
+    let name = match address.ip().is_unspecified() {
+        true => format!("health/host/{}", address.port()),
+        false => format!("health/host/{address}"),
+    };
+    let failed = |error| (address, error);
     let listener = match sockets::claim(&name) {
         Some(inherited) => inherited.into(),
-        None => bind(port).await?.into_std().map_err(failed)?,
+        None => bind(address).await?.into_std().map_err(failed)?,
     };
     sockets::offer(name, &listener);
     in_runtime(|| TcpListener::from_std(listener)).map_err(failed)
 }
 
-/// Listens on all addresses of the host, or on those of IPv4 if it has no IPv6.
-async fn bind(port: u16) -> Result<TcpListener, (SocketAddr, io::Error)> {
-    let all = everywhere(port);
-    match TcpListener::bind(all).await {
-        Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
-            let all = SocketAddr::from(([0_u8; 4], port));
+/// Listens at an address. All addresses are those of IPv4 if the host has no IPv6.
+async fn bind(address: SocketAddr) -> Result<TcpListener, (SocketAddr, io::Error)> {
+    match TcpListener::bind(address).await {
+        Err(error) if address.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse => {
+            let all = SocketAddr::from(([0_u8; 4], address.port()));
             TcpListener::bind(all).await.map_err(|error| (all, error))
         }
-        other => other.map_err(|error| (all, error)),
+        other => other.map_err(|error| (address, error)),
     }
 }
 
@@ -220,13 +220,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_health_check_is_answered_only_at_the_addresses_of_node_ports() {
+    async fn a_health_check_port_listens_only_at_the_addresses_of_node_ports() {
         for last in [1, 2] {
             let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let port = free.local_addr().unwrap().port();
             drop(free);
             let mut health_ports = HealthPorts::new(vec![[127, 0, 0, last].into()]);
             health_ports.set("default/web", Some((port, 1))).await.unwrap();
+            assert_eq!(TcpStream::connect(("127.0.0.1", port)).await.is_ok(), last == 1);
             assert_eq!(get(port).await.is_ok_and(|answer| !answer.is_empty()), last == 1);
         }
     }

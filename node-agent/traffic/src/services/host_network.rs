@@ -51,12 +51,6 @@ pub(crate) async fn attach(
     mut obstacle: Option<String>,
 ) -> io::Result<()> {
     let limited = |text| context.node.events.warn_pod(pod, "HostNetworkLimited", text);
-    if context.config.loopback.is_local_only && pod::host_network(pod) {
-        limited(
-            "A hostNetwork pod binds its ports itself, so --local-only does not keep them off the network."
-                .into(),
-        );
-    }
     if !is_outside(context, pod) {
         return Ok(());
     }

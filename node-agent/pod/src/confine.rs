@@ -1,0 +1,138 @@
+//! Keeps the `hostNetwork` pods of a closed cluster off the machine's network.
+//!
+//! Such a pod binds its ports itself, and an ordinary user can filter neither the machine's packets nor a TCP
+//! socket. The pod therefore gets a network namespace of its own, much as it gets that of a node's container
+//! in kind. The API has made each of its declared ports a host port, which the proxy opens on loopback.
+//!
+//! The node's copy of the Pod is changed as it arrives, so all later steps see an ordinary pod.
+
+use std::{fs, io};
+
+use k8s_openapi::api::core::v1::{EnvVar, Pod};
+use skiff_pod_spec::pod;
+use tracing::warn;
+
+use crate::{context::Context, supervisors};
+
+const REASON: &str = "HostNetworkLimited";
+
+/// Confines a `hostNetwork` pod if the cluster is closed. A pod that has a worker, whose copy is `known`, or
+/// a sandbox stays in the network that it is in.
+pub(crate) fn apply(context: &Context, pod: &mut Pod, known: Option<&Pod>) {
+    if !pod::host_network(pod) {
+        return;
+    }
+    let is_confined = match known {
+        Some(known) => !pod::host_network(known),
+        None => match has_own_network(context, pod) {
+            Ok(found) => found.unwrap_or(context.config.is_closed),
+            // A sandbox may be on the host, and attaching it would change the machine's own network.
+            Err(error) => {
+                warn!(%error, "failed to find the network of a sandbox");
+                false
+            }
+        },
+    };
+    if is_confined {
+        confine(pod, &context.node.name);
+    }
+}
+
+/// Returns whether the pod's sandbox has another network namespace than the agent; `None` without a sandbox.
+fn has_own_network(context: &Context, pod: &Pod) -> io::Result<Option<bool>> {
+    let Some(pid) = supervisors::pid(&context.config.dirs.pod(pod).run)? else {
+        return Ok(None);
+    };
+    let own = fs::read_link("/proc/thread-self/ns/net")?;
+    Ok(Some(fs::read_link(format!("/proc/{pid}/ns/net"))? != own))
+}
+
+fn confine(pod: &mut Pod, node_name: &str) {
+    let Some(spec) = &mut pod.spec else { return };
+    spec.host_network = Some(false);
+    spec.hostname_override = Some(node_name.to_owned());
+    // With `hostNetwork`, this policy means the node's resolver.
+    if spec
+        .dns_policy
+        .as_deref()
+        .is_none_or(|policy| policy == "ClusterFirst")
+    {
+        spec.dns_policy = Some("Default".into());
+    }
+    let containers = spec.init_containers.iter_mut().flatten();
+    let containers = containers.chain(&mut spec.containers);
+    containers
+        .flat_map(|container| container.env.iter_mut().flatten())
+        .for_each(name_own_address);
+}
+
+/// Makes a variable with the host's address name the pod's, because a `hostNetwork` pod may listen there.
+fn name_own_address(variable: &mut EnvVar) {
+    let source = variable.value_from.as_mut();
+    if let Some(field) = source.and_then(|source| source.field_ref.as_mut())
+        && field.field_path.starts_with("status.hostIP")
+    {
+        field.field_path = field.field_path.replace("hostIP", "podIP");
+    }
+}
+
+/// Whether [`apply`] has confined this pod. A pod that only looks so gains nothing but probes of its own
+/// loopback.
+pub(crate) fn is_confined(pod: &Pod, node_name: &str) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| {
+        spec.host_network == Some(false) && spec.hostname_override.as_deref() == Some(node_name)
+    })
+}
+
+/// Tells a confined pod how it differs, and warns of one that has run since before the cluster was closed.
+pub(crate) fn report(context: &Context, pod: &Pod) {
+    let text = if is_confined(pod, &context.node.name) {
+        "The cluster is closed to the network, so this hostNetwork pod has a network namespace of its own, and only its \
+         declared ports answer on the machine's loopback. A cluster that is started with --lan gives it the machine's network."
+    } else if context.config.is_closed && pod::host_network(pod) {
+        "This hostNetwork pod started before the cluster was closed to the network, so other machines can still reach it. \
+         Delete the pod, or restart the cluster."
+    } else {
+        return;
+    };
+    context.node.events.warn_pod(pod, REASON, text.into());
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn confined(spec: &serde_json::Value) -> Pod {
+        let mut pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+        assert!(!is_confined(&pod, "laptop"));
+        confine(&mut pod, "laptop");
+        assert!(is_confined(&pod, "laptop") && !pod::host_network(&pod));
+        pod
+    }
+
+    #[test]
+    fn a_confined_pod_keeps_the_name_and_the_resolver_that_it_would_have_on_the_host() {
+        for (asked, given) in [
+            ("ClusterFirst", "Default"),
+            ("ClusterFirstWithHostNet", "ClusterFirstWithHostNet"),
+            ("None", "None"),
+        ] {
+            let pod = confined(&json!({"hostNetwork": true, "dnsPolicy": asked, "containers": []}));
+            assert_eq!(crate::etc::hostname(&pod, "laptop", "cluster.local"), "laptop");
+            assert_eq!(pod.spec.unwrap().dns_policy.unwrap(), given);
+        }
+    }
+
+    #[test]
+    fn a_confined_pod_can_listen_at_the_address_that_it_takes_for_the_hosts() {
+        let from = |path: &str| json!({"name": "A", "valueFrom": {"fieldRef": {"fieldPath": path}}});
+        let env = ["status.hostIP", "status.hostIPs", "spec.nodeName"].map(from);
+        let pod = confined(&json!({"hostNetwork": true, "containers": [{"name": "a", "env": env}]}));
+        assert_eq!(
+            json!(pod.spec.unwrap().containers[0].env),
+            json!(["status.podIP", "status.podIPs", "spec.nodeName"].map(from))
+        );
+    }
+}
