@@ -76,7 +76,7 @@ pub fn require_bindable(address: IpAddr) -> Result<()> {
 /// Fails if a TCP port is taken. `option` is the flag that chooses another.
 pub fn require_free_port(address: IpAddr, port: u16, option: &str) -> Result<()> {
     if let Err(missing) = require_bindable(address) {
-        bail!("{missing}: choose another, or drop a remembered one with --forget-flags");
+        bail!("{missing}: choose another, or drop a remembered one with --unset NAME");
     }
     TcpListener::bind((address, port)).map(drop).with_context(|| {
         format!("port {port} is in use on {address}: stop the process that listens on it, or choose another with {option}")

@@ -8,7 +8,7 @@ use crate::settings::values::is_listed;
 pub const GLOBAL: &str = "Global options";
 
 pub const UP: &str = "Examples:
-  skiff up --local-only                      a cluster that other machines cannot reach
+  skiff up --lan                             a cluster that other machines can reach
   skiff up --name shop --nodes 3             a second cluster, with three nodes";
 pub const WITH: &str = "Example:\n  skiff with --manifests deploy/ -- pytest";
 pub const SERVER: &str = "Example:\n  skiff server --join https://192.0.2.1 --token-file token";
@@ -18,13 +18,13 @@ pub const INSTALL_AGENT: &str = "Example:\n  skiff install agent --join https://
 
 /// The flags of the short help, in its order.
 const COMMON: &str =
-    "join token-file no-node nodes local-only host-loopback-port manifests private-registry port tls-san";
+    "join token-file no-node nodes lan local-only host-loopback-port manifests private-registry port tls-san";
 
 /// Each heading with its flags. A name that ends in `*` is a prefix, and the first match counts.
 const HEADINGS: [(&str, &str); 10] = [
     (
         "Starting",
-        "servers timeout forget-flags dry-run token local-server recover yes",
+        "servers timeout forget-flags unset dry-run token local-server recover yes",
     ),
     (
         "API server",

@@ -45,6 +45,9 @@ pub struct StartArgs {
     /// Drop the flags that the cluster remembers from earlier starts
     #[arg(long)]
     pub forget_flags: bool,
+    /// Drop one remembered setting, named as its flag; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    unset: Vec<String>,
 }
 
 #[derive(Args)]
@@ -110,9 +113,12 @@ pub struct ServerCommand {
     _joining: Flags<JoinArgs>,
     #[command(flatten)]
     pub start: StartArgs,
-    /// Keep the cluster off the network: skiff listens only on loopback
+    /// Close the cluster to the network: skiff listens only on loopback
     #[arg(long, conflicts_with = "join")]
     local_only: bool,
+    /// Open the cluster to other machines again, after --local-only
+    #[arg(long, conflicts_with = "local_only")]
+    lan: bool,
     /// Recover from a permanent loss of quorum: after confirmation, this server becomes the only member
     #[arg(long, conflicts_with = "join")]
     pub recover: bool,

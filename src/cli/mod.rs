@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn each_flag_of_a_starter_is_a_declared_setting_or_known_to_be_none() {
-        const NO_SETTINGS: &str = "help version forget-flags timeout nodes servers profile recover yes local-server dry-run no-node";
+        const NO_SETTINGS: &str = "help version forget-flags unset lan timeout nodes servers profile recover yes local-server dry-run no-node";
         let mut root = Cli::command();
         root.build();
         for name in ["up", "with", "server", "agent", "install", "monitor"] {

@@ -159,9 +159,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     say!("{}", snapshots::RETAINED);
     match manifest.settings.zip(restored) {
         Some((backup, restored)) => report_settings(paths, &backup, restored),
-        None => say!(
-            "This backup has no settings, so give the flags of the old server again, such as --local-only."
-        ),
+        None => say!("This backup has no settings, so give the flags of the old server again."),
     }
     // A named cluster cannot be installed.
     let install = match paths.name() {

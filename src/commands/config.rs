@@ -12,9 +12,7 @@ use crate::{
     node::volumes,
     output::{aligned, printable, say},
     paths::Paths,
-    settings::{
-        ConfigFile, Entry, FixedSettings, GivenSettings, Key, Layer, Lifetime, Part, Record, Settings, Source,
-    },
+    settings::{ConfigFile, Entry, FixedSettings, GivenSettings, Key, Layer, Lifetime, Part, Record, Source},
     topology,
 };
 
@@ -36,7 +34,6 @@ struct Setting {
     values: Vec<String>,
     source: &'static str,
     lifetime: Lifetime,
-    protective: bool,
     /// The only process that has a setting which server and node usually share.
     #[serde(skip_serializing_if = "Option::is_none")]
     only_for: Option<Part>,
@@ -53,7 +50,6 @@ pub fn run(
     let is_shown =
         |key: &Key| !paths.is_node_only() || key.part != Part::Server || key.lifetime == Lifetime::Fixed;
     let merged = Record::effective(paths, &given.clone().narrow(is_shown), running, stored(paths)?)?;
-    let defaults = Settings::defaults().layer();
     let mut all = merged.settings.layer();
     all.extend(merged.chosen);
     let describe = |key: &'static Key| {
@@ -71,7 +67,6 @@ pub fn run(
             },
             lifetime: key.lifetime,
             only_for: entry.left_to,
-            protective: *entry != defaults[&key.name] && key.is_protective(&values),
             values,
         }
     };
@@ -137,7 +132,7 @@ fn print(report: Report<'_>, selectors: &Selectors) {
         true => say!("state    running, with these settings\n"),
         false => say!("state    stopped; a start without flags has these settings\n"),
     }
-    let mut rows = vec![["SETTING", "SOURCE", "PROTECTS", "VALUE"].map(str::to_owned)];
+    let mut rows = vec![["SETTING", "SOURCE", "VALUE"].map(str::to_owned)];
     rows.extend(report.settings.into_iter().map(|setting| {
         let value = match setting.values.is_empty() {
             true => "-".to_owned(),
@@ -148,8 +143,7 @@ fn print(report: Report<'_>, selectors: &Selectors) {
             Some(_) => value + " (only for the node)",
             None => value,
         };
-        let protects = if setting.protective { "yes" } else { "-" };
-        [setting.name.into(), setting.source.into(), protects.into(), value]
+        [setting.name.into(), setting.source.into(), value]
     }));
     say!("{}", aligned(&rows).join("\n"));
 }

@@ -14,6 +14,7 @@ mod heap;
 pub mod image;
 pub mod inspect;
 pub mod install;
+mod joined;
 pub mod kubeconfig;
 pub mod kubectl;
 pub mod manifests;

@@ -100,7 +100,7 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
 
 /// Opens the most advanced store of the servers on this machine, including entries that are only in its log;
 /// `None` while a server has its store open, or serves.
-fn stopped(paths: &Paths) -> Result<Option<Offline>> {
+pub(super) fn stopped(paths: &Paths) -> Result<Option<Offline>> {
     if crate::topology::serving_server(paths)?.is_some() {
         return Ok(None);
     }

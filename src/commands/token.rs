@@ -20,6 +20,7 @@ use crate::{
     local_server::LocalServer,
     output::{self, say},
     paths::Paths,
+    settings,
 };
 
 pub fn run(paths: &Paths, args: &TokenArgs) -> Result<()> {
@@ -29,6 +30,9 @@ pub fn run(paths: &Paths, args: &TokenArgs) -> Result<()> {
         remedy!("up"),
         remedy!("server")
     );
+    if matches!(args.action, None | Some(TokenAction::Create { .. })) {
+        require_open(paths)?;
+    }
     let pki = Pki::open(&paths.pki())?;
     let Some(action) = &args.action else {
         let token = if args.kind.server {
@@ -58,6 +62,19 @@ pub fn run(paths: &Paths, args: &TokenArgs) -> Result<()> {
             TokenAction::Revoke { token } => revoke(&secrets, token.trim()).await,
         }
     })
+}
+
+/// Fails if no machine could join with a token, because the cluster is closed to the network.
+fn require_open(paths: &Paths) -> Result<()> {
+    // Opening a cluster of several nodes on this machine would not let another join.
+    if crate::topology::Layout::exists(&paths.data) || !settings::Record::load(paths)?.is_server_closed() {
+        return Ok(());
+    }
+    let remedy = match crate::systemd::installed(paths).is_empty() {
+        true => format!("{} and then {}", remedy!("down"), remedy!("up --lan")),
+        false => remedy!("install server --lan").to_string(),
+    };
+    bail!("this cluster listens only on loopback, so no other machine can join it; to open it, run {remedy}")
 }
 
 fn role(kind: &TokenKind) -> Role {

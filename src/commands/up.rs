@@ -17,7 +17,7 @@ use crate::{
     output::say,
     paths::Paths,
     process::{self, Process},
-    settings::{FixedSettings, GivenSettings, Record, Settings, Start, Starter},
+    settings::{FixedSettings, GivenSettings, Phase, Record, Settings, Start},
     systemd::services,
     topology,
 };
@@ -30,8 +30,8 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
     let has_running_nodes = topology::is_running(paths);
     let is_running = has_running_nodes || monitor.or(server).or(agent).is_some();
     ensure!(
-        !(is_running && forget_flags),
-        "skiff is already running: run {} before --forget-flags",
+        !(is_running && (forget_flags || given.unsets_any())),
+        "skiff is already running: run {} before --forget-flags or --unset",
         remedy!("down")
     );
     if let Some(command) = services::start_command(paths) {
@@ -40,7 +40,13 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
             remedy!("uninstall")
         );
     }
-    let start = Start::resolve(paths, given, Starter::Up { is_running }, forget_flags)?;
+    let phase = match monitor {
+        Some(monitor) if layout.is_none() && monitor.is_outdated() => Phase::Outdated,
+        _ if is_running => Phase::Running,
+        _ => Phase::Stopped,
+    };
+    let has_other_machines = || super::joined::has_other_machines(paths);
+    let start = Start::of_up(paths, given, phase, forget_flags, has_other_machines)?;
     let mut settings = start.settings.clone();
     // All checks precede the first write: a refused first start must not fix the cluster's settings.
     if let Some(layout) = &layout {
@@ -83,6 +89,7 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
         let count = match topology::State::load(paths)? {
             Some(running) => {
                 check_settings_apply(&running.settings()?, &settings)?;
+                start.record_exposure(paths);
                 start_nodes()?
             }
             None => start.attempt(paths, start_nodes)?,
@@ -125,8 +132,14 @@ fn start_single(
     [monitor, server, agent]: [Option<Process>; 3],
     begin: Instant,
 ) -> Result<Option<SystemTime>> {
-    let settings = running_settings(asked, [monitor, server, agent])?;
+    let mut settings = running_settings(asked, [monitor, server, agent])?;
+    if start.closes_cluster() && monitor.is_some_and(Process::is_outdated) {
+        settings = settings.closed()?;
+    }
     check_settings_apply(&settings, asked)?;
+    if monitor.or(server.and(agent)).is_some() {
+        start.record_exposure(paths);
+    }
     if let Some(dir) = settings
         .node
         .volume_dir
@@ -369,6 +382,7 @@ mod tests {
         let running = parse("--port=7443 --tls-san=a,c --drain-timeout=60000ms");
         let told = |asked: &str| parse(asked).missing_from(&running);
         assert!(told("--port=6443 --max-pods=250").is_empty());
+        assert_eq!(parse("").missing_from(&parse("--local-only")), ["--lan"]);
         assert!(told("--port=7443 --tls-san=a --drain-timeout=1m").is_empty());
         assert_eq!(
             told("--port=8443 --max-pods=250 --tls-san=b"),

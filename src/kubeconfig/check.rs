@@ -77,8 +77,8 @@ impl fmt::Display for Problem {
             Self::OnlyLoopback { listening, host } => write!(
                 f,
                 "the server listens only on {listening}, so clients cannot reach it at {host}: use an SSH tunnel and \
-                 --server https://127.0.0.1:PORT, or restart the server with --listen 0.0.0.0 and without --local-only \
-                 (--forget-flags drops a remembered one)"
+                 --server https://127.0.0.1:PORT, or restart the server with --lan, and with --unset listen if \
+                 you chose its address"
             ),
             Self::OtherAddress { listening, host } => write!(
                 f,

@@ -55,7 +55,7 @@ pub fn check_profiles(settings: &Settings, layout: &Layout) -> Result<()> {
         let listen = mapped.listen;
         ensure!(
             !settings.node.local_only || listen.ip().is_loopback(),
-            "the mapped port {listen} would be open to the network, but the cluster is --local-only"
+            "the mapped port {listen} would be open to the network, but the cluster is closed to it; pass --lan to open it"
         );
         let overlaps = |api: &SocketAddr| {
             let is_anywhere = api.ip().is_unspecified() || listen.ip().is_unspecified();

@@ -9,7 +9,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use clap::{Arg, ArgAction, Args as _};
 
-use super::{Flags, Key, Layer, Part, Settings, Source, key::LOCAL_ONLY, layer, slot::Slot};
+use super::{Flags, Key, Layer, Part, Settings, Source, exposure, key::LOCAL_ONLY, layer, slot::Slot};
 use crate::{
     paths::{Paths, named, names},
     process,
@@ -45,7 +45,7 @@ pub fn recover(paths: &Paths, options: &[String], slot: Option<Slot>) -> Result<
     Ok(settings)
 }
 
-/// Adds the protective settings that the processes or the units have, and the record lacks. The record may
+/// Adds the settings that the processes or the units have, and the record lacks. The record may
 /// not have been written on a full disk, or an earlier release may have installed the units after a rollback.
 pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
     if paths.data.join(names::LAYOUT).exists() {
@@ -53,18 +53,10 @@ pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
     }
     let mut found = of_role(paths, "server", units::SERVER, true)?.unwrap_or_default();
     found.extend(of_role(paths, "agent", units::AGENT, true)?.unwrap_or_default());
-    found.extend(
-        recorded
-            .get(LOCAL_ONLY)
-            .filter(|entry| entry.values == ["true"])
-            .map(|entry| (LOCAL_ONLY.to_owned(), entry.clone())),
-    );
+    found.extend(exposure::closing(recorded).map(|entry| (LOCAL_ONLY.to_owned(), entry.clone())));
     drop_implied(&mut found)?;
-    for (key, entry) in layer::entries(&found).filter(|(key, entry)| key.is_protective(&entry.values)) {
-        if !recorded
-            .get(&key.name)
-            .is_some_and(|known| key.is_protective(&known.values))
-        {
+    for (key, entry) in layer::entries(&found).filter(|(key, entry)| key.is_remembered(entry)) {
+        if !recorded.contains_key(&key.name) {
             recorded.retain(|name, _| Key::named(name).is_none_or(|other| !other.conflicts_with(key)));
             recorded.insert(key.name.clone(), entry.clone());
         }
@@ -75,7 +67,7 @@ pub fn add_missing(paths: &Paths, recorded: &mut Layer) -> Result<()> {
 /// Leaves out the addresses that follow from `--local-only`. A monitor spells them out, but they must end
 /// with that flag.
 fn drop_implied(settings: &mut Layer) -> Result<()> {
-    if settings.contains_key(LOCAL_ONLY) {
+    if exposure::closing(settings).is_some() {
         let implied = Settings::from_arguments([format!("--{LOCAL_ONLY}")])?.layer();
         settings.retain(|name, entry| {
             name == LOCAL_ONLY || entry.source == Source::Slot || implied[name].values != entry.values
@@ -128,6 +120,7 @@ fn parse(words: &[String], dir: &Path) -> Result<Layer> {
     let parser = Flags::<Settings>::augment_args(clap::Command::new("skiff").no_binary_name(true));
     let parser = parser.mut_args(|arg| arg.env(None)).args(switches).args(options);
     let matches = parser
+        .arg(Arg::new("unset").long("unset").action(ArgAction::Append))
         .try_get_matches_from(words)
         .map_err(|error| anyhow::anyhow!(super::merge::reason(&error)))?;
     let mut settings = layer::from_matches(&matches, dir)?;

@@ -6,15 +6,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context as _, Result, bail};
-use clap::{ArgMatches, Args, Command, FromArgMatches};
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use skiff_formats::user_path;
 
 use super::{
     Entry, Key, Layer, Lifetime, Part, Source,
     file::{self, Setting},
     foreign,
-    key::LOCAL_ONLY,
+    key::{LAN, LOCAL_ONLY},
     layer,
 };
 
@@ -47,15 +47,32 @@ impl<T: Args> Args for Flags<T> {
     fn augment_args(command: Command) -> Command {
         let first = command.get_arguments().count();
         let mut positions = 0..;
-        T::augment_args(command).mut_args(|arg| match positions.next() >= Some(first) {
+        let command = T::augment_args(command).mut_args(|arg| match positions.next() >= Some(first) {
             true => arg.requires(clap::builder::Resettable::Reset),
             false => arg,
-        })
+        });
+        let can_close = command
+            .get_arguments()
+            .skip(first)
+            .any(|arg| arg.get_long() == Some(LOCAL_ONLY));
+        match can_close {
+            true => command.arg(lan_flag()),
+            false => command,
+        }
     }
 
     fn augment_args_for_update(command: Command) -> Command {
         Self::augment_args(command)
     }
+}
+
+/// Returns `--lan`, which a command has beside `--local-only`.
+pub(super) fn lan_flag() -> Arg {
+    Arg::new(LAN)
+        .long(LAN)
+        .action(ArgAction::SetTrue)
+        .conflicts_with("local_only")
+        .help("Open the cluster to other machines; `skiff up` listens only on loopback otherwise")
 }
 
 /// Returns the directory of the default configuration file; `None` for a user without a home.
@@ -69,7 +86,7 @@ pub fn config_dir() -> Option<PathBuf> {
 /// Returns the keys that the configuration file accepts.
 pub fn config_keys() -> BTreeSet<&'static str> {
     let settings = Key::all().iter().map(|key| key.name.as_str());
-    settings.chain(DIRECTORY_KEYS).collect()
+    settings.chain(DIRECTORY_KEYS).chain([LAN]).collect()
 }
 
 /// The configuration file, whose keys are all known.
@@ -85,7 +102,11 @@ pub struct ConfigFile {
 impl ConfigFile {
     /// Reads the given file, or else the default one if it exists.
     pub fn read(given: Option<&Path>) -> Result<Self> {
-        let Some(path) = given.map(Path::to_owned).or_else(default_path) else {
+        let path = match given {
+            Some(path) => Some(path.to_owned()),
+            None => config_dir().map_or(Ok(None), |dir| default_path(&dir))?,
+        };
+        let Some(path) = path else {
             return Ok(Self::default());
         };
         let path = std::path::absolute(&path).with_context(|| format!("resolve {path:?}"))?;
@@ -130,10 +151,13 @@ impl ConfigFile {
     }
 
     fn entry(&self, key: &Key, source: Source) -> Result<Option<Entry>> {
-        let Some(setting) = self.get(&key.name) else {
+        let lan = self.get(LAN).filter(|_| key.name == LOCAL_ONLY);
+        let Some(setting) = lan.or(self.get(&key.name)) else {
             return Ok(None);
         };
         let convert = || match setting.switch {
+            _ if lan.is_some() && self.get(LOCAL_ONLY).is_some() => bail!("remove this key or {LOCAL_ONLY}"),
+            Some(is_on) if lan.is_some() => Ok(vec![(!is_on).to_string()]),
             Some(is_on) if key.is_boolean => Ok(vec![is_on.to_string()]),
             None if key.is_boolean && !setting.values.is_empty() => bail!("expected true or false"),
             _ => setting
@@ -161,20 +185,20 @@ impl ConfigFile {
     }
 }
 
-/// Returns the default file if there is one. A link that leads nowhere counts, so that reading it reports the
-/// fault.
-fn default_path() -> Option<PathBuf> {
-    let dir = config_dir()?;
+/// Returns the default file in `dir` if there is one. A link that leads nowhere counts, so that reading it
+/// reports the fault. A misnamed file is refused, because a start without it would lack all its settings.
+pub(super) fn default_path(dir: &Path) -> Result<Option<PathBuf>> {
     let path = dir.join("config.yaml");
     let misnamed = dir.join("config.yml");
     // After `su`, `HOME` may be another user's, whose directory cannot be searched and has no file of ours.
     if path.symlink_metadata().is_ok() {
-        return Some(path);
+        return Ok(Some(path));
     }
-    if misnamed.exists() {
-        eprintln!("skiff: warning: {misnamed:?} is ignored; rename it to config.yaml");
-    }
-    None
+    ensure!(
+        !misnamed.exists(),
+        "skiff does not read {misnamed:?}: rename it to config.yaml, or remove it"
+    );
+    Ok(None)
 }
 
 /// Reads a file and refuses unknown keys.
@@ -202,6 +226,8 @@ pub struct GivenSettings {
     pub(super) scope: Vec<&'static Key>,
     /// The settings of the command line and the environment.
     pub(super) flags: Layer,
+    /// The settings whose remembered values `--unset` drops.
+    pub(super) unset: Vec<&'static str>,
     pub(super) file: Layer,
     pub(super) file_path: PathBuf,
     /// Whether the file belongs to another cluster than the command's.
@@ -228,8 +254,34 @@ impl GivenSettings {
             flags: layer::from_matches(matches, Path::new(""))?,
             ..Self::default()
         };
+        for name in matches
+            .try_get_many::<String>("unset")
+            .into_iter()
+            .flatten()
+            .flatten()
+        {
+            given.unset.push(given.remembered_key(name)?);
+        }
         given.read_file(config, is_shared)?;
         Ok(given)
+    }
+
+    /// Returns the setting that `--unset` names.
+    fn remembered_key(&self, name: &str) -> Result<&'static str> {
+        let name = name.trim().trim_start_matches('-');
+        let wanted = if name == LAN { LOCAL_ONLY } else { name };
+        let key = self.scope.iter().copied().find(|key| key.name == wanted);
+        let key = key.with_context(|| format!("--unset: this command has no setting {name:?}"))?;
+        ensure!(
+            key.lifetime == Lifetime::Remembered,
+            "--unset: {name} is not a remembered setting"
+        );
+        Ok(&key.name)
+    }
+
+    /// Whether `--unset` names any setting.
+    pub fn unsets_any(&self) -> bool {
+        !self.unset.is_empty()
     }
 
     /// Returns the input of a start with all settings and no flag.

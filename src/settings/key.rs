@@ -1,4 +1,4 @@
-//! The declaration of a setting: how long its value lasts, and whether it protects the cluster.
+//! The declaration of a setting: how long its value lasts, and what it needs of the machine.
 
 use std::{any::TypeId, net::IpAddr, sync::LazyLock};
 
@@ -9,6 +9,8 @@ use super::{JoinArgs, Layer, NodeArgs, ServerArgs, Settings};
 
 /// The one setting of a node that a server takes too.
 pub const LOCAL_ONLY: &str = "local-only";
+/// The flag, and the key of the configuration file, that gives [`LOCAL_ONLY`] the opposite value.
+pub const LAN: &str = "lan";
 
 /// How long a value lasts once it has been given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -18,52 +20,29 @@ pub enum Lifetime {
     Fixed,
     /// The cluster or the node keeps the value with its data, so no later start repeats it.
     Stored,
-    /// Every later start takes a protective value from the record. Any other value lasts as long as with
-    /// [`Self::OneStart`].
+    /// Every later start takes the value from the record.
     Remembered,
-    /// The value lasts until the processes stop. A named cluster remembers it.
-    OneStart,
     /// The value serves one command, and is never written down, because it is a secret or belongs to one.
     Unrecorded,
 }
 
-/// Whether a start without the setting would leave the cluster more exposed, or its data less safe.
-#[derive(Clone, Copy, Debug)]
-pub enum Protection {
-    No,
-    Yes,
-    /// The setting protects through a file or directory, which must exist.
-    ByFile,
-    /// The setting protects through a file that skiff writes, whose directory must exist.
-    ByLog,
-    /// The setting protects if it names addresses to listen on, instead of all. The machine must have those
-    /// addresses.
-    ByAddress,
-    /// The setting protects if the function accepts one of its values.
-    IfAny(fn(&str) -> bool),
+/// The thing that a value names, and that the machine must still have when a later start recalls the value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Need {
+    Nothing,
+    /// A file or a directory.
+    File,
+    /// The directory of a file that skiff writes.
+    Log,
+    /// Addresses to listen on.
+    Address,
 }
 
 /// The declaration of one field, as [`settings!`] collects it.
 pub struct Declaration {
-    field: &'static str,
-    lifetime: Lifetime,
-    protects: Protection,
-}
-
-impl Declaration {
-    /// [`settings!`] evaluates this at compile time, so a protective setting that is not remembered does not
-    /// compile.
-    pub const fn new(field: &'static str, lifetime: Lifetime, protects: Protection) -> Self {
-        assert!(
-            matches!(protects, Protection::No) != matches!(lifetime, Lifetime::Remembered),
-            "exactly the protective settings are remembered"
-        );
-        Self {
-            field,
-            lifetime,
-            protects,
-        }
-    }
+    pub field: &'static str,
+    pub lifetime: Lifetime,
+    pub needs: Need,
 }
 
 /// A struct of settings, which [`settings!`] has defined.
@@ -73,13 +52,15 @@ pub trait Section: clap::Args {
 }
 
 /// Defines a struct of settings. Each field is a flag with clap's attributes, followed by
-/// `=> (LIFETIME, PROTECTS)`, which are variants of [`Lifetime`] and [`Protection`]. The optional `sections`
-/// are further such structs.
+/// `=> LIFETIME` or `=> LIFETIME(NEED)`, which are variants of [`Lifetime`] and [`Need`]. The optional
+/// `sections` are further such structs.
 macro_rules! settings {
+    (@need) => { $crate::settings::key::Need::Nothing };
+    (@need $need:ident) => { $crate::settings::key::Need::$need };
     (
         $(#[$meta:meta])*
         pub struct $name:ident {
-            $($(#[$field_meta:meta])* $vis:vis $field:ident: $type:ty => ($lifetime:ident, $protects:ident $(($test:expr))?),)*
+            $($(#[$field_meta:meta])* $vis:vis $field:ident: $type:ty => $lifetime:ident $(($need:ident))?,)*
         }
         $(sections { $(pub $section:ident: $section_type:ty,)* })?
     ) => {
@@ -92,13 +73,11 @@ macro_rules! settings {
 
         impl $crate::settings::key::Section for $name {
             fn declare(all: &mut Vec<$crate::settings::key::Declaration>) {
-                use $crate::settings::key::{Declaration, Lifetime, Protection};
-                $(all.push(const {
-                    Declaration::new(
-                        stringify!($field),
-                        Lifetime::$lifetime,
-                        Protection::$protects $(($test))?,
-                    )
+                use $crate::settings::key::{Declaration, Lifetime};
+                $(all.push(Declaration {
+                    field: stringify!($field),
+                    lifetime: Lifetime::$lifetime,
+                    needs: $crate::settings::key::settings!(@need $($need)?),
                 });)*
                 $($(<$section_type>::declare(all);)*)?
             }
@@ -132,7 +111,7 @@ pub struct Key {
     /// The name of the flag, and of the key in the configuration file.
     pub name: String,
     pub lifetime: Lifetime,
-    pub protects: Protection,
+    pub needs: Need,
     pub part: Part,
     /// Whether the flag takes no value.
     pub is_switch: bool,
@@ -166,7 +145,7 @@ impl Key {
         Self {
             name: declared.field.replace('_', "-"),
             lifetime: declared.lifetime,
-            protects: declared.protects,
+            needs: declared.needs,
             part,
             is_switch: !arg.get_action().takes_values(),
             is_boolean: arg.get_value_parser().type_id() == TypeId::of::<bool>(),
@@ -192,23 +171,9 @@ impl Key {
         self.part == Part::Server || self.name == LOCAL_ONLY
     }
 
-    /// Whether the setting protects the cluster with these values.
-    pub fn is_protective(&self, values: &[String]) -> bool {
-        match self.protects {
-            Protection::No => false,
-            Protection::Yes | Protection::ByFile | Protection::ByLog => !values.is_empty(),
-            Protection::ByAddress => {
-                !values.is_empty() && !self.addresses(values).any(|ip| ip.is_unspecified())
-            }
-            Protection::IfAny(accepts) => values.iter().any(|value| accepts(value)),
-        }
-    }
-
     /// Returns the addresses that these values make skiff listen on; none for a setting of another kind.
     pub fn addresses(&self, values: &[String]) -> impl Iterator<Item = IpAddr> {
-        let values = values
-            .iter()
-            .filter(|_| matches!(self.protects, Protection::ByAddress));
+        let values = values.iter().filter(|_| self.needs == Need::Address);
         values.filter_map(|value| value.trim().parse().ok())
     }
 

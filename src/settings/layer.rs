@@ -7,7 +7,10 @@ use clap::{ArgMatches, parser::ValueSource};
 use serde::{Deserialize, Serialize};
 use skiff_formats::user_path;
 
-use super::{Key, Lifetime, Part};
+use super::{
+    Key, Lifetime, Part, exposure,
+    key::{LAN, LOCAL_ONLY},
+};
 
 /// The settings of one origin, or the result of a merge.
 pub type Layer = BTreeMap<String, Entry>;
@@ -74,6 +77,20 @@ impl Key {
         values.iter().filter_map(argument).collect()
     }
 
+    /// Returns the command line that gives the setting this entry. Unlike a default, a chosen `local-only:
+    /// false` has a flag.
+    pub(super) fn flags(&self, entry: &Entry) -> Vec<String> {
+        match self.is_lan(entry) {
+            true => vec![format!("--{LAN}")],
+            false => self.arguments(&entry.values),
+        }
+    }
+
+    /// Whether the next start takes this entry from the record.
+    pub(super) fn is_remembered(&self, entry: &Entry) -> bool {
+        self.lifetime == Lifetime::Remembered && entry.source != Source::Default && !entry.values.is_empty()
+    }
+
     /// Whether the user has chosen an entry for this very cluster, and only the record would bring it back.
     pub fn is_chosen(&self, entry: &Entry) -> bool {
         matches!(entry.source, Source::Flag | Source::File) && self.lifetime != Lifetime::Stored
@@ -102,15 +119,16 @@ pub fn entries(layer: &Layer) -> impl Iterator<Item = (&'static Key, &Entry)> {
 /// Returns the command line that gives those of a layer's settings that `is_wanted` accepts.
 pub fn arguments(layer: &Layer, is_wanted: impl Fn(&Key) -> bool) -> Vec<String> {
     let wanted = entries(layer).filter(|(key, _)| is_wanted(key));
-    wanted
-        .flat_map(|(key, entry)| key.arguments(&entry.values))
-        .collect()
+    wanted.flat_map(|(key, entry)| key.flags(entry)).collect()
 }
 
 /// Returns the settings that a command line or the environment gives. A relative path starts at `base`.
 pub fn from_matches(matches: &ArgMatches, base: &Path) -> Result<Layer> {
     let mut layer = Layer::new();
     for id in matches.ids().map(clap::Id::as_str) {
+        if id == LAN && matches.value_source(id) == Some(ValueSource::CommandLine) {
+            layer.insert(LOCAL_ONLY.to_owned(), exposure::lan(Source::Flag));
+        }
         let Some(key) = Key::named(&id.replace('_', "-")) else {
             continue;
         };

@@ -2,20 +2,22 @@
 
 use std::net::IpAddr;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use skiff_node_agent::LoopbackConfig;
 
 use super::{Egress, NodeArgs, ServerArgs, Settings};
 
 /// Fails for the first of these flags that opens a port to the network.
 fn refuse_open<const N: usize>(flags: [(&str, bool); N]) -> Result<()> {
-    for (flag, is_open) in flags {
-        ensure!(
-            !is_open,
-            "{flag} would open a port to the network, but the cluster is --local-only; --forget-flags drops a remembered --local-only"
-        );
+    match flags.into_iter().find(|(_, is_open)| *is_open) {
+        Some((flag, _)) => Err(needs_lan(flag)),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// Returns the error for a flag that cannot work in a closed cluster.
+pub(super) fn needs_lan(flag: &str) -> anyhow::Error {
+    anyhow!("{flag} is for other machines, but the cluster is closed to the network; pass --lan to open it")
 }
 
 fn is_open(address: Option<IpAddr>) -> bool {

@@ -10,7 +10,7 @@ use clap::{
 };
 
 use super::{
-    Entry, GivenSettings, Key, Layer, Part, Settings, Source, arguments, key::LOCAL_ONLY, layer::entries,
+    Entry, GivenSettings, Key, Layer, Part, Settings, Source, arguments, exposure, key::Need, layer::entries,
     slot,
 };
 
@@ -19,10 +19,8 @@ use super::{
 pub enum Recall {
     /// Nothing, as after `--forget-flags`.
     Nothing,
-    /// The protective settings.
-    Protective,
-    /// Those, and all others that the user chose for this cluster, as a named cluster does.
-    Chosen,
+    /// The remembered settings.
+    Remembered,
     /// All settings, because processes still run with them.
     Everything,
 }
@@ -31,8 +29,7 @@ impl Recall {
     fn takes(self, key: &Key, recorded: &Entry) -> bool {
         match self {
             Self::Nothing => false,
-            Self::Protective => key.is_protective(&recorded.values),
-            Self::Chosen => key.is_protective(&recorded.values) || key.is_chosen(recorded),
+            Self::Remembered => key.is_remembered(recorded),
             Self::Everything => true,
         }
     }
@@ -63,9 +60,11 @@ pub fn merge(
             let has_new_slot = recorded.source == Source::Slot && default.is_some();
             recall.takes(key, recorded)
                 && !has_new_slot
+                && !given.unset.contains(&key.name.as_str())
                 && recorded.left_to.is_none_or(|part| given.has_part(part))
         });
-        let entry = match choose(key, given, recorded, recall) {
+        // An empty list stands for the default.
+        let entry = match choose(key, given, recorded).filter(|entry| !entry.values.is_empty()) {
             Some(entry) if key.name == "port" && slot::is_any_port(&entry.values) => {
                 default.cloned().or(Some(entry))
             }
@@ -81,8 +80,15 @@ pub fn merge(
         chosen.remove(&key.name);
         // A value of the file that the remembered one hid counts again, as it would for a service that reads
         // the file itself.
-        let next = given.file.get(&key.name).or(defaults.get(&key.name));
+        let in_file = given.file.get(&key.name).filter(|entry| !entry.values.is_empty());
+        let next = in_file.or(defaults.get(&key.name));
         chosen.extend(next.map(|entry| (key.name.clone(), entry.clone())));
+    }
+    // A named cluster has its loopback addresses only until the user opens it.
+    if exposure::has_lan(&chosen) {
+        chosen.retain(|name, entry| {
+            entry.source != Source::Slot || Key::named(name).is_none_or(|key| key.needs != Need::Address)
+        });
     }
 
     let parser = Settings::parser().bin_name(&given.command);
@@ -100,7 +106,7 @@ pub fn merge(
 }
 
 /// Chooses between the flag, the file and the record for one setting.
-fn choose(key: &Key, given: &GivenSettings, recorded: Option<&Entry>, recall: Recall) -> Option<Entry> {
+fn choose(key: &Key, given: &GivenSettings, recorded: Option<&Entry>) -> Option<Entry> {
     let file = given.file.get(&key.name);
     if let Some(flag) = given.flags.get(&key.name) {
         let overridden_before = flag.overrides.clone().or_else(|| recorded?.overrides.clone());
@@ -116,11 +122,10 @@ fn choose(key: &Key, given: &GivenSettings, recorded: Option<&Entry>, recall: Re
         if file.source == Source::SharedFile {
             return recorded.source == Source::SharedFile;
         }
-        let must_last = recall == Recall::Everything || key.is_protective(&recorded.values);
-        !must_last || recorded.overrides.as_ref() != Some(&file.values)
+        recorded.overrides.as_ref() != Some(&file.values)
     };
     let remembered = || Entry {
-        is_remembered: true,
+        is_remembered: recorded.source != Source::Default,
         // A start of both processes gives the setting to both again.
         left_to: recorded
             .left_to
@@ -130,15 +135,11 @@ fn choose(key: &Key, given: &GivenSettings, recorded: Option<&Entry>, recall: Re
     Some(file.filter(is_file_newer).cloned().unwrap_or_else(remembered))
 }
 
-/// Whether a remembered setting gives way to one that is given now: to its alternative, or to `--local-only`,
-/// which closes more.
+/// Whether a remembered setting gives way to one that is given now: to its alternative, or to `--local-only`.
 fn is_displaced(key: &Key, remembered: &Entry, chosen: &Layer) -> bool {
-    let is_on_network = key.addresses(&remembered.values).any(|ip| !ip.is_loopback());
-    let mut given = entries(chosen).filter(|(_, entry)| !entry.is_remembered && !entry.values.is_empty());
-    given.any(|(other, entry)| {
-        other.conflicts_with(key)
-            || (is_on_network && other.name == LOCAL_ONLY && other.is_protective(&entry.values))
-    })
+    let is_given = |entry: &Entry| !entry.is_remembered && entry.source != Source::Default;
+    (key.opens(remembered) && exposure::closing(chosen).is_some_and(is_given))
+        || entries(chosen).any(|(other, entry)| is_given(entry) && other.conflicts_with(key))
 }
 
 /// Restates a usage error if the setting that it is about does not come from the command line.
@@ -162,8 +163,8 @@ fn blame(error: clap::Error, given: &GivenSettings, chosen: &Layer) -> anyhow::E
             anyhow!("configuration file {:?}: line {line}: {reason}", given.file_path)
         }
         _ if parses_without_record() => anyhow!(
-            "cannot keep the settings of the previous start: {reason}. Correct that, or pass --forget-flags and give the other \
-             settings again"
+            "cannot keep the settings of the previous start: {reason}. Correct that, or drop the remembered ones with \
+             --unset NAME or --forget-flags"
         ),
         _ => error.into(),
     }

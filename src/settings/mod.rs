@@ -1,14 +1,17 @@
 //! A machine's settings, and where each value comes from. The main path is [`Start::resolve`].
 //!
 //! [`Settings`] is the typed value. [`flags`] defines its fields, each with a [`Key`] that declares how long
-//! a value lasts and whether it protects the cluster. A [`Layer`] holds the values of one origin as text: the
+//! a value lasts and what it needs of the machine. A [`Layer`] holds the values of one origin as text: the
 //! command line, the configuration file, a slot, or the *record* of the last start. [`merge()`] combines the
 //! layers, and is the only place that decides which value counts.
 //!
-//! The rule: a *protective* setting stays in force until the user gives it another value, or passes
+//! The rule: a setting stays in force until the user gives it another value, or passes `--unset` or
 //! `--forget-flags`.
 
 mod earlier_releases;
+mod exposure;
+#[cfg(test)]
+mod exposure_tests;
 mod file;
 mod fixed;
 mod flags;
@@ -45,7 +48,7 @@ pub use self::{
     layer::{Entry, Layer, Source, arguments},
     merge::MergedSettings,
     record::Record,
-    start::{Start, Starter},
+    start::{Phase, Start, Starter},
 };
 use self::{
     key::Section as _,
@@ -67,7 +70,9 @@ impl Settings {
     /// Returns the parser of all settings. It does not read the environment, which is a layer of its own.
     fn parser() -> clap::Command {
         let command = clap::Command::new("skiff").no_binary_name(true);
-        Self::augment_args(command).mut_args(|arg| arg.env(None))
+        Self::augment_args(command)
+            .mut_args(|arg| arg.env(None))
+            .arg(given::lan_flag())
     }
 
     /// Parses the complete settings that [`Self::arguments`] wrote, in this release or an earlier one.
@@ -107,6 +112,10 @@ impl Settings {
     /// Returns the flags of these settings that have no effect on processes that run with `running`. A
     /// default does not count.
     pub fn missing_from(&self, running: &Self) -> Vec<String> {
+        let opens_api = self.server.listen.is_unspecified() && running.server.listen.is_loopback();
+        if opens_api || (running.node.local_only && !self.node.local_only) {
+            return vec![format!("--{}", key::LAN)];
+        }
         let running = running.layer();
         let defaults = Self::defaults().layer();
         let mut asked = self.layer();
@@ -116,6 +125,14 @@ impl Settings {
             });
         }
         arguments(&asked, |_| true)
+    }
+
+    /// Returns these settings with the cluster closed to the network.
+    pub fn closed(&self) -> Result<Self, clap::Error> {
+        let mut layer = self.layer();
+        layer.retain(|name, entry| Key::named(name).is_some_and(|key| !key.opens(entry)));
+        layer.extend(exposure::closed_by_default());
+        Self::from_arguments(arguments(&layer, |key| key.part != Part::Joining))
     }
 
     /// Returns the command line of a monitor that runs a server and an agent with these settings.

@@ -7,13 +7,13 @@ use serde::{Deserialize, Serialize};
 use skiff_support::versioned::Format;
 
 use super::{
-    Entry, GivenSettings, Key, Layer, Lifetime, Recall, Source, arguments, earlier_releases, layer::entries,
-    merge, slot::Slots,
+    Entry, GivenSettings, Key, Layer, Lifetime, Recall, Source, arguments, earlier_releases, exposure,
+    key::{LOCAL_ONLY, Need},
+    layer::entries,
+    merge,
+    slot::Slots,
 };
-use crate::{
-    paths::{Paths, names},
-    systemd,
-};
+use crate::paths::{Paths, names};
 
 const FORMAT: Format = Format {
     version: 1,
@@ -103,7 +103,7 @@ impl Record {
         )?)
     }
 
-    /// Reads the record, with the protective settings that only the processes or the units have. A starting
+    /// Reads the record, with the settings that only the processes or the units have. A starting
     /// server or agent must not use this, because the process beside it may still run with a setting that the
     /// user has just dropped.
     pub(super) fn survey(paths: &Paths) -> Result<Self> {
@@ -129,21 +129,22 @@ impl Record {
         }
     }
 
-    /// Adds the protective settings of a backup, and returns the result. The protective settings that this
-    /// machine already has are newer, so they come first.
+    /// Whether the last start has closed the machine's server to the network.
+    pub fn is_server_closed(&self) -> bool {
+        exposure::closing(&self.settings).is_some_and(|entry| entry.left_to != Some(super::Part::Node))
+    }
+
+    /// Adds the remembered settings of a backup, and returns the result. The settings that this machine
+    /// already has are newer, so they come first.
     pub fn restore(paths: &Paths, backup: &Layer) -> Result<Layer> {
-        let mut backup = backup.clone();
-        // A named cluster stays on loopback. It is often a copy beside the original, whose addresses it must
-        // not take.
-        for (name, entry) in backup.iter_mut().filter(|_| paths.name().is_some()) {
-            if Key::named(name).is_some_and(|key| key.addresses(&entry.values).any(|ip| !ip.is_loopback())) {
-                *entry = Entry::new(["127.0.0.1".to_owned()], Source::Slot);
-            }
-        }
-        let backup = &backup;
         let mut restored = Layer::new();
         Self::update(paths, |record| {
-            let own = entries(&record.settings).filter(|(key, entry)| key.is_protective(&entry.values));
+            let is_closed = exposure::closing(&record.settings).is_some();
+            let portable = entries(backup).filter_map(|(key, entry)| {
+                let entry = portable(key, entry, paths.name().is_some(), is_closed)?;
+                Some((key.name.clone(), entry))
+            });
+            let own = entries(&record.settings).filter(|(key, entry)| key.is_remembered(entry));
             let own = own.map(|(key, entry)| {
                 (
                     key.name.clone(),
@@ -155,12 +156,17 @@ impl Record {
             });
             restored = merge(
                 &GivenSettings::from_layer(own.collect()),
-                backup,
-                Recall::Protective,
+                &portable.collect(),
+                Recall::Remembered,
                 &Layer::new(),
             )?
             .chosen;
             record.settings.extend(restored.clone());
+            // A cluster that was closed by default must not be taken for one that has been open so far.
+            if let Some(entry) = exposure::closing(backup) {
+                let recorded = record.settings.entry(LOCAL_ONLY.to_owned());
+                recorded.or_insert_with(|| entry.clone());
+            }
             // A later release may know more settings. They are kept, so that no start goes without them
             // unnoticed.
             let unknown = backup.iter().filter(|(name, _)| Key::named(name).is_none());
@@ -185,12 +191,10 @@ impl Record {
         if !is_running {
             let slot = record.slots.slot.filter(|_| paths.name().is_some());
             stored.extend(slot.into_iter().flat_map(super::slot::Slot::defaults));
-            // The units of an installed service have all its flags.
-            let recall = match systemd::installed(paths).is_empty() {
-                true => Recall::of_stopped(paths),
-                false => Recall::Chosen,
-            };
-            return merge(given, &record.settings, recall, &stored);
+            if record.settings.contains_key(LOCAL_ONLY) {
+                stored.extend(exposure::closed_by_default());
+            }
+            return merge(given, &record.settings, Recall::Remembered, &stored);
         }
         let mut merged = merge(
             &given.clone().without_file(),
@@ -207,8 +211,8 @@ impl Record {
         Ok(merged)
     }
 
-    /// Fails if the record has a setting of a later release, because this release cannot tell whether it
-    /// protects the cluster.
+    /// Fails if the record has a setting of a later release, because a start without it may leave the cluster
+    /// unprotected.
     pub(super) fn check_known(&self) -> Result<()> {
         if let Some(name) = self.settings.keys().find(|name| Key::named(name).is_none()) {
             bail!(
@@ -218,6 +222,21 @@ impl Record {
         }
         Ok(())
     }
+}
+
+/// Returns the form in which a restore takes over an entry of a backup; `None` if it does not. `is_closed`
+/// says that this machine's own record closes the cluster.
+fn portable(key: &Key, entry: &Entry, is_named: bool, is_closed: bool) -> Option<Entry> {
+    if entry.source == Source::Slot || key.names_this_machine(entry) {
+        return None;
+    }
+    let opens = key.opens(entry) || key.is_lan(entry);
+    // A named cluster is often a copy beside the original, whose addresses and ports it must not take.
+    if is_named && opens && key.needs == Need::Address {
+        return Some(Entry::new(["127.0.0.1".to_owned()], Source::Slot));
+    }
+    let is_left_out = (opens && (is_named || is_closed)) || (is_named && super::slot::is_port(key, entry));
+    (!is_left_out).then(|| entry.clone())
 }
 
 impl Key {

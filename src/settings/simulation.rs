@@ -1,10 +1,10 @@
-//! Checks the rule over seeded histories of one machine: no protection ends without the user's word, and a
-//! start that ends one says so.
+//! Checks the rule over seeded histories of one machine: no setting ends without the user's word, and a start
+//! that ends one says so.
 //!
 //! A history is a sequence of starts by every starter, failed starts, stops, crashes, edits of the
 //! configuration file, backups and restores. Each step runs the product's own parser, merge and record on
 //! real files. The model knows only what the user has said, and judges a start by the typed configuration
-//! that its processes get. It has its own list of protections, so a wrong declaration fails too.
+//! that its processes get.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,9 +21,9 @@ struct Topic {
     /// The key by which a notice names the topic.
     key: &'static str,
     part: Part,
-    /// The ways to protect, and then the ways to say otherwise, as keys with values. `@` stands for a file
+    /// The values to choose, and then the ways to withdraw them, as keys with values. `@` stands for a file
     /// that exists.
-    protections: &'static [&'static [(&'static str, &'static str)]],
+    choices: &'static [&'static [(&'static str, &'static str)]],
     withdrawals: &'static [&'static [(&'static str, &'static str)]],
     /// Describes the configuration that the processes get.
     observe: fn(&Settings) -> String,
@@ -33,45 +33,45 @@ const TOPICS: [Topic; 9] = [
     Topic {
         key: "local-only",
         part: Part::Node,
-        protections: &[&[("local-only", "true")]],
-        withdrawals: &[&[("local-only", "false")]],
+        choices: &[&[("local-only", "true")], &[("local-only", "false")]],
+        withdrawals: &[&[("local-only", "[]")]],
         observe: |settings| settings.node.local_only.to_string(),
     },
     Topic {
         key: "kubelet-address",
         part: Part::Node,
-        protections: &[
+        choices: &[
             &[("kubelet-address", "127.0.0.1")],
             &[("kubelet-address", "127.0.0.2")],
         ],
-        withdrawals: &[&[("kubelet-address", "0.0.0.0")]],
+        withdrawals: &[&[("kubelet-address", "[]")]],
         observe: |settings| format!("{:?}", settings.node.kubelet.config().address),
     },
     Topic {
-        key: "kubelet-port",
+        key: "max-pods",
         part: Part::Node,
-        protections: &[&[("kubelet-port", "off")]],
-        withdrawals: &[&[("kubelet-port", "10251")]],
-        observe: |settings| format!("{:?}", settings.node.kubelet.config().port),
+        choices: &[&[("max-pods", "7")], &[("max-pods", "500")]],
+        withdrawals: &[&[("max-pods", "[]")]],
+        observe: |settings| settings.node.max_pods.to_string(),
     },
     Topic {
         key: "private-registry",
         part: Part::Node,
-        protections: &[&[("private-registry", "@")]],
+        choices: &[&[("private-registry", "@")]],
         withdrawals: &[&[("private-registry", "[]")]],
         observe: |settings| format!("{:?}", settings.node.private_registry),
     },
     Topic {
         key: "disable",
         part: Part::Server,
-        protections: &[&[("disable", "ingress")], &[("disable", "gateway,hpa")]],
-        withdrawals: &[&[("disable", "hpa")], &[("disable", "[]")]],
+        choices: &[&[("disable", "ingress")], &[("disable", "gateway,hpa")]],
+        withdrawals: &[&[("disable", "[]")]],
         observe: |settings| format!("{:?}", settings.server.disable),
     },
     Topic {
         key: "authentication-config",
         part: Part::Server,
-        protections: &[&[("authentication-config", "@")]],
+        choices: &[&[("authentication-config", "@")]],
         withdrawals: &[&[
             ("oidc-issuer-url", "https://id.test"),
             ("oidc-client-id", "skiff"),
@@ -87,7 +87,7 @@ const TOPICS: [Topic; 9] = [
     Topic {
         key: "audit-log-path",
         part: Part::Server,
-        protections: &[
+        choices: &[
             &[("audit-policy-file", "@"), ("audit-log-path", "/one.log")],
             &[("audit-policy-file", "@"), ("audit-log-path", "/two.log")],
         ],
@@ -97,7 +97,7 @@ const TOPICS: [Topic; 9] = [
     Topic {
         key: "backup-recipient",
         part: Part::Server,
-        protections: &[
+        choices: &[
             &[("backup-recipient", "age1one")],
             &[("backup-recipient", "age1two")],
         ],
@@ -107,7 +107,7 @@ const TOPICS: [Topic; 9] = [
     Topic {
         key: "acme-domain",
         part: Part::Server,
-        protections: &[&[
+        choices: &[&[
             ("acme-directory", "https://ca.test"),
             ("acme-domain", "shop.test"),
         ]],
@@ -130,27 +130,28 @@ const TOPICS: [Topic; 9] = [
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Word {
     pairs: &'static [(&'static str, &'static str)],
-    protects: bool,
+    is_choice: bool,
 }
 
 impl Word {
     fn pick(topic: &Topic, rng: &mut StdRng) -> Self {
-        let protects = rng.random_bool(0.7);
-        let ways = if protects {
-            topic.protections
+        let is_choice = rng.random_bool(0.7);
+        let ways = if is_choice {
+            topic.choices
         } else {
             topic.withdrawals
         };
         Self {
             pairs: ways.choose(rng).unwrap(),
-            protects,
+            is_choice,
         }
     }
 
     /// Returns the flags; `None` if only the configuration file can say this.
     fn flags(self) -> Option<String> {
         let flag = |(key, value): &(&str, &str)| match *value {
-            "[]" | "false" => None,
+            "[]" => None,
+            "false" => Some("--lan ".to_owned()),
             "true" => Some(format!("--{key} ")),
             _ => Some(format!("--{key}={} ", value.replace('@', "/dev/null"))),
         };
@@ -181,7 +182,7 @@ enum Sabotage {
     StartsSayNothing,
 }
 
-/// The protections that the user has asked for and not withdrawn: for each topic's index, the configuration
+/// The settings that the user has asked for and not withdrawn: for each topic's index, the configuration
 /// that must be observed.
 type Promises = BTreeMap<usize, String>;
 
@@ -197,7 +198,7 @@ struct World {
     backup: Option<(String, Promises)>,
     sabotage: Sabotage,
     history: Vec<String>,
-    /// How often a start kept a protection that only the record had.
+    /// How often a start kept a setting that only the record had.
     kept: usize,
 }
 
@@ -272,7 +273,7 @@ impl World {
             Record::restore(&self.machine.paths, &serde_json::from_str(&text).unwrap()).unwrap();
         }
         for (index, promise) in promises {
-            // Single sign-on by flags is a later protection of this machine, which excludes the backup's
+            // Single sign-on by flags is a later choice of this machine, which excludes the backup's
             // file.
             let is_replaced =
                 TOPICS[index].key == "authentication-config" && own.contains_key("oidc-issuer-url");
@@ -306,7 +307,7 @@ impl World {
         let recall = match starter {
             "up after a crash" => Recall::Everything,
             _ if self.rng.random_bool(0.08) => Recall::Nothing,
-            _ => Recall::of_stopped(&self.machine.paths),
+            _ => Recall::Remembered,
         };
         let fails = self.rng.random_bool(0.15);
         self.history
@@ -374,17 +375,17 @@ impl World {
         let observed = (topic.observe)(settings);
         let promised = self.promises.get(&index).cloned();
         let in_file = self.file.get(&index).copied();
-        // A crash is no stop, so after one even a flag that withdrew a protection still overrides the file.
+        // A crash is no stop, so after one every flag still overrides the file.
         let flag_lasts = (promised.is_some() && !forgets) || recall == Recall::Everything;
         let is_stale = |word: &Word| flag_lasts && self.overridden.get(&index) == Some(word);
         let word = typed.or(in_file.filter(|word| !is_stale(word)));
         let expected = match word {
-            Some(word) if word.protects => Some(word.effect(topic)),
+            Some(word) if word.is_choice => Some(word.effect(topic)),
             Some(_) => None,
             None => promised.clone().filter(|_| !forgets),
         };
         self.kept += usize::from(word.is_none() && expected.is_some());
-        // A restored protection may be the one that a flag once put before this same file, which the model
+        // A restored setting may be the one that a flag once put before this same file, which the model
         // does not follow. Keeping it is safe.
         let is_kept = typed.is_none() && promised.as_ref() == Some(&observed) && !forgets;
         if expected.as_ref().is_some_and(|expected| *expected != observed) && !is_kept {
@@ -418,7 +419,7 @@ impl World {
     }
 }
 
-/// Runs one history, and returns how often the record alone kept a protection.
+/// Runs one history, and returns how often the record alone kept a setting.
 fn simulate(seed: u64, sabotage: Sabotage) -> Result<usize, String> {
     let mut world = World::new(seed, sabotage);
     for _ in 0..STEPS {
@@ -430,15 +431,12 @@ fn simulate(seed: u64, sabotage: Sabotage) -> Result<usize, String> {
 }
 
 #[test]
-fn no_protection_ends_without_the_users_word() {
+fn no_setting_ends_without_the_users_word() {
     let seeds = std::env::var("SKIFF_TEST_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
     let kept: usize = (0..seeds)
         .map(|seed| simulate(seed, Sabotage::None).unwrap_or_else(|fault| panic!("{fault}")))
         .sum();
-    assert!(
-        kept as u64 > 5 * seeds,
-        "the histories kept only {kept} protections"
-    );
+    assert!(kept as u64 > 5 * seeds, "the histories kept only {kept} settings");
 }
 
 #[test]

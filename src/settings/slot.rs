@@ -13,7 +13,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 use skiff_node_agent::HostRoutes;
 
-use super::{Entry, FixedSettings, GivenSettings, Layer, Source, record};
+use super::{Entry, FixedSettings, GivenSettings, Key, Layer, Source, record};
 use crate::paths::{Paths, named};
 
 const SLOTS: u8 = 128;
@@ -153,6 +153,11 @@ impl Assignment {
             _reservation: reservation,
         })
     }
+}
+
+/// Whether an entry is the number of a port that a slot would choose.
+pub fn is_port(key: &Key, entry: &Entry) -> bool {
+    PORT_FLAGS.contains(&key.name.as_str()) || (key.name == "kubelet-port" && entry.values != ["off"])
 }
 
 /// Whether the values of `--port` ask for any free port.

@@ -3,25 +3,38 @@
 
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use clap::error::ErrorKind as UsageKind;
 
 use super::{
-    Entry, GivenSettings, Key, Layer, MergedSettings, Part, Recall, Record, Settings, Source, arguments,
-    key::{LOCAL_ONLY, Protection},
+    Entry, GivenSettings, Key, Layer, Lifetime, MergedSettings, Part, Recall, Record, Settings, Source,
+    arguments,
+    exposure::{self, Transition},
+    key::{LOCAL_ONLY, Need},
     layer::entries,
-    merge,
+    loopback, merge,
     record::warn_of_failure,
     slot::Assignment,
 };
-use crate::{output::printable, paths::Paths, process, server_url};
+use crate::{
+    output::printable,
+    paths::{self, Paths, names},
+    process, server_url,
+};
 
-/// The kind of command that starts.
+/// The state in which `skiff up` finds its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Stopped,
+    /// Some of the cluster's processes run, and go on as they are.
+    Running,
+    /// The server and the agent run an earlier binary, and are about to be replaced.
+    Outdated,
+}
+
+/// A command other than `skiff up` that starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Starter {
-    /// `skiff up`, which gives a named cluster its ports. With `is_running`, some of the cluster's processes
-    /// are already there.
-    Up { is_running: bool },
     /// `skiff install`, which replaces the units.
     Install,
     /// `skiff server` or `skiff agent`.
@@ -38,6 +51,8 @@ pub struct Start {
     /// settings.
     previous: Option<Layer>,
     assignment: Assignment,
+    /// The decision on a cluster that has been open without `--lan`, if this start makes it.
+    transition: Option<Transition>,
 }
 
 impl Start {
@@ -51,23 +66,77 @@ impl Start {
     ) -> Result<Self> {
         let record = match starter {
             Starter::Install => Record::survey(paths)?,
-            Starter::Up { .. } | Starter::Service => Record::load(paths)?,
+            Starter::Service => Record::load(paths)?,
         };
-        let assignment = match starter {
-            Starter::Up { is_running } => Assignment::choose(paths, given, record.slots, is_running)?,
-            Starter::Install | Starter::Service => Assignment::unused(record.slots),
+        let assignment = Assignment::unused(record.slots);
+        Self::from_record(given, record, Recall::unless(forget_flags), assignment)?.checked()
+    }
+
+    /// Resolves the settings of `skiff up` as [`Self::resolve`] does. That command gives a named cluster its
+    /// ports, and closes a cluster by default. `has_other_machines` is asked only about a cluster that has
+    /// been open without `--lan`.
+    pub fn of_up(
+        paths: &Paths,
+        given: &GivenSettings,
+        phase: Phase,
+        forget_flags: bool,
+        has_other_machines: impl FnOnce() -> Result<bool>,
+    ) -> Result<Self> {
+        let mut record = Record::load(paths)?;
+        if phase == Phase::Outdated && !record.settings.contains_key(LOCAL_ONLY) {
+            record = Record::survey(paths)?;
+        }
+        let mut assignment = Assignment::choose(paths, given, record.slots, phase != Phase::Stopped)?;
+        let recall = match phase {
+            Phase::Stopped => Recall::unless(forget_flags),
+            Phase::Running | Phase::Outdated => Recall::Everything,
         };
-        let recall = match starter {
-            Starter::Up { is_running: true } => Recall::Everything,
-            _ if forget_flags => Recall::Nothing,
-            _ => Recall::of_stopped(paths),
+        // The nodes of kind are in a private network, and its file says which ports of the machine are open.
+        let mut closes = paths.kind_name()?.is_none();
+        let mut transition = None;
+        let has_run =
+            paths::exists(&paths.data.join("store"))? || paths::exists(&paths.data.join(names::LAYOUT))?;
+        if closes && has_run && !record.settings.contains_key(LOCAL_ONLY) {
+            let chosen = merge(given, &record.settings, recall, &assignment.defaults)?.chosen;
+            if phase == Phase::Running {
+                closes = false;
+            } else if !chosen.contains_key(LOCAL_ONLY) {
+                // No machine can have joined a named cluster at the addresses that it was assigned.
+                let ask = || Ok(paths.name().is_none() && has_other_machines()?);
+                transition = Some(Transition::decide(&chosen, ask).context(
+                    "cannot tell whether other machines have joined this cluster; pass --lan to keep it open to them, or \
+                     --local-only to close it",
+                )?);
+            }
+        }
+        let previous = record.settings.clone();
+        if transition.is_some_and(|transition| transition != Transition::Closes) {
+            exposure::keep_open(&mut record.settings);
+            // Even --forget-flags must not cut the other machines off unasked.
+            let lan = (LOCAL_ONLY.to_owned(), exposure::lan(Source::Flag));
+            assignment.defaults.extend([lan]);
+        } else if closes {
+            assignment.defaults.extend(exposure::closed_by_default());
+        }
+        let start = Self {
+            previous: Some(previous),
+            transition,
+            ..Self::from_record(given, record, recall, assignment)?
         };
-        let start = Self::from_record(given, record, recall, assignment)?;
-        start.check_remembered()?;
+        start.checked()
+    }
+
+    fn checked(self) -> Result<Self> {
+        self.check_remembered()?;
         // The notice comes first, because a remembered setting may be the reason for any later refusal.
-        start.kept().iter().for_each(|line| report(line));
-        start.settings.check()?;
-        Ok(start)
+        self.kept().iter().for_each(|line| report(line));
+        if exposure::closing(&self.chosen).is_some_and(|entry| entry.source == Source::Default)
+            && let Some((key, _)) = entries(&self.chosen).find(|(key, entry)| key.opens(entry))
+        {
+            return Err(loopback::needs_lan(&format!("--{}", key.name)));
+        }
+        self.settings.check()?;
+        Ok(self)
     }
 
     /// Resolves the settings of `skiff server` or `skiff agent`. Under a monitor, their command line is
@@ -102,7 +171,19 @@ impl Start {
             recall,
             previous: Some(record.settings),
             assignment,
+            transition: None,
         })
+    }
+
+    /// Whether this start is the first to say if the cluster is open.
+    fn decides_exposure(&self) -> bool {
+        let is_known = |previous: &Layer| previous.contains_key(LOCAL_ONLY);
+        self.chosen.contains_key(LOCAL_ONLY) && !self.previous.as_ref().is_some_and(is_known)
+    }
+
+    /// Whether this start closes a cluster that has been open without `--lan`.
+    pub fn closes_cluster(&self) -> bool {
+        self.decides_exposure() && self.settings.node.local_only
     }
 
     /// Refuses a remembered setting that cannot be honoured.
@@ -114,10 +195,10 @@ impl Start {
         for (key, entry) in entries(&self.chosen).filter(|(_, entry)| entry.is_remembered) {
             if let Err(reason) = check_available(key, entry) {
                 bail!(
-                    "cannot keep {} from the previous start: {reason}. Correct that, or give --{} another value, or pass \
-                     --forget-flags and give the other settings again",
-                    printable(&key.arguments(&entry.values).join(" ")),
-                    key.name
+                    "cannot keep {} from the previous start: {reason}. Correct that, or give --{name} another value, or drop \
+                     it with --unset {name}",
+                    printable(&key.flags(entry).join(" ")),
+                    name = key.name
                 );
             }
         }
@@ -134,9 +215,7 @@ impl Start {
             .is_some_and(|entry| entry.is_remembered);
         let needs_network = |url: &str| !is_inherited || !server_url::is_loopback(url);
         if joining.join.as_deref().is_some_and(needs_network) && self.settings.node.local_only {
-            bail!(
-                "a machine that joins another needs the network: leave out --local-only, and pass --forget-flags if it is remembered"
-            );
+            bail!("a machine that joins another needs the network: pass --lan instead of --local-only");
         }
         if needs_token && joining.join.is_some() && !joining.has_token() {
             let text = "--join needs --token-file, --token or SKIFF_TOKEN\n";
@@ -154,20 +233,21 @@ impl Start {
         settings
     }
 
-    /// Returns the lines that name the protective settings which only the record has supplied.
+    /// Returns the lines that name the user's settings which only the record has supplied.
     pub(super) fn kept(&self) -> Vec<String> {
         let mut kept = self.chosen.clone();
-        kept.retain(|name, entry| {
-            entry.is_remembered && Key::named(name).is_some_and(|key| key.is_protective(&entry.values))
+        kept.retain(|_, entry| entry.is_remembered && entry.source != Source::Slot);
+        // The settings that keep a cluster open as it was have a notice of their own.
+        kept.retain(|name, _| {
+            let before = self.previous.as_ref().and_then(|previous| previous.get(name));
+            before.is_some_and(|before| before.source != Source::Slot)
         });
-        if kept.is_empty() || self.recall == Recall::Everything {
+        let flags = arguments(&kept, |_| true).join(" ");
+        if flags.is_empty() || self.recall == Recall::Everything {
             return Vec::new();
         }
-        let flags = arguments(&kept, |_| true);
-        let pronoun = if flags.len() == 1 { "it" } else { "them" };
-        let flags = flags.join(" ");
         let mut lines = vec![format!(
-            "keeping {flags} from the previous start; --forget-flags drops {pronoun}"
+            "keeping {flags} from the previous start; --unset NAME drops a setting, and --forget-flags all"
         )];
         for name in kept.keys().filter(|name| self.given.file.contains_key(*name)) {
             lines.push(format!(
@@ -177,60 +257,37 @@ impl Start {
         lines
     }
 
-    /// Returns the lines that name the settings of the previous start which this one lacks, or in which it
-    /// weakens or changes a protection.
+    /// Returns the lines that name the settings of the previous start which this one changes or lacks.
     pub(super) fn dropped(&self) -> Vec<String> {
         let Some(previous) = &self.previous else {
             return Vec::new();
         };
         let effective = self.settings.layer();
-        let mut lines = Vec::new();
+        let mut lines = Vec::from_iter(self.transition.map(Transition::notice));
         let mut ended = Vec::new();
-        let mut lapsed = Vec::new();
         for (key, old) in entries(previous).filter(|(key, _)| self.covers(key)) {
+            let is_of_other_process = old.left_to.is_some_and(|part| !self.given.has_part(part));
+            if key.lifetime != Lifetime::Remembered || old.source == Source::Slot || is_of_other_process {
+                continue;
+            }
             let new = self.chosen.get(&key.name);
-            let had = key.arguments(&old.values);
-            if old.left_to.is_some_and(|part| !self.given.has_part(part)) {
+            let had = key.flags(old);
+            let has = key.flags(new.unwrap_or(&effective[&key.name]));
+            if had.is_empty() || had == has || new.is_some_and(|new| new.is_remembered) {
                 continue;
             }
-            let has = key.arguments(&effective[&key.name].values);
-            let is_moved_slot =
-                old.source == Source::Slot && new.is_some_and(|new| new.source == Source::Slot);
-            if had == has || is_moved_slot || new.is_some_and(|new| new.is_remembered) {
-                continue;
-            }
-            match new {
-                _ if !key.is_protective(&old.values) => {
-                    if new.is_none() && key.is_chosen(old) && self.recall != Recall::Nothing {
-                        lapsed.extend(had);
-                    }
-                }
-                Some(_) if !has.is_empty() => {
-                    let level = if key.is_protective(&effective[&key.name].values) {
-                        ""
-                    } else {
-                        "warning: "
-                    };
-                    lines.push(format!(
-                        "{level}{} replaces {} of the previous start",
-                        has.join(" "),
-                        had.join(" ")
-                    ));
-                }
-                _ => ended.extend(had),
+            if new.is_some_and(|new| new.source != Source::Slot) && !has.is_empty() {
+                lines.push(format!(
+                    "{} replaces {} of the previous start",
+                    has.join(" "),
+                    had.join(" ")
+                ));
+            } else {
+                ended.extend(had);
             }
         }
         if !ended.is_empty() {
-            lines.push(format!(
-                "warning: this start drops {}, which protected the cluster",
-                ended.join(" ")
-            ));
-        }
-        if !lapsed.is_empty() {
-            lines.push(format!(
-                "warning: the previous start had {}, and this one does not; keep flags in the configuration file",
-                lapsed.join(" ")
-            ));
+            lines.push(format!("warning: this start drops {}", ended.join(" ")));
         }
         lines
     }
@@ -252,9 +309,15 @@ impl Start {
         self.write(paths, &self.chosen);
     }
 
-    /// Records the settings and runs `start`. If that fails, the settings that protect nothing are not
-    /// remembered, because one of them may be the cause. The protective ones stay, because a failed start may
-    /// leave a cluster behind.
+    /// Records the settings of a running cluster, if this start is the first to say whether it is open.
+    pub fn record_exposure(&self, paths: &Paths) {
+        if self.decides_exposure() {
+            self.record(paths);
+        }
+    }
+
+    /// Records the settings and runs `start`. They are remembered even if that fails, because a failed start
+    /// may leave a cluster behind.
     pub fn attempt<T>(&self, paths: &Paths, start: impl FnOnce() -> Result<T>) -> Result<T> {
         self.record(paths);
         let started = start();
@@ -264,29 +327,14 @@ impl Start {
         started
     }
 
+    /// Returns the settings to record after a failure. A setting keeps its earlier value if the new one names
+    /// something that does not exist, as after a slip in a path.
     fn after_failure(&self) -> Layer {
-        let mut settings = self
-            .previous
-            .clone()
-            .filter(|_| self.recall != Recall::Nothing)
-            .unwrap_or_default();
-        // A protection stays as it was if its new value names something that does not exist, as after a slip
-        // in a path.
-        let is_slip = |key: &Key| {
-            self.chosen
-                .get(&key.name)
-                .is_some_and(|new| check_available(key, new).is_err())
-        };
-        settings.retain(|name, old| {
-            Key::named(name).is_some_and(|key| !key.is_protective(&old.values) || is_slip(key))
-        });
-        for (key, new) in entries(&self.chosen).filter(|(key, new)| key.is_protective(&new.values)) {
-            if !settings
-                .get(&key.name)
-                .is_some_and(|old| key.is_protective(&old.values))
-            {
-                settings.insert(key.name.clone(), new.clone());
-            }
+        let mut settings = self.chosen.clone();
+        let previous = self.previous.as_ref().filter(|_| self.recall != Recall::Nothing);
+        for (key, _) in entries(&self.chosen).filter(|(key, new)| check_available(key, new).is_err()) {
+            let old = previous.and_then(|previous| previous.get(&key.name));
+            settings.extend(old.map(|old| (key.name.clone(), old.clone())));
         }
         settings
     }
@@ -294,9 +342,8 @@ impl Start {
     /// Returns the recorded `--local-only` if this start lacks it, and the machine's other process has not
     /// dropped it.
     fn left_to_other_process(&self, paths: &Paths, recorded: &Layer) -> Option<Entry> {
-        let entry = recorded
-            .get(LOCAL_ONLY)
-            .filter(|entry| entry.values == ["true"] && !self.settings.node.local_only)?;
+        let entry = exposure::closing(recorded)
+            .filter(|entry| entry.source != Source::Default && !self.settings.node.local_only)?;
         let others = [
             (Part::Server, paths.ca_key()),
             (Part::Node, paths.node_kubeconfig()),
@@ -338,10 +385,10 @@ impl Start {
 
 impl Recall {
     /// Returns what the next start of a stopped cluster takes from its record.
-    pub fn of_stopped(paths: &Paths) -> Self {
-        match paths.name() {
-            Some(_) => Self::Chosen,
-            None => Self::Protective,
+    fn unless(forget_flags: bool) -> Self {
+        match forget_flags {
+            true => Self::Nothing,
+            false => Self::Remembered,
         }
     }
 }
@@ -349,9 +396,9 @@ impl Recall {
 /// Fails if the machine no longer has the file or the address that a setting names.
 fn check_available(key: &Key, entry: &Entry) -> Result<()> {
     for value in &entry.values {
-        let needed = match key.protects {
-            Protection::ByFile => Some(Path::new(value)),
-            Protection::ByLog if value != "-" => Path::new(value).parent(),
+        let needed = match key.needs {
+            Need::File => Some(Path::new(value)),
+            Need::Log if value != "-" => Path::new(value).parent(),
             _ => None,
         };
         if let Some(path) = needed {

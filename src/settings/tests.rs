@@ -41,23 +41,24 @@ impl Machine {
     pub fn given(&self, line: &str) -> Result<GivenSettings> {
         let file = ConfigFile::read(Some(&self.dir.path().join("config.yaml")))?;
         let mut command = Flags::<Settings>::augment_args(clap::Command::new("skiff").no_binary_name(true));
+        command = command.arg(clap::Arg::new("unset").long("unset").value_delimiter(','));
         let matches = command.try_get_matches_from_mut(line.split_whitespace())?;
         GivenSettings::collect(&command, &matches, &file, false)
     }
 
     /// Starts as a service does.
-    fn start(&self, line: &str) -> Result<Start> {
+    pub fn start(&self, line: &str) -> Result<Start> {
         let start = Start::resolve(&self.paths, &self.given(line)?, Starter::Service, false)?;
         start.record(&self.paths);
         Ok(start)
     }
 
-    fn refusal(&self, line: &str) -> String {
+    pub fn refusal(&self, line: &str) -> String {
         format!("{:#}", self.start(line).err().expect("the start is refused"))
     }
 }
 
-fn flags(layer: &Layer) -> String {
+pub(super) fn flags(layer: &Layer) -> String {
     arguments(layer, |_| true).join(" ")
 }
 
@@ -181,6 +182,15 @@ fn a_mistake_in_the_file_is_reported_with_its_line_and_key() {
 }
 
 #[test]
+fn a_misnamed_default_file_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    assert_eq!(given::default_path(dir.path()).unwrap(), None);
+    std::fs::write(dir.path().join("config.yml"), "").unwrap();
+    let refusal = given::default_path(dir.path()).unwrap_err().to_string();
+    assert!(refusal.contains("rename it to config.yaml"), "{refusal}");
+}
+
+#[test]
 fn a_token_flag_overrides_the_files_token_file_and_no_token_is_recorded() {
     let machine = Machine::new(None);
     machine.configure("join: https://a\ntoken-file: /nowhere\n");
@@ -247,23 +257,70 @@ fn the_settings_that_are_declared_fixed_are_those_that_the_first_start_stores() 
 }
 
 #[test]
-fn only_a_named_cluster_remembers_settings_that_protect_nothing() {
-    for (name, max_pods) in [(None, 250), (Some("shop"), 7)] {
+fn every_setting_outlasts_a_stop() {
+    let exists = |line: &str| {
+        let anchor = |word: &str| match word.split_once("=/") {
+            Some((flag, _)) => format!("{flag}=/dev/null"),
+            None => word.to_owned(),
+        };
+        Vec::from_iter(line.split_whitespace().map(anchor)).join(" ")
+    };
+    for line in samples() {
+        let machine = Machine::new(None);
+        let line = exists(line).replace("--listen=::1", "--listen=127.0.0.1");
+        let first = machine.start(&line.replace("--local-only", "--lan")).unwrap();
+        let mut expected = first.settings.layer();
+        expected.retain(|name, _| Key::named(name).unwrap().lifetime == Lifetime::Remembered);
+        let mut next = machine.start("").unwrap().settings.layer();
+        next.retain(|name, _| expected.contains_key(name));
+        assert_eq!(next, expected);
+    }
+}
+
+#[test]
+fn a_start_names_what_it_keeps_and_unset_drops_only_the_named_settings() {
+    for name in [None, Some("shop")] {
         let machine = Machine::new(name);
         machine
-            .start("--max-pods 7 --host-loopback-port 5432 --disable ingress")
+            .start("--max-pods 7 --expose-registry --disable ingress")
             .unwrap();
-        let next = machine.start("").unwrap();
-        assert_eq!(next.settings.node.max_pods, max_pods);
+        let next = machine.start("--unset expose-registry,max-pods").unwrap();
         assert_eq!(
             next.kept(),
-            ["keeping --disable=ingress from the previous start; --forget-flags drops it"]
+            [
+                "keeping --disable=ingress from the previous start; --unset NAME drops a setting, and --forget-flags all"
+            ]
         );
         assert_eq!(
-            next.dropped()
-                .concat()
-                .contains("had --host-loopback-port=5432 --max-pods=7"),
-            name.is_none()
+            next.dropped(),
+            ["warning: this start drops --expose-registry --max-pods=7"]
+        );
+        assert_eq!(
+            flags(&machine.start("").unwrap().unit_settings()),
+            "--disable=ingress"
+        );
+        assert!(
+            machine
+                .refusal("--unset max-pod")
+                .contains("no setting \"max-pod\"")
+        );
+        assert!(
+            machine
+                .refusal("--unset cluster-cidr")
+                .contains("not a remembered")
+        );
+    }
+}
+
+#[test]
+fn an_empty_list_in_the_file_ends_a_setting_and_a_lost_key_does_not() {
+    let machine = Machine::new(None);
+    for (file, expected) in [("max-pods: 7", 7), ("", 7), ("max-pods: []", 250), ("", 250)] {
+        machine.configure(file);
+        assert_eq!(
+            machine.start("").unwrap().settings.node.max_pods,
+            expected,
+            "{file}"
         );
     }
 }
@@ -284,7 +341,7 @@ fn a_remembered_file_or_address_that_is_gone_refuses_the_start_with_the_remedy()
         machine.start(&format!("{flags} {partner}")).unwrap();
         let refusal = machine.refusal("");
         assert!(
-            [flags, reason, "--forget-flags"]
+            [flags, reason, "--unset"]
                 .iter()
                 .all(|part| refusal.contains(part)),
             "{refusal}"
@@ -305,14 +362,14 @@ fn a_remembered_local_only_is_not_undone_by_an_address() {
             .loopback_address()
             .is_some()
     );
-    assert!(machine.refusal("--listen 0.0.0.0").contains("--forget-flags"));
+    assert!(machine.refusal("--listen 0.0.0.0").contains("--lan"));
     let joining = machine.start("--join https://a --token t").unwrap();
     assert!(
         joining
             .check_join(true)
             .unwrap_err()
             .to_string()
-            .contains("--forget-flags")
+            .contains("--lan")
     );
 }
 
@@ -369,12 +426,11 @@ fn the_flags_that_release_0_4_0_wrote_down_are_kept() {
         .unwrap();
         let record = Record::load(&machine.paths).unwrap();
         let assignment = Assignment::unused(record.slots);
-        let recall = Recall::of_stopped(&machine.paths);
+        let recall = Recall::Remembered;
         let start = Start::from_record(&machine.given("").unwrap(), record, recall, assignment).unwrap();
         let mut kept = start.unit_settings();
         kept.retain(|_, entry| entry.source == Source::Flag);
-        let rest = if name.is_some() { " --max-pods=37" } else { "" };
-        assert_eq!(flags(&kept), format!("{GOLDEN_PROTECTIONS}{rest}"));
+        assert_eq!(flags(&kept), format!("{GOLDEN_PROTECTIONS} --max-pods=37"));
         assert!(start.settings.server.listen.is_loopback());
     }
 }
@@ -437,7 +493,7 @@ fn an_agent_that_drops_local_only_leaves_it_to_the_server_until_that_drops_it_to
 }
 
 #[test]
-fn a_protection_that_only_a_running_process_has_is_recorded_before_it_stops() {
+fn a_setting_that_only_a_running_process_has_is_recorded_before_it_stops() {
     use std::{
         io::Read as _,
         process::{Command, Stdio},
@@ -469,7 +525,7 @@ fn a_protection_that_only_a_running_process_has_is_recorded_before_it_stops() {
     child.wait().unwrap();
     assert_eq!(
         flags(&machine.start("").unwrap().unit_settings()),
-        "--listen=127.0.0.1 --backup-keep=5"
+        "--listen=127.0.0.1 --port=7443 --backup-keep=5"
     );
 }
 
@@ -487,17 +543,8 @@ fn a_failed_start_with_a_slip_in_a_path_keeps_the_remembered_file() {
     let record = Record::load(&machine.paths).unwrap();
     assert_eq!(
         flags(&record.settings),
-        "--authentication-config=/dev/null --local-only"
+        "--authentication-config=/dev/null --local-only --max-pods=7"
     );
-}
-
-#[test]
-fn a_value_that_turns_a_protection_off_lasts_for_one_start() {
-    let machine = Machine::new(None);
-    machine
-        .start("--backup-interval 0s --eviction-hard= --listen 0.0.0.0")
-        .unwrap();
-    assert_eq!(flags(&machine.start("").unwrap().unit_settings()), "");
 }
 
 #[test]
@@ -518,7 +565,7 @@ fn ending_half_of_a_remembered_pair_is_refused_with_the_remedy() {
 fn a_restore_under_a_name_stays_on_loopback() {
     let original = Machine::new(None);
     original
-        .start("--listen 192.0.2.77 --kubelet-address 192.0.2.77 --backup-keep 5")
+        .start("--lan --listen 192.0.2.77 --port 7443 --kubelet-address 192.0.2.77 --backup-keep 5")
         .unwrap();
     let copy = Machine::new(Some("drill"));
     let restored = Record::restore(&copy.paths, &Record::load(&original.paths).unwrap().settings).unwrap();

@@ -61,9 +61,9 @@ class Cluster:
     def run(self, *args, **kwargs):
         return self.command([self.skiff, *args], **kwargs)
 
-    def up(self):
+    def up(self, *flags):
         begin = time.monotonic()
-        self.run("up", "--port", str(self.port))
+        self.run("up", "--port", str(self.port), *flags)
         return time.monotonic() - begin
 
     def kubectl(self, *args, **kwargs):

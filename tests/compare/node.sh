@@ -85,7 +85,7 @@ start_skiff() {
     touch skiff
     mount --bind "$SKIFF_BIN" skiff
     skiff=(setpriv --reuid "$1" --regid "$1" --clear-groups "$PWD/skiff")
-    (umask 077 && "${skiff[@]}" up --node-name compare-node --advertise $ADDRESS --node-ip $ADDRESS >/dev/null)
+    (umask 077 && "${skiff[@]}" up --lan --node-name compare-node --advertise $ADDRESS --node-ip $ADDRESS >/dev/null)
 }
 
 # import_into_skiff LAYOUT NAME: imports an OCI layout that has one image.

@@ -127,4 +127,4 @@ class Sandbox:
         return run(*words, user=self.user, group=self.user, extra_groups=[], env=env, cwd=self.dir)
 
     def up(self, *flags: str) -> None:
-        self.as_user(self.binary, "up", "--advertise", NODE, "--node-ip", NODE, "--port", API_PORT, *flags)
+        self.as_user(self.binary, "up", "--lan", "--advertise", NODE, "--node-ip", NODE, "--port", API_PORT, *flags)

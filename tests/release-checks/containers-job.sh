@@ -6,7 +6,8 @@ mkdir -p "$HOME"
 
 # Succeeds once a Service answers from its pods, and kubectl can run a command in one.
 serves() {
-    skiff up --timeout 180 --eviction-hard '' ${NODES:+--nodes "$NODES"} || return 1
+    # Only an open cluster puts a hostNetwork pod into the container's network.
+    skiff up --lan --timeout 180 --eviction-hard '' ${NODES:+--nodes "$NODES"} || return 1
     KUBECONFIG=$(skiff kubeconfig --path)
     export KUBECONFIG
     skiff image import /job/hello.tar &&

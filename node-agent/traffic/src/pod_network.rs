@@ -61,7 +61,8 @@ pub(crate) async fn settings(context: &Context) -> anyhow::Result<skiff_pod_netw
         context.config.cluster_cidr
     );
     let mut network = network_with(&context.config, ranges);
-    // Pods scrape the kubelet endpoint at the node's address. An address that the user chose is left as it is.
+    // Pods scrape the kubelet endpoint at the node's address. An address that the user chose is left as it
+    // is.
     let is_chosen = context.config.own_ports.kubelet_address.is_some();
     let address = context.config.loopback.published_at;
     let address = address.filter(|_| !is_chosen && context.kubelet_port != 0);

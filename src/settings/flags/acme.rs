@@ -12,25 +12,25 @@ settings! {
         /// Order certificates from this ACME directory, an https URL, and agree to its terms of service; give
         /// every server the same --acme-* options
         #[arg(long, value_name = "URL", value_parser = https_url, help_heading = HEADING)]
-        acme_directory: Option<String> => (Remembered, Yes),
+        acme_directory: Option<String> => Remembered,
         /// Contact address of the account at the CA
         #[arg(long, value_name = "ADDRESS", requires = DIRECTORY, value_parser = email, help_heading = HEADING)]
-        acme_email: Option<String> => (Remembered, Yes),
+        acme_email: Option<String> => Remembered,
         /// Order only for this domain and the names below it; may be repeated [default: any host]
         #[arg(long, value_name = "DOMAIN", requires = DIRECTORY, value_parser = domain, help_heading = HEADING)]
-        acme_domain: Vec<String> => (Remembered, Yes),
+        acme_domain: Vec<String> => Remembered,
         /// New certificates that one namespace may get in seven days; renewals do not count [default: 20]
         #[arg(long, value_name = "N", requires = DIRECTORY, value_parser = value_parser!(u16).range(1..), help_heading = HEADING)]
-        acme_weekly_limit: Option<u16> => (Remembered, Yes),
+        acme_weekly_limit: Option<u16> => Remembered,
         /// CA certificates (PEM) that verify the directory's server [default: those of this host]
         #[arg(long, value_name = "FILE", requires = DIRECTORY, value_parser = absolute, help_heading = HEADING)]
-        acme_ca_file: Option<PathBuf> => (Remembered, ByFile),
+        acme_ca_file: Option<PathBuf> => Remembered(File),
         /// Key ID, for a CA that requires an external account binding
         #[arg(long, value_name = "ID", requires_all = [DIRECTORY, "acme_eab_key_file"], value_parser = NonEmptyStringValueParser::new(), help_heading = HEADING)]
-        acme_eab_key_id: Option<String> => (Remembered, Yes),
+        acme_eab_key_id: Option<String> => Remembered,
         /// File with the HMAC key of that binding, in base64url
         #[arg(long, value_name = "FILE", requires = "acme_eab_key_id", value_parser = absolute, help_heading = HEADING)]
-        acme_eab_key_file: Option<PathBuf> => (Remembered, ByFile),
+        acme_eab_key_file: Option<PathBuf> => Remembered(File),
     }
 }
 

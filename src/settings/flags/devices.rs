@@ -14,11 +14,11 @@ settings! {
         /// Directory of CDI files, whose devices pods can request; later ones take precedence [default:
         /// /etc/cdi and /var/run/cdi]
         #[arg(long, value_name = "DIR", value_parser = absolute)]
-        cdi_dir: Vec<PathBuf> => (Remembered, Yes),
+        cdi_dir: Vec<PathBuf> => Remembered,
         /// Number of containers that share each device of a CDI kind, such as nvidia.com/gpu=4; 0 offers none
         /// [default: 1]
         #[arg(long, value_name = "KIND=N", value_delimiter = ',', value_parser = share)]
-        device_share: Vec<(String, u16)> => (Remembered, IfAny(|value| value.ends_with("=0"))),
+        device_share: Vec<(String, u16)> => Remembered,
     }
 }
 

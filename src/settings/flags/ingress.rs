@@ -9,33 +9,33 @@ use crate::settings::{key::settings, values::duration};
 settings! {
     #[derive(Default)]
     pub struct IngressArgs {
-        /// Host address that the built-in Ingress listens on [default: all]
+        /// Host address that the built-in Ingress listens on [default: all, or loopback in a closed cluster]
         #[arg(
             long,
             value_name = "ADDRESS",
             default_value_if("local_only", "true", "127.0.0.1")
         )]
-        ingress_address: Option<IpAddr> => (Remembered, ByAddress),
+        ingress_address: Option<IpAddr> => Remembered(Address),
         /// HTTP port of the built-in Ingress [default: 80 if permitted, else 8080]
         #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
-        ingress_http_port: Option<u16> => (OneStart, No),
+        ingress_http_port: Option<u16> => Remembered,
         /// HTTPS port of the built-in Ingress [default: 443 if permitted, else 8443]
         #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
-        ingress_https_port: Option<u16> => (OneStart, No),
+        ingress_https_port: Option<u16> => Remembered,
         /// Clients whose X-Forwarded-* headers the built-in Ingress keeps; may be repeated
         #[arg(long, value_name = "CIDR", value_delimiter = ',', value_parser = network)]
-        ingress_trusted_proxy: Vec<IpNet> => (OneStart, No),
+        ingress_trusted_proxy: Vec<IpNet> => Remembered,
         /// Expect a PROXY protocol header, version 1 or 2, on each connection from a trusted proxy to the
         /// Ingress or a Gateway
         #[arg(long)]
-        ingress_proxy_protocol: bool => (OneStart, No),
+        ingress_proxy_protocol: bool => Remembered,
         /// How long the built-in Ingress waits for a response, unless the route says otherwise; 0s is forever
         /// [default: 60s]
         #[arg(long, value_name = "DURATION", value_parser = timeout)]
-        ingress_response_timeout: Option<Duration> => (OneStart, No),
+        ingress_response_timeout: Option<Duration> => Remembered,
         /// Log each request of Ingresses and Gateways to access.log in the agent's data directory
         #[arg(long)]
-        ingress_access_log: bool => (Remembered, IfAny(|value| value == "true")),
+        ingress_access_log: bool => Remembered,
     }
 }
 

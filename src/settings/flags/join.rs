@@ -20,14 +20,14 @@ settings! {
         /// Join the cluster at https://HOST:PORT (default port: 6443); needs a token, and only at the first
         /// start. The token is not stored
         #[arg(long, value_name = "URL")]
-        pub join: Option<String> => (Unrecorded, No),
+        pub join: Option<String> => Unrecorded,
         /// Join token: `skiff token` prints the one for agents, `skiff token --server` the one for servers.
         /// Shell histories and unit files keep command lines, so prefer --token-file
         #[arg(long, env = "SKIFF_TOKEN", hide_env_values = true)]
-        token: Option<String> => (Unrecorded, No),
+        token: Option<String> => Unrecorded,
         /// File that holds the join token; takes precedence over --token and SKIFF_TOKEN
         #[arg(long, value_name = "FILE", value_parser = path())]
-        token_file: Option<PathBuf> => (Unrecorded, No),
+        token_file: Option<PathBuf> => Unrecorded,
     }
 }
 

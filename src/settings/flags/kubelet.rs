@@ -12,11 +12,11 @@ settings! {
     pub struct KubeletArgs {
         /// HTTPS port for metrics scrapers; 0: any free one [default: 10250, or a free one if that is taken]
         #[arg(long, value_name = "PORT|off")]
-        kubelet_port: Option<KubeletPort> => (Remembered, IfAny(|value| value == "off")),
+        kubelet_port: Option<KubeletPort> => Remembered,
         /// Address that the port for metrics scrapers listens on [default: all, unless the node or its node
         /// ports have a loopback address]
         #[arg(long, value_name = "ADDRESS")]
-        kubelet_address: Option<IpAddr> => (Remembered, ByAddress),
+        kubelet_address: Option<IpAddr> => Remembered(Address),
     }
 }
 

@@ -15,35 +15,35 @@ settings! {
         /// AuthenticationConfiguration with several issuers and CEL mappings, instead of the --oidc-*
         /// options; changes apply within seconds
         #[arg(long, value_name = "FILE", conflicts_with_all = FLAGS, value_parser = absolute, help_heading = HEADING)]
-        authentication_config: Option<PathBuf> => (Remembered, ByFile),
+        authentication_config: Option<PathBuf> => Remembered(File),
         /// Accept ID tokens of this OpenID Connect issuer, an https URL; give every server the same --oidc-*
         /// options
         #[arg(long, value_name = "URL", requires = "oidc_client_id", help_heading = HEADING)]
-        oidc_issuer_url: Option<String> => (Remembered, Yes),
+        oidc_issuer_url: Option<String> => Remembered,
         /// Audience that the tokens must have
         #[arg(long, value_name = "ID", requires = ISSUER, value_parser = NonEmptyStringValueParser::new(), help_heading = HEADING)]
-        oidc_client_id: Option<String> => (Remembered, Yes),
+        oidc_client_id: Option<String> => Remembered,
         /// Claim that is the user name [default: sub]
         #[arg(long, value_name = "CLAIM", requires = ISSUER, value_parser = NonEmptyStringValueParser::new(), help_heading = HEADING)]
-        oidc_username_claim: Option<String> => (Remembered, Yes),
+        oidc_username_claim: Option<String> => Remembered,
         /// Prefix of user names; -: none [default: the issuer URL and #, or none for the claim email]
         #[arg(long, value_name = "PREFIX", requires = ISSUER, help_heading = HEADING)]
-        oidc_username_prefix: Option<String> => (Remembered, Yes),
+        oidc_username_prefix: Option<String> => Remembered,
         /// Claim that lists the user's groups
         #[arg(long, value_name = "CLAIM", requires = ISSUER, help_heading = HEADING)]
-        oidc_groups_claim: Option<String> => (Remembered, Yes),
+        oidc_groups_claim: Option<String> => Remembered,
         /// Prefix of group names
         #[arg(long, value_name = "PREFIX", requires = ISSUER, help_heading = HEADING)]
-        oidc_groups_prefix: Option<String> => (Remembered, Yes),
+        oidc_groups_prefix: Option<String> => Remembered,
         /// Claim that the tokens must have, with its value; may be repeated
         #[arg(long, value_name = "CLAIM=VALUE", requires = ISSUER, value_parser = key_value, help_heading = HEADING)]
-        oidc_required_claim: Vec<(String, String)> => (Remembered, Yes),
+        oidc_required_claim: Vec<(String, String)> => Remembered,
         /// CA certificates (PEM) that verify the issuer [default: those of this host]
         #[arg(long, value_name = "FILE", requires = ISSUER, value_parser = absolute, help_heading = HEADING)]
-        oidc_ca_file: Option<PathBuf> => (Remembered, ByFile),
+        oidc_ca_file: Option<PathBuf> => Remembered(File),
         /// Accepted signature algorithms, separated by commas [default: RS256]
         #[arg(long, value_name = "ALGORITHMS", requires = ISSUER, value_delimiter = ',', value_parser = ALGORITHMS, help_heading = HEADING)]
-        oidc_signing_algs: Vec<String> => (Remembered, Yes),
+        oidc_signing_algs: Vec<String> => Remembered,
     }
 }
 

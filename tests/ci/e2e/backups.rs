@@ -91,7 +91,7 @@ fn backups_in_the_data_directory_are_reported_and_purged(user: User) -> Result<(
     cluster.down().succeeds()?;
     let dir = cluster.data_dir().join("scheduled-backups");
     let before = backups(&dir)?;
-    cluster.up("").succeeds()?;
+    cluster.up("--unset backup-interval").succeeds()?;
 
     eventually("the metric", || {
         let metrics = cluster.kubectl("get --raw /metrics").succeeds()?;

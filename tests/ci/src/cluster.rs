@@ -197,10 +197,15 @@ impl Cluster {
         let _ = self.clock.set(clock.clone());
     }
 
-    /// Runs `skiff up` with further options; also restarts the cluster.
+    /// Runs `skiff up` with further options; also restarts the cluster. Unless the options or an earlier
+    /// start have decided otherwise, the cluster is opened with `--lan`, because tests use the node's
+    /// address.
     pub fn up(&self, options: impl Words) -> Output {
         let mut words = vec!["up".to_owned(), "--port".into(), self.port.to_string()];
         words.extend(options.words());
+        if !words.iter().any(|word| word == "--local-only" || word == "--lan") && self.needs_lan_flag() {
+            words.push("--lan".into());
+        }
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let output = self.skiff(words.as_slice());
         // On a `Lan` the watch would also see the pods of other hosts, which outlive this one.
@@ -208,6 +213,15 @@ impl Cluster {
             self.note_pods();
         }
         output
+    }
+
+    /// Whether no start has said if the cluster is open, and its binary would close it. Releases up to 0.5.0
+    /// are open without a flag.
+    fn needs_lan_flag(&self) -> bool {
+        let record = fs::read_to_string(self.data_dir().join("up.json"));
+        let may_be_old = self.dir.path().join(INSTALLED).exists();
+        !record.is_ok_and(|record| record.contains("local-only"))
+            && (!may_be_old || self.skiff("up --help").stdout.contains("--lan"))
     }
 
     /// Runs `skiff down`.

@@ -68,7 +68,7 @@ boot() {
     report "$1" "the image's stop signal shuts it down" await 150 shows "$pods/$1" '"message": "stopped by systemd'
 }
 
-./skiff up --port 6443 --timeout 600
+./skiff up --lan --port 6443 --timeout 600
 ./skiff image import layout --name localhost/test:v1 2>&1 | cat
 for pair in ca:certificate-authority cert:client-certificate key:client-key; do
     sed -n "s/.*${pair#*:}-data: //p" "$SKIFF_DATA_DIR/kubeconfig" | base64 -d >~/"${pair%:*}.pem"

@@ -1,4 +1,4 @@
-//! A day with one cluster, whose protective settings last until the user drops them.
+//! A day with one cluster, whose settings last until the user drops them.
 
 use std::{fs, io::ErrorKind, net::TcpStream};
 
@@ -63,7 +63,7 @@ fn protections_outlast_restarts_and_a_restore(user: User) -> Result<()> {
     shell.note("The user removes policy.yaml.");
     fs::remove_file(host.home().join("policy.yaml"))?;
     shell.skiff("up")?;
-    shell.skiff("up --forget-flags")?.succeeds()?;
+    shell.skiff("up --forget-flags --lan")?.succeeds()?;
     ensure!(
         is_api_open(&lan, &host)?,
         "the API is still closed to the network"
@@ -97,9 +97,9 @@ fn check_settings_as_json(host: &Host) -> Result<()> {
     same(&config["dataDir"], &json!(host.data_dir()))?;
     let settings = config["settings"].as_array().context("the settings")?;
     for expected in [
-        json!({"name": "local-only", "values": ["true"], "source": "flag", "lifetime": "remembered", "protective": true}),
-        json!({"name": "service-cidr", "values": ["10.96.0.0/16"], "source": "cluster", "lifetime": "fixed", "protective": false}),
-        json!({"name": "max-pods", "values": ["250"], "source": "default", "lifetime": "one-start", "protective": false}),
+        json!({"name": "local-only", "values": ["true"], "source": "flag", "lifetime": "remembered"}),
+        json!({"name": "service-cidr", "values": ["10.96.0.0/16"], "source": "cluster", "lifetime": "fixed"}),
+        json!({"name": "max-pods", "values": ["250"], "source": "default", "lifetime": "remembered"}),
     ] {
         let found = settings
             .iter()

@@ -44,7 +44,7 @@ fn settings_and_merged_contexts_follow_restarts_and_purges(user: User) -> Result
     );
     host.up("--local-only --timeout 0").fails(1)?;
     host.down().succeeds()?;
-    // Even a start that has failed leaves its protections in force.
+    // Even a start that has failed leaves its settings in force.
     has(
         &host.skiff("install server --dry-run").succeeds()?,
         &["--local-only"],

@@ -2,19 +2,20 @@
 
 use std::{
     fs,
-    net::{IpAddr, TcpListener},
+    net::{IpAddr, TcpListener, TcpStream},
     process::Command,
 };
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
-use skiff_tests::{Background, Host, Lan, User, eventually, need, web_deployment, web_service};
+use skiff_tests::{API_PORT, Background, Host, Lan, User, eventually, need, web_deployment, web_service};
 
 use super::registry_flag;
 use crate::has;
 
 skiff_tests::cases! {
-    own: one_node_stays_off_the_network_and_reaches_chosen_loopback_ports;
+    own: one_node_stays_off_the_network_and_reaches_chosen_loopback_ports,
+        a_host_network_pod_is_reached_from_outside_only_with_lan;
     ordinary: several_nodes_stay_off_the_network_and_reach_chosen_loopback_ports,
         a_load_balancer_answers_on_localhost_and_leaves_a_programs_port_alone;
 }
@@ -70,7 +71,7 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
         serve(&host, &format!("{}:{public}", host.address()))?,
     ];
     let flags = format!("{} --ingress-http-port 8080", registry_flag(&host)?);
-    host.up(format!("--local-only --host-loopback-port {chosen} {flags} {nodes}").trim())
+    host.skiff(format!("up --host-loopback-port {chosen} {flags} {nodes}").trim())
         .succeeds()?;
 
     let ns = host.namespace()?;
@@ -80,7 +81,13 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
     service["spec"]["type"] = "LoadBalancer".into();
     service["spec"]["externalIPs"] = json!([host.address()]);
     service["spec"]["ports"] = json!([{"port": 8001, "targetPort": "http", "nodePort": 30080}]);
-    ns.apply(&[web, service])?;
+    let mut checked = web_service("web");
+    checked["metadata"]["name"] = "checked".into();
+    checked["spec"]["type"] = "LoadBalancer".into();
+    checked["spec"]["externalTrafficPolicy"] = "Local".into();
+    checked["spec"]["healthCheckNodePort"] = 31000.into();
+    checked["spec"]["ports"] = json!([{"port": 8002, "targetPort": "http"}]);
+    ns.apply(&[web, service, checked])?;
     ns.kubectl("create ingress web --rule /*=web:8001").succeeds()?;
     ns.kubectl("create service nodeport empty --tcp 80 --node-port 30081")
         .succeeds()?;
@@ -88,7 +95,9 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
     let fetch = |url: String| ns.kubectl(format!("exec deploy/web -- wget -qO- http://{url}"));
     let from_pod = |port: &str| fetch(format!("host.skiff.internal:{port}"));
     let is_served_locally = || {
-        for port in [8001, 8080, 30080] {
+        // Several nodes have their health-check ports in their own network.
+        let health = nodes.is_empty().then_some(31000);
+        for port in [8001, 8080, 30080].into_iter().chain(health) {
             eventually("an answer on localhost", || {
                 host.run("curl", format!("-sSf -m 1 http://localhost:{port}"))?
                     .succeeds()
@@ -123,16 +132,54 @@ fn stays_off_the_network(user: User, nodes: &str) -> Result<()> {
     has(&from_pod(chosen).succeeds()?, &["the machine"])?;
 
     host.down().succeeds()?;
-    has(
-        &host.up("--listen 0.0.0.0").fails(1)?,
-        &["--listen", "--local-only"],
-    )?;
-    let restarted = host.up(flags);
-    has(&restarted.stderr, &["keeping", "--local-only"])?;
+    has(&host.up("--listen 0.0.0.0").fails(1)?, &["--listen", "--lan"])?;
+    let restarted = host.up("");
+    has(&restarted.stderr, &["keeping", "--host-loopback-port"])?;
     restarted.succeeds()?;
     is_served_locally()?;
-    // A flag that opens something is not remembered.
-    has(&from_pod(chosen).fails(1)?, &["refused"])
+    has(&from_pod(chosen).succeeds()?, &["the machine"])
+}
+
+fn a_host_network_pod_is_reached_from_outside_only_with_lan(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    host.skiff(format!("up {}", registry_flag(&host)?)).succeeds()?;
+    has(&host.skiff("token").fails(1)?, &["--lan"])?;
+    has(&host.skiff("up --lan").fails(1)?, &["already running", "--lan"])?;
+    let ns = host.namespace()?;
+    let mut web = web_deployment("web", &host.image("v1")?, 1);
+    let spec = &mut web["spec"]["template"]["spec"];
+    spec["hostNetwork"] = true.into();
+    spec["containers"][0]["readinessProbe"] =
+        json!({"httpGet": {"host": "127.0.0.1", "port": 8080}, "periodSeconds": 1});
+    ns.apply(&[web])?;
+    ns.wait_rolled_out("web")?;
+    let is_served_locally = || {
+        eventually("an answer on localhost", || {
+            host.run("curl", "-sSf -m 1 http://localhost:8080")?.succeeds()
+        })
+    };
+    let connect = |port: u16| lan.switch().inside(|| TcpStream::connect((host.address(), port)));
+    is_served_locally()?;
+    listens_only_on_loopback(&host, "")?;
+    ensure!(connect(8080).is_err(), "another machine reaches the pod");
+    has(
+        &ns.kubectl("get events").succeeds()?,
+        &["HostNetworkLimited", "--lan"],
+    )?;
+    // Pods still reach the kubelet endpoint, which a monitoring chart scrapes at the node's address.
+    let scrape = format!("exec deploy/web -- nc -w 5 {} 10250 -e true", host.address());
+    ns.kubectl(scrape).succeeds()?;
+
+    for (flags, is_open) in [("--lan", true), ("", true), ("--local-only", false)] {
+        host.down().succeeds()?;
+        host.skiff(format!("up {flags}").trim()).succeeds()?;
+        is_served_locally()?;
+        for port in [8080, API_PORT, 10250] {
+            ensure!(connect(port).is_ok() == is_open, "port {port} after `up {flags}`");
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a TCP or UDP socket of the host listens beyond loopback, except on the port `other`.

@@ -94,7 +94,9 @@ fn a_named_cluster_remembers_its_flags_and_outlives_the_unnamed_one(user: User) 
         &restart("--max-pods 250")?,
         &["--port=16000", "--tls-san=a.test", "--max-pods=250"],
     )?;
-    ensure!(!restart("")?.contains("r.test"));
+    has(&restart("")?, &["--insecure-registry=r.test"])?;
+    let unset = restart("--unset insecure-registry")?;
+    ensure!(!unset.contains("r.test") && unset.contains("--tls-san"));
     ensure!(!restart("--forget-flags")?.contains("--tls-san"));
 
     host.skiff("down --name a").succeeds()?;

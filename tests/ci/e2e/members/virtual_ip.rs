@@ -144,7 +144,7 @@ fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
 fn a_rootless_server_refuses_a_virtual_ip(user: User) -> Result<()> {
     let lan = Lan::new()?;
     let host = lan.host(user)?;
-    for command in ["server", "up", "install server --dry-run"] {
+    for command in ["server", "up --lan", "install server --dry-run"] {
         has(
             &host.skiff(format!("{command} --virtual-ip {ADDRESS}")).fails(1)?,
             &["only root"],

@@ -31,7 +31,7 @@ diagnose() {
 # shellcheck disable=SC2120 # Few scripts pass flags.
 up() {
     echo '{apiVersion: audit.k8s.io/v1, kind: Policy, omitStages: [RequestReceived], rules: [{level: Metadata}]}' >audit.yaml
-    logged skiff up --advertise "$NODE" --node-ip "$NODE" --audit-policy-file audit.yaml --audit-log-path audit.json "$@"
+    logged skiff up --lan --advertise "$NODE" --node-ip "$NODE" --audit-policy-file audit.yaml --audit-log-path audit.json "$@"
     logged kubectl create -f /mnt/suite/lib/mounts.yaml
     eventually "the cluster admits pods" '*host-usr*' kubectl run probe --image "$IMAGE" --dry-run=server -o yaml
 }
