@@ -132,7 +132,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
         service_account_keys: pki.service_account_keys(),
         issuer: format!("https://kubernetes.default.svc.{}", config.cluster_domain),
         service_cidr: config.service_cidr,
-        node_ports: 30000..=32767,
+        node_ports: skiff_protocol::ports::NODE_PORTS,
         advertise: config.advertise,
         secrets_key: Some(pki.dir().join("secrets.key")),
         join: Some(Arc::new(signer)),

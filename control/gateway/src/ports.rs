@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
-use skiff_protocol::gateway::Protocol;
+use skiff_protocol::{gateway::Protocol, ports::NODE_PORTS};
 
 use crate::{Fault, hostname::covers, listeners::Listener};
 
@@ -131,6 +131,12 @@ impl Ports {
             let Some(claim) = listener.claim.clone() else {
                 continue;
             };
+            if NODE_PORTS.contains(&claim.port) {
+                let (first, last) = NODE_PORTS.into_inner();
+                let message = format!("the ports {first}-{last} are reserved for node ports; choose another");
+                listener.refusal = Some(Fault::new("PortUnavailable", message));
+                continue;
+            }
             let key = claim.key();
             match self.ports.get(&key).and_then(|port| port.refusal(&claim)) {
                 Some(fault) => listener.refusal = Some(fault),

@@ -246,6 +246,20 @@ fn conflicts_and_bind_failures_show_in_the_status() {
 }
 
 #[test]
+fn a_listener_gets_no_port_in_the_range_of_node_ports() {
+    let mut cluster = Cluster::new();
+    for (port, reason) in [(30080, "PortUnavailable"), (32768, "Accepted")] {
+        let listener = json!({"name": "l", "port": port, "protocol": "HTTP"});
+        cluster.gateway("shop/g", json!({"listeners": [listener]}));
+        assert_eq!(reasons(&cluster.status("shop/g")["listeners"][0])[0], reason);
+        assert_eq!(
+            cluster.items().contains_key("Gateway/shop/g/l"),
+            reason == "Accepted"
+        );
+    }
+}
+
+#[test]
 fn nodes_get_a_key_only_while_a_listener_may_use_it() {
     let mut cluster = Cluster::new();
     let pair = rcgen::generate_simple_self_signed(["a.test".to_owned()]).unwrap();

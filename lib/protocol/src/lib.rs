@@ -13,6 +13,7 @@ pub mod kubelet;
 pub mod names;
 pub mod placement;
 pub mod pod_resources;
+pub mod ports;
 pub mod privileges;
 pub mod selector;
 pub mod sleep;

@@ -7,11 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use skiff_pod_spec::{
-    huge_pages,
-    pod::{self, Kind},
-    resources,
-};
+use skiff_pod_spec::{huge_pages, pod, resources};
 use tokio::sync::watch;
 
 /// Amounts by resource name: millicores of `cpu`, and whole units of anything else.
@@ -80,20 +76,16 @@ impl Allocation {
         let requests = names
             .into_iter()
             .map(|name| (name.to_owned(), resources::requested(pod, name)));
-        let ports = containers
-            .iter()
-            .filter(|(kind, _)| matches!(kind, Kind::Main | Kind::Sidecar))
-            .flat_map(|(_, container)| container.ports.iter().flatten())
-            .filter_map(|port| {
-                Some(HostPort {
-                    protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
-                    port: port.host_port.filter(|port| *port > 0)?,
-                    address: port
-                        .host_ip
-                        .clone()
-                        .filter(|ip| !["", "0.0.0.0"].contains(&ip.as_str())),
-                })
-            });
+        let ports = pod::ports(pod).filter_map(|port| {
+            Some(HostPort {
+                protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),
+                port: port.host_port.filter(|port| *port > 0)?,
+                address: port
+                    .host_ip
+                    .clone()
+                    .filter(|ip| !["", "0.0.0.0"].contains(&ip.as_str())),
+            })
+        });
         Self {
             requests: requests.chain([("pods".to_owned(), 1)]).collect(),
             ports: ports.collect(),

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodStatus};
+use k8s_openapi::api::core::v1::{Container, ContainerPort, Pod, PodStatus};
 
 /// The role of a container in its pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +28,17 @@ pub fn containers(pod: &Pod) -> Vec<(Kind, Container)> {
 pub fn init_and_main(pod: &Pod) -> impl Iterator<Item = &Container> {
     let specs = pod.spec.iter();
     specs.flat_map(|spec| spec.init_containers.iter().flatten().chain(&spec.containers))
+}
+
+/// Returns the ports of a pod's main containers and then of its sidecars. Those of other init containers do
+/// not count.
+pub fn ports(pod: &Pod) -> impl Iterator<Item = &ContainerPort> {
+    let containers = pod.spec.iter().flat_map(|spec| {
+        let init = spec.init_containers.iter().flatten();
+        let init = init.map(|container| (container, container.restart_policy.as_deref()));
+        skiff_protocol::ports::lasting_containers(&spec.containers, init)
+    });
+    containers.flat_map(|container| container.ports.iter().flatten())
 }
 
 /// Returns one container of a pod with its role, and copies no other.

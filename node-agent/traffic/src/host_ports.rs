@@ -59,8 +59,7 @@ fn spec_source(pod: &Pod) -> String {
 
 /// Describes the host ports that stay closed because their `hostIP` is not an address.
 fn invalid_host_ips(pod: &Pod) -> impl Iterator<Item = String> {
-    let ports = pod::init_and_main(pod).flat_map(|container| container.ports.iter().flatten());
-    ports.filter_map(|port| {
+    pod::ports(pod).filter_map(|port| {
         let number = port.host_port.filter(|number| *number != 0)?;
         let text = port.host_ip.as_deref().filter(|text| !text.is_empty() && text.parse::<IpAddr>().is_err())?;
         Some(format!("cannot listen on port {number}: the hostIP {text:?} is not an IP address; correct it, or leave it out"))
@@ -138,11 +137,9 @@ pub fn lowest_unprivileged_port() -> u16 {
 /// and port from each service's name. The rest of the name tells it apart from the services of a terminating
 /// pod of the same name. A port without a `hostIP` listens at `default_address`, or else on all addresses.
 fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<Service> {
-    let containers = pod::containers(pod);
-    let ports = containers
-        .iter()
-        .flat_map(|(_, container)| container.ports.iter().flatten());
-    ports
+    // Validation lets a sidecar repeat the host port of another container. The first mention counts.
+    let mut names = BTreeSet::new();
+    pod::ports(pod)
         .filter_map(|port| {
             let number = u16::try_from(port.container_port).ok()?;
             let host_port = u16::try_from(port.host_port?).ok().filter(|port| *port != 0)?;
@@ -183,6 +180,7 @@ fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<S
                 clients: None,
             })
         })
+        .filter(|service| names.insert(service.name.clone()))
         .collect()
 }
 
@@ -264,6 +262,24 @@ mod tests {
         let services = host_ports(&pod, [10, 1, 0, 5].into(), None);
         assert_eq!(services.len(), 2);
         assert_ne!(services[0].name, services[1].name);
+    }
+
+    #[test]
+    fn only_main_containers_and_sidecars_have_host_ports() {
+        let port =
+            |inside: u16, outside: u16| serde_json::json!({"containerPort": inside, "hostPort": outside});
+        let pod: Pod = serde_json::from_value(serde_json::json!({"spec": {
+            "initContainers": [
+                {"name": "once", "ports": [port(1, 8001)]},
+                {"name": "sidecar", "restartPolicy": "Always", "ports": [port(2, 8002), port(3, 8004)]}],
+            "containers": [{"name": "main", "ports": [port(4, 8004)]}]}
+        }))
+        .expect("pod");
+        let services = host_ports(&pod, [10, 1, 0, 5].into(), None);
+        let mapped = services
+            .iter()
+            .map(|service| (service.ports[0].node_port, service.ports[0].port));
+        assert_eq!(Vec::from_iter(mapped), [(Some(8004), 4), (Some(8002), 2)]);
     }
 
     struct Here(Arc<Namespace>);

@@ -182,6 +182,7 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
         storage, resource, ..
     } = *attributes;
     pod::check_size(attributes, object)?;
+    pod::check_host_ports(attributes, object)?;
     super::virtual_ip::check(attributes, object)?;
     // A write of the status can change annotations too.
     super::keys::check(attributes, object)?;

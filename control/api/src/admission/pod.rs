@@ -1,9 +1,11 @@
-//! Default tolerations and priority (Kubernetes, `DefaultTolerationSeconds` and `Priority`), and the size of
-//! a pod.
+//! Default tolerations and priority (Kubernetes, `DefaultTolerationSeconds` and `Priority`), and the size and
+//! host ports of a pod.
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use skiff_formats::json::list;
+use skiff_protocol::ports::{NODE_PORTS, lasting_containers};
 
 use super::attributes::Attributes;
 use crate::{
@@ -43,6 +45,28 @@ pub(super) fn check_size(attributes: &Attributes<'_>, object: &Value) -> Result<
         }
     }
     Ok(())
+}
+
+/// Refuses a new pod with a host port in the range of node ports. Any Service may get that number on all
+/// nodes, and one of the two would then get the other's clients. A `hostNetwork` pod binds its ports itself.
+pub(super) fn check_host_ports(attributes: &Attributes<'_>, pod: &Value) -> Result<(), Status> {
+    if !attributes.resource.is("", "pods") || attributes.old.is_some() || pod["spec"]["hostNetwork"] == true {
+        return Ok(());
+    }
+    let init = list(pod, "spec.initContainers").iter();
+    let init = init.map(|container| (container, container["restartPolicy"].as_str()));
+    let mut numbers = lasting_containers(list(pod, "spec.containers"), init)
+        .flat_map(|container| list(container, "ports"))
+        .filter_map(|port| u16::try_from(port["hostPort"].as_u64()?).ok());
+    let Some(number) = numbers.find(|number| NODE_PORTS.contains(number)) else {
+        return Ok(());
+    };
+    let (first, last) = NODE_PORTS.into_inner();
+    let why = format!(
+        "the hostPort {number} is in the range of node ports, {first}-{last}; choose another, or publish the \
+         pod with a Service that has the nodePort {number}"
+    );
+    Err(attributes.forbidden(pod, &why))
 }
 
 /// Adds the tolerations that evict a pod from a lost node after five minutes, unless it has its own.

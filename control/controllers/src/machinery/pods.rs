@@ -50,8 +50,8 @@ pub fn container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 /// Returns the containers that run for the life of a pod: its regular ones, and then its sidecars.
 pub fn with_sidecars(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     let init = spec.init_containers.iter().flatten();
-    let sidecars = init.filter(|c| c.restart_policy.as_deref() == Some("Always"));
-    spec.containers.iter().chain(sidecars)
+    let init = init.map(|c| (c, c.restart_policy.as_deref()));
+    skiff_protocol::ports::lasting_containers(&spec.containers, init)
 }
 
 /// Returns the ports of the containers in [`with_sidecars`].

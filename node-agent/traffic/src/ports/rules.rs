@@ -8,6 +8,7 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use skiff_netns_proxy::Reserved;
+use skiff_protocol::ports::NODE_PORTS;
 
 use super::claim::{Claim, Purpose, Role, object_of};
 
@@ -77,6 +78,9 @@ pub(super) type Verdict = Result<(), Refusal>;
 enum Rank {
     Own,
     ConfiguredIngress,
+    HeldNodePort,
+    /// The API has given the number to this Service, so whatever else has it must yield.
+    NewNodePort,
     Holder,
     /// A new claim that serves all namespaces, or that is for an address which a controller has given to the
     /// claimant.
@@ -90,6 +94,12 @@ fn rank(request: &Request) -> Rank {
     match (request.claim.role, request.is_held) {
         (Role::Own(_) | Role::Registry, _) => Rank::Own,
         (Role::ConfiguredIngress(_), _) => Rank::ConfiguredIngress,
+        // The switch of `skiff up --nodes` has this role for the ports that flags name too.
+        (Role::Ingress(_), true) if NODE_PORTS.contains(&request.claim.address.port()) => {
+            Rank::ConfiguredIngress
+        }
+        (Role::NodePort, true) => Rank::HeldNodePort,
+        (Role::NodePort, false) => Rank::NewNodePort,
         (Role::ExternalIp | Role::Spare, true) => Rank::Guest,
         (_, true) => Rank::Holder,
         (Role::Ingress(_) | Role::Assigned | Role::PoolGateway, false) => Rank::Entitled,
@@ -286,11 +296,12 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_keeps_its_port_unless_it_is_a_guest_and_the_newcomer_is_entitled() {
+    fn a_holder_yields_only_to_a_node_port_or_as_a_guest_to_an_entitled_newcomer() {
         for held in TENANTS {
             for new in TENANTS.into_iter().chain([Role::Ingress(Http)]) {
                 let yields = matches!(held, Role::Spare | Role::ExternalIp)
-                    && matches!(new, Role::Assigned | Role::Ingress(_));
+                    && matches!(new, Role::Assigned | Role::Ingress(_))
+                    || new == Role::NodePort && held != Role::NodePort;
                 let is_shared = held.is_of_gateway() && new.is_of_gateway();
                 let requests = [
                     request("red/a", new, "192.0.2.1", false),

@@ -41,7 +41,16 @@ const INGRESS_PORT: u16 = 8080;
 /// The port of a configured mirror on loopback, which is down.
 const MIRROR_PORT: u16 = 5000;
 const API_PORT: u16 = 6443;
-const PORTS: [u16; 6] = [9000, 30000, 30001, INGRESS_PORT, MIRROR_PORT, API_PORT];
+const PORTS: [u16; 8] = [
+    9000,
+    9001,
+    9002,
+    30000,
+    30001,
+    INGRESS_PORT,
+    MIRROR_PORT,
+    API_PORT,
+];
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
@@ -71,7 +80,11 @@ enum Wish {
 fn generate(namespace: &str, random: &mut StdRng) -> (String, Wish) {
     let name = ["a", "b", "c"].choose(random).unwrap();
     let is_blue = namespace == "blue";
-    let port = *PORTS.choose(random).unwrap();
+    // The API gives nobody else a number that blue uses in the range of node ports. Red's objects on such
+    // numbers stand for those that an earlier release admitted.
+    let mut usable = PORTS.to_vec();
+    usable.retain(|port| !is_blue || !skiff_protocol::ports::NODE_PORTS.contains(port));
+    let port = *usable.choose(random).unwrap();
     let listener = |owner: String, role, address: Option<&str>| {
         (
             owner,
@@ -80,7 +93,7 @@ fn generate(namespace: &str, random: &mut StdRng) -> (String, Wish) {
     };
     let mut numbers = vec![port];
     numbers.extend(
-        PORTS
+        usable
             .choose(random)
             .filter(|second| **second != port && random.random_bool(0.3)),
     );
@@ -546,6 +559,41 @@ async fn a_load_balancer_behind_a_nat_listens_on_the_local_addresses_and_a_waiti
     );
     node.settle(None).await;
     assert_eq!(node.reached().len(), 5);
+}
+
+#[tokio::test]
+async fn a_node_port_displaces_whatever_an_earlier_release_let_have_its_number() {
+    let service = |namespace: &str, mut spec: Value| {
+        spec["clusterIP"] = "10.96.0.5".into();
+        Wish::Service {
+            manifest: json!({"metadata": {"namespace": namespace, "name": "a"}, "spec": spec}),
+            has_endpoints: true,
+        }
+    };
+    let ports = json!([{"name": "30000", "port": 30000}]);
+    let listener = |role| Wish::Listener(Claim::new(role, Protocol::Tcp, None, 30000));
+    for (owner, wish) in [
+        (
+            "red/a",
+            service("red", json!({"type": "LoadBalancer", "ports": ports})),
+        ),
+        (
+            "red/a",
+            service("red", json!({"externalIPs": [NODE], "ports": ports})),
+        ),
+        ("red/a:hostport", listener(Role::HostPort)),
+        ("red/a:gateway", listener(Role::Gateway(Greeting::Opaque))),
+    ] {
+        let mut node = Node::new(false);
+        node.set(owner, Some(wish)).await;
+        assert_eq!(node.reached()[&(ip(NODE), 30000).into()], owner);
+        let spec = json!({"type": "NodePort", "ports": [{"name": "9000", "port": 9000, "nodePort": 30000}]});
+        node.set("blue/a", Some(service("blue", spec))).await;
+        let blues = BTreeMap::from(LOCAL.map(|at| (SocketAddr::new(ip(at), 30000), "blue/a".to_owned())));
+        assert_eq!(node.reached(), blues, "{owner}");
+        node.restart(&mut StdRng::seed_from_u64(0)).await;
+        assert_eq!(node.reached(), blues, "{owner}");
+    }
 }
 
 #[tokio::test]

@@ -90,7 +90,6 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
         ("kubelet", "TCP", 10250, "the kubelet endpoint"),
         ("tunnel", "UDP", 51820, "the tunnel"),
         ("relay", "TCP", 51820, "the relay"),
-        ("node-port", "TCP", 30080, "a Service of another namespace"),
     ];
     for (free, (name, protocol, port, _)) in (9000..).zip(taken) {
         objects.push(service(name, &[(protocol, port), ("TCP", free)], external()));
@@ -112,6 +111,8 @@ fn services_and_host_ports_cannot_take_the_ports_of_skiff(user: User) -> Result<
     other
         .kubectl("create service nodeport idle --tcp 80 --node-port 30080")
         .succeeds()?;
+    let thief = ns.kubectl("create service loadbalancer thief --tcp 30080");
+    has(&thief.fails(1)?, &["already allocated"])?;
     let cluster_ip = |namespace: &str, name: &str| {
         host.kubectl(format!(
             "get service -n {namespace} {name} -o jsonpath={{.spec.clusterIP}}"

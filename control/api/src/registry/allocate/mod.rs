@@ -2,6 +2,7 @@
 //! service, so that two writers can't get the same one.
 
 mod families;
+mod outside;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,6 +24,8 @@ use crate::status::{Status, invalid_value};
 pub(super) struct Allocation {
     taken: Vec<(Bytes, String)>,
     released: Vec<Bytes>,
+    /// The condition on [`outside::GUARD`], if the write adds an outside port.
+    guard: Option<Compare>,
 }
 
 impl Allocation {
@@ -34,6 +37,10 @@ impl Allocation {
         }
         for key in self.released {
             txn.ops.push(Op::Delete(key, None));
+        }
+        if let Some(guard) = self.guard {
+            txn.compare.push(guard);
+            txn.ops.push(Op::Put(outside::GUARD, crate::storage::plain("")));
         }
     }
 }
@@ -55,6 +62,11 @@ fn address_key(address: &str) -> Bytes {
 
 fn port_key(port: u16) -> Bytes {
     format!("/allocations/nodeports/{port}").into()
+}
+
+/// Returns the value of the keys that are allocated to a Service.
+fn owner_of(service: &Value) -> String {
+    format!("{}/{}", meta::namespace(service), meta::name(service))
 }
 
 fn kind_of(service: &Value) -> &str {
@@ -120,7 +132,7 @@ impl Registry {
         if !is_service(resource) {
             return Ok(());
         }
-        let owner = format!("{}/{}", meta::namespace(new), meta::name(new));
+        let owner = owner_of(new);
         families::settle(self.ranges.service_cidr.v6.is_some(), old, new)
             .map_err(|errors| Status::invalid(resource, meta::name(new), &errors))?;
         self.allocate_addresses(resource, old, new, &owner, allocation)?;
@@ -170,7 +182,7 @@ impl Registry {
         owner: &str,
         allocation: &mut Allocation,
     ) -> Result<(), Status> {
-        let held = old.map(ports_of).unwrap_or_default();
+        let held = old.map(|old| self.held_ports(old)).unwrap_or_default();
         let mut used = ports_of(new);
         let name = meta::name(new).to_owned();
         for port in used.difference(&held) {
@@ -203,6 +215,7 @@ impl Registry {
             };
             return Err(Status::invalid(resource, &name, &[error]));
         }
+        used.extend(self.allocate_outside_ports(resource, old, new, &held, allocation)?);
         if wants_ports(new) {
             let ports = skiff_formats::json::list_mut(new, "spec.ports");
             let asked = |port: &Value| {
@@ -246,15 +259,14 @@ impl Registry {
         if !is_service(resource) {
             return;
         }
-        allocation.taken.clear();
-        allocation.released.clear();
+        *allocation = Allocation::default();
         let addresses = addresses_of(object);
         allocation
             .released
             .extend(addresses.iter().map(|address| address_key(address)));
         allocation
             .released
-            .extend(ports_of(object).into_iter().map(port_key));
+            .extend(self.held_ports(object).into_iter().map(port_key));
     }
 
     /// Releases all allocations that name an object as their owner, for the removal of an unreadable one.

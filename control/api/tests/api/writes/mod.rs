@@ -7,6 +7,7 @@ mod guards;
 mod life;
 mod members;
 mod node_fields;
+mod node_ports;
 mod nodes;
 mod pods;
 mod quota;

@@ -188,7 +188,7 @@ fn check(client: &Client, pod: &Pod) -> Result<(), Blocker> {
             return Err(Blocker::Moving(claim.clone()));
         }
     }
-    let mut ports = pods::containers(pod).flat_map(|container| container.ports.iter().flatten());
+    let mut ports = pod.spec.iter().flat_map(pods::ports);
     if ports.any(|port| port.host_port > Some(0))
         || pod.spec.iter().any(|spec| spec.host_network == Some(true))
     {
