@@ -502,6 +502,7 @@ mod tests {
             changed: Some(carrier.changed()),
             pause: parking_lot::Mutex::default(),
             listened: Arc::default(),
+            withheld: Arc::default(),
             parked: crate::parking::Parking::default(),
             gate: crate::hold::Gates::new(&Namespace::current("test").unwrap()).get("default/web"),
         });

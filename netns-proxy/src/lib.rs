@@ -45,6 +45,7 @@ pub mod source;
 pub mod succession;
 pub mod udp;
 mod weights;
+mod withheld;
 mod worker;
 
 use std::{
@@ -71,6 +72,7 @@ pub use predial::{Predial, Predialer};
 use rustix::net::sockopt::set_socket_reuseport;
 use tokio_util::task::AbortOnDropHandle;
 pub use weights::WeightedGroup;
+pub use withheld::Withheld;
 use worker::Workers;
 
 /// Transport protocol of a port.
@@ -212,6 +214,7 @@ impl Proxy {
             carrier,
             guard: OnceLock::new(),
             closed: Arc::default(),
+            withheld: Arc::default(),
             listeners: Listeners::new(config.handover)?,
         };
         let proxy = Self {
@@ -342,6 +345,12 @@ impl Proxy {
     /// Returns the record that a caller of [`Self::host_listener`] notes its closed listeners in.
     pub fn closed_listeners(&self) -> Arc<ClosedListeners> {
         Arc::clone(&self.environment.closed)
+    }
+
+    /// Returns the addresses whose clients the listeners on the host turn away. A caller of
+    /// [`Self::host_listener`] must check them itself.
+    pub fn withheld(&self) -> Arc<Withheld> {
+        Arc::clone(&self.environment.withheld)
     }
 
     /// Listens on an address of the host for another server in this process. The guard knows that server as

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    Backend, ClosedListeners, Dialer, Port, PortGuard, Protocol, Ruling, Service,
+    Backend, ClosedListeners, Dialer, Port, PortGuard, Protocol, Ruling, Service, Withheld,
     balance::{Balancer, Load},
     handover::Listeners,
     hold::{Gate, Gates, Via, Visit},
@@ -46,6 +46,7 @@ pub(crate) struct Shared {
     /// Backend connections whose clients have not been accepted yet.
     pub parked: Parking<ClientKey, BackendConnection>,
     pub gate: Arc<Gate>,
+    pub withheld: Arc<Withheld>,
 }
 
 type ListenerKey = (Protocol, ListenerScope, SocketAddr);
@@ -99,6 +100,13 @@ impl ListenerRegistry {
 }
 
 impl Shared {
+    /// Whether a client of a listener on the host has asked for an address that is [withheld](Withheld) from
+    /// this port.
+    pub fn is_withheld(&self, destination: impl FnOnce() -> io::Result<SocketAddr>) -> bool {
+        self.withheld
+            .refuses(Some(&self.service), self.protocol, destination)
+    }
+
     /// Whether clients wait for a backend instead of being refused.
     pub fn holds(&self) -> bool {
         self.protocol == Protocol::Tcp && self.gate.holds()
@@ -261,6 +269,7 @@ pub(crate) struct Environment {
     pub listeners: Listeners,
     pub guard: OnceLock<Arc<dyn PortGuard>>,
     pub closed: Arc<ClosedListeners>,
+    pub withheld: Arc<Withheld>,
 }
 
 impl Environment {
@@ -317,6 +326,7 @@ impl RunningPort {
             listened: Arc::clone(&environment.listened),
             parked: Parking::default(),
             gate: environment.gates.get(service),
+            withheld: Arc::clone(&environment.withheld),
         };
         Self {
             shared: Arc::new(shared),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use ipnet::IpNet;
-use skiff_netns_proxy::{hold::Via, remote::Connection};
+use skiff_netns_proxy::{Withheld, hold::Via, remote::Connection};
 use skiff_socket::budget::{Budget, DESCRIPTORS};
 
 /// Limit on the header section of a request or response, with its first line.
@@ -108,6 +108,8 @@ pub struct Config {
     /// An address that hides those of many clients. It passes address rules only if they allow exactly it, or
     /// all. Default: none.
     pub shared_address: Option<IpAddr>,
+    /// The addresses whose clients are reset, because they are a load balancer's. Default: none.
+    pub withheld: Arc<Withheld>,
     /// Worker threads. Default: one per core, up to eight.
     pub threads: usize,
     /// Timeouts.
@@ -134,6 +136,7 @@ impl Default for Config {
             trusted_proxies: Vec::new(),
             proxy_protocol: false,
             shared_address: None,
+            withheld: Arc::default(),
             threads: cores.min(MAX_DEFAULT_THREADS),
             timeouts: Timeouts::default(),
             budget: &DESCRIPTORS,

@@ -393,6 +393,13 @@ async fn begin(
     share: Share,
     data: &[u8],
 ) {
+    let destination = || {
+        let bound = socket.socket.local_addr()?;
+        Ok(SocketAddr::new(key.asked.unwrap_or(bound.ip()), bound.port()))
+    };
+    if !socket.inside && port.is_withheld(destination) {
+        return;
+    }
     add(&port.metrics.connections, 1);
     let via = if socket.inside {
         Via::ClusterAddress

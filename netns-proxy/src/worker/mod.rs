@@ -526,6 +526,11 @@ impl Worker {
                     continue;
                 }
             };
+            let destination = || Ok(SocketAddr::try_from(rustix::net::getsockname(&client)?)?);
+            if !listener.inside && listener.port.is_withheld(destination) {
+                crate::relay::abort(&client);
+                continue;
+            }
             if let Some(from) = from.and_then(|from| SocketAddr::try_from(from).ok()) {
                 let client = Client::Accepted(client);
                 let attempt = Attempt::new(Arc::clone(&listener.port), client, from, listener.inside);

@@ -35,7 +35,9 @@ pub(super) async fn serve(
     let serving = async {
         let local = stream.local_addr()?;
         let local = SocketAddr::new(local.ip().to_canonical(), local.port());
-        let Some(transport) = worker.proxy.ports.transport(local) else {
+        let withheld = &worker.proxy.config.withheld;
+        let is_withheld = withheld.refuses(None, skiff_netns_proxy::Protocol::Tcp, || Ok(local));
+        let Some(transport) = worker.proxy.ports.transport(local).filter(|_| !is_withheld) else {
             abort(&stream);
             return Ok(());
         };

@@ -115,6 +115,10 @@ pub(crate) fn start(context: Arc<Context>, dialer: Arc<ClusterDialer>, table: Ar
         proxy_protocol: settings.proxy_protocol,
         ..Default::default()
     };
+    // Without the Service proxy, no port opens.
+    if let Some(services) = context.proxy() {
+        config.withheld = services.withheld();
+    }
     if let Some(timeout) = settings.response_timeout {
         config.timeouts.response_header = timeout;
     }

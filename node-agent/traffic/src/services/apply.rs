@@ -1,6 +1,9 @@
 //! Applies changed Services: their claims to the table of ports, and then their listeners, names and events.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
@@ -13,7 +16,7 @@ use super::{
     announce::Announcer,
     balancer::Balancers,
     cache::ServiceCache,
-    claims::{self, Outcome},
+    claims::{self, Outcome, Sockets},
     convert::{self, NodeLocation},
     failures::{self, ListenFailure},
     health::{self, HealthPorts},
@@ -29,6 +32,8 @@ use crate::{
 pub(super) struct AppliedState {
     /// The names of the services in the proxy.
     proxied: BTreeSet<String>,
+    /// The ports that Services lack at their addresses from the pool, by name.
+    lacking: BTreeMap<String, Sockets>,
     health_ports: HealthPorts,
     announcer: Announcer,
     balancers: Balancers,
@@ -46,6 +51,7 @@ impl AppliedState {
         Self {
             notice,
             proxied: BTreeSet::new(),
+            lacking: BTreeMap::new(),
             health_ports: HealthPorts::new(context.config.node_port_addresses.clone()),
             announcer,
             balancers: Balancers::start(Arc::clone(context)),
@@ -83,6 +89,7 @@ impl AppliedState {
         );
         let outcomes = claims::update(cache, names, ports, proxy).await;
         ports.commit(proxy).await;
+        self.withhold(context, cache, &outcomes, outputs);
         let mut applied = Vec::new();
         for outcome in outcomes {
             let name = &outcome.name;
@@ -99,6 +106,25 @@ impl AppliedState {
         ports.commit(proxy).await;
         self.balancers.publish(context, &cache.location.machine);
         applied
+    }
+
+    /// Keeps the clients of a load balancer from the listener that has its port on all addresses.
+    fn withhold(&mut self, context: &Context, cache: &ServiceCache, outcomes: &[Outcome], outputs: &Outputs) {
+        let mut has_changed = false;
+        for Outcome { name, .. } in outcomes {
+            let lacking = claims::lacking_at_pool_address(cache, name, &context.ports);
+            has_changed |= self.lacking.remove(name).unwrap_or_default() != lacking;
+            if !lacking.is_empty() {
+                self.lacking.insert(name.clone(), lacking);
+            }
+        }
+        if has_changed {
+            let entries = self.lacking.iter().flat_map(|(name, sockets)| {
+                let namespace = name.split('/').next().unwrap_or_default();
+                sockets.iter().map(move |socket| (*socket, namespace.to_owned()))
+            });
+            outputs.proxy.withheld().set(entries.collect());
+        }
     }
 
     /// Applies a Service to the proxy and to DNS. Returns the ports that could not be bound.

@@ -34,7 +34,7 @@ impl Probe for Proxy {
     }
 }
 
-type Sockets = BTreeSet<(Protocol, SocketAddr)>;
+pub(crate) type Sockets = BTreeSet<(Protocol, SocketAddr)>;
 
 /// A changed Service whose claims have been made.
 pub(crate) struct Outcome {
@@ -202,6 +202,20 @@ fn assigned(service: &Service) -> Vec<Claim> {
         claims.retain(|claim| granted.contains(&(Some(claim.protocol), claim.address.port().into())));
     }
     claims
+}
+
+/// Returns the ports that the Service `name` lacks at its address from the pool, where its clients arrive all
+/// the same. At an address of the node itself, the holder of a port has clients of its own.
+pub(crate) fn lacking_at_pool_address(cache: &ServiceCache, name: &str, ports: &Ports) -> Sockets {
+    let from_pool = cache
+        .services
+        .get(name)
+        .filter(|service| convert::is_from_pool(service));
+    let claims = from_pool.into_iter().flat_map(|service| assigned(service));
+    claims
+        .filter(|claim| !ports.holds(name, claim) && !cache.location.host_ips.contains(&claim.address.ip()))
+        .map(|claim| (claim.protocol, claim.address))
+        .collect()
 }
 
 /// Returns the claims that a Service is taken to have held under an agent that has left no record of them.

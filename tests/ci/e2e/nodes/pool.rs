@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Event, Service};
 use kube::{Api, api::ListParams};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use skiff_tests::{Host, Lan, Namespace, User, eventually};
+use skiff_tests::{Host, Lan, Namespace, User, eventually, web_deployment};
 
 use super::{Pair, get, web};
 use crate::{has, same};
@@ -14,7 +14,8 @@ skiff_tests::cases! {
     root:
         an_address_of_the_pool_is_answered_by_one_node_and_moves_when_that_dies;
     ordinary:
-        an_address_that_is_led_to_a_node_is_answered_there;
+        an_address_that_is_led_to_a_node_is_answered_there,
+        the_holder_of_a_port_gets_no_clients_of_another_namespaces_pool_address;
 }
 
 /// The pool's only two addresses, in the hosts' network.
@@ -186,4 +187,42 @@ fn an_address_that_is_led_to_a_node_is_answered_there(user: User) -> Result<()> 
         let services = ns.kubectl("get services -o json").succeeds()?;
         same(services.contains("Unreachable"), false)
     })
+}
+
+fn the_holder_of_a_port_gets_no_clients_of_another_namespaces_pool_address(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    let mut options = host.node_options();
+    options.push(format!("--load-balancer-pool={FIRST}"));
+    host.up(options).succeeds()?;
+    let machine = host.link().netns();
+    machine.ip(&format!("address add {FIRST}/32 dev lo"))?;
+    let red = host.namespace()?;
+    let blue = host.namespace()?;
+    let mut holder = web_deployment("web", &host.image("v2")?, 1);
+    holder["spec"]["template"]["spec"]["containers"][0]["ports"][0]["hostPort"] = 9000.into();
+    red.apply(&[holder])?;
+    red.kubectl("create ingress any --default-backend web:80")
+        .succeeds()?;
+    let at_node = |port: u16| get(machine, &format!("{}:{port}", host.address()));
+    eventually("the host port and the Ingress", || {
+        has(&at_node(9000)?, &["Bye from web"])?;
+        has(&at_node(8080)?, &["HTTP/1."])
+    })?;
+
+    let mut service = balancer("web", "");
+    let port = |port: u16| json!({"name": format!("p{port}"), "port": port, "targetPort": "http"});
+    service["spec"]["ports"] = json!([9000, 8080, 9001].map(port));
+    blue.apply(&[web_deployment("web", &host.image("v1")?, 1), service])?;
+    let at_pool = |port: u16| get(machine, &format!("{FIRST}:{port}"));
+    eventually("the free port", || has(&at_pool(9001)?, &["Hello from web"]))?;
+    for port in [9000, 8080] {
+        let answer = at_pool(port);
+        ensure!(answer.is_err(), "port {port} answers {answer:?}");
+    }
+    has(&at_node(9000)?, &["Bye from web"])?;
+    has(&at_node(8080)?, &["HTTP/1."])?;
+
+    red.kubectl("delete deployment web").succeeds()?;
+    eventually("the freed port", || has(&at_pool(9000)?, &["Hello from web"]))
 }
