@@ -44,6 +44,7 @@ async fn everything(registry: &Registry, advertise: SocketAddr) -> Result<(), St
     let mut rest = skiff_auth::bootstrap::objects();
     rest.extend(priority_classes());
     futures::try_join!(ensure_all(registry, rest), super::default_class::ensure(registry))?;
+    registry.adopt_outside_ports().await?;
     ensure_service(registry, advertise).await
 }
 
@@ -70,7 +71,8 @@ async fn ensure_all(registry: &Registry, objects: Vec<Value>) -> Result<(), Stat
     futures::future::try_join_all(writes).await.map(|_| ())
 }
 
-/// Creates an object unless it exists. An existing role or binding gets the rules and subjects that it lacks.
+/// Creates an object unless it exists. An existing role or binding gets the rules and subjects that it lacks,
+/// and a role loses the rules that an earlier release granted in excess.
 pub(super) async fn ensure(registry: &Registry, object: Value) -> Result<(), Status> {
     let kind = object["kind"].as_str().unwrap_or_default();
     let Some(resource) = registry.kind(object["apiVersion"].as_str().unwrap_or_default(), kind) else {
@@ -105,8 +107,16 @@ pub(super) async fn ensure(registry: &Registry, object: Value) -> Result<(), Sta
     }
     // Rules and subjects that an administrator added stay (Kubernetes, "Auto-reconciliation").
     let mut new = (*live).clone();
+    let mut has_retired = false;
+    if let Some(rules) = new.get_mut("rules").and_then(Value::as_array_mut) {
+        let retired = skiff_auth::bootstrap::retired_rules(&name);
+        for rule in rules.extract_if(.., |rule| retired.contains(rule)) {
+            tracing::info!(role = name, %rule, "removing a rule that an earlier release put into a default role");
+            has_retired = true;
+        }
+    }
     for field in ["rules", "subjects"] {
-        let mut merged: Vec<Value> = live[field].as_array().cloned().unwrap_or_default();
+        let mut merged: Vec<Value> = new[field].as_array().cloned().unwrap_or_default();
         for item in object[field].as_array().into_iter().flatten() {
             if !merged.contains(item) {
                 merged.push(item.clone());
@@ -120,7 +130,8 @@ pub(super) async fn ensure(registry: &Registry, object: Value) -> Result<(), Sta
         new["aggregationRule"] = object["aggregationRule"].clone();
     }
     match registry.update(&context(), &target, Part::Main, new).await {
-        Err(status) if status.code == 409 => Ok(()),
+        // The other writer may have left the retired rules in place, so their removal is repeated.
+        Err(status) if status.code == 409 && !has_retired => Ok(()),
         other => other.map(|_| ()),
     }
 }

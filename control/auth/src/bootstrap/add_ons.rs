@@ -1,4 +1,4 @@
-//! The default roles of Kubernetes 1.34 that skiff itself does not use. Charts and add-ons bind to them.
+//! The default roles of Kubernetes 1.37 that skiff itself does not use. Charts and add-ons bind to them.
 
 use serde_json::{Value, json};
 
@@ -77,13 +77,30 @@ const CLUSTER_ROLES: Roles = &[
 /// The roles of controllers that skiff lacks, for a kube-controller-manager that runs them.
 const OTHER_CONTROLLERS: Roles = &[
     (
+        "device-taint-eviction-controller",
+        &[
+            "R delete @ core : pods",
+            "patch update @ core : pods/status",
+            "R @ resource.k8s.io : deviceclasses devicetaintrules resourceclaims resourceslices",
+            "patch update @ resource.k8s.io : devicetaintrules/status",
+            "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
         "expand-controller",
         &[
             "R patch update @ core : persistentvolumes",
             "patch update @ core : persistentvolumeclaims/status",
             "R @ core : persistentvolumeclaims",
             "create patch update @ core events.k8s.io : events",
-            "get @ core : services",
+        ],
+    ),
+    (
+        "kube-apiserver-serving-clustertrustbundle-publisher",
+        &[
+            "create delete list update watch @ certificates.k8s.io : clustertrustbundles",
+            "attest @ certificates.k8s.io : signers = kubernetes.io/kube-apiserver-serving",
+            "create patch update @ core events.k8s.io : events",
         ],
     ),
     (
@@ -100,6 +117,7 @@ const OTHER_CONTROLLERS: Roles = &[
             "update @ core : pods/finalizers",
             "R create delete @ resource.k8s.io : resourceclaims",
             "patch update @ resource.k8s.io : resourceclaims resourceclaims/status",
+            "patch update @ resource.k8s.io : resourceclaims/binding",
             "patch update @ core : pods/status",
             "create patch update @ core events.k8s.io : events",
         ],
@@ -130,6 +148,15 @@ const OTHER_CONTROLLERS: Roles = &[
             "patch update @ networking.k8s.io : servicecidrs/status",
             "R @ networking.k8s.io : ipaddresses",
             "create patch update @ core events.k8s.io : events",
+        ],
+    ),
+    (
+        "storage-version-migrator-controller",
+        &[
+            "list patch @ * : *",
+            "get @ apiextensions.k8s.io : customresourcedefinitions",
+            "patch @ apiextensions.k8s.io : customresourcedefinitions/status",
+            "update @ storagemigration.k8s.io : storageversionmigrations/status",
         ],
     ),
     (
@@ -166,8 +193,6 @@ const KUBE_SYSTEM_ROLES: Roles = &[
     (
         "system::leader-locking-kube-controller-manager",
         &[
-            "watch @ core : configmaps",
-            "get update @ core : configmaps = kube-controller-manager",
             "R create update @ coordination.k8s.io : leases",
             "R create update @ coordination.k8s.io : leasecandidates",
         ],
@@ -175,8 +200,6 @@ const KUBE_SYSTEM_ROLES: Roles = &[
     (
         "system::leader-locking-kube-scheduler",
         &[
-            "watch @ core : configmaps",
-            "get update @ core : configmaps = kube-scheduler",
             "R create update @ coordination.k8s.io : leases",
             "R create update @ coordination.k8s.io : leasecandidates",
         ],

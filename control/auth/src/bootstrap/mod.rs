@@ -3,14 +3,22 @@
 //!
 //! A rule is written `verbs @ groups : resources`, or `verbs @ /paths`; `core` is the empty group, `R`, `W`
 //! and `RW` stand for the read verbs, the write verbs, and both.
+//!
+//! A role grants no more than its namesake in Kubernetes 1.37, and `docs/reference/security.md` lists the
+//! roles without one. The controllers in the server's process do not pass through authorization, so a role
+//! need not cover all that they do. Stored roles keep their rules: list one that you narrow in `retired.rs`.
 
 mod add_ons;
+mod retired;
 
 use serde_json::{Map, Value, json};
+
+pub use self::retired::retired_rules;
 
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const READ: &[&str] = &["get", "list", "watch"];
 const WRITE: &[&str] = &["create", "delete", "deletecollection", "patch", "update"];
+const EVENTS: &str = "create patch update @ core events.k8s.io : events";
 
 /// A ClusterRole: name, the role it is aggregated to (or empty), rules.
 const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
@@ -39,7 +47,13 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
         &[
             "get @ /healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*",
             "get @ core : nodes/metrics",
+            "get @ /flagz /statusz",
         ],
+    ),
+    (
+        "system:cluster-trust-bundle-discovery",
+        "",
+        &["R @ certificates.k8s.io : clustertrustbundles"],
     ),
     (
         "system:service-account-issuer-discovery",
@@ -83,6 +97,7 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "W @ policy : poddisruptionbudgets",
             "RW @ coordination.k8s.io : leases",
             "W @ resource.k8s.io : resourceclaims resourceclaimtemplates",
+            "W @ events.k8s.io : events",
             // The `extensions` group is not served, but charts name it in Roles, and users can only grant
             // what they hold.
             "W @ extensions : daemonsets deployments deployments/rollback deployments/scale ingresses networkpolicies \
@@ -98,6 +113,7 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "R @ core : bindings events limitranges namespaces/status pods/log pods/status \
              replicationcontrollers/status resourcequotas resourcequotas/status",
             "R @ core : namespaces",
+            "R @ events.k8s.io : events",
             "R @ discovery.k8s.io : endpointslices",
             "R @ apps : controllerrevisions daemonsets daemonsets/status deployments deployments/scale \
              deployments/status replicasets replicasets/scale replicasets/status statefulsets statefulsets/scale \
@@ -155,6 +171,9 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "R @ node.k8s.io : runtimeclasses",
             "get @ resource.k8s.io : resourceclaims",
             "deletecollection @ resource.k8s.io : resourceslices",
+            "create patch update @ events.k8s.io : events",
+            "R @ certificates.k8s.io : clustertrustbundles",
+            "R create @ certificates.k8s.io : podcertificaterequests",
         ],
     ),
     (
@@ -179,7 +198,8 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "patch update @ core : pods/status",
             "R @ apps : replicasets statefulsets",
             "R @ policy : poddisruptionbudgets",
-            "RW @ coordination.k8s.io : leases",
+            "create @ coordination.k8s.io : leases",
+            "R update @ coordination.k8s.io : leases = kube-scheduler",
             "RW @ coordination.k8s.io : leasecandidates",
             "R @ extensions : replicasets",
             "update @ core : pods/finalizers",
@@ -188,6 +208,9 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
             "R @ storage.k8s.io : csidrivers csinodes csistoragecapacities volumeattachments",
             "R @ resource.k8s.io : deviceclasses resourceslices",
             "R patch update @ resource.k8s.io : resourceclaims resourceclaims/status",
+            "create delete @ resource.k8s.io : resourceclaims",
+            "patch update @ resource.k8s.io : resourceclaims/binding",
+            "R @ resource.k8s.io : devicetaintrules",
         ],
     ),
     (
@@ -203,14 +226,15 @@ const CLUSTER_ROLES: &[(&str, &str, &[&str])] = &[
         "",
         &[
             "create patch update @ core events.k8s.io : events",
-            "create @ core : namespaces secrets serviceaccounts serviceaccounts/token",
+            "create @ core : secrets serviceaccounts serviceaccounts/token",
             "delete @ core : secrets",
             "get @ core : configmaps namespaces secrets serviceaccounts",
             "update @ core : secrets serviceaccounts",
             "create @ authentication.k8s.io : tokenreviews",
             "create @ authorization.k8s.io : subjectaccessreviews",
             "list watch @ * : *",
-            "RW @ coordination.k8s.io : leases",
+            "create @ coordination.k8s.io : leases",
+            "get update @ coordination.k8s.io : leases = kube-controller-manager",
         ],
     ),
 ];
@@ -289,9 +313,10 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
     (
         "persistent-volume-binder",
         &[
-            "R patch update @ core : persistentvolumeclaims persistentvolumes",
-            "patch update @ core : persistentvolumeclaims/status persistentvolumes/status",
-            "R @ core : nodes pods",
+            "R update @ core : persistentvolumeclaims persistentvolumes",
+            "update @ core : persistentvolumeclaims/status persistentvolumes/status",
+            "list watch @ core : nodes",
+            "R @ core : pods",
             "R @ storage.k8s.io : storageclasses",
         ],
     ),
@@ -309,19 +334,16 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
     ),
     (
         "pvc-protection-controller",
-        &[
-            "R patch update @ core : persistentvolumeclaims",
-            "R @ core : pods",
-        ],
+        &["R update @ core : persistentvolumeclaims", "R @ core : pods"],
     ),
     (
         "pv-protection-controller",
-        &["R patch update @ core : persistentvolumes"],
+        &["R update @ core : persistentvolumes"],
     ),
     (
         "volumeattributesclass-protection-controller",
         &[
-            "R patch update @ storage.k8s.io : volumeattributesclasses",
+            "R update @ storage.k8s.io : volumeattributesclasses",
             "R @ core : persistentvolumeclaims persistentvolumes",
         ],
     ),
@@ -421,8 +443,8 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
     (
         "service-controller",
         &[
-            "R @ core : nodes services",
-            "R @ discovery.k8s.io : endpointslices",
+            "list watch @ core : nodes",
+            "R @ core : services",
             "patch update @ core : services/status",
         ],
     ),
@@ -434,10 +456,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "delete deletecollection get list @ * : *",
         ],
     ),
-    (
-        "service-account-controller",
-        &["create @ core : serviceaccounts", "R patch @ core : secrets"],
-    ),
+    ("service-account-controller", &["create @ core : serviceaccounts"]),
     (
         "crd-controller",
         &[
@@ -449,7 +468,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         "certificate-controller",
         &[
             "R delete @ certificates.k8s.io : certificatesigningrequests",
-            "patch update @ certificates.k8s.io : certificatesigningrequests/status",
+            "update @ certificates.k8s.io : certificatesigningrequests/status",
             "sign @ certificates.k8s.io : signers = kubernetes.io/kube-apiserver-client \
              kubernetes.io/kube-apiserver-client-kubelet kubernetes.io/kubelet-serving",
         ],
@@ -473,10 +492,10 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         "disruption-controller",
         &[
             "R @ apps : deployments replicasets statefulsets",
-            "R @ core : pods replicationcontrollers",
+            "R @ core : replicationcontrollers",
             "R @ policy : poddisruptionbudgets",
             "get @ * : */scale",
-            "patch update @ policy : poddisruptionbudgets/status",
+            "update @ policy : poddisruptionbudgets/status",
             "patch update @ core : pods/status",
         ],
     ),
@@ -492,7 +511,7 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
         "horizontal-pod-autoscaler",
         &[
             "R @ autoscaling : horizontalpodautoscalers",
-            "patch update @ autoscaling : horizontalpodautoscalers/status",
+            "update @ autoscaling : horizontalpodautoscalers/status",
             "get update @ * : */scale",
             "list watch @ core : pods",
             "list watch @ metrics.k8s.io : pods",
@@ -512,6 +531,14 @@ const CONTROLLERS: &[(&str, &[&str])] = &[
             "patch @ core : pods/status",
         ],
     ),
+];
+
+/// The [`CONTROLLERS`] whose roles lack the rule [`EVENTS`], which all others have.
+const WITHOUT_EVENTS: [&str; 4] = [
+    "clusterrole-aggregation-controller",
+    "namespace-controller",
+    "pod-garbage-collector",
+    "podcertificaterequestcleaner",
 ];
 
 /// ClusterRoleBindings: name and role, subjects (`Group/…` or `User/…`).
@@ -540,6 +567,11 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[&str])] = &[
     (
         "system:service-account-issuer-discovery",
         "system:service-account-issuer-discovery",
+        &["Group/system:serviceaccounts"],
+    ),
+    (
+        "system:cluster-trust-bundle-discovery",
+        "system:cluster-trust-bundle-discovery",
         &["Group/system:serviceaccounts"],
     ),
     (
@@ -596,8 +628,8 @@ pub fn objects() -> Vec<Value> {
     for (name, rules) in CONTROLLERS {
         let role_name = format!("system:controller:{name}");
         let mut role = object("ClusterRole", "", &role_name);
-        let events = "create patch update @ core events.k8s.io : events";
-        role["rules"] = rules.iter().copied().chain([events]).map(rule).collect();
+        let events = (!WITHOUT_EVENTS.contains(name)).then_some(EVENTS);
+        role["rules"] = rules.iter().copied().chain(events).map(rule).collect();
         objects.push(role);
         let account = subject(&format!("ServiceAccount/{name}"));
         objects.push(binding(&role_name, &role_name, vec![account]));

@@ -104,3 +104,97 @@ async fn a_stream_into_a_pod_needs_the_verb_create_even_as_a_get() -> anyhow::Re
     cluster.stop().await;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_removes_the_excess_of_earlier_releases_and_keeps_an_administrators_rules()
+-> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let path = format!("{RBAC}/clusterroles/system:kube-scheduler");
+    let leases = |verbs: &[&str]| json!({"verbs": verbs, "apiGroups": ["coordination.k8s.io"], "resources": ["leases"]});
+    let of_release = leases(&[
+        "get",
+        "list",
+        "watch",
+        "create",
+        "delete",
+        "deletecollection",
+        "patch",
+        "update",
+    ]);
+    let of_administrator = leases(&["get"]);
+    let stored = json!({"rules": [of_release, of_administrator]});
+    assert_eq!(admin.patch(&path, MERGE, &stored).await?.code, 200);
+    let second = Cluster::start_over(&cluster.store).await?;
+    let there = second.admin()?;
+    eventually(
+        "it is ready",
+        async || Ok(there.get("/readyz").await?.code == 200),
+    )
+    .await?;
+    allow(&there, "nobody", &[]).await?;
+    for (verb, name, is_allowed) in [
+        ("update", "kube-scheduler", true),
+        ("get", "operator", true),
+        ("update", "operator", false),
+        ("delete", "kube-scheduler", false),
+    ] {
+        let asked = json!({"verb": verb, "group": "coordination.k8s.io", "resource": "leases",
+            "namespace": "default", "name": name});
+        let status = access(
+            &there,
+            json!({"user": "system:kube-scheduler", "resourceAttributes": asked}),
+        )
+        .await?;
+        assert_eq!(status["allowed"], is_allowed, "{verb} {name}");
+    }
+    second.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_default_roles_grant_what_those_of_kubernetes_do() -> anyhow::Result<()> {
+    let (cluster, admin) = cluster().await?;
+    for name in ["view", "edit"] {
+        let binding = json!({"metadata": {"name": name}, "roleRef": {"kind": "ClusterRole", "name": name},
+            "subjects": [{"kind": "User", "name": name}]});
+        create(&admin, &format!("{RBAC}/clusterrolebindings"), binding).await?;
+    }
+    allow(&admin, "nobody", &[]).await?;
+    let scheduler = "system:kube-scheduler";
+    let manager = "system:kube-controller-manager";
+    let accounts = "system:serviceaccount:kube-system:service-account-controller";
+    for (user, verb, group, resource, is_allowed) in [
+        ("view", "list", "events.k8s.io", "events", true),
+        ("view", "create", "events.k8s.io", "events", false),
+        ("edit", "create", "events.k8s.io", "events", true),
+        (
+            accounts,
+            "list",
+            "certificates.k8s.io",
+            "clustertrustbundles",
+            true,
+        ),
+        (accounts, "get", "", "secrets", false),
+        (scheduler, "watch", "resource.k8s.io", "devicetaintrules", true),
+        (scheduler, "watch", "", "configmaps", false),
+        (manager, "create", "", "namespaces", false),
+        (
+            manager,
+            "deletecollection",
+            "coordination.k8s.io",
+            "leases",
+            false,
+        ),
+    ] {
+        let asked = json!({"verb": verb, "group": group, "resource": resource, "namespace": "kube-system"});
+        let groups = Vec::from_iter((user == accounts).then_some("system:serviceaccounts"));
+        let status = access(
+            &admin,
+            json!({"user": user, "groups": groups, "resourceAttributes": asked}),
+        )
+        .await?;
+        assert_eq!(status["allowed"], is_allowed, "{user} {verb} {resource}");
+    }
+    cluster.stop().await;
+    Ok(())
+}
