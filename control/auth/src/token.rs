@@ -59,6 +59,8 @@ pub struct VerifiedToken {
     pub expires_at: i64,
     /// The ID of the signing key.
     pub key_id: String,
+    /// The token's ID, its claim `jti`.
+    pub id: String,
 }
 
 /// Why a token was refused.
@@ -216,6 +218,18 @@ impl Tokens {
     /// # Errors
     /// When signing fails.
     pub fn issue(&self, request: &Request, now: i64) -> Result<(String, i64), TokenError> {
+        self.issue_with_id(request, uuid::Uuid::new_v4().to_string(), now)
+    }
+
+    /// Issues the successor of a token under the current key. It has the same ID, bindings and lifetime.
+    ///
+    /// # Errors
+    /// When signing fails.
+    pub fn reissue(&self, token: &VerifiedToken, now: i64) -> Result<(String, i64), TokenError> {
+        self.issue_with_id(&token.request, token.id.clone(), now)
+    }
+
+    fn issue_with_id(&self, request: &Request, id: String, now: i64) -> Result<(String, i64), TokenError> {
         let expires_at = now + request.expiration_seconds;
         let audiences = if request.audiences.is_empty() {
             vec![self.issuer.clone()]
@@ -227,7 +241,7 @@ impl Tokens {
             exp: expires_at,
             iat: now,
             iss: self.issuer.clone(),
-            jti: uuid::Uuid::new_v4().to_string(),
+            jti: id,
             kubernetes: BoundClaims {
                 namespace: request.namespace.clone(),
                 node: request.node.clone().map(Into::into),
@@ -312,6 +326,7 @@ impl Tokens {
             request,
             expires_at: claims.exp,
             key_id: key.id.clone(),
+            id: claims.jti,
         })
     }
 

@@ -16,6 +16,18 @@ pub(crate) const TYPE: &str = "kubernetes.io/service-account-token";
 /// signing key.
 const LIFETIME_SECONDS: i64 = 1 << 32;
 
+/// Whether a token was made for a Secret to hold. Such a token stands for Kubernetes' legacy token. A
+/// TokenRequest can bind a token to a Secret too, but for a shorter time.
+pub(crate) fn is_of_secret(request: &Request) -> bool {
+    request.secret.is_some() && request.expiration_seconds == LIFETIME_SECONDS
+}
+
+/// Returns the token in a Secret; `None` if it has none that decodes.
+pub(crate) fn held(secret: &Value) -> Option<String> {
+    let bytes = STANDARD.decode(secret["data"]["token"].as_str()?).ok()?;
+    String::from_utf8(bytes).ok()
+}
+
 /// Puts a token into the Secret, unless it has a valid one signed by the current key.
 pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> {
     if secret["type"] != TYPE || secret["immutable"] == true {
@@ -44,17 +56,19 @@ pub(super) fn fill(storage: &Storage, secret: &mut Value) -> Result<(), Status> 
     };
     let tokens = storage.tokens();
     let now = meta::now();
-    // A token that does not decode or verify is of no use, so it is replaced.
-    if let Ok(held) = STANDARD.decode(meta::text(secret, "data.token"))
-        && let Ok(held) = std::str::from_utf8(&held)
-        && let Ok(verified) = tokens.verify(held, now)
-        && verified.request.service_account_uid == request.service_account_uid
-        && verified.request.secret == request.secret
-        && tokens.signs_with(&verified.key_id)
-    {
-        return Ok(());
-    }
-    let (token, _) = tokens.issue(&request, now).map_err(Status::internal)?;
+    // A token that does not verify is of no use, so it is replaced.
+    let held = held(secret).and_then(|held| tokens.verify(&held, now).ok());
+    let held = held.filter(|held| {
+        held.request.service_account_uid == request.service_account_uid
+            && held.request.secret == request.secret
+    });
+    let issued = match held {
+        Some(held) if tokens.signs_with(&held.key_id) => return Ok(()),
+        // The successor has the same ID, so the old token works until its key is retired.
+        Some(held) if is_of_secret(&held.request) => tokens.reissue(&held, now),
+        _ => tokens.issue(&request, now),
+    };
+    let (token, _) = issued.map_err(Status::internal)?;
     meta::child(secret, "data").insert("token".into(), json!(STANDARD.encode(token)));
     Ok(())
 }

@@ -4,6 +4,7 @@ mod accounts;
 mod audit;
 mod impersonation;
 mod reviews;
+mod revocation;
 mod roles;
 
 use serde_json::{Value, json};
