@@ -118,6 +118,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
             Some(ServerAction::List(args)) => commands::members::list(paths, args),
             Some(ServerAction::Remove { id }) => members::remove(paths, *id),
             Some(ServerAction::Reset { yes }) => commands::reset::run(paths, *yes),
+            Some(ServerAction::ConfirmRestore { yes }) => commands::confirm_restore::run(paths, *yes),
             Some(ServerAction::RotateSecretsKey) => commands::members::rotate_secrets_key(paths),
             Some(ServerAction::RotateKeys { finish: false, .. }) => commands::members::rotate_keys(paths),
             Some(ServerAction::RotateKeys { force, .. }) => {

@@ -51,6 +51,20 @@ pub fn has_changed(paths: &Paths) -> bool {
     }
 }
 
+/// Whether a store that [`has_changed`] is a new set of files. A `chown` or relabelling keeps their birth
+/// time. If that is unknown, the store counts as a copy.
+pub fn is_copy(paths: &Paths) -> bool {
+    let is_original = || {
+        let recorded = FORMAT
+            .read::<Origin>(&paths.data.join(names::STORE_ORIGIN))
+            .ok()??;
+        let born = paths.data.join("store/FORMAT").metadata().ok()?.created().ok()?;
+        let born = jiff::Timestamp::try_from(born).ok()?;
+        Some((born.as_second(), born.subsec_nanosecond().into()) <= recorded.changed)
+    };
+    is_original() != Some(true)
+}
+
 /// Remembers the store that the server has opened.
 pub fn record(paths: &Paths) -> Result<()> {
     if let Some(origin) = current(paths) {
@@ -62,6 +76,20 @@ pub fn record(paths: &Paths) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_store_that_was_born_after_its_record_is_a_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path().into(), dir.path().join("run"));
+        let file = paths.data.join("store/FORMAT");
+        std::fs::create_dir(paths.data.join("store")).unwrap();
+        std::fs::write(&file, "").unwrap();
+        record(&paths).unwrap();
+        assert_eq!(is_copy(&paths), file.metadata().unwrap().created().is_err());
+        let earlier = FORMAT.encode(&Origin { changed: (1, 0) });
+        std::fs::write(paths.data.join(names::STORE_ORIGIN), earlier).unwrap();
+        assert!(is_copy(&paths));
+    }
 
     #[test]
     fn a_store_whose_record_cannot_be_read_may_be_a_copy() {

@@ -27,7 +27,9 @@ mod threads;
 pub use certificate_names::FindLocalNames;
 pub use role::{FindLocalNode, LocalNode};
 pub use skiff_acme as acme;
-pub use skiff_api::{Component, DualRange, Registry, audit, is_restricted_node_label, oidc, set_commit};
+pub use skiff_api::{
+    Component, DualRange, Registry, audit, confirmation, is_restricted_node_label, oidc, set_commit,
+};
 pub use skiff_controllers::{Pool, pod_ranges};
 pub use skiff_resources::validate::names::{dns1123_label, label_value, qualified_name};
 pub use skiff_schema::{KUBERNETES_MAJOR, KUBERNETES_MINOR};

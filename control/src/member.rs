@@ -76,6 +76,8 @@ pub struct Config {
     pub class_aliases: Option<bool>,
     /// The member's identity.
     pub identity: Identity,
+    /// Whether the store was restored or copied, so that the cluster that it came from may still be in use.
+    pub is_copy: bool,
     /// The member's host name.
     pub host: String,
     /// Finds the node on this machine, which gets the control-plane role.
@@ -116,7 +118,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
     peers.learn(&config.identity.members);
 
     let store = open_store(&config.data_dir, &config.identity, &peers).await?;
-    finish_recovery(&store, &config.data_dir, &mut config.identity).await?;
+    finish_recovery(&store, &config.data_dir, &mut config.identity, config.is_copy).await?;
     let membership = Membership::new(store.clone(), peers.clone(), pki.clone(), fixed_settings(&config));
     let mut names = CertificateNames::take_from(&mut config);
     let (serving, tls) =
@@ -206,13 +208,18 @@ async fn open_store(data_dir: &Path, identity: &Identity, peers: &Arc<Peers>) ->
 
 /// Cleans up after a recovery, if there was one. Then saves in the identity that the store exists and needs
 /// no clean-up.
-async fn finish_recovery(store: &Store, data_dir: &Path, identity: &mut Identity) -> Result<()> {
+async fn finish_recovery(
+    store: &Store,
+    data_dir: &Path,
+    identity: &mut Identity,
+    is_copy: bool,
+) -> Result<()> {
     if identity.recovered && store.members().borrow().is_only(identity.id) {
         record::forget_others(store, identity.id)
             .await
             .context("delete the records of members dropped by recovery")?;
         record::note_restore(store).await.context("record the restore")?;
-        crate::restored::retain_volumes(store)
+        crate::restored::retain_volumes(store, is_copy)
             .await
             .context("retain the volumes whose deletion was pending in the restored state")?;
     }
@@ -473,6 +480,7 @@ pub(crate) async fn lead(
             let Some(settings) = &acme else {
                 return std::future::pending().await;
             };
+            skiff_api::confirmation::wait(&store).await;
             let run = || skiff_acme::run(acme_api.clone(), settings.clone());
             skiff_controllers::supervise_loop("acme", config.metrics.clone(), run).await;
         };
@@ -534,6 +542,7 @@ mod tests {
             class_aliases: None,
             exposes_registry: false,
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),
+            is_copy: false,
             host: "here".into(),
             local_node: Box::new(|| None),
             pki: Arc::new(Pki::open(&data.join("pki"))?),

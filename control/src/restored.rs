@@ -12,12 +12,14 @@ use skiff_backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
 use skiff_controllers::{
     RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, pause_retention, record_restore, withdraw_volume_orders,
 };
-use skiff_protocol::volume::{BACKUP_KEEP, Gap, INVENTORY, INVENTORY_PENDING, RESTORES};
+use skiff_protocol::volume::{BACKUP_KEEP, Gap, INVENTORY, INVENTORY_PENDING, RESTORES, UNCONFIRMED_RESTORE};
 use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, Txn, key};
 
 /// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and
 /// requests. No pod mounts a volume until the nodes have said which copies they have now. Safe to repeat.
-pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
+///
+/// A copy, whose original may still be in use, then awaits its [`skiff_api::confirmation`].
+pub(crate) async fn retain_volumes(store: &Store, is_copy: bool) -> Result<(), Error> {
     let all = Range {
         prefix: "/registry/".into(),
         ..Range::default()
@@ -32,7 +34,7 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
     let state = State::new(&entries);
     let repositories = key::object("", "secrets", SECRET_NAMESPACE, SECRET_PREFIX);
     let has_repository = entries.iter().any(|entry| entry.key.starts_with(&repositories));
-    record_gap(store, &entries).await?;
+    record_gap(store, &entries, is_copy).await?;
     let volumes = key::prefix("", "persistentvolumes", None);
     for entry in entries.iter().filter(|entry| entry.key.starts_with(&volumes)) {
         let Some(old) = parse(entry) else { continue };
@@ -67,9 +69,9 @@ pub(crate) async fn retain_volumes(store: &Store) -> Result<(), Error> {
     Ok(())
 }
 
-/// Records the revisions that the restore has undone. This must be the first write to an object, because the
-/// latest write marks the start of the gap.
-async fn record_gap(store: &Store, entries: &[Entry]) -> Result<(), Error> {
+/// Records the revisions that the restore has undone, and that a copy is unconfirmed. This must be the first
+/// write to an object, because the latest write marks the start of the gap.
+async fn record_gap(store: &Store, entries: &[Entry], is_copy: bool) -> Result<(), Error> {
     let key = key::object("", "namespaces", "", "kube-system");
     // A state without that namespace has never served, so it has bound no volume.
     let Some(entry) = entries.iter().find(|entry| entry.key == key) else {
@@ -84,6 +86,9 @@ async fn record_gap(store: &Store, entries: &[Entry]) -> Result<(), Error> {
     };
     let record = &mut namespace["metadata"]["annotations"][RESTORES];
     *record = record_restore(record.as_str(), gap).into();
+    if is_copy {
+        namespace["metadata"]["annotations"][UNCONFIRMED_RESTORE] = json!("true");
+    }
     put(store, entry, "Namespace", namespace).await
 }
 

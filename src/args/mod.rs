@@ -30,8 +30,8 @@ pub use self::{
     token::{TokenAction, TokenArgs, TokenKind},
     volume::{AccessArgs, ClaimArgs, ClaimCommand, CopyArgs, LocalVolumeCommand, VolumeArgs, VolumeCommand},
     volume_backup::{
-        AddRepositoryArgs, ListBackupsArgs, RecoverVolumeArgs, RepositoryArgs, RepositoryCommand,
-        RestoreVolumeArgs,
+        AddRepositoryArgs, AdoptBackupsArgs, ListBackupsArgs, RecoverVolumeArgs, RepositoryArgs,
+        RepositoryCommand, RestoreVolumeArgs,
     },
 };
 use crate::{
@@ -167,6 +167,13 @@ pub enum ServerAction {
     /// and volumes stay
     Reset {
         /// Do not ask, even if this is the cluster's only server
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Confirm a restored cluster as the successor of its original, so that it continues the backups, the
+    /// audit log and the certificates
+    ConfirmRestore {
+        /// Do not ask
         #[arg(long, short)]
         yes: bool,
     },

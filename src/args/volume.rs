@@ -4,7 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{FormatArgs, ListBackupsArgs, RecoverVolumeArgs, RepositoryArgs, RestoreVolumeArgs};
+use super::{
+    AdoptBackupsArgs, FormatArgs, ListBackupsArgs, RecoverVolumeArgs, RepositoryArgs, RestoreVolumeArgs,
+};
 use crate::settings::values::{absolute, dns_label};
 
 #[derive(Args, Clone)]
@@ -121,6 +123,8 @@ pub enum ClaimCommand {
     Verify(ClaimArgs),
     /// List the backups in the repositories
     Backups(ListBackupsArgs),
+    /// Hand a namespace the backups that an earlier namespace or another cluster has left under its name
+    AdoptBackups(AdoptBackupsArgs),
     /// Create a new claim from a backup
     Restore(RestoreVolumeArgs),
     /// Give claims whose node or data is lost their newest copy or backup, or the one that you choose

@@ -79,6 +79,23 @@ pub struct ListBackupsArgs {
 }
 
 #[derive(Args, Clone)]
+pub struct AdoptBackupsArgs {
+    /// Name of the namespace
+    #[arg(value_name = "NAMESPACE", value_parser = dns_label)]
+    pub name: String,
+    /// UIDs of the namespaces whose backups it gets, as `skiff volume backups` names them [default: the only
+    /// one]
+    #[arg(long, value_name = "UIDS", value_delimiter = ',', value_parser = dns_label)]
+    pub from: Vec<String>,
+    /// Do not ask
+    #[arg(long, short)]
+    pub yes: bool,
+    // This argument has the ID of `--node`, so it hides that flag in the help.
+    #[arg(id = "node", long = "node", global = true, hide = true)]
+    _node: Option<crate::topology::NodeId>,
+}
+
+#[derive(Args, Clone)]
 #[command(mut_arg("claim", |claim| claim.help("NAME or NAMESPACE/NAME of the claim that was backed up, and @ID for another backup than the latest")))]
 pub struct RestoreVolumeArgs {
     #[command(flatten)]

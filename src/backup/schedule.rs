@@ -176,6 +176,12 @@ impl Schedule {
     }
 
     fn take(&self, store: &Store, pki: &Pki, history: &mut BackupHistory) -> Result<()> {
+        // A copy's backup would pass for the original's latest in a destination that both have.
+        let is_own = matches!(&self.destination, Destination::Directory(dir) if *dir == self.paths.scheduled_backups());
+        ensure!(
+            is_own || !skiff_control::confirmation::is_pending(store),
+            skiff_protocol::volume::AWAITS_CONFIRMATION
+        );
         // A member that is cut off would report stale state as a new backup.
         let barrier = block_on(async { tokio::time::timeout(QUORUM_TIMEOUT, store.read_barrier()).await })?;
         barrier.context("wait for a quorum")??;

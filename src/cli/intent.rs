@@ -62,6 +62,7 @@ impl Command {
                 Some(
                     ServerAction::Remove { .. }
                     | ServerAction::Reset { .. }
+                    | ServerAction::ConfirmRestore { .. }
                     | ServerAction::RotateSecretsKey
                     | ServerAction::RotateKeys { .. }
                     | ServerAction::RevokeNode { .. },
@@ -185,9 +186,10 @@ fn volume_intent(command: &VolumeCommand) -> (Reach, Effect) {
             | ClaimCommand::Clone(_)
             | ClaimCommand::Backup(_)
             | ClaimCommand::Verify(_) => (Api, Changes),
-            ClaimCommand::Failover { .. } | ClaimCommand::Restore(_) | ClaimCommand::Recover(_) => {
-                (Api, Destroys)
-            }
+            ClaimCommand::Failover { .. }
+            | ClaimCommand::AdoptBackups(_)
+            | ClaimCommand::Restore(_)
+            | ClaimCommand::Recover(_) => (Api, Destroys),
             ClaimCommand::Repository(repository) => match repository.command {
                 RepositoryCommand::List => (Api, Reads),
                 RepositoryCommand::Add(_) | RepositoryCommand::Init { .. } => (Api, Changes),

@@ -157,6 +157,7 @@ pub fn restore(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         say!("The cluster keeps its rotation of keys, which {source:?} has and the backup lacks.");
     }
     say!("{}", snapshots::RETAINED);
+    say!("{}", super::confirm_restore::advice());
     match manifest.settings.zip(restored) {
         Some((backup, restored)) => report_settings(paths, &backup, restored),
         None => say!("This backup has no settings, so give the flags of the old server again."),
@@ -181,14 +182,6 @@ fn report_settings(paths: &Paths, backup: &Layer, mut restored: Layer) {
     let kept = settings::arguments(&restored, |_| true);
     if !kept.is_empty() {
         say!("The next start keeps {}.", output::printable(&kept.join(" ")));
-    }
-    let outputs = ["audit-log-path", "backup-dir", "backup-s3-url"];
-    let shared = Vec::from_iter(outputs.into_iter().filter(|name| restored.contains_key(*name)));
-    if !shared.is_empty() {
-        say!(
-            "If the original cluster still runs, give this copy its own --{}.",
-            shared.join(" and --")
-        );
     }
     let mut lacking = backup.clone();
     lacking.retain(|name, entry| {

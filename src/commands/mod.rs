@@ -7,6 +7,7 @@ mod census;
 pub mod check;
 pub mod clusters;
 pub mod config;
+pub mod confirm_restore;
 pub mod dashboard;
 pub mod down;
 pub mod exec;

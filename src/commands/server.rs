@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use prometheus_client::metrics::gauge::Gauge;
 use skiff_control::{
-    member,
+    audit, confirmation, member,
     members::identity::Identity,
     pki::{MinTls, Pki},
 };
@@ -25,7 +25,7 @@ use crate::{
     join::NodeCredentials,
     kubeconfig, logging, manifests, members,
     monitor::notify,
-    paths::Paths,
+    paths::{Paths, names::UNCONFIRMED_AUDIT_LOG},
     process, server_address, server_url,
     settings::{FixedSettings, GivenSettings, ServerArgs, Start, TlsVersion},
     store_origin,
@@ -88,10 +88,12 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         _ if crate::paths::exists(&paths.data.join("store"))? => Identity::first().alone(),
         _ => Identity::first(),
     };
+    let mut is_copy = identity.recovered;
     // Only a sole member counts as restored. A member of a larger cluster catches up with the others instead.
     if store_origin::has_changed(paths) && identity.members.iter().all(|member| member.id == identity.id) {
         tracing::warn!("the store was copied or replaced since the last start; treating it as restored");
         identity.recovered = true;
+        is_copy |= store_origin::is_copy(paths);
     }
     identity.save(&paths.data)?;
     if command.recover {
@@ -132,13 +134,17 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         service_cidr: fixed.service_cidr,
         cluster_domain: fixed.cluster_domain,
         load_balancer_pool: args.load_balancer_pool.clone(),
-        audit: args.audit(),
+        audit: args.audit().map(|config| audit::Config {
+            unconfirmed_path: Some(paths.logs().join(format!("{UNCONFIRMED_AUDIT_LOG}.log"))),
+            ..config
+        }),
         oidc: args.oidc.config(),
         acme: args.acme.config(),
         disabled: args.disable.clone(),
         class_aliases: args.class_aliases,
         exposes_registry: args.expose_registry,
         identity,
+        is_copy,
         host: host::host_name()?,
         local_node: Box::new(local_node),
         pki: pki.clone(),
@@ -163,6 +169,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         tasks.spawn_until_stop(super::heap::trim_after_bursts(Some(member.registry())));
         super::census::serve(&paths.run, "server");
         backups.start(&member, pki)?;
+        publish_pending_confirmation(&member);
         member.serve_virtual_ip(args.virtual_ip, virtual_ip::announce);
         manifests::Report::clear(paths);
         if let Some(dir) = &args.manifests {
@@ -193,6 +200,25 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         }
         ended
     })
+}
+
+/// Tells the log, alerts and `skiff why` if the cluster is a restored copy that awaits its confirmation.
+fn publish_pending_confirmation(member: &member::Member) {
+    let store = member.store();
+    if !confirmation::is_pending(&store) {
+        return;
+    }
+    tracing::warn!("{}", skiff_protocol::volume::AWAITS_CONFIRMATION);
+    let is_pending: Gauge = Gauge::default();
+    is_pending.set(1);
+    member.registry().register_metrics(|all| {
+        let help = "1 while a restored cluster waits to be confirmed as the successor of its original";
+        all.register("skiff_backup_awaits_confirmation", help, is_pending.clone());
+    });
+    member.tasks().spawn_until_stop(async move {
+        confirmation::wait(&store).await;
+        is_pending.set(0);
+    });
 }
 
 /// Locks the data directory for one server, before its first write there: the store takes its own lock only

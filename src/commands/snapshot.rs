@@ -43,6 +43,7 @@ pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
             let identity = Identity::load(&paths.data)?.unwrap_or_else(Identity::first);
             print(&snapshot::restore(file, &paths.data.join("store"), identity.id)?);
             say!("{RETAINED}");
+            say!("{}", super::confirm_restore::advice());
             // The snapshot lists the members of the time it was taken, not those of this cluster.
             identity.alone().save(&paths.data)?;
             say!(

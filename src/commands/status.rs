@@ -64,6 +64,9 @@ struct Cluster {
     /// The claims whose files are in no scheduled backup.
     #[serde(rename = "unprotectedClaims", skip_serializing_if = "Vec::is_empty")]
     unprotected_claims: Vec<String>,
+    /// Whether the cluster was restored, and has yet to be confirmed as the original's successor.
+    #[serde(rename = "awaitsConfirmation", skip_serializing_if = "std::ops::Not::not")]
+    awaits_confirmation: bool,
 }
 
 #[derive(Serialize)]
@@ -259,6 +262,7 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         Vec::new()
     });
     let unprotected_claims = unprotected_claims(&client).await.context("list the volumes")?;
+    let awaits_confirmation = super::confirm_restore::is_pending(&client).await?;
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?.items;
 
     let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
@@ -274,6 +278,7 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         images_at_risk,
         volumes,
         unprotected_claims,
+        awaits_confirmation,
         nodes: nodes.items.into_iter().map(NodeState::of).collect(),
         pods: PodCount {
             all: pods.len(),
@@ -387,6 +392,12 @@ fn print_cluster(cluster: &Cluster) {
         }
     }
     say!("pods     {}, {} ready", cluster.pods.all, cluster.pods.ready);
+    if cluster.awaits_confirmation {
+        say!(
+            "restore  unconfirmed: volume backups, backups to other disks and certificates wait for {}",
+            remedy!("server confirm-restore")
+        );
+    }
     for image in &cluster.images_at_risk {
         let place = image
             .nodes

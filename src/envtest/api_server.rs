@@ -228,6 +228,7 @@ impl Args {
         Some(audit::Config {
             policy: self.audit_policy_file.clone()?,
             path: self.audit_log_path.clone()?,
+            unconfirmed_path: None,
             rotation: audit::Rotation {
                 max_size: 100,
                 max_backups: 10,

@@ -188,6 +188,7 @@ fn is_made(name: &str, path: &Path) -> bool {
 /// Whether skiff made an entry of a directory that has no marker, where users may put files too.
 fn is_made_in(parent: &str, name: &str) -> bool {
     match parent {
+        "logs" if name.starts_with(names::UNCONFIRMED_AUDIT_LOG) => true,
         "logs" => name
             .trim_end_matches(".1")
             .strip_suffix(".log")

@@ -22,6 +22,8 @@ pub const SWITCH_NOTIFY_SOCKET: &str = "switch-notify.sock";
 pub const SERVER_ADDRESS: &str = "server.address.json";
 /// The record that tells the store from its copies.
 pub const STORE_ORIGIN: &str = "store-origin.json";
+/// The start of the names of a restored cluster's audit logs, until it is confirmed.
+pub const UNCONFIRMED_AUDIT_LOG: &str = "audit-unconfirmed";
 /// The history of scheduled backups.
 pub const BACKUP_HISTORY: &str = "scheduled-backups.json";
 /// The state that `skiff server reset` is setting aside.

@@ -16,6 +16,7 @@ async fn main() -> anyhow::Result<()> {
         .map(|(policy, path)| skiff_api::audit::Config {
             policy: policy.into(),
             path: path.into(),
+            unconfirmed_path: None,
             rotation: skiff_api::audit::Rotation {
                 max_size: 100,
                 max_backups: 0,

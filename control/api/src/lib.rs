@@ -22,6 +22,7 @@ mod app;
 pub mod audit;
 mod budget;
 mod component;
+pub mod confirmation;
 mod connection;
 mod conversion;
 mod dialer;

@@ -144,7 +144,7 @@ impl Server {
             strangers: Default::default(),
             relayed_reads: RelayedReads::new(listener::connection_share() / 2),
             audit: match &config.audit {
-                Some(config) => Some(Arc::new(audit::Audit::open(config, &tasks)?)),
+                Some(config) => Some(Arc::new(audit::Audit::open(config, storage.store(), &tasks)?)),
                 None => None,
             },
             images: ImageService::new(storage, dialer.clone(), config.exposes_registry),

@@ -23,7 +23,7 @@ const LAYERS: &[&str] = &[
     "metrics response",
     "request tunnels",
     "budget members selector",
-    "component earlier_releases front_proxy profile range recent series status",
+    "component confirmation earlier_releases front_proxy profile range recent series status",
 ];
 
 fn layer(module: &str) -> Option<usize> {

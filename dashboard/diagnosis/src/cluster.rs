@@ -205,6 +205,13 @@ fn manifests(case: &Case, subject: &Subject, gauges: &Value, report: &mut Report
 }
 
 fn backups(subject: &Subject, gauges: &Value, report: &mut Report) {
+    // Scheduled backups fail for this same reason.
+    if gauges.int("backup_awaits_confirmation") > 0 {
+        let why = "The restored cluster waits to be confirmed as the original's successor. Until then it writes nothing \
+                   to the original's backups or audit log, and orders no certificates.";
+        report.add(subject, Tone::Warn, "RestoreUnconfirmed", why);
+        return;
+    }
     let time = |name| {
         Timestamp::from_second(gauges.int(name))
             .ok()

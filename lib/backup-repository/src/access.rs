@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClaimKey, Location, MARKER, Marker, catalog::Shape};
+use crate::{
+    ClaimKey, Location, MARKER, Marker, Owner,
+    catalog::{Backup, Shape},
+};
 
 /// The path to which a node posts an [`AccessRequest`]. The answer is a [`Grant`], or for an operation a
 /// permit: a signed URL, or an empty string for a directory.
@@ -31,6 +34,9 @@ pub struct AccessRequest {
     pub operation: Option<(String, Operation)>,
     /// The `Content-MD5` of an upload.
     pub checksum: Option<String>,
+    /// Whether the agent obeys [`Grant::owner`]. Agents up to release 0.5.0 do not.
+    #[serde(default)]
+    pub checks_owner: bool,
 }
 
 /// Access to the restic repository of one claim.
@@ -50,6 +56,10 @@ pub struct Grant {
     pub marker: Marker,
     /// The namespace of the claim.
     pub namespace: String,
+    /// Decides which of the backups belong to that namespace. Servers up to release 0.5.0 name no owner, and
+    /// grant them all.
+    #[serde(default)]
+    pub owner: Option<Owner>,
     /// The claim whose backups these are.
     pub claim: String,
     /// The key of that claim's backups.
@@ -63,6 +73,13 @@ pub struct Grant {
     pub shape: Shape,
     /// Whether the fill replaces lost data, so that only a backup of this same volume is acceptable.
     pub is_recovery: bool,
+}
+
+impl Grant {
+    /// Whether a backup in the claim's directory belongs to the claim's namespace.
+    pub fn covers(&self, backup: &Backup) -> bool {
+        self.owner.as_ref().is_none_or(|owner| owner.owns(backup))
+    }
 }
 
 /// A request to the storage. Paths are relative to the base.

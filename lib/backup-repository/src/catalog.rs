@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet, HashMap},
     time::{Duration, Instant},
 };
 
@@ -14,7 +14,10 @@ use skiff_protocol::volume::{
 };
 use skiff_volume_plan::inventory::{Backups, backup_id};
 
-use crate::{ClaimKey, Definition, Depth, Error, MAX_RECORD_BYTES, Store, is_name, rejections};
+use crate::{
+    ClaimKey, Definition, Depth, Error, ForeignBackups, MAX_RECORD_BYTES, Owner, Store, UNRECORDED, is_name,
+    rejections,
+};
 
 /// The prefix of the snapshot tag that holds [`Backup::volume`].
 pub const VOLUME_TAG: &str = "volume=";
@@ -22,6 +25,8 @@ pub const VOLUME_TAG: &str = "volume=";
 pub const CAPACITY_TAG: &str = "capacity=";
 /// The prefix of the snapshot tag that holds [`Backup::bytes`].
 pub const BYTES_TAG: &str = "bytes=";
+/// The prefix of the snapshot tag that holds [`Backup::namespace_uid`].
+pub const NAMESPACE_TAG: &str = "namespace-uid=";
 
 const PARALLEL_READS: usize = 16;
 const MAX_LISTED: usize = 20_000;
@@ -36,6 +41,9 @@ pub struct Backup {
     pub repository: String,
     /// The claim, as `NAMESPACE/CLAIM`.
     pub claim: String,
+    /// The UID of the claim's namespace. Releases up to 0.5.0 recorded none.
+    #[serde(default, rename = "namespaceUID", skip_serializing_if = "Option::is_none")]
+    pub namespace_uid: Option<String>,
     /// The snapshot's ID: 64 hexadecimal digits.
     pub id: String,
     /// The time of the data. The backup has every write before it.
@@ -77,6 +85,9 @@ pub struct Shape {
     pub access_modes: Vec<String>,
     /// The reclaim policy of the volume.
     pub reclaim_policy: String,
+    /// The volume's settings, such as its schedule, by their keys. Releases up to 0.5.0 recorded none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub settings: Option<BTreeMap<String, String>>,
 }
 
 /// The JSON in a snapshot's field `description`, which restic does not show.
@@ -95,6 +106,11 @@ pub struct Description {
 }
 
 impl Backup {
+    /// Returns the UID of the backup's namespace, or [`UNRECORDED`].
+    pub fn owner(&self) -> &str {
+        self.namespace_uid.as_deref().unwrap_or(UNRECORDED)
+    }
+
     /// Returns the lineage of the backup's files. That of a backup of release 0.3.0 follows from its time.
     pub fn history(&self) -> Lineage {
         self.lineage
@@ -164,6 +180,13 @@ pub struct Listing {
     pub backups: Vec<Backup>,
     /// The name of a repository, and the reason why some of its backups are left out.
     pub problems: Vec<(String, String)>,
+    /// The backups that are left out because no present namespace owns them.
+    #[serde(default)]
+    pub foreign: Vec<ForeignBackups>,
+    /// The present namespaces that the listing covers, by name. A command needs them to add a repository that
+    /// only its own machine can read.
+    #[serde(default)]
+    pub owners: BTreeMap<String, Owner>,
 }
 
 impl Listing {
@@ -180,11 +203,33 @@ impl Listing {
         }
     }
 
-    /// Adds the backups of a repository. An empty `namespace` or `claim` means all.
+    /// Adds the backups of a repository that belong to [`Self::owners`], and summarizes the others. An empty
+    /// `namespace` or `claim` means all.
     pub fn add(&mut self, repository: &str, definition: &Definition, namespace: &str, claim: &str) {
         if let Err(error) = self.try_add(repository, definition, namespace, claim) {
             self.note(repository, &error);
         }
+    }
+
+    fn add_foreign(&mut self, repository: &str, (namespace, claim): (&str, &str), backup: &Backup) {
+        let is_same = |known: &ForeignBackups| {
+            known.repository == repository && known.namespace == namespace && known.owner == backup.owner()
+        };
+        let index = self.foreign.iter().rposition(is_same).unwrap_or_else(|| {
+            self.foreign.push(ForeignBackups {
+                repository: repository.into(),
+                namespace: namespace.into(),
+                owner: backup.owner().into(),
+                count: 0,
+                latest: backup.time,
+                claims: BTreeSet::new(),
+            });
+            self.foreign.len() - 1
+        });
+        let summary = &mut self.foreign[index];
+        summary.count += 1;
+        summary.latest = summary.latest.max(backup.time);
+        summary.claims.insert(claim.into());
     }
 
     fn note(&mut self, repository: &str, error: &Error) {
@@ -223,12 +268,18 @@ impl Listing {
         for namespace in names("", namespace)?.filter(|name| name != crate::MARKER && definition.admits(name))
         {
             for claim in names(&namespace, claim)? {
-                if self.backups.len() > MAX_LISTED || start.elapsed() > LIST_TIME {
+                if self.backups.len() + self.foreign.len() > MAX_LISTED || start.elapsed() > LIST_TIME {
                     return Err(Error::TooMany);
                 }
                 let dir = format!("{namespace}/{claim}");
                 let (backups, corrupt) = backups(&store, &dir, &root.claim_key(&dir))?;
-                self.backups.extend(backups.into_iter().map(|backup| Backup {
+                let owner = self.owners.get(&namespace);
+                let is_owned = |backup: &Backup| owner.is_some_and(|owner| owner.owns(backup));
+                let (owned, foreign): (Vec<_>, Vec<_>) = backups.into_iter().partition(is_owned);
+                for backup in &foreign {
+                    self.add_foreign(repository, (&namespace, &claim), backup);
+                }
+                self.backups.extend(owned.into_iter().map(|backup| Backup {
                     repository: repository.into(),
                     lineage: backup.lineage.filter(|_| is_one_claim || !backup.superseded),
                     earlier: Vec::new(),
@@ -243,7 +294,8 @@ impl Listing {
     }
 }
 
-/// Returns the backups of a claim, oldest first, and the error of a corrupt one.
+/// Returns the backups under a claim's name, oldest first, and the error of a corrupt one. The caller selects
+/// those of an [`Owner`].
 pub fn backups(
     store: &Store,
     claim_dir: &str,
@@ -281,6 +333,7 @@ pub fn backups(
         backups.push(Backup {
             repository: String::new(),
             claim: claim_dir.into(),
+            namespace_uid: Some(tag(NAMESPACE_TAG).to_owned()).filter(|uid| !uid.is_empty()),
             id: id.into(),
             time: snapshot.time,
             volume: tag(VOLUME_TAG).into(),

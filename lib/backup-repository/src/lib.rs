@@ -16,6 +16,7 @@ pub mod catalog;
 mod definition;
 mod keys;
 mod lock;
+mod ownership;
 pub mod rejections;
 pub mod s3;
 mod store;
@@ -24,7 +25,7 @@ mod tests;
 
 use std::{io, path::PathBuf};
 
-pub use self::{access::*, definition::*, keys::*, lock::*, store::*};
+pub use self::{access::*, definition::*, keys::*, lock::*, ownership::*, store::*};
 
 /// An error of a repository. No variant quotes a secret or a signed URL.
 #[derive(Debug, thiserror::Error)]

@@ -138,6 +138,7 @@ pub async fn repositories(subject: Subject<'_>) -> Result<Vec<String>, Error> {
         repository: None,
         operation: None,
         checksum: None,
+        checks_owner: true,
     };
     let mut names = match post(subject.node, REPOSITORIES_PATH, &request).await {
         // A server of an earlier release lacks the path. It and any other server explain a refusal at the
@@ -345,6 +346,7 @@ async fn ask<T: DeserializeOwned>(
         },
         operation,
         checksum,
+        checks_owner: true,
     };
     post(node, ACCESS_PATH, &request).await
 }

@@ -9,6 +9,7 @@ use skiff_support::remedy;
 use skiff_volume_plan::summary::{failures, left_out};
 
 use super::{
+    adoption,
     claim::{Claim, split},
     connection::Connection,
     interruptible, repository,
@@ -140,12 +141,15 @@ pub async fn find(api: &Connection, repository: &str, namespace: &str, claim: &s
         .context("list the backups")?;
     for name in BTreeSet::from_iter(listing.problems.iter().map(|(name, _)| name.clone())) {
         // If this machine cannot read the repository either, the server's problem stays in the listing.
-        if let Ok(secret) = repository::secret(api, &name).await
+        // It also stays if the server is of an earlier release, and does not say whose the backups are.
+        if !listing.owners.is_empty()
+            && let Ok(secret) = repository::secret(api, &name).await
             && let Ok(definition) = Definition::of_secret(&secret)
             && matches!(&definition.location, Location::Directory(path) if path.exists())
         {
             listing.problems.retain(|(other, _)| *other != name);
             listing.backups.retain(|backup| backup.repository != name);
+            listing.foreign.retain(|foreign| foreign.repository != name);
             listing.add(&name, &definition, namespace, claim);
         }
     }
@@ -187,5 +191,6 @@ pub async fn list(api: &Connection, args: &ListBackupsArgs) -> Result<()> {
         }
         say!("{}", aligned(&rows).join("\n"));
     }
+    adoption::note_foreign(&listing);
     ensure_complete(&listing)
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 use skiff_protocol::volume::{MAX_PAUSE, QUIESCE, Quiesce, SNAPSHOT, Settings};
 use skiff_volume_plan::summary::{Activity, SELECTED_NODE};
 
-use super::{claim::Claim, class, connection::Connection, fill};
+use super::{claim::Claim, class, connection::Connection, fill, inheritance};
 use crate::{
     args::CopyArgs,
     output::{printable, say},
@@ -53,11 +53,14 @@ pub async fn run(api: &Connection, args: &CopyArgs, kind: Kind) -> Result<()> {
             || source.status.placement.settings.quiesce == Quiesce::Freeze,
         "--quiesce freeze cannot override the {QUIESCE} of {source}; change that setting"
     );
+    let mut inherited = inheritance::pass_on(api, &source, name, &mut annotations).await?;
     if is_snapshot {
         annotations[SNAPSHOT] = json!("true");
+        inherited.clear();
     } else if !source.status.owner.is_empty() {
         annotations[SELECTED_NODE] = json!(source.status.owner);
     }
+    inheritance::apply(&mut annotations, &inherited);
     let mut spec = fill::spec_like(&source);
     spec["storageClassName"] = class::of_copy(api, &source).await?;
     spec["dataSource"] = json!({"kind": "PersistentVolumeClaim", "name": source.name()});
@@ -83,7 +86,8 @@ pub async fn run(api: &Connection, args: &CopyArgs, kind: Kind) -> Result<()> {
         };
         say!("created {kind} {claim} of {source} on {}{pause}", printable(node));
     }
-    if !is_snapshot && source.status.placement.is_snapshot {
+    inheritance::report(&claim, &inherited);
+    if !is_snapshot && source.status.placement.is_snapshot && inherited.is_empty() {
         eprintln!(
             "skiff: {claim} has only the settings of its class; annotate it for a standby copy or backups"
         );

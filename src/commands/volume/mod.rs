@@ -1,5 +1,6 @@
 //! `skiff volume`: [`local`] works on this node's files, and the other commands on claims, through the API.
 
+mod adoption;
 mod backups;
 mod claim;
 mod class;
@@ -7,6 +8,7 @@ mod connection;
 mod copy;
 mod fill;
 mod handover;
+mod inheritance;
 mod local;
 mod recover;
 mod repository;
@@ -48,6 +50,10 @@ pub fn run(choice: &Choice, args: &VolumeArgs) -> Result<()> {
 
 async fn run_on_claim(choice: &Choice, command: &ClaimCommand) -> Result<()> {
     let connect = async |access: &AccessArgs| Connection::open(choice, access).await;
+    let no_namespace = AccessArgs {
+        namespace: None,
+        _node: None,
+    };
     match command {
         ClaimCommand::Status {
             claim,
@@ -70,12 +76,9 @@ async fn run_on_claim(choice: &Choice, command: &ClaimCommand) -> Result<()> {
         }
         ClaimCommand::Clone(args) => copy::run(&connect(&args.source.access).await?, args, Kind::Clone).await,
         ClaimCommand::Repository(args) => {
-            let access = AccessArgs {
-                namespace: None,
-                _node: None,
-            };
-            repository::run(&connect(&access).await?, &args.command).await
+            repository::run(&connect(&no_namespace).await?, &args.command).await
         }
+        ClaimCommand::AdoptBackups(args) => adoption::run(&connect(&no_namespace).await?, args).await,
         ClaimCommand::Backup(args) => backups::take(&connect(&args.access).await?, args).await,
         ClaimCommand::Verify(args) => backups::verify(&connect(&args.access).await?, args).await,
         ClaimCommand::Backups(args) => backups::list(&connect(&args.access).await?, args).await,

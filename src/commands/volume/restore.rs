@@ -8,7 +8,7 @@ use skiff_backup_repository::{
     catalog::{Backup, Listing, Shape, named},
     is_name,
 };
-use skiff_protocol::volume::{BACKUP_REPOSITORY, RESTORE_FROM, Relative, Status};
+use skiff_protocol::volume::{BACKUP_REPOSITORY, BACKUP_SCHEDULE, RESTORE_FROM, Relative, Status};
 use skiff_support::remedy;
 use skiff_volume_plan::{
     inventory::{Inventory, Scope, Sight},
@@ -16,11 +16,12 @@ use skiff_volume_plan::{
 };
 
 use super::{
-    backups,
+    adoption, backups,
     claim::{Claim, split},
     class,
     connection::{Connection, code},
     fill,
+    inheritance::{self, SettingTexts},
 };
 use crate::{
     args::RestoreVolumeArgs,
@@ -43,6 +44,9 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
         found => Some(found?),
     };
     let backup = choose(&listing, id, original.as_ref());
+    if backup.is_err() {
+        adoption::note_foreign(&listing);
+    }
     if id.is_none() || backup.is_err() {
         backups::ensure_complete(&listing)?;
     }
@@ -64,6 +68,13 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
     };
     let mut annotations =
         json!({RESTORE_FROM: format!("{source}@{}", backup.id), BACKUP_REPOSITORY: backup.repository});
+    let settings = match &original {
+        Some(original) => Some(inheritance::settings_of(original)),
+        None => recorded_settings(&listing, backup),
+    };
+    if let Some(settings) = &settings {
+        inheritance::apply(&mut annotations, settings);
+    }
     let on = api.optional_node_name(args.on.as_deref()).await;
     let node = choose_node(api, on.as_ref(), original.map(|claim| claim.status.owner)).await?;
     if let Some(node) = &node {
@@ -78,6 +89,13 @@ pub async fn restore(api: &Connection, args: &RestoreVolumeArgs) -> Result<()> {
             fill::complete(api, &mut claim).await?;
             say!("restored {claim} on {}, with {data}", printable(&node));
         }
+    }
+    match &settings {
+        Some(settings) => inheritance::report(&claim, settings),
+        None => eprintln!(
+            "skiff: warning: the backup is of an earlier release and records no schedule; unless the class of {claim} has \
+             one, set {BACKUP_SCHEDULE}"
+        ),
     }
     for relative in &claim.status.relatives {
         if matches!(relative, Relative::Volume { .. }) {
@@ -129,6 +147,16 @@ fn choose<'a>(listing: &'a Listing, id: Option<&str>, original: Option<&Claim>) 
         );
     }
     Ok(named(&listing.backups, &latest.id.to_string())?)
+}
+
+/// Returns the last settings that the volume of a backup is known to have had.
+fn recorded_settings(listing: &Listing, backup: &Backup) -> Option<SettingTexts> {
+    let of_volume = listing
+        .backups
+        .iter()
+        .filter(|other| other.volume == backup.volume);
+    let recording = of_volume.filter(|other| other.shape.settings.is_some());
+    recording.max_by_key(|other| other.time)?.shape.settings.clone()
 }
 
 /// Returns the spec of a claim that no longer exists, without its class and size.

@@ -12,7 +12,7 @@ use skiff_volume_plan::inventory::{ALL_REPOSITORIES, Backups};
 use tokio::time::timeout;
 
 use super::{
-    backups,
+    adoption, backups,
     claim::{CONTROLLER_TIMEOUT, Claim},
     connection::Connection,
 };
@@ -39,7 +39,12 @@ pub async fn list_backups(api: &Connection, claim: &Claim, limit: Duration) -> B
         )
         .await;
         match listing.context("it does not answer").flatten() {
-            Ok(listing) => listing.held(claim.text("/spec/volumeName")),
+            Ok(listing) => {
+                if repository.is_empty() && listing.backups.is_empty() {
+                    adoption::note_foreign(&listing);
+                }
+                listing.held(claim.text("/spec/volumeName"))
+            }
             Err(error) => Backups {
                 found: Vec::new(),
                 unknown: vec![UnknownSource {

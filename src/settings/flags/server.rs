@@ -113,6 +113,7 @@ impl ServerArgs {
         Some(skiff_control::audit::Config {
             policy: self.audit_policy_file.clone()?,
             path: self.audit_log_path.clone()?,
+            unconfirmed_path: None,
             rotation: skiff_control::audit::Rotation {
                 max_size: self.audit_log_maxsize,
                 max_backups: self.audit_log_maxbackup,

@@ -28,6 +28,8 @@ pub enum Writer {
     /// On this resource, only the controller with this ServiceAccount and cluster administrators write the
     /// annotation.
     Controller(&'static str, &'static str),
+    /// On this resource, only cluster administrators write the annotation.
+    Administrator(&'static str),
     /// On this resource, only the API server writes the annotation.
     Server(&'static str),
     /// A dedicated admission plugin computes the annotation, or admits it as the request that it stands for.
@@ -68,6 +70,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/backup-keep-paused",
             "skiff.dev/backup-verify-schedule",
             "skiff.dev/creation-id",
+            "skiff.dev/ancestors",
             // These keys are settings of Ingresses and Gateways, and the first also of Services. They count
             // only for the hosts and addresses that the namespace owns.
             "skiff.dev/shared-with",
@@ -103,6 +106,8 @@ pub const KEYS: &[(Writer, &[&str])] = &[
         Controller("persistentvolumeclaims", "volume-placement-controller"),
         &["skiff.dev/volume-status"],
     ),
+    // Some clusters let tenants edit their own namespace.
+    (Administrator("namespaces"), &["skiff.dev/adopted-backups"]),
     (
         Server("services"),
         &[
@@ -141,7 +146,11 @@ pub const KEYS: &[(Writer, &[&str])] = &[
     (OutOfReach("ingressclasses"), &["skiff.dev/class-aliases"]),
     (
         OutOfReach("namespaces"),
-        &["skiff.dev/pod-ranges", "skiff.dev/restores"],
+        &[
+            "skiff.dev/pod-ranges",
+            "skiff.dev/restores",
+            "skiff.dev/unconfirmed-restore",
+        ],
     ),
     (
         OutOfReach("nodes"),
@@ -210,7 +219,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
 pub(super) fn discard_forbidden(attributes: &Attributes<'_>, object: &mut Value) {
     let old = attributes.old.unwrap_or(&Value::Null);
     for (writer, keys) in KEYS {
-        let (Controller(plural, _) | Server(plural)) = writer else {
+        let (Controller(plural, _) | Administrator(plural) | Server(plural)) = writer else {
             continue;
         };
         if !attributes.resource.is("", plural) {
@@ -225,12 +234,14 @@ pub(super) fn discard_forbidden(attributes: &Attributes<'_>, object: &mut Value)
 }
 
 fn is_writer(attributes: &Attributes<'_>, writer: Writer) -> bool {
-    let Controller(_, account) = writer else {
-        // The only nested writes of a Service are the transitions of its sleep.
-        return attributes.ctx.is_nested;
-    };
     let name = &attributes.ctx.user.name;
-    name.strip_prefix("system:serviceaccount:kube-system:") == Some(account)
+    let is_controller = match writer {
+        Controller(_, account) => name.strip_prefix("system:serviceaccount:kube-system:") == Some(account),
+        Administrator(_) => false,
+        // The only nested writes of a Service are the transitions of its sleep.
+        _ => return attributes.ctx.is_nested,
+    };
+    is_controller
         || attributes.may(&skiff_auth::Attributes {
             verb: "*",
             group: "*",

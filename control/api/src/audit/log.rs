@@ -13,8 +13,12 @@ use std::{
 };
 
 use serde_json::Value;
+use skiff_store::Store;
 use skiff_tasks::Tasks;
 use skiff_tasks::shares::{Allowance, Charge};
+
+use super::Config;
+use crate::confirmation;
 
 /// The most bytes of queued events. Events beyond a tenant's share are dropped and counted, so that requests
 /// never wait for the disk.
@@ -41,12 +45,12 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub(super) fn open(path: &Path, rotation: Rotation, tasks: &Tasks) -> io::Result<Self> {
+    pub(super) fn open(config: &Config, store: &Store, tasks: &Tasks) -> io::Result<Self> {
         let (log, events) = Self::with_queue();
-        if path == Path::new("-") {
+        if config.path == Path::new("-") {
             tasks.spawn_essential_thread("audit", move || write_all(&events, &mut io::stdout().lock()))?;
         } else {
-            let mut file = RotatingFile::open(path, rotation)?;
+            let mut file = Destination::open(config, store)?;
             tasks.spawn_essential_thread("audit", move || write_all(&events, &mut file))?;
         }
         Ok(log)
@@ -100,6 +104,47 @@ fn write_all(events: &Receiver<Line>, out: &mut impl Write) {
             }
             Err(_) => {}
         }
+    }
+}
+
+/// The file that gets the events. A restored cluster has its original's settings, so it keeps to a file of
+/// its own until it is confirmed.
+struct Destination {
+    file: RotatingFile,
+    /// The store that will show the confirmation, and the file to use from then on.
+    pending: Option<(Store, PathBuf)>,
+}
+
+impl Destination {
+    fn open(config: &Config, store: &Store) -> io::Result<Self> {
+        let own = config.unconfirmed_path.as_ref();
+        let own = own.filter(|_| confirmation::is_pending(store));
+        Ok(Self {
+            file: RotatingFile::open(own.unwrap_or(&config.path), config.rotation)?,
+            pending: own.map(|_| (store.clone(), config.path.clone())),
+        })
+    }
+}
+
+impl Write for Destination {
+    fn write(&mut self, lines: &[u8]) -> io::Result<usize> {
+        if let Some((store, path)) = &self.pending
+            && !confirmation::is_pending(store)
+        {
+            match RotatingFile::open(path, self.file.rotation) {
+                Ok(file) => self.file = file,
+                Err(error) => {
+                    let used = &self.file.path;
+                    tracing::error!(%error, ?path, ?used, "cannot open the audit log, so its events stay in another file");
+                }
+            }
+            self.pending = None;
+        }
+        self.file.write(lines)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
     }
 }
 
@@ -234,6 +279,31 @@ fn append(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_restored_cluster_writes_to_a_file_of_its_own_until_it_is_confirmed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [shared, own] = ["shared", "own"].map(|name| dir.path().join(name));
+        let config = Config {
+            policy: PathBuf::new(),
+            path: shared.clone(),
+            unconfirmed_path: Some(own.clone()),
+            rotation: Rotation {
+                max_size: 1,
+                max_backups: 0,
+                max_age: 0,
+            },
+        };
+        let store = Store::in_memory().await.unwrap();
+        confirmation::tests::set_pending(&store, true).await;
+        let mut log = Destination::open(&config, &store).unwrap();
+        log.write_all(b"drill\n").unwrap();
+        assert!(!shared.exists());
+        confirmation::tests::set_pending(&store, false).await;
+        log.write_all(b"successor\n").unwrap();
+        let texts = [own, shared].map(|path| fs::read_to_string(path).unwrap());
+        assert_eq!(texts, ["drill\n", "successor\n"]);
+    }
 
     #[test]
     fn a_flood_while_the_disk_hangs_loses_no_event_of_another_tenant() {

@@ -33,6 +33,8 @@ pub struct Config {
     pub policy: PathBuf,
     /// The log; `-`: standard output.
     pub path: PathBuf,
+    /// The file that takes the place of [`Self::path`] while the cluster awaits its [`crate::confirmation`].
+    pub unconfirmed_path: Option<PathBuf>,
     /// The rotation and retention of the log.
     pub rotation: Rotation,
 }
@@ -65,7 +67,11 @@ pub(crate) struct Audit {
 }
 
 impl Audit {
-    pub(crate) fn open(config: &Config, tasks: &skiff_tasks::Tasks) -> Result<Self, AuditError> {
+    pub(crate) fn open(
+        config: &Config,
+        store: &skiff_store::Store,
+        tasks: &skiff_tasks::Tasks,
+    ) -> Result<Self, AuditError> {
         let policy = std::fs::read(&config.policy)
             .map_err(PolicyError::Read)
             .and_then(|text| Policy::parse(&text))
@@ -73,7 +79,7 @@ impl Audit {
                 path: config.policy.clone(),
                 source,
             })?;
-        let log = Log::open(&config.path, config.rotation, tasks).map_err(|source| AuditError::Log {
+        let log = Log::open(config, store, tasks).map_err(|source| AuditError::Log {
             path: config.path.clone(),
             source,
         })?;

@@ -8,14 +8,15 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use skiff_auth::Attributes;
 use skiff_backup_repository::{
-    ACCESS_PATH, AccessRequest, Definition, Error, Grant, LIST_PATH, Operation, REPOSITORIES_PATH,
+    ACCESS_PATH, AccessRequest, Definition, Error, Grant, LIST_PATH, Operation, Owner, REPOSITORIES_PATH,
     SECRET_NAMESPACE, SECRET_PREFIX,
     catalog::{Listing, Shape},
     is_name, rejections,
 };
 use skiff_formats::json::text;
 use skiff_protocol::names::local_volume::NODE_LABEL;
-use skiff_protocol::volume::{Origin, PLACEMENT, Placement, RESTORE_FROM};
+use skiff_protocol::volume::{AWAITS_CONFIRMATION, Origin, PLACEMENT, Placement, RESTORE_FROM, Settings};
+use skiff_store::{Entry, Range, key};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::spawn_blocking,
@@ -23,6 +24,7 @@ use tokio::{
 
 use crate::{
     app::App,
+    confirmation,
     request::{Call, RequestInfo, body},
     response::{self, Body},
     status::Status,
@@ -86,6 +88,18 @@ async fn access(
             .map(|(name, _)| name);
         return response::json(&Vec::from_iter(names));
     }
+    let is_change = matches!(
+        request.operation,
+        Some((_, Operation::Write(_) | Operation::Delete(_)))
+    );
+    if (request.is_backup || is_change) && confirmation::is_pending(app.registry.store()) {
+        return Err(Status::denied(AWAITS_CONFIRMATION));
+    }
+    // The node retries after a conflict, so the restore goes on once its agent is upgraded.
+    if placement.fill.is_some() && request.operation.is_none() && !request.checks_owner {
+        let message = format!("the agent of node {node} cannot tell whose a backup is; upgrade it");
+        return Err(Status::new(409, "Conflict", message));
+    }
     let name = repository(&placement, &request).ok_or_else(|| {
         Status::denied(format!(
             "node {node} may use only the repository that the volume's order names"
@@ -126,6 +140,14 @@ async fn access(
     let restore_from = own_claim["metadata"]["annotations"][RESTORE_FROM]
         .as_str()
         .unwrap_or_default();
+    let owner = owners(app, namespace)?.remove(namespace);
+    let owner = owner.ok_or_else(|| Status::denied(format!("namespace {namespace} does not exist")))?;
+    let setting = |key: &str| {
+        let [own, inherited] =
+            [&own_claim, &volume].map(|object| object["metadata"]["annotations"][key].as_str());
+        own.or(inherited)
+    };
+    let settings = Settings::texts(&setting);
     response::json(&Grant {
         scope,
         repository: Some(name),
@@ -133,6 +155,7 @@ async fn access(
         marker: root.marker(),
         key: root.claim_key(&dir),
         namespace: namespace.into(),
+        owner: Some(owner),
         is_recovery: claim == own_name && restore_from.trim() != claim,
         claim,
         claim_uid: text(&own_claim, "metadata.uid").into(),
@@ -142,8 +165,31 @@ async fn access(
             access_modes: serde_json::from_value(own_claim["spec"]["accessModes"].clone())
                 .unwrap_or_default(),
             reclaim_policy: text(&volume, "spec.persistentVolumeReclaimPolicy").into(),
+            settings: Some(settings),
         },
     })
+}
+
+/// Returns the namespace of this name if it exists, or all namespaces if the name is empty.
+fn owners(app: &App, name: &str) -> Result<BTreeMap<String, Owner>, Status> {
+    let store = app.registry.store();
+    let cluster = app.registry.try_peek("", "namespaces", "", "kube-system")?;
+    let cluster = cluster.ok_or_else(|| Status::unavailable("namespace kube-system does not exist yet"))?;
+    let entries = if name.is_empty() {
+        let all = Range {
+            prefix: key::prefix("", "namespaces", None),
+            ..Range::default()
+        };
+        store.range(&all)?.entries
+    } else {
+        Vec::from_iter(store.get(&key::object("", "namespaces", "", name)))
+    };
+    let describe = |entry: &Entry| {
+        let namespace = app.registry.parse(entry)?;
+        let owner = Owner::new(&namespace, entry.create_revision, text(&cluster, "metadata.uid"));
+        Ok((text(&namespace, "metadata.name").to_owned(), owner))
+    };
+    entries.iter().map(describe).collect()
 }
 
 /// Returns the placement, and the claim whose backups `node` may use for a volume.
@@ -225,13 +271,17 @@ fn definition(app: &App, name: &str, namespace: &str) -> Result<Definition, Stat
 async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
     let [only, namespace, claim] =
         ["repository", "namespace", "claim"].map(|key| call.query.get(key).unwrap_or_default().to_owned());
-    let wanted = Attributes {
-        verb: "list",
-        resource: "persistentvolumeclaims",
-        namespace: &namespace,
-        ..Default::default()
+    let may_list_claims = |namespace: &str| {
+        let wanted = Attributes {
+            verb: "list",
+            resource: "persistentvolumeclaims",
+            namespace,
+            ..Default::default()
+        };
+        app.registry.authorize(&call.user, &wanted).is_allowed()
     };
-    if !app.registry.authorize(&call.user, &wanted).is_allowed() {
+    let sees_all = may_list_claims("");
+    if !may_list_claims(&namespace) {
         return Err(authz::refusal(
             &call.user,
             &call.info,
@@ -239,7 +289,10 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
         ));
     }
     app.registry.fresh(None).await?;
-    let mut listing = Listing::default();
+    let mut listing = Listing {
+        owners: owners(app, &namespace)?,
+        ..Listing::default()
+    };
     let mut definitions = Vec::new();
     if only.is_empty() {
         for (name, definition) in usable_repositories(app, &namespace).await? {
@@ -254,7 +307,13 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
     let parts = definitions.iter().map(|(name, definition)| {
         tokio::time::timeout(
             LIST_TIMEOUT,
-            list_one(name.clone(), definition.clone(), namespace.clone(), claim.clone()),
+            list_one(
+                name.clone(),
+                definition.clone(),
+                namespace.clone(),
+                claim.clone(),
+                listing.owners.clone(),
+            ),
         )
     });
     let parts = futures::future::join_all(parts).await;
@@ -266,6 +325,12 @@ async fn list(app: &App, call: Call) -> Result<Response<Body>, Status> {
         let part = part?;
         listing.backups.extend(part.backups);
         listing.problems.extend(part.problems);
+        listing.foreign.extend(part.foreign);
+    }
+    if !sees_all {
+        for foreign in &mut listing.foreign {
+            foreign.claims.clear();
+        }
     }
     response::json(&listing)
 }
@@ -275,6 +340,7 @@ async fn list_one(
     definition: Definition,
     namespace: String,
     claim: String,
+    owners: BTreeMap<String, Owner>,
 ) -> Result<Listing, Status> {
     // A namespace has one place in the repository's queue, however often it asks.
     let turns = (
@@ -283,7 +349,10 @@ async fn list_one(
     );
     let listed = spawn_blocking(move || {
         let _turns = turns;
-        let mut listing = Listing::default();
+        let mut listing = Listing {
+            owners,
+            ..Listing::default()
+        };
         listing.add(&name, &definition, &namespace, &claim);
         listing
     });

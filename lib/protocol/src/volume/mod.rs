@@ -52,8 +52,8 @@ pub const REQUEST: &str = "skiff.dev/volume-request";
 pub const STATUS: &str = "skiff.dev/volume-status";
 /// Annotation of a claim: an [`Id`]. A new value asks the owner to look at its disk again.
 pub const SCAN: &str = "skiff.dev/volume-scan";
-/// Annotation that a restore of the control plane puts on a claim: its [`BACKUP_KEEP`]. No backup expires
-/// while that setting has this value.
+/// Annotation that a restore of the control plane or of the claim puts on a claim: its [`BACKUP_KEEP`]. No
+/// backup expires while that setting has this value.
 pub const RETENTION_PAUSED: &str = "skiff.dev/backup-keep-paused";
 /// Annotation of a PersistentVolume: its [`Succession`].
 pub const SUCCESSION: &str = "skiff.dev/succession";
@@ -61,6 +61,13 @@ pub const SUCCESSION: &str = "skiff.dev/succession";
 pub const GAPS: &str = "skiff.dev/gaps";
 /// Annotation of the namespace `kube-system`: the [`Gap`]s that restores have left in the cluster's history.
 pub const RESTORES: &str = "skiff.dev/restores";
+/// Annotation of the namespace `kube-system` in a restored cluster, until an administrator confirms that
+/// cluster as the successor of its original.
+pub const UNCONFIRMED_RESTORE: &str = "skiff.dev/unconfirmed-restore";
+/// The reason for which a cluster with [`UNCONFIRMED_RESTORE`] takes no backup, as a clause for messages.
+pub const AWAITS_CONFIRMATION: &str = "the restored cluster waits to be confirmed as the original's successor, with `skiff server confirm-restore`";
+/// Annotation of a Namespace: the other namespaces of its name whose backups an administrator has handed it.
+pub const ADOPTED_BACKUPS: &str = "skiff.dev/adopted-backups";
 /// Annotation of a new claim whose `dataSource` is a claim: with `true`, the new claim is filled at once, and
 /// is read-only.
 pub const SNAPSHOT: &str = "skiff.dev/snapshot";

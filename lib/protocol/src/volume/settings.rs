@@ -115,6 +115,15 @@ impl Settings {
         })
     }
 
+    /// Returns the values that `lookup` has for the keys, without those that are too long to be valid.
+    pub fn texts<'a>(lookup: &dyn Fn(&str) -> Option<&'a str>) -> BTreeMap<String, String> {
+        let text = |key: &str| {
+            let value = lookup(key)?.trim();
+            (value.len() <= MAX_VALUE_BYTES).then(|| (key.into(), value.into()))
+        };
+        SETTING_KEYS.into_iter().filter_map(text).collect()
+    }
+
     /// Returns the longest pause of the writers. A checkpoint that needs longer fails.
     pub fn max_pause(&self) -> Duration {
         self.max_pause_millis

@@ -263,7 +263,7 @@ pub fn paused_retention(status: &Status, claim: &str) -> Option<Problem> {
     status.placement.is_retention_paused.then(|| Problem {
         reason: "RetentionPaused",
         message: format!(
-            "no backup expires, because the retention dates from before a restore of the cluster; confirm it with \
+            "no backup expires, because the retention dates from before a restore; confirm it with \
              `kubectl annotate pvc {name} -n {namespace} {RETENTION_PAUSED}-`"
         ),
     })

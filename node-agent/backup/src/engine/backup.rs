@@ -6,7 +6,7 @@ use jiff::tz::TimeZone;
 use rustic_core::{BackupOptions, ConfigOptions, KeyOptions, ParentOptions, repofile::SnapshotFile};
 use skiff_backup_repository::{
     Depth,
-    catalog::{BYTES_TAG, Backup, CAPACITY_TAG, Description, VOLUME_TAG},
+    catalog::{BYTES_TAG, Backup, CAPACITY_TAG, Description, NAMESPACE_TAG, VOLUME_TAG},
 };
 use skiff_protocol::volume::{Content, Generation};
 
@@ -108,6 +108,9 @@ impl Engine {
             (BYTES_TAG, &bytes.to_string()),
         ] {
             snapshot.tags.add(format!("{tag}{value}"));
+        }
+        if let Some(owner) = &self.grant.owner {
+            snapshot.tags.add(format!("{NAMESPACE_TAG}{}", owner.uid));
         }
         // rustic_core 0.13 compares inodes only if it is told to ignore them.
         let parent = ParentOptions::default()

@@ -156,8 +156,19 @@ impl Engine {
         Ok(self.unopened()?.open(&self.credentials())?)
     }
 
+    /// Returns the backups that the claim's namespace owns. No other is restored, continued or expired.
     fn backups(&self) -> Result<(Vec<catalog::Backup>, Option<StoreError>), StoreError> {
-        catalog::backups(&self.backend.store, &self.backend.dir, &self.grant.key)
+        self.backups_that(|backup| self.grant.covers(backup))
+    }
+
+    fn backups_that(
+        &self,
+        is_wanted: impl Fn(&catalog::Backup) -> bool,
+    ) -> Result<(Vec<catalog::Backup>, Option<StoreError>), StoreError> {
+        let (mut backups, corrupt) =
+            catalog::backups(&self.backend.store, &self.backend.dir, &self.grant.key)?;
+        backups.retain(is_wanted);
+        Ok((backups, corrupt))
     }
 
     fn locks(&self) -> Locks<'_> {
@@ -187,12 +198,22 @@ impl Engine {
             .or(of_settings)
             .cloned()
             .unwrap_or_default();
-        let (mut backups, corrupt) = self.backups()?;
+        // A restore of the cluster may have removed the namespace too. Its claim then waits for an
+        // administrator to hand the backups over, instead of starting empty.
+        let is_awaited = |backup: &catalog::Backup| {
+            self.status.is_unused && self.status.is_later_volume(backup.succession)
+        };
+        let (mut backups, corrupt) =
+            self.backups_that(|backup| self.grant.covers(backup) || is_awaited(backup))?;
         for backup in &mut backups {
             backup.repository.clone_from(&name);
         }
         let problems = Vec::from_iter(corrupt.map(|error| (name, skiff_support::chain(&error))));
-        Ok(catalog::Listing { backups, problems })
+        Ok(catalog::Listing {
+            backups,
+            problems,
+            ..Default::default()
+        })
     }
 
     /// Returns the latest backups of the claim's name, and the rejections that the repository has yet to

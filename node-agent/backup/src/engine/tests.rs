@@ -15,8 +15,8 @@ use rustic_core::{
     ReadSource, ReadSourceEntry, RusticResult,
     repofile::{Metadata, Node, NodeType},
 };
-use skiff_backup_repository::{Definition, Depth, MARKER, Operation, key};
-use skiff_protocol::volume::{Content, MAX_TIMELINES};
+use skiff_backup_repository::{Definition, Depth, MARKER, Operation, Owner, key};
+use skiff_protocol::volume::{ADOPTED_BACKUPS, Content, MAX_TIMELINES};
 use tempfile::TempDir;
 
 use super::*;
@@ -32,6 +32,12 @@ struct Fixture {
 
 fn hour(hour: i64) -> Timestamp {
     Timestamp::from_second(hour * 3600).unwrap()
+}
+
+fn owner(uid: &str, adopted: &[&str]) -> Owner {
+    let adoption = serde_json::json!({"uid": uid, "from": adopted}).to_string();
+    let metadata = serde_json::json!({"uid": uid, "annotations": {ADOPTED_BACKUPS: adoption}});
+    Owner::new(&serde_json::json!({"metadata": metadata}), 1, "")
 }
 
 impl Engine {
@@ -70,6 +76,7 @@ impl Fixture {
             location: definition.location,
             marker: root.marker(),
             namespace: "n".into(),
+            owner: Some(owner("first", &[])),
             claim: "c".into(),
             key: root.claim_key("n/c"),
             claim_uid: String::new(),
@@ -664,4 +671,55 @@ fn a_crafted_backup_writes_nothing_outside_its_directory() {
         );
         assert!(!f.path("escaped").exists());
     }
+}
+
+#[test]
+fn a_later_namespace_neither_restores_nor_expires_the_backups_of_an_earlier_one() {
+    let mut f = Fixture::new();
+    for at in [1, 2] {
+        f.save(&f.engine("v"), at).unwrap();
+    }
+    let earlier = f.engine("v").backups().unwrap().0;
+
+    // The later namespace even has the earlier one's volume, which was retained.
+    f.grant.owner = Some(owner("second", &[]));
+    let engine = f.engine("v");
+    assert!(engine.inspect().unwrap().0.found.is_empty());
+    for selection in [Selection::Latest, Selection::Id(earlier[1].id.clone())] {
+        engine.choose(&selection).unwrap_err();
+    }
+    for at in [3, 4, 5] {
+        f.save(&engine, at).unwrap();
+    }
+
+    f.grant.owner = Some(owner("second", &["first"]));
+    let times = f
+        .engine("v")
+        .backups()
+        .unwrap()
+        .0
+        .into_iter()
+        .map(|backup| backup.time);
+    assert_eq!(Vec::from_iter(times), [1, 2, 4, 5].map(hour));
+}
+
+#[test]
+fn an_unused_volume_waits_for_the_backups_of_a_namespace_that_a_restore_has_removed() {
+    let mut f = Fixture::new();
+    let bound = |revision| {
+        Some(skiff_protocol::volume::Succession {
+            cluster: Id(1),
+            revision,
+        })
+    };
+    f.status.succession = bound(15);
+    f.save(&f.engine("forgotten"), 1).unwrap();
+
+    f.grant.owner = Some(owner("second", &[]));
+    f.status.succession = bound(30);
+    f.status.is_unused = true;
+    assert!(f.engine("v").inspect().unwrap().0.found.is_empty());
+    f.status.gaps = vec![skiff_protocol::volume::Gap { after: 10, until: 20 }];
+    assert_eq!(f.engine("v").inspect().unwrap().0.found.len(), 1);
+    f.engine("v").choose(&Selection::Latest).unwrap_err();
 }

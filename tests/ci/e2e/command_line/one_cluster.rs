@@ -74,6 +74,11 @@ fn protections_outlast_restarts_and_a_restore(user: User) -> Result<()> {
     shell.write("policy.yaml", POLICY)?;
     shell.skiff("restore cluster.backup")?.succeeds()?;
     shell.skiff("up --node-name laptop")?.succeeds()?;
+    ensure!(
+        !fs::read(&audit_log).is_ok_and(|events| !events.is_empty()),
+        "the unconfirmed copy writes to the original's audit log"
+    );
+    shell.skiff("server confirm-restore --yes")?.succeeds()?;
     check_protected()?;
     shell.check("one_cluster")
 }

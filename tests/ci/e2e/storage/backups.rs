@@ -129,5 +129,16 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
     has(
         &new.skiff("volume recover --all --yes").succeeds()?,
         &["nothing changes"],
-    )
+    )?;
+
+    // The restored cluster may be a drill, so it writes to the repository only once it is confirmed.
+    has(
+        &new.skiff("volume backup db").fails(1)?,
+        &["server confirm-restore"],
+    )?;
+    has(&new.skiff("status").succeeds()?, &["restore  unconfirmed"])?;
+    has(&new.skiff("why").stdout, &["Control plane: RestoreUnconfirmed"])?;
+    new.skiff("server confirm-restore --yes").succeeds()?;
+    skiff_tests::eventually("a backup", || new.skiff("volume backup db").succeeds())?;
+    same(new.skiff("status").succeeds()?.contains("unconfirmed"), false)
 }

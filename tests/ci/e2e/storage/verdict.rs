@@ -14,7 +14,9 @@ skiff_tests::cases! {
     ordinary: a_rollback_is_remembered_and_lost_files_are_reported,
         a_restored_cluster_finds_the_later_claim_and_pauses_the_retention,
         a_claim_from_after_the_cluster_backup_waits_when_it_is_applied_again,
-        the_advice_for_a_replaced_disk_works_on_a_single_node;
+        the_advice_for_a_replaced_disk_works_on_a_single_node,
+        a_claim_keeps_its_schedule_through_a_rollback_and_a_restore,
+        a_new_cluster_gets_the_backups_of_its_namespace_only_by_adoption;
 }
 
 /// Starts a cluster with the repository `nas`, and the claim `db` that is backed up to it.
@@ -32,7 +34,7 @@ fn backed_up(keep: &str) -> Value {
 fn up_with_repository(cluster: &Cluster, user: User, flags: &str) -> Result<()> {
     let base = cluster.home().join("nas");
     let password = cluster.home().join("password");
-    fs::create_dir(&base)?;
+    fs::create_dir_all(&base)?;
     fs::write(&password, "correct horse")?;
     user.own(&base)?;
     user.own(&password)?;
@@ -94,6 +96,7 @@ fn restore_cluster(cluster: &Cluster, backup: &str) -> Result<()> {
     cluster.skiff("server reset --yes").succeeds()?;
     cluster.skiff(["restore", backup]).succeeds()?;
     cluster.up("--node-name box").succeeds()?;
+    cluster.skiff("server confirm-restore --yes").succeeds()?;
     Ok(())
 }
 
@@ -223,4 +226,58 @@ fn the_advice_for_a_replaced_disk_works_on_a_single_node(user: User) -> Result<(
     cluster.skiff(format!("{adopt} --yes")).succeeds()?;
     cluster.skiff("volume recover db --yes").succeeds()?;
     same(in_volume(&cluster, "db", "cat file")?.as_str(), "saved\n")
+}
+
+fn a_claim_keeps_its_schedule_through_a_rollback_and_a_restore(user: User) -> Result<()> {
+    let cluster = start(user, "last=1")?;
+    let check_settings = || {
+        let claim: Value = serde_json::from_str(&cluster.kubectl("get pvc db -o json").succeeds()?)?;
+        let annotations = &claim["metadata"]["annotations"];
+        let values = ["repository", "schedule", "keep", "keep-paused"]
+            .map(|key| annotations[format!("skiff.dev/backup-{key}")].as_str());
+        same(values, ["nas", "@yearly", "last=1", "last=1"].map(Some))
+    };
+    in_volume(&cluster, "db", "echo monday >file")?;
+    cluster.skiff("volume snapshot db monday").succeeds()?;
+    cluster
+        .kubectl("annotate pvc db skiff.dev/backup-schedule=@yearly")
+        .succeeds()?;
+
+    cluster.skiff("volume clone monday rollback").succeeds()?;
+    has(
+        &cluster.skiff("volume backup rollback").fails(1)?,
+        &["no backup repository"],
+    )?;
+    cluster.kubectl("delete pvc db").succeeds()?;
+    cluster.skiff("volume clone rollback db").succeeds()?;
+    check_settings()?;
+
+    save(&cluster, "tuesday")?;
+    cluster.kubectl("delete pvc db").succeeds()?;
+    cluster.skiff("volume restore db --to db").succeeds()?;
+    check_settings()
+}
+
+fn a_new_cluster_gets_the_backups_of_its_namespace_only_by_adoption(user: User) -> Result<()> {
+    let cluster = start(user, "last=1")?;
+    let backup = save(&cluster, "private")?;
+    cluster.skiff("down --purge --yes").succeeds()?;
+    up_with_repository(&cluster, user, "")?;
+
+    let restore = || cluster.skiff(format!("volume restore db{backup} --to db"));
+    has(
+        &restore().fails(1)?,
+        &["no such backup", "volume adopt-backups default"],
+    )?;
+    let mut annotations = backed_up("off");
+    annotations["skiff.dev/restore-from"] = json!(format!("db{backup}"));
+    annotations["volume.kubernetes.io/selected-node"] = json!("box");
+    create_claim(&cluster, "taken", annotations)?;
+    eventually("the node's refusal", || {
+        has(&cluster.skiff("volume status taken").stdout, &["no such backup"])
+    })?;
+
+    cluster.skiff("volume adopt-backups default --yes").succeeds()?;
+    restore().succeeds()?;
+    same(in_volume(&cluster, "db", "cat file")?.as_str(), "private\n")
 }

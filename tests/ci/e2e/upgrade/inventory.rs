@@ -67,6 +67,7 @@ fn without_new_records(after: &Value, before: &Value) -> Value {
         && let Some(annotations) = after["metadata"]["annotations"].as_object_mut()
     {
         annotations.remove("skiff.dev/restores");
+        annotations.remove("skiff.dev/unconfirmed-restore");
         // The namespace of an earlier release has no other annotation.
         if annotations.is_empty() {
             after["metadata"]["annotations"] = Value::Null;

@@ -26,6 +26,7 @@ impl Audited {
         let audit = skiff_api::audit::Config {
             policy: files.path().join("policy"),
             path: files.path().join("log"),
+            unconfirmed_path: None,
             rotation: skiff_api::audit::Rotation {
                 max_size: 1,
                 max_backups: 0,

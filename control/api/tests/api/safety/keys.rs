@@ -188,6 +188,30 @@ async fn a_tenants_write_of_a_controllers_key_is_accepted_and_has_no_effect() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_user_who_may_edit_a_namespace_cannot_hand_it_backups() -> Result<()> {
+    let (cluster, admin) = cluster().await?;
+    let role = json!({"metadata": {"name": "namespaces"},
+        "rules": [{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["patch"]}]});
+    create(&admin, &format!("{RBAC}/clusterroles"), role).await?;
+    let binding = json!({"metadata": {"name": "namespaces"}, "subjects": [{"kind": "User", "name": "owner"}],
+        "roleRef": {"kind": "ClusterRole", "name": "namespaces"}});
+    create(&admin, &format!("{RBAC}/clusterrolebindings"), binding).await?;
+    let owner = cluster.client(Some(&cluster.identity("owner", &[])?))?;
+    let key = skiff_protocol::volume::ADOPTED_BACKUPS;
+    let patch = json!({"metadata": {"annotations": {key: "{}"}}});
+    eventually("the user has the role", async || {
+        Ok(owner.patch(DEFAULT, MERGE, &patch).await?.code == 200)
+    })
+    .await?;
+    for (client, expected) in [(&owner, Value::Null), (&admin, json!("{}"))] {
+        let patched = client.patch(DEFAULT, MERGE, &patch).await?.json();
+        assert_eq!(patched["metadata"]["annotations"][key], expected);
+    }
+    cluster.stop().await;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_cannot_write_the_places_that_are_out_of_reach() -> Result<()> {
     let (cluster, admin) = cluster().await?;
     let tenant = tenant(&cluster, &admin).await?;

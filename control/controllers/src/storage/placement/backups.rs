@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use skiff_protocol::volume::{BACKUP_SCHEDULE, BackupOrder, Task, VERIFY_SCHEDULE};
+use skiff_protocol::volume::{BACKUP_SCHEDULE, BackupOrder, Task, UNCONFIRMED_RESTORE, VERIFY_SCHEDULE};
 use skiff_resources::kinds::cron_job::Schedule;
 
 use super::{obstacle::Obstacle, pass::Pass};
-use crate::storage::record::new_id;
+use crate::{machinery::Object, storage::record::new_id};
 
 /// The lower limit of a backup's grace period. A backup is late once the next is due, but within `MIN_GRACE`
 /// and `MAX_GRACE`.
@@ -53,13 +53,20 @@ impl Pass<'_> {
         }
     }
 
+    /// Whether the cluster is a restored copy, which must not write to the repositories yet.
+    pub fn is_unconfirmed(&self) -> bool {
+        let namespace = self.caches.namespaces.get("", "kube-system");
+        namespace.is_some_and(|namespace| namespace.annotations().contains_key(UNCONFIRMED_RESTORE))
+    }
+
     pub fn order_backup(&mut self, index: usize) {
+        let is_unconfirmed = self.is_unconfirmed();
         let volume = &mut self.volumes[index];
         let is_unused = volume.status.is_unused;
         let placement = &mut volume.status.placement;
         let notes = &mut volume.notes;
         let has_repository = placement.settings.backup_repository.is_some();
-        if volume.claim.is_none() || !has_repository {
+        if volume.claim.is_none() || !has_repository || is_unconfirmed {
             placement.backup = None;
         }
         placement.backup_deadline = None;
@@ -90,7 +97,7 @@ impl Pass<'_> {
             .backup
             .as_ref()
             .is_some_and(|order| notes.backed_up.as_ref().is_none_or(|done| done.id != order.id));
-        if !is_open && self.timers.has_passed(due, Duration::ZERO) {
+        if !is_open && !is_unconfirmed && self.timers.has_passed(due, Duration::ZERO) {
             placement.backup = Some(BackupOrder {
                 id: new_id(),
                 time: self.now,
@@ -113,7 +120,10 @@ impl Pass<'_> {
             .unwrap_or(Timestamp::MAX);
         placement.backup_deadline = Some(deadline);
         if self.timers.has_passed(deadline, Duration::ZERO) {
-            let message = format!("The backup that was due at {due} has not succeeded");
+            let mut message = format!("The backup that was due at {due} has not succeeded");
+            if is_unconfirmed {
+                message += &format!(": {}", Obstacle::Unconfirmed);
+            }
             self.warn(index, "BackupLate", message);
         }
     }

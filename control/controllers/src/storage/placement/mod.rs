@@ -37,12 +37,13 @@ use std::{
 
 use futures::future::join_all;
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
     policy::v1::PodDisruptionBudget,
 };
 use parking_lot::Mutex;
 use skiff_protocol::volume::{
-    REQUEST, RETENTION_PAUSED, Relative, SCAN, SETTING_KEYS, STATUS, SURVEY, Stray, encode,
+    REQUEST, RETENTION_PAUSED, Relative, SCAN, SETTING_KEYS, STATUS, SURVEY, Stray, UNCONFIRMED_RESTORE,
+    encode,
 };
 use skiff_resources::local_volume::{DRAIN_FINALIZER, NODE_LABEL};
 
@@ -200,6 +201,15 @@ impl Controller {
             // Reading the inventories of the other nodes too would take quadratic time when many nodes join
             // or fail.
             _ => keys_with_inventories(caches, old.into_iter().chain(new)),
+        });
+        listen::related::<Namespace>(caches, &queue, |caches, old, new| {
+            let is_unconfirmed = |namespace: &Namespace| {
+                namespace.name() == "kube-system" && namespace.annotations().contains_key(UNCONFIRMED_RESTORE)
+            };
+            if old.is_some_and(is_unconfirmed) && !new.is_some_and(is_unconfirmed) {
+                return all_keys(caches);
+            }
+            Vec::new()
         });
         listen::related::<PodDisruptionBudget>(caches, &queue, |caches, old, new| {
             let claims = caches

@@ -1,6 +1,6 @@
 //! The reasons for which a request is refused, or a move is cancelled.
 
-use skiff_protocol::volume::BACKUP_REPOSITORY;
+use skiff_protocol::volume::{AWAITS_CONFIRMATION, BACKUP_REPOSITORY};
 use skiff_volume_plan::controller::Refusal;
 
 use crate::scheduler::trial::FitError;
@@ -34,6 +34,10 @@ pub enum Obstacle {
     NoCandidate,
     #[error("pod {0} would not come back on another node, because {1}; stop it first")]
     Irreplaceable(String, &'static str),
+    #[error("pod {0} uses the volume, and nothing would create it again, because {1}; stop it first")]
+    NotRecreated(String, &'static str),
+    #[error("{AWAITS_CONFIRMATION}")]
+    Unconfirmed,
     #[error(
         "the PodDisruptionBudget {0} never lets all pods of the volume stop; relax it, or stop them first"
     )]

@@ -105,6 +105,7 @@ impl<'a> Pass<'a> {
             Self::note_spare_node,
             Self::find_relatives,
             Self::warn_of_copies,
+            Self::warn_of_spared_pods,
         ];
         for step in steps {
             (0..self.volumes.len()).for_each(|index| step(self, index));

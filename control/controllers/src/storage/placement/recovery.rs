@@ -22,6 +22,7 @@ impl Pass<'_> {
         self.working_node(node)?;
         let mut status = self.volumes[index].status.clone();
         controller::start_takeover(&mut status, new_id(), (node, copy), Some(request), abandons)?;
+        self.check_users_return(index)?;
         let message = format!(
             "Making a copy on node {node} the volume{}",
             self.missing_peers(index, node)
@@ -160,6 +161,9 @@ impl Pass<'_> {
             retired.cause = Cause::Fenced;
         }
         controller::start_recovery(&mut status, &to, Fill { id, origin, replaces }, abandons)?;
+        if replaces {
+            self.check_users_return(index)?;
+        }
         let volume = &mut self.volumes[index];
         volume.status = Status {
             is_unused: false,

@@ -121,6 +121,9 @@ impl Pass<'_> {
 
     fn request_backup(&mut self, index: usize, id: Id) -> Result<String, Obstacle> {
         self.check_repository(index)?;
+        if self.is_unconfirmed() {
+            return Err(Obstacle::Unconfirmed);
+        }
         self.volumes[index].status.placement.backup = Some(BackupOrder { id, time: self.now });
         Ok("The backup was ordered".into())
     }

@@ -155,6 +155,7 @@ impl Pass<'_> {
             .newest_standby()
             .ok_or(Refusal::NoStandby)?;
         let to = self.working_node(&standby.node)?;
+        self.check_users_return(index)?;
         let message = format!(
             "Failing over to the standby copy on node {}, which is {} old{}",
             to.name(),

@@ -7,7 +7,7 @@ use k8s_openapi::api::{
     core::v1::{Pod, PodTemplateSpec},
     policy::v1::PodDisruptionBudget,
 };
-use skiff_protocol::volume::Phase;
+use skiff_protocol::volume::{Phase, Status};
 
 use super::{obstacle::Obstacle, pass::Pass};
 use crate::machinery::{Object, pods, selector};
@@ -29,11 +29,68 @@ pub enum Removal {
 }
 
 impl Pass<'_> {
+    /// Tells why no controller would create another pod in the place of this one.
+    fn why_not_recreated(&self, pod: &Pod) -> Option<&'static str> {
+        let Some(owner) = pod.controller() else {
+            return Some("it has no controller");
+        };
+        if owner.kind != "Job" {
+            return None;
+        }
+        let job = self.caches.jobs.get(self.namespace, &owner.name)?;
+        let failed = job.status.as_ref().and_then(|status| status.failed).unwrap_or(0);
+        (job.spec.as_ref()?.backoff_limit? <= failed).then_some("its Job has no retry left")
+    }
+
+    /// Checks that the pods which a rollback, recovery or failover has to delete would be created again. The
+    /// pods of an owner that is down, and those of a disputed volume, end whatever the user chooses.
+    pub fn check_users_return(&self, index: usize) -> Result<(), Obstacle> {
+        let status = &self.volumes[index].status;
+        if !self.is_ready(&status.owner) || has_reported_dispute(status) {
+            return Ok(());
+        }
+        for pod in self.running_pods(&[index]).iter().filter(|pod| has_volumes(pod)) {
+            if let Some(why) = self.why_not_recreated(pod) {
+                return Err(Obstacle::NotRecreated(pod.name().into(), why));
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells why a rollback leaves a pod alone that holds the volume, and waits for the user to stop it. The
+    /// pod may have lost its controller since the rollback was accepted.
+    fn why_spared(&self, index: usize, pod: &Pod) -> Option<&'static str> {
+        let status = &self.volumes[index].status;
+        if !status.placement.is_replacing() || has_reported_dispute(status) {
+            return None;
+        }
+        self.why_not_recreated(pod)
+    }
+
+    /// Names the pods that a rollback waits for.
+    pub fn warn_of_spared_pods(&mut self, index: usize) {
+        for pod in self.running_pods(&[index]) {
+            if is_asked_to_stop(&self.volumes[index].status, &pod)
+                && let Some(why) = self.why_spared(index, &pod)
+            {
+                let obstacle = Obstacle::NotRecreated(pod.name().into(), why);
+                self.warn(
+                    index,
+                    "VolumeRecoveryWaiting",
+                    format!("The recovery waits: {obstacle}"),
+                );
+            }
+        }
+    }
+
     /// Checks that a controller would replace the pod with one that the scheduler places.
     pub fn check_replaceable(&self, pod: &Pod) -> Result<(), Obstacle> {
         let refuse = |why| Err(Obstacle::Irreplaceable(pod.name().into(), why));
+        if let Some(why) = self.why_not_recreated(pod) {
+            return refuse(why);
+        }
         let Some(owner) = pod.controller() else {
-            return refuse("it has no controller");
+            return Ok(());
         };
         let caches = self.caches;
         let namespace = self.namespace;
@@ -53,19 +110,10 @@ impl Pass<'_> {
                 .replication_controllers
                 .get(namespace, name)
                 .and_then(|set| pins(set.spec.as_ref()?.template.as_ref()?)),
-            "Job" => {
-                let job = caches.jobs.get(namespace, name).unwrap_or_default();
-                let failed = job.status.as_ref().and_then(|status| status.failed).unwrap_or(0);
-                if job
-                    .spec
-                    .as_ref()
-                    .and_then(|spec| spec.backoff_limit)
-                    .is_some_and(|limit| limit <= failed)
-                {
-                    return refuse("its Job has no retry left");
-                }
-                job.spec.as_ref().and_then(|spec| pins(&spec.template))
-            }
+            "Job" => caches
+                .jobs
+                .get(namespace, name)
+                .and_then(|job| pins(&job.spec.as_ref()?.template)),
             _ => None,
         };
         if is_pinned == Some(true) {
@@ -128,13 +176,8 @@ impl Pass<'_> {
                 return None;
             }
             if node == volume.status.owner {
-                let status = &volume.status;
-                let is_named = status
-                    .reports
-                    .get(node)
-                    .is_some_and(|report| report.pods_to_stop.iter().any(|uid| uid == pod.uid()));
-                if is_named && !is_deleting && !status.is_stale(node) {
-                    return Some(Removal::Outdated);
+                if is_asked_to_stop(&volume.status, pod) && !is_deleting {
+                    return self.why_spared(index, pod).is_none().then_some(Removal::Outdated);
                 }
                 return (self.is_stopping(index) && !is_deleting && self.check_replaceable(pod).is_ok())
                     .then_some(Removal::Evict);
@@ -165,6 +208,28 @@ impl Pass<'_> {
             .filter_map(|pod| Some((pod.clone(), removal(pod)?)))
             .collect()
     }
+}
+
+/// Whether the owner's current report names the pod among those that must let go of the volume.
+fn is_asked_to_stop(status: &Status, pod: &Pod) -> bool {
+    let report = status.owner_report().filter(|_| !status.is_stale(&status.owner));
+    report.is_some_and(|report| report.pods_to_stop.iter().any(|uid| uid == pod.uid()))
+}
+
+/// Unlike [`Status::is_disputed`], this also holds while a recovery settles the dispute.
+fn has_reported_dispute(status: &Status) -> bool {
+    status.owner_report().is_some_and(|report| report.is_disputed)
+}
+
+/// Whether a pod has got beyond the wait for its volumes. One that still waits starts on the new data.
+fn has_volumes(pod: &Pod) -> bool {
+    if pods::is_ready(pod) {
+        return true;
+    }
+    pods::container_statuses(pod).any(|container| {
+        let waiting = container.state.as_ref().and_then(|state| state.waiting.as_ref());
+        waiting.is_none_or(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"))
+    })
 }
 
 /// Counts the disruptions that evicting these pods takes from a budget.

@@ -111,6 +111,7 @@ fn the_backups_of_release_0_3_0_restore_on_a_new_machine(user: User) -> Result<(
         home.display()
     ))
     .succeeds()?;
+    host.skiff("volume adopt-backups default --yes").succeeds()?;
     let recorded = read_json(&home.join("backups.json"))?;
     let listed: Value = serde_json::from_str(&host.skiff("volume backups data -o json").succeeds()?)?;
     for (index, claim) in ["first", "second"].into_iter().enumerate() {

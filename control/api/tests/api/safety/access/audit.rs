@@ -12,6 +12,7 @@ async fn audited() -> anyhow::Result<(Cluster, TempDir)> {
     let config = audit::Config {
         policy: files.path().join("policy"),
         path: files.path().join("log"),
+        unconfirmed_path: None,
         rotation: audit::Rotation {
             max_size: 1,
             max_backups: 0,

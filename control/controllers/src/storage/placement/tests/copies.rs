@@ -275,3 +275,57 @@ async fn a_restored_retention_is_paused_until_a_user_confirms_or_changes_it() {
             .contains_key(RETENTION_PAUSED)
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_cluster_orders_no_backup_until_it_is_confirmed() {
+    let world = with_lineage(json!({BACKUP_REPOSITORY: "r", BACKUP_SCHEDULE: "* * * * *"})).await;
+    let api = &world.cluster.api;
+    api.put::<Namespace>(
+        json!({"metadata": {"name": "kube-system", "annotations": {UNCONFIRMED_RESTORE: "true"}}}),
+    );
+    world.run(1).await;
+    world.ask(Action::Backup).await;
+    world.assert_answer(false, "confirm-restore");
+    world.run(130).await;
+    assert!(world.status("a").placement.backup.is_none() && world.has_event("BackupLate"));
+    api.change::<Namespace>("", "kube-system", |namespace| {
+        namespace["metadata"]["annotations"] = json!({});
+    });
+    world.run(1).await;
+    assert!(world.status("a").placement.backup.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_or_failover_deletes_no_pod_that_nothing_would_create_again() {
+    let mut world = with_lineage(json!({BACKUP_REPOSITORY: "r", STANDBY: "1m"})).await;
+    let rollback = || Action::Choose {
+        choice: Choice::Backup {
+            id: Id(1),
+            node: None,
+            repository: None,
+        },
+        abandons: Vec::new(),
+    };
+    world.add_pod("bare", pod_spec(&["a"]));
+    world.run(2).await;
+    for action in [rollback(), Action::Failover] {
+        world.ask(action).await;
+        world.assert_answer(false, "pod bare uses the volume");
+    }
+
+    // A pod that loses its controller during the rollback makes it wait.
+    world.delete::<Pod>("bare");
+    world.tamper = |_, report| report.installed = None;
+    world.run(2).await;
+    world.ask(rollback()).await;
+    world.assert_answer(true, "Recovering");
+    let uid = world.get::<Pod>("db-0").uid().to_owned();
+    world.set::<StatefulSet>("db", "spec.selector.matchLabels.app", json!("other"));
+    world.set::<Pod>("db-0", "metadata.ownerReferences", json!([]));
+    world.run(1).await;
+    let mut report = world.status("a").reports["n1"].clone();
+    report.pods_to_stop = vec![uid.clone()];
+    world.annotate_volume("a", &format!("{REPORT_PREFIX}n1"), &encode(&report));
+    world.run(2).await;
+    assert!(world.has_event("VolumeRecoveryWaiting") && world.get::<Pod>("db-0").uid() == uid);
+}
