@@ -1,5 +1,5 @@
-//! Finds the policies that keep the built-in Ingress or Gateway from a route's backends, or from the server of
-//! its `auth-url`.
+//! Finds the policies that keep the built-in Ingress or Gateway from a route's backends, or from the server
+//! of its `auth-url`.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},

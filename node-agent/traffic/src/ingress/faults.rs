@@ -1,4 +1,4 @@
-//! Records the reason for a 502, or for the failure of an `auth-url`, as an event of the Ingress or the route.
+//! Records the reason for a 502, or for the failure of an `auth-url`, as an event of the route.
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use skiff_ingress::{Fault, FaultSink, Route};

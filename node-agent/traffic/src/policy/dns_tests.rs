@@ -1,4 +1,4 @@
-//! Tests of the policies that users write for CoreDNS, against the nodes' rules and the evaluator of `skiff why`.
+//! Tests of the policies that users write for CoreDNS, against the nodes' rules and `skiff why`.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -47,8 +47,8 @@ fn rules(policies: &[Arc<Value>]) -> Rules {
     inputs.rules().all()
 }
 
-/// Returns whether the policies of a namespace let UDP and TCP queries through. Checks that `skiff why` agrees
-/// about UDP.
+/// Returns whether the policies of a namespace let UDP and TCP queries through. Checks that `skiff why`
+/// agrees about UDP.
 fn passes(name: &str, specs: &[Value]) -> [bool; 2] {
     let policies = policies(name, specs);
     let rules = rules(&policies);

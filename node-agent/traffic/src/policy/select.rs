@@ -371,7 +371,8 @@ impl<'w> Evaluation<'w> {
         Ok(peers)
     }
 
-    /// Resolves the peers of a rule. An `ipBlock` has the addresses `as_pods` exactly if it has the pod range.
+    /// Resolves the peers of a rule. An `ipBlock` has the addresses `as_pods` exactly if it has the pod
+    /// range.
     fn peers(
         &mut self,
         peers: Option<&[NetworkPolicyPeer]>,

@@ -48,7 +48,7 @@ use crate::{context::Context, events::Problem, ports::notice::KnownNode, service
 /// The interval at which the addresses of this machine's interfaces are read.
 const ADDRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// One port of an ExternalName Service or of an authentication server, as the Ingresses of one namespace use it.
+/// One port of an ExternalName Service or of an authentication server, as one namespace uses it.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ExternalName {
     /// The namespace of the Ingresses.
