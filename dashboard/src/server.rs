@@ -330,7 +330,7 @@ struct DrainRequest {
 /// Responds with the drain's plan or, if the request has consents, with its progress: one JSON string of HTML
 /// per line.
 async fn drain(api: &Api, body: Incoming) -> Result<Response, Refusal> {
-    let line = |html: maud::Markup| Bytes::from(format!("{}\n", serde_json::json!(html.0)));
+    let line = |html: maud::Html| Bytes::from(format!("{}\n", serde_json::json!(html.into_string())));
     let (node, uid, DrainRequest { consents }) = read_targeted_request(body).await?;
     let mut drain = Drain::plan(api.clone(), node, uid).await?;
     let Some(consents) = consents else {

@@ -136,7 +136,7 @@ async fn create(
 /// expires.
 fn expiry(now: Timestamp, ttl: SignedDuration) -> Result<Option<Timestamp>> {
     let expires = Timestamp::from_second(now.as_second())?.checked_add(ttl);
-    Ok(Some(expires.context("--ttl is too long")?).filter(|_| !ttl.is_zero()))
+    Ok((!ttl.is_zero()).then_some(expires.context("--ttl is too long")?))
 }
 
 async fn records(secrets: &Api<Secret>) -> Result<Vec<Record>> {

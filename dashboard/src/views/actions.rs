@@ -1,6 +1,6 @@
 //! The buttons on an object's page, each with the question and the consequence that its dialog shows.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use skiff_protocol::sleep::SAVED_REPLICAS;
 
@@ -11,7 +11,7 @@ use crate::{
     route::Target,
 };
 
-pub fn create_button(cx: &Context) -> Markup {
+pub fn create_button(cx: &Context) -> Html {
     let namespace = if cx.namespace.is_empty() {
         cx.cache.cluster.api.default_namespace()
     } else {
@@ -26,7 +26,7 @@ pub fn buttons(
     discovery: &Value,
     object: &Value,
     workload: Option<Workload>,
-) -> Markup {
+) -> Html {
     let resource = &target.resource;
     let served = |name: &str| {
         discovery

@@ -1,6 +1,6 @@
 //! HorizontalPodAutoscalers: their own page, and the summary beside their targets.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{
@@ -95,7 +95,7 @@ pub fn of_pod<'a>(autoscalers: &'a Collection, pod: &Value) -> Option<&'a Value>
 }
 
 /// One line with its name, replicas and metrics.
-pub fn summary(cx: &Context, autoscaler: &Value) -> Markup {
+pub fn summary(cx: &Context, autoscaler: &Value) -> Html {
     html! {
         (cx.link_to(&AUTOSCALERS, autoscaler)) ": " (replicas(autoscaler)) " "
         @for metric in metrics(autoscaler) { span.chip { (metric.progress()) @if metric.field == "averageValue" { " per replica" } } }
@@ -103,7 +103,7 @@ pub fn summary(cx: &Context, autoscaler: &Value) -> Markup {
 }
 
 /// Returns the facts and sections of its page.
-pub fn detail(cx: &Context, autoscaler: &Value) -> (Markup, Markup) {
+pub fn detail(cx: &Context, autoscaler: &Value) -> (Html, Html) {
     let namespace = autoscaler.namespace();
     let scaled = autoscaler.time("status.lastScaleTime");
     let facts = html! {

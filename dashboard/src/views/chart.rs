@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::widgets;
@@ -21,7 +21,7 @@ const HEIGHT: f64 = 100.0;
 const GAP_SECONDS: i64 = 6 * SAMPLE_SECONDS;
 
 /// Draws the summed CPU and memory of the series that `wanted` accepts by key and labels.
-pub fn usage(usage: &Snapshot<Usage>, wanted: impl Fn(&str, &Value) -> bool) -> Markup {
+pub fn usage(usage: &Snapshot<Usage>, wanted: impl Fn(&str, &Value) -> bool) -> Html {
     let samples = usage.data.total(wanted);
     if samples.is_empty() {
         let state = match usage.failure {
@@ -39,7 +39,7 @@ pub fn usage(usage: &Snapshot<Usage>, wanted: impl Fn(&str, &Value) -> bool) -> 
     } }
 }
 
-fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64, format: fn(f64) -> String) -> Markup {
+fn chart(title: &str, samples: &[Sample], value: fn(&Sample) -> f64, format: fn(f64) -> String) -> Html {
     let first = &samples[0];
     let last = &samples[samples.len() - 1];
     let seconds = (last.time - first.time).max(SAMPLE_SECONDS);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use skiff_volume_plan::{
     inventory::{Inventory, Sight},
@@ -80,7 +80,7 @@ impl<'a> Claim<'a> {
         volumes.find(|volume| (volume.text("pvcRef.namespace"), volume.text("pvcRef.name")) == own)?["usedBytes"].as_f64()
     }
 
-    fn usage(&self, cx: &Context) -> Markup {
+    fn usage(&self, cx: &Context) -> Html {
         let capacity = self.object.quantity("status.capacity.storage");
         match self.used(cx) {
             Some(used) => widgets::gauge(used, capacity, format::bytes),
@@ -88,7 +88,7 @@ impl<'a> Claim<'a> {
         }
     }
 
-    fn copies(&self, cx: &Context) -> Markup {
+    fn copies(&self, cx: &Context) -> Html {
         html! {
             (cx.link(&NODES, "", self.node()))
             @for standby in &self.summary.standbys { div {
@@ -109,12 +109,12 @@ impl<'a> Claim<'a> {
         self.summary.last_backup.as_ref().map(|backup| backup.time)
     }
 
-    fn last_backup(&self) -> Markup {
+    fn last_backup(&self) -> Html {
         html! { @if let Some(time) = self.backup_time() { span title=(time.to_string()) { (age(time, self.now)) " ago" } } @else { "–" } }
     }
 
     /// Returns the facts for the claim's page.
-    pub fn facts(&self, cx: &Context) -> Markup {
+    pub fn facts(&self, cx: &Context) -> Html {
         let Self { object, summary, .. } = self;
         html! {
             (fact("Usage", self.usage(cx)))
@@ -133,7 +133,7 @@ impl<'a> Claim<'a> {
     }
 }
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     let objects = cx.list(&CLAIMS);
     let claims: Vec<_> = objects.data.iter().map(Claim::new).collect();
     let matches = |claim: &&Claim| {

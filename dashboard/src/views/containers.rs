@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 
 use super::{Context, widgets, workload::Workload};
@@ -19,7 +19,7 @@ const MAX_LOGS: usize = 20;
 const ALL_CONTAINERS: &str = "*";
 
 /// Returns the pod itself or the pods of the workload: running ones first, then the newest.
-pub fn pods(cx: &Context, object: &Value, workload: Option<Workload>) -> Result<Vec<Arc<Value>>, Markup> {
+pub fn pods(cx: &Context, object: &Value, workload: Option<Workload>) -> Result<Vec<Arc<Value>>, Html> {
     let Some(workload) = workload else {
         return Ok(vec![Arc::new(object.clone())]);
     };
@@ -50,7 +50,7 @@ fn statuses(pod: &Value) -> Vec<&Value> {
     statuses
 }
 
-pub fn terminal_button(pods: &[Arc<Value>]) -> Markup {
+pub fn terminal_button(pods: &[Arc<Value>]) -> Html {
     let shells = pods.iter().take(MAX_PODS).flat_map(|pod| {
         let running = statuses(pod).into_iter().filter(|status| status.at("state.running").is_object());
         running.map(|status| json!({"namespace": pod.namespace(), "pod": pod.name(), "uid": pod.uid(), "container": status["name"]}))
@@ -99,7 +99,7 @@ pub fn chosen_logs(cx: &Context, pods: &[Arc<Value>]) -> (Vec<(Source, Run)>, us
 }
 
 /// Renders the Logs tab. The browser fills its `pre` element.
-pub fn logs(cx: &Context, pods: &[Arc<Value>], is_workload: bool) -> Markup {
+pub fn logs(cx: &Context, pods: &[Arc<Value>], is_workload: bool) -> Html {
     let choice = ["pod", "container", "previous"].map(|name| (name, cx.route.get(name)));
     let source = url(&cx.route.path, choice);
     let [pod, container, previous] = choice.map(|(_, value)| value);

@@ -2,7 +2,7 @@
 
 use std::{collections::HashSet, sync::Arc};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use skiff_diagnosis::Subject;
 use skiff_protocol::volume::{REQUEST, STATUS};
@@ -29,7 +29,7 @@ use crate::{
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Reads the object through a watch or, for a user who may get but not list it, by polling.
-fn read(cx: &Context, target: &Target) -> Result<Arc<Value>, Markup> {
+fn read(cx: &Context, target: &Target) -> Result<Arc<Value>, Html> {
     let list = cx.list_in(&target.resource, &target.namespace, &name_selector(&target.name));
     if !list.loaded && list.failure.is_some() {
         let document = cx.document(&target.api_path(), FAST_POLL);
@@ -45,12 +45,12 @@ fn read(cx: &Context, target: &Target) -> Result<Arc<Value>, Markup> {
     found.ok_or_else(|| widgets::unavailable(&list).unwrap_or_else(missing))
 }
 
-pub fn page(cx: &Context, target: &Target) -> Markup {
+pub fn page(cx: &Context, target: &Target) -> Html {
     let resource = &target.resource;
     let discovery = cx.document(&resource.discovery(), SLOW_POLL);
     let entry = kinds::served(&discovery.data).find(|entry| entry["name"] == *resource.plural);
     let kind = entry.map_or(&*resource.plural, |entry| entry.text("kind"));
-    let heading = |state: Option<(Tone, String)>, actions: Markup| {
+    let heading = |state: Option<(Tone, String)>, actions: Html| {
         html! { div.heading {
             div {
                 h1 { span { (target.name) } @if let Some(state) = state { (badge(state)) } }
@@ -120,7 +120,7 @@ pub fn page(cx: &Context, target: &Target) -> Markup {
     }
 }
 
-fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workload>) -> Markup {
+fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workload>) -> Html {
     let resource = &target.resource;
     let (facts, sections) = match workload {
         Some(workload) => (workload.facts(cx), workload.sections(cx)),
@@ -158,13 +158,13 @@ fn summary(cx: &Context, target: &Target, object: &Value, workload: Option<Workl
 }
 
 /// Shows the simple fields of an unknown kind.
-fn scalars(object: &Value) -> Markup {
+fn scalars(object: &Value) -> Html {
     html! { @for part in ["spec", "status"] { @for (name, value) in object.entries(part) {
         @if !value.is_object() && !value.is_array() { (fact(&format!("{part}.{name}"), plain(value))) }
     } } }
 }
 
-fn node(cx: &Context, node: &Value) -> (Markup, Markup) {
+fn node(cx: &Context, node: &Value) -> (Html, Html) {
     let pods = cx.list(&PODS);
     let key = node.key();
     let cores = node.quantity("status.allocatable.cpu");
@@ -184,7 +184,7 @@ fn node(cx: &Context, node: &Value) -> (Markup, Markup) {
     (facts, sections)
 }
 
-fn service(cx: &Context, service: &Value) -> (Markup, Markup) {
+fn service(cx: &Context, service: &Value) -> (Html, Html) {
     let facts = html! {
         (fact("Type", service.text("spec.type")))
         (fact("Cluster IP", service.text("spec.clusterIP")))
@@ -203,7 +203,7 @@ fn service(cx: &Context, service: &Value) -> (Markup, Markup) {
     (facts, sections)
 }
 
-fn ingress(cx: &Context, ingress: &Value) -> (Markup, Markup) {
+fn ingress(cx: &Context, ingress: &Value) -> (Html, Html) {
     let facts = html! {
         (fact("Class", ingress.text("spec.ingressClassName")))
         (addresses(ingress))
@@ -221,7 +221,7 @@ fn ingress(cx: &Context, ingress: &Value) -> (Markup, Markup) {
     (facts, card("Routes", routes))
 }
 
-fn addresses(object: &Value) -> Markup {
+fn addresses(object: &Value) -> Html {
     let points = object.items("status.loadBalancer.ingress");
     fact(
         "Addresses",
@@ -230,7 +230,7 @@ fn addresses(object: &Value) -> Markup {
 }
 
 /// Renders the data of a Secret or ConfigMap. `cell` returns the `dd` for a key and its value.
-fn data(object: &Value, cell: impl Fn(&str, &Value) -> Markup) -> Markup {
+fn data(object: &Value, cell: impl Fn(&str, &Value) -> Html) -> Html {
     if object.entries("data").next().is_none() {
         return card("Data", widgets::empty("No data", ""));
     }
@@ -238,7 +238,7 @@ fn data(object: &Value, cell: impl Fn(&str, &Value) -> Markup) -> Markup {
     card("Data", entries)
 }
 
-fn conditions(object: &Value) -> Markup {
+fn conditions(object: &Value) -> Html {
     let conditions = object.items("status.conditions");
     let rows = html! { @for condition in conditions { tr {
         @for field in ["type", "status", "reason"] { td { (condition.text(field)) } }
@@ -248,7 +248,7 @@ fn conditions(object: &Value) -> Markup {
     html! { @if !conditions.is_empty() { (card("Conditions", widgets::plain_table(&["Type", "Status", "Reason", "Message", "Changed"], rows))) } }
 }
 
-fn logs(cx: &Context, object: &Value, workload: Option<Workload>) -> Markup {
+fn logs(cx: &Context, object: &Value, workload: Option<Workload>) -> Html {
     match containers::pods(cx, object, workload) {
         Ok(pods) => containers::logs(cx, &pods, workload.is_some()),
         Err(state) => state,
@@ -268,7 +268,7 @@ pub fn chosen_logs(cache: &Cache, route: &Route) -> Vec<(Source, Run)> {
 }
 
 /// Lists an object's events. Those of a workload include its pods, their controllers and its autoscaler.
-fn event_table(cx: &Context, object: &Value, workload: Option<Workload>) -> Markup {
+fn event_table(cx: &Context, object: &Value, workload: Option<Workload>) -> Html {
     let namespace = object.namespace();
     let mut uids = HashSet::from([object.uid().to_owned()]);
     if let Some(workload) = workload {
@@ -290,7 +290,7 @@ fn event_table(cx: &Context, object: &Value, workload: Option<Workload>) -> Mark
     })
 }
 
-fn yaml(api_version: &str, kind: &str, object: &Value) -> Markup {
+fn yaml(api_version: &str, kind: &str, object: &Value) -> Html {
     // The items of a list lack these two fields.
     let mut complete = object.as_object().cloned().unwrap_or_default();
     complete.entry("apiVersion").or_insert(api_version.into());

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
@@ -18,7 +18,7 @@ use crate::{
 /// After this time, the diff is still correct but may not be the shortest.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(super) fn all() -> Markup {
+pub(super) fn all() -> Html {
     html! {
         dialog #terminal .tool aria-label="Terminal" closedby="none" {
             div.tool-bar {
@@ -85,7 +85,7 @@ fn is_unchanged(change: &Change) -> bool {
     !change.before.is_empty() && change.before == change.after
 }
 
-fn change(change: &Change) -> Markup {
+fn change(change: &Change) -> Html {
     let state = match change {
         Change { is_saved: true, .. } => (Tone::Good, "Saved"),
         Change { failure: Some(_), .. } => (Tone::Bad, "Refused"),
@@ -117,7 +117,7 @@ fn change(change: &Change) -> Markup {
     } }
 }
 
-pub fn drain_plan(drain: &Drain) -> Markup {
+pub fn drain_plan(drain: &Drain) -> Html {
     let losses = [
         (Loss::EmptyDir, "Delete the emptyDir data of ", ""),
         (Loss::EphemeralVolume, "Delete the ephemeral volumes of ", ""),
@@ -136,7 +136,7 @@ pub fn drain_plan(drain: &Drain) -> Markup {
     }
 }
 
-pub fn drain_progress(drain: &Drain) -> Markup {
+pub fn drain_progress(drain: &Drain) -> Html {
     let count = |test: fn(&&Pod) -> bool| drain.pods.iter().filter(test).count();
     let gone = count(|pod| matches!(pod.state, State::Gone));
     let total = count(|pod| !matches!(pod.state, State::Stays(_)));
@@ -152,7 +152,7 @@ pub fn drain_progress(drain: &Drain) -> Markup {
     }
 }
 
-fn drain_pods(drain: &Drain) -> Markup {
+fn drain_pods(drain: &Drain) -> Html {
     html! { ul { @for pod in &drain.pods { li {
         @let (tone, state, detail) = match &pod.state {
             State::Stays(reason) => (Tone::Idle, "Stays", *reason),

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{
@@ -18,14 +18,14 @@ use crate::{
     route::Page,
 };
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     html! {
         (widgets::heading("Events", "Newest first"))
         section.card { (table(cx, &cx.list(&EVENTS), |_| true)) }
     }
 }
 
-pub fn table(cx: &Context, events: &Snapshot<Collection>, wanted: impl Fn(&Value) -> bool) -> Markup {
+pub fn table(cx: &Context, events: &Snapshot<Collection>, wanted: impl Fn(&Value) -> bool) -> Html {
     if let Some(state) = widgets::unavailable(events) {
         return state;
     }

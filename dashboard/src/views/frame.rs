@@ -1,6 +1,6 @@
 //! The static shell, and the menu and toolbar around every page.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::{Context, FAST_POLL, widgets};
 use crate::{
@@ -46,7 +46,7 @@ fn menu() -> [(&'static str, Vec<Entry>); 4] {
 
 /// Returns the document that every page URL loads. It holds no cluster data, because it is served without the
 /// token.
-pub fn shell() -> Markup {
+pub fn shell() -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -74,7 +74,7 @@ pub fn shell() -> Markup {
     }
 }
 
-fn confirmation() -> Markup {
+fn confirmation() -> Html {
     html! { dialog #confirm aria-labelledby="question" { form {
         h2 #question {}
         p #consequence .muted {}
@@ -84,7 +84,7 @@ fn confirmation() -> Markup {
     } } }
 }
 
-fn shortcuts() -> Markup {
+fn shortcuts() -> Html {
     let general = [
         ("/", "Search"),
         ("n", "Namespace"),
@@ -102,7 +102,7 @@ fn shortcuts() -> Markup {
     } } }
 }
 
-pub(super) fn frame(cx: &Context, cluster: &str, content: Markup) -> Markup {
+pub(super) fn frame(cx: &Context, cluster: &str, content: Html) -> Html {
     let version = cx.document("/version", FAST_POLL);
     let menu = menu();
     let section = match &cx.route.page {
@@ -153,7 +153,7 @@ pub(super) fn frame(cx: &Context, cluster: &str, content: Markup) -> Markup {
 }
 
 /// A list of the namespaces, or a text field for a user who may not list them.
-fn namespace_filter(cx: &Context) -> Markup {
+fn namespace_filter(cx: &Context) -> Html {
     let namespaces = cx.list_in(&NAMESPACES, "", "");
     html! {
         @if namespaces.is_forbidden() {

@@ -1,6 +1,6 @@
 //! Any kind, custom ones too: the index from discovery, and the table that the API server prints.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{Context, SLOW_POLL, open, service, table, table::Table, widgets};
@@ -18,7 +18,7 @@ pub fn served(discovery: &Value) -> impl Iterator<Item = &Value> {
         .filter(|entry| !entry.text("name").contains('/'))
 }
 
-pub fn index(cx: &Context) -> Markup {
+pub fn index(cx: &Context) -> Html {
     let groups = cx.document("/apis", SLOW_POLL);
     let mut versions: Vec<_> = groups
         .data
@@ -50,7 +50,7 @@ pub fn index(cx: &Context) -> Markup {
     }
 }
 
-pub fn list(cx: &Context, resource: &Resource) -> Markup {
+pub fn list(cx: &Context, resource: &Resource) -> Html {
     let discovery = cx.document(&resource.discovery(), SLOW_POLL);
     let Some(entry) = served(&discovery.data).find(|entry| entry["name"] == *resource.plural) else {
         let state = widgets::unavailable(&discovery);

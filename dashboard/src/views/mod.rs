@@ -1,5 +1,5 @@
-//! The pages. Each is a function from the cache to HTML; maud escapes every value, and nothing here is
-//! `PreEscaped`.
+//! The pages. Each is a function from the cache to HTML; maud escapes every value, and nothing here uses
+//! `from_already_escaped`.
 
 mod actions;
 mod autoscaler;
@@ -27,7 +27,7 @@ mod workload;
 
 use std::{cell::Cell, time::Duration};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use skiff_diagnosis::Report;
 
@@ -155,16 +155,16 @@ impl<'a> Context<'a> {
             .to(&object_path(resource, object.namespace(), object.name()))
     }
 
-    fn link(&self, resource: &Resource, namespace: &str, name: &str) -> Markup {
+    fn link(&self, resource: &Resource, namespace: &str, name: &str) -> Html {
         html! { @if !name.is_empty() { a href=(self.route.to(&object_path(resource, namespace, name))) { (name) } } }
     }
 
-    fn link_to(&self, resource: &Resource, object: &Value) -> Markup {
+    fn link_to(&self, resource: &Resource, object: &Value) -> Html {
         self.link(resource, object.namespace(), object.name())
     }
 
     /// Links to the object that an owner reference, an event or a scale target names.
-    fn link_reference(&self, namespace: &str, reference: &Value) -> Markup {
+    fn link_reference(&self, namespace: &str, reference: &Value) -> Html {
         let kind = reference.text("kind");
         let name = reference.text("name");
         let api_version = reference["apiVersion"].as_str().unwrap_or("v1");

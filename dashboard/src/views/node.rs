@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{
@@ -17,7 +17,7 @@ use crate::{
     object::{Object as _, Tone, printed},
 };
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     let nodes = cx.nodes();
     let rows = nodes
         .data
@@ -38,7 +38,7 @@ pub fn state(node: &Value) -> (Tone, String) {
     (tone, printed(&NODES, node, "Status"))
 }
 
-pub fn table(cx: &Context, rows: Vec<&Value>) -> Markup {
+pub fn table(cx: &Context, rows: Vec<&Value>) -> Html {
     let pods = cx.list(&PODS).data;
     let usage = cx.usage(&NODE_METRICS, "");
     let mut pod_counts = HashMap::<&str, usize>::new();

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use skiff_protocol::names::ingress::LISTENERS;
 use url::{Host, Url};
@@ -24,10 +24,10 @@ fn build(scheme: &str, host: &str, port: i64, path: &str) -> Option<Url> {
     let mut url = Url::parse(&format!("{scheme}://{host}:{port}")).ok()?;
     // If the path is a regular expression, only its literal prefix is used.
     url.set_path(path.split(['(', '[', '*', '$']).next()?.trim_end_matches('.'));
-    Some(url).filter(|_| port > 0)
+    (port > 0).then_some(url)
 }
 
-pub fn link(url: &Url, text: &str) -> Markup {
+pub fn link(url: &Url, text: &str) -> Html {
     html! { a.open href=(url.as_str()) title=(url.as_str()) target="_blank" rel="noopener noreferrer" { (text) } }
 }
 
@@ -36,7 +36,7 @@ pub fn has_links(resource: &Resource) -> bool {
         || (resource.group == GATEWAY_GROUP && resource.plural == "httproutes")
 }
 
-pub fn links(cx: &Context, resource: &Resource, object: &Value) -> Markup {
+pub fn links(cx: &Context, resource: &Resource, object: &Value) -> Html {
     let mut urls = match &*resource.plural {
         _ if !has_links(resource) => Vec::new(),
         "services" => of_service(cx, object),

@@ -1,6 +1,6 @@
 //! The first page: totals, problems, usage, nodes and Raft members.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use skiff_diagnosis::{Problem, Verdict};
 
@@ -16,7 +16,7 @@ use crate::{
     route::list_path,
 };
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     let nodes = cx.nodes();
     let pods = &cx.list(&PODS);
     let deployments = &cx.list(&api::DEPLOYMENTS);
@@ -65,7 +65,7 @@ fn tile(
     path: &str,
     objects: &Snapshot<Collection>,
     is_healthy: impl Fn(&Value) -> Option<bool>,
-) -> Markup {
+) -> Html {
     let states: Vec<bool> = objects.data.iter().filter_map(is_healthy).collect();
     let healthy = states.iter().filter(|state| **state).count();
     let all = states.len();
@@ -80,7 +80,7 @@ fn tile(
     } }
 }
 
-fn problem_list(cx: &Context, problems: &[Problem]) -> Markup {
+fn problem_list(cx: &Context, problems: &[Problem]) -> Html {
     let matches = |p: &&Problem| {
         cx.matches(&[
             &p.subject.kind,
@@ -98,7 +98,7 @@ fn problem_list(cx: &Context, problems: &[Problem]) -> Markup {
     }
 }
 
-fn node_table(cx: &Context, nodes: &Collection) -> Markup {
+fn node_table(cx: &Context, nodes: &Collection) -> Html {
     let count = nodes.iter().count();
     html! {
         // One page only: the `page` parameter belongs to the problems.
@@ -107,7 +107,7 @@ fn node_table(cx: &Context, nodes: &Collection) -> Markup {
     }
 }
 
-fn members(cx: &Context) -> Markup {
+fn members(cx: &Context) -> Html {
     let answer = cx.document("/skiff/v1/members", FAST_POLL);
     if matches!(answer.failure, Some(Failure::Forbidden(_) | Failure::NotFound(_))) {
         return html! {};

@@ -1,6 +1,6 @@
 //! Pods: the table, and one pod's containers and volumes.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     let pods = cx.list(&PODS);
     let subtitle = if pods.loaded {
         format::count(pods.data.iter().count(), "pod")
@@ -37,7 +37,7 @@ pub fn table(
     pods: &Snapshot<Collection>,
     namespace: &str,
     wanted: impl Fn(&Value) -> bool,
-) -> Markup {
+) -> Html {
     if let Some(state) = widgets::unavailable(pods) {
         return state;
     }
@@ -91,7 +91,7 @@ pub fn table(
         .render(rows, "pods")
 }
 
-pub fn facts(cx: &Context, pod: &Value) -> Markup {
+pub fn facts(cx: &Context, pod: &Value) -> Html {
     html! {
         (fact("Node", cx.link(&NODES, "", pod.text("spec.nodeName"))))
         (fact("IP", pod.text("status.podIP")))
@@ -100,7 +100,7 @@ pub fn facts(cx: &Context, pod: &Value) -> Markup {
     }
 }
 
-pub fn sections(cx: &Context, pod: &Value) -> Markup {
+pub fn sections(cx: &Context, pod: &Value) -> Html {
     let key = pod.key();
     let amounts = |amounts: &Value| {
         amounts
@@ -140,7 +140,7 @@ fn container_state(status: &Value) -> (Tone, &str) {
 }
 
 /// Lists the volumes of a pod or a pod template, and a StatefulSet's claim templates.
-pub fn volumes(cx: &Context, namespace: &str, pod: &Value, claim_templates: &[Value]) -> Markup {
+pub fn volumes(cx: &Context, namespace: &str, pod: &Value, claim_templates: &[Value]) -> Html {
     let volumes = pod.items("spec.volumes");
     if volumes.is_empty() && claim_templates.is_empty() {
         return html! {};

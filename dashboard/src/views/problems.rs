@@ -1,6 +1,6 @@
 //! The card "What is wrong".
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use skiff_diagnosis::{Problem, Report, Span, Text};
 
 use super::{Context, widgets::badge};
@@ -11,7 +11,7 @@ use crate::object::Object as _;
 const MAX_PROBLEMS: usize = 20;
 
 /// Returns the card for an object's page, or only the remarks if nothing is wrong.
-pub fn of_object(cx: &Context, report: &Report) -> Markup {
+pub fn of_object(cx: &Context, report: &Report) -> Html {
     html! { @if report.problems.is_empty() { div.remarks { (remarks(report)) } } @else {
         section.card #problems {
             h2 { "What is wrong" }
@@ -22,7 +22,7 @@ pub fn of_object(cx: &Context, report: &Report) -> Markup {
     } }
 }
 
-pub fn list<'a>(cx: &Context, problems: impl Iterator<Item = &'a Problem>) -> Markup {
+pub fn list<'a>(cx: &Context, problems: impl Iterator<Item = &'a Problem>) -> Html {
     html! { ul.problems { @for (index, problem) in problems.enumerate() {
         @let subject = &problem.subject;
          @let object = &problem.subject.object;
@@ -41,14 +41,14 @@ pub fn list<'a>(cx: &Context, problems: impl Iterator<Item = &'a Problem>) -> Ma
     } } }
 }
 
-pub fn remarks(report: &Report) -> Markup {
+pub fn remarks(report: &Report) -> Html {
     html! {
         @for note in &report.notes { p.note { (prose(note)) } }
         @if !report.unchecked.is_empty() { p.note { "Not checked: " (report.unchecked.join(", ")) "." } }
     }
 }
 
-fn prose(text: &Text) -> Markup {
+fn prose(text: &Text) -> Html {
     html! { @for span in text.spans() { @match span {
         Span::Plain(words) => (words),
         Span::Code(command) => code.command { (command) },

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{
@@ -63,7 +63,7 @@ fn state(record: &Value) -> (Tone, &str) {
 }
 
 /// Renders the cells of a record, from the column "Status" on.
-fn cells(cx: &Context, record: &Value) -> Markup {
+fn cells(cx: &Context, record: &Value) -> Html {
     let chart = cx.track(cx.cache.release(record, "chart", Release::chart));
     html! {
         td { (badge(state(record))) }
@@ -74,7 +74,7 @@ fn cells(cx: &Context, record: &Value) -> Markup {
     }
 }
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     let records = records(cx, cx.namespace);
     let mut releases = Vec::from_iter(histories(&records.data));
     releases.retain(|((namespace, name), history)| cx.matches(&[namespace, name, state(history[0]).1]));
@@ -94,7 +94,7 @@ pub fn page(cx: &Context) -> Markup {
     }
 }
 
-pub fn detail(cx: &Context, namespace: &str, name: &str) -> Markup {
+pub fn detail(cx: &Context, namespace: &str, name: &str) -> Html {
     let records = records(cx, namespace);
     let Some(history) = histories(&records.data).remove(&(namespace, name)) else {
         let state = widgets::unavailable(&records)
@@ -119,7 +119,7 @@ pub fn detail(cx: &Context, namespace: &str, name: &str) -> Markup {
     }
 }
 
-fn objects(cx: &Context, record: &Value) -> Markup {
+fn objects(cx: &Context, record: &Value) -> Html {
     let manifest = cx.track(cx.cache.release(record, "objects", Release::objects));
     let kinds = cx.track(cx.cache.cluster.kinds());
     let objects = manifest.data.as_array().map_or(&[][..], Vec::as_slice);

@@ -1,10 +1,10 @@
 //! Search across kinds.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Context, table, widgets};
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     html! {
         (widgets::heading("Search", "Names, labels and images of all kinds"))
         section.card {
@@ -14,7 +14,7 @@ pub fn page(cx: &Context) -> Markup {
     }
 }
 
-fn results(cx: &Context) -> Markup {
+fn results(cx: &Context) -> Html {
     let index = cx.track(cx.cache.index(cx.namespace));
     if let Some(state) = widgets::unavailable(&index) {
         return state;

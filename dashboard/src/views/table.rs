@@ -1,7 +1,7 @@
 //! Sortable, paged tables. Only the rows of the current page are rendered.
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::{Context, widgets};
@@ -22,7 +22,7 @@ pub fn newest_first(time: Option<Timestamp>) -> SortKey {
 struct Column<'a, T> {
     title: &'a str,
     key: Box<dyn Fn(T) -> SortKey + 'a>,
-    cell: Box<dyn Fn(T) -> Markup + 'a>,
+    cell: Box<dyn Fn(T) -> Html + 'a>,
 }
 
 pub struct Table<'a, T> {
@@ -45,7 +45,7 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
         mut self,
         title: &'a str,
         key: impl Fn(T) -> SortKey + 'a,
-        cell: impl Fn(T) -> Markup + 'a,
+        cell: impl Fn(T) -> Html + 'a,
     ) -> Self {
         self.columns.push(Column {
             title,
@@ -77,7 +77,7 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
         self.column(title, key, move |row| widgets::badge(state(row)))
     }
 
-    pub fn name(self, link: impl Fn(T) -> Markup + 'a) -> Self {
+    pub fn name(self, link: impl Fn(T) -> Html + 'a) -> Self {
         let object = self.object;
         self.column("Name", move |row| (0, object(row).name().to_owned()), link)
     }
@@ -100,7 +100,7 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
     }
 
     /// `noun` names the rows in the empty state.
-    pub fn render(self, mut rows: Vec<T>, noun: &str) -> Markup {
+    pub fn render(self, mut rows: Vec<T>, noun: &str) -> Html {
         let cx = self.cx;
         if rows.is_empty() {
             return nothing(cx, noun);
@@ -133,7 +133,7 @@ impl<'a, T: Copy + 'a> Table<'a, T> {
 }
 
 /// The empty state of a list, which names the filter that emptied it.
-pub fn nothing(cx: &Context, noun: &str) -> Markup {
+pub fn nothing(cx: &Context, noun: &str) -> Html {
     let detail = if cx.search.is_empty() {
         "They appear here as soon as they exist.".to_owned()
     } else {
@@ -143,7 +143,7 @@ pub fn nothing(cx: &Context, noun: &str) -> Markup {
 }
 
 /// Returns the current page of `rows` and the links to its neighbours.
-pub fn paginate<'r, T>(cx: &Context, rows: &'r [T], size: usize) -> (&'r [T], Markup) {
+pub fn paginate<'r, T>(cx: &Context, rows: &'r [T], size: usize) -> (&'r [T], Html) {
     let pages = rows.len().div_ceil(size).max(1);
     let page = cx.route.get("page").parse().unwrap_or(1).clamp(1, pages);
     let first = (page - 1) * size;

@@ -1,6 +1,6 @@
 //! Small pieces that pages share.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use serde_json::Value;
 
 use crate::{
@@ -10,11 +10,11 @@ use crate::{
     object::{Object as _, Tone, plain},
 };
 
-pub fn heading(title: &str, subtitle: &str) -> Markup {
+pub fn heading(title: &str, subtitle: &str) -> Html {
     html! { div.heading { div { h1 { (title) } p.muted { (subtitle) } } } }
 }
 
-pub fn card(title: &str, body: Markup) -> Markup {
+pub fn card(title: &str, body: Html) -> Html {
     html! { section.card { h2 { (title) } (body) } }
 }
 
@@ -28,16 +28,16 @@ pub fn tone_class(tone: Tone) -> &'static str {
     }
 }
 
-pub fn badge((tone, text): (Tone, impl AsRef<str>)) -> Markup {
+pub fn badge((tone, text): (Tone, impl AsRef<str>)) -> Html {
     html! { span class={ "badge " (tone_class(tone)) } { (text.as_ref()) } }
 }
 
-pub fn bar(tone: Tone, value: f64, max: f64) -> Markup {
+pub fn bar(tone: Tone, value: f64, max: f64) -> Html {
     html! { progress class=(tone_class(tone)) value=(value) max=(max) {} }
 }
 
 /// Shows usage against a capacity.
-pub fn gauge(used: f64, capacity: f64, format: fn(f64) -> String) -> Markup {
+pub fn gauge(used: f64, capacity: f64, format: fn(f64) -> String) -> Html {
     let tone = if used > capacity * 0.9 {
         Tone::Warn
     } else {
@@ -46,16 +46,16 @@ pub fn gauge(used: f64, capacity: f64, format: fn(f64) -> String) -> Markup {
     html! { span.gauge { (bar(tone, used, capacity)) (format(used)) span.muted { "of " (format(capacity)) } } }
 }
 
-pub fn empty(title: &str, detail: &str) -> Markup {
+pub fn empty(title: &str, detail: &str) -> Html {
     html! { div.empty { strong { (title) } p { (detail) } } }
 }
 
-pub fn loading() -> Markup {
+pub fn loading() -> Html {
     html! { div.empty.loading role="status" { p { "Loading…" } } }
 }
 
 /// Explains why a feed has no data, or returns `None` if it has.
-pub fn unavailable<T>(snapshot: &Snapshot<T>) -> Option<Markup> {
+pub fn unavailable<T>(snapshot: &Snapshot<T>) -> Option<Html> {
     Some(match &snapshot.failure {
         _ if snapshot.loaded => return None,
         None => loading(),
@@ -67,7 +67,7 @@ pub fn unavailable<T>(snapshot: &Snapshot<T>) -> Option<Markup> {
 }
 
 /// Names the feeds of a page that failed, so that a partial page is not taken for a complete one.
-pub fn omissions<'a, T: 'a>(feeds: impl IntoIterator<Item = (&'a str, &'a Snapshot<T>)>) -> Markup {
+pub fn omissions<'a, T: 'a>(feeds: impl IntoIterator<Item = (&'a str, &'a Snapshot<T>)>) -> Html {
     let failed = feeds.into_iter().filter(|(_, feed)| !feed.loaded);
     let names: Vec<_> = failed
         .filter_map(|(name, feed)| match feed.failure.as_ref()? {
@@ -80,35 +80,35 @@ pub fn omissions<'a, T: 'a>(feeds: impl IntoIterator<Item = (&'a str, &'a Snapsh
 }
 
 /// One row of a `dl.facts`, left out if it has no value.
-pub fn fact(name: &str, value: impl Render) -> Markup {
-    let value = value.render();
-    html! { @if !value.0.is_empty() { dt { (name) } dd { (value) } } }
+pub fn fact(name: &str, value: impl ToHtml) -> Html {
+    let is_empty = value.to_html().into_string().is_empty();
+    html! { @if !is_empty { dt { (name) } dd { (value) } } }
 }
 
 /// Renders the `dd` of a value that the browser fetches only on request. The value is hidden again when its
 /// Secret changes.
-pub fn secret(secret: &Value, key: &str) -> Markup {
+pub fn secret(secret: &Value, key: &str) -> Html {
     html! { dd.secret data-key={ (key) " " (secret.text("metadata.resourceVersion")) } data-keep {
         button data-secret=(key) aria-pressed="false" { "Reveal" } pre {}
     } }
 }
 
-pub fn rates(measure: &Measure, unit: &str) -> Markup {
+pub fn rates(measure: &Measure, unit: &str) -> Html {
     html! {
         b { (format::rate(measure.count, unit)) }
         @if measure.errors > 0.0 { " · " span.bad { (format::percent(measure.errors / measure.count.max(measure.errors))) " errors" } }
     }
 }
 
-pub fn labels(map: &Value) -> Markup {
+pub fn labels(map: &Value) -> Html {
     html! { @for (key, value) in map.as_object().into_iter().flatten() { span.chip { (key) "=" (plain(value)) } } }
 }
 
-pub fn icon(path: &str) -> Markup {
+pub fn icon(path: &str) -> Html {
     html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(path) {} } }
 }
 
 /// A table that is too short to need sorting or paging.
-pub fn plain_table(titles: &[&str], rows: Markup) -> Markup {
+pub fn plain_table(titles: &[&str], rows: Html) -> Html {
     html! { div.scroll { table { thead { tr { @for title in titles { th scope="col" { (title) } } } } tbody { (rows) } } } }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use jiff::Timestamp;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use skiff_resources::kinds::cron_job::Schedule;
 
@@ -155,7 +155,7 @@ impl<'a> Workload<'a> {
     }
 
     /// Returns when a CronJob last ran and will run next.
-    fn runs(self) -> Markup {
+    fn runs(self) -> Html {
         let job = self.object;
         let now = Timestamp::now();
         let last = job.time("status.lastScheduleTime");
@@ -170,7 +170,7 @@ impl<'a> Workload<'a> {
         } }
     }
 
-    fn progress(self) -> Markup {
+    fn progress(self) -> Html {
         let Replicas {
             desired,
             ready,
@@ -212,7 +212,7 @@ impl<'a> Workload<'a> {
         })
     }
 
-    pub fn facts(self, cx: &Context) -> Markup {
+    pub fn facts(self, cx: &Context) -> Html {
         let object = self.object;
         let autoscalers = cx.list_in(&AUTOSCALERS, self.object.namespace(), "");
         let strategy = object
@@ -236,7 +236,7 @@ impl<'a> Workload<'a> {
         }
     }
 
-    pub fn sections(self, cx: &Context) -> Markup {
+    pub fn sections(self, cx: &Context) -> Html {
         let namespace = self.object.namespace();
         let is_ours = self.pod_filter(cx);
         let pods = cx.list_in(&PODS, namespace, "");
@@ -256,7 +256,7 @@ impl<'a> Workload<'a> {
         }
     }
 
-    fn revisions(self, cx: &Context) -> Markup {
+    fn revisions(self, cx: &Context) -> Html {
         let is_deployment = self.kind == Kind::Deployment;
         let resource = if is_deployment { &REPLICA_SETS } else { &REVISIONS };
         let history = cx.list_in(resource, self.object.namespace(), "");
@@ -290,11 +290,11 @@ impl<'a> Workload<'a> {
     }
 }
 
-fn images(template: &Value) -> Markup {
+fn images(template: &Value) -> Html {
     html! { @for container in template.items("spec.containers") { code.chip { (container.text("image")) } } }
 }
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     let feeds = KINDS.map(|(kind, resource)| (kind, resource, cx.list(resource)));
     let autoscalers = cx.list(&AUTOSCALERS);
     let matches = |row: &Workload| {

@@ -5,7 +5,8 @@ use std::{
     os::fd::{AsFd as _, OwnedFd},
 };
 
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+use libc::NETLINK_ROUTE;
+use netlink_sys::{Socket, SocketAddr};
 use tokio::io::{Interest, unix::AsyncFd};
 
 /// A subscription to the kernel's announcements of addresses.
@@ -18,10 +19,10 @@ impl AddressChanges {
     /// # Errors
     /// As socket(2) and bind(2).
     pub fn subscribe() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        let socket = Socket::new(NETLINK_ROUTE)?;
         let groups = libc::RTMGRP_IPV4_IFADDR | libc::RTMGRP_IPV6_IFADDR;
         socket.bind(&SocketAddr::new(0, groups.cast_unsigned()))?;
-        socket.set_non_blocking(true)?;
+        socket.set_nonblocking(true)?;
         Ok(Self(skiff_tasks::watch_readable(
             socket.as_fd().try_clone_to_owned()?,
         )?))

@@ -10,7 +10,7 @@ use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::{
     RouteNetlinkMessage,
-    address::{AddressAttribute, AddressMessage, CacheInfo},
+    address::{AddressAttribute, AddressCacheInfo, AddressMessage},
 };
 use rtnetlink::AddressMessageBuilder;
 
@@ -158,12 +158,12 @@ pub(crate) fn addresses() -> io::Result<Vec<InterfaceAddress>> {
 
 fn message(interface: u32, address: Ipv4Addr) -> AddressMessage {
     let builder = AddressMessageBuilder::<Ipv4Addr>::new();
-    builder.index(interface).address(address, 32).build()
+    builder.ifindex(interface).address(address, 32).build()
 }
 
 fn add(interface: u32, address: Ipv4Addr, owner: Owner, lifetime: Duration) -> Request {
     let seconds = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
-    let mut life = CacheInfo::default();
+    let mut life = AddressCacheInfo::default();
     life.ifa_valid = seconds;
     life.ifa_preferred = seconds;
     let mut message = message(interface, address);

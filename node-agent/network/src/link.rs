@@ -11,6 +11,7 @@ use std::{
 };
 
 use ipnet::IpNet;
+use libc::NETLINK_ROUTE;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST};
 use netlink_packet_route::{
     AddressFamily, RouteNetlinkMessage,
@@ -19,7 +20,6 @@ use netlink_packet_route::{
     route::{RouteAttribute, RouteFlags, RouteMessage, RouteScope, RouteType},
     rule::{RuleAction, RuleAttribute, RuleMessage},
 };
-use netlink_sys::protocols::NETLINK_ROUTE;
 use rtnetlink::{AddressMessageBuilder, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use skiff_netns_proxy::netns::Namespace;
 use tokio::sync::Semaphore;
@@ -65,7 +65,7 @@ pub(crate) fn add_veth_in_group(name: &str, group: u32, peer: &str, netns: Borro
         .build();
     let message = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
         .name(name)
-        .append_extra_attribute(LinkAttribute::Group(group))
+        .append_attribute(LinkAttribute::Group(group))
         .up();
     create_veth(name, message, other)
 }
@@ -97,14 +97,14 @@ fn create_veth(name: &str, own: LinkMessageBuilder<LinkVeth>, mut other: LinkMes
 }
 
 pub(crate) fn set_group(index: u32, group: u32) -> Request {
-    let message = LinkUnspec::new_with_index(index)
-        .append_extra_attribute(LinkAttribute::Group(group))
+    let message = LinkUnspec::new_with_ifindex(index)
+        .append_attribute(LinkAttribute::Group(group))
         .build();
     set_link(format!("set the group of interface {index}"), message)
 }
 
 pub(crate) fn set_mtu(index: u32, mtu: u32) -> Request {
-    let message = LinkUnspec::new_with_index(index).mtu(mtu).build();
+    let message = LinkUnspec::new_with_ifindex(index).mtu(mtu).build();
     set_link(format!("set MTU {mtu} of interface {index}"), message)
 }
 
@@ -120,8 +120,8 @@ pub(crate) enum Segments {
 /// Sets the size of segments that sockets of the calling thread's namespace hand to an interface. Kernels
 /// before 6.3 support only one.
 pub(crate) fn set_segments(index: u32, segments: Segments) {
-    let message = LinkUnspec::new_with_index(index)
-        .append_extra_attribute(LinkAttribute::GsoIpv4MaxSize(segments as u32))
+    let message = LinkUnspec::new_with_ifindex(index)
+        .append_attribute(LinkAttribute::GsoIpv4MaxSize(segments as u32))
         .build();
     let request = set_link(
         format!("let interface {index} take segments of {} bytes", segments as u32),
@@ -133,13 +133,13 @@ pub(crate) fn set_segments(index: u32, segments: Segments) {
 }
 
 pub(crate) fn set_up(index: u32) -> Request {
-    let message = LinkUnspec::new_with_index(index).up().build();
+    let message = LinkUnspec::new_with_ifindex(index).up().build();
     set_link(format!("set interface {index} up"), message)
 }
 
 /// Sets an interface's alias, a free-form note.
 pub(crate) fn set_alias(index: u32, alias: &str) -> Request {
-    let message = LinkUnspec::new_with_index(index).alias(alias).build();
+    let message = LinkUnspec::new_with_ifindex(index).alias(alias).build();
     set_link(format!("set alias of interface {index}"), message)
 }
 
@@ -165,7 +165,7 @@ pub(crate) async fn delete_concurrently(namespace: &Namespace, name: String) -> 
         return Ok(());
     };
     // The request names the index, because the name may pass to a new interface meanwhile.
-    let message = LinkUnspec::new_with_index(interface.index).build();
+    let message = LinkUnspec::new_with_ifindex(interface.index).build();
     let request = Request::route(&what, 0, &RouteNetlinkMessage::DelLink(message));
     let delete = move || netlink.execute(&[request], |error| error.raw_os_error() == Some(libc::ENODEV));
     let deleted = tokio::task::spawn_blocking(delete).await;
@@ -308,18 +308,18 @@ fn interfaces(request: &Request) -> io::Result<Vec<Interface>> {
 pub(crate) fn add_address(index: u32, address: IpAddr, prefix: u8, scope: AddressScope) -> Request {
     let mut message = match address {
         IpAddr::V4(address) => AddressMessageBuilder::<Ipv4Addr>::new()
-            .index(index)
+            .ifindex(index)
             .address(address, prefix)
             .build(),
         IpAddr::V6(address) => AddressMessageBuilder::<Ipv6Addr>::new()
-            .index(index)
+            .ifindex(index)
             .address(address, prefix)
             .build(),
     };
     message.header.scope = scope;
     if address.is_ipv6() {
         // The address cannot be a duplicate, and DAD would make it unusable for a second.
-        message.header.flags = AddressHeaderFlags::Nodad;
+        message.header.flags = AddressHeaderFlags::NoDad;
     }
     Request::route(
         format!("add address {address}/{prefix}"),
@@ -393,7 +393,7 @@ impl Route {
         let header = &mut message.get_mut().header;
         header.address_family = number_of(Family::of(self.to.addr()));
         header.destination_prefix_length = self.to.prefix_len();
-        header.flags.set(RouteFlags::Onlink, self.is_via_on_link);
+        header.flags.set(RouteFlags::OnLink, self.is_via_on_link);
         let mut addresses = Vec::new();
         if self.to.prefix_len() > 0 {
             addresses.push(RouteAttribute::Destination(self.to.network().into()));

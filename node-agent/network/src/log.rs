@@ -10,8 +10,8 @@ use std::{
     os::fd::{AsFd, OwnedFd},
 };
 
+use libc::NETLINK_NETFILTER;
 use netlink_packet_core::{NLM_F_ACK, NLM_F_REQUEST};
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use parking_lot::Mutex;
 use tokio::io::unix::AsyncFd;
 

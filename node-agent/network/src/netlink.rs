@@ -12,14 +12,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use netlink_packet_core::{Emitable as _, NLM_F_ACK, NLM_F_REQUEST, NetlinkMessagePayload as _};
+use libc::NETLINK_NETFILTER;
+use netlink_packet_core::{Emitable as _, NLM_F_ACK, NLM_F_REQUEST};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_NETFILTER};
+use netlink_sys::{Socket, SocketAddr};
 use nix::sys::socket::{
     setsockopt,
     sockopt::{SndBuf, SndBufForce},
 };
 use parking_lot::Mutex;
+use rustix::{buffer::spare_capacity, net::RecvFlags};
 
 const HEADER_BYTES: usize = 16;
 /// The size of the receive buffer. It exceeds any reply to our requests (dumps come in pieces of at most 32
@@ -118,7 +120,7 @@ impl AsFd for Netlink {
 
 pub(crate) struct Netlink {
     socket: Arc<Socket>,
-    protocol: isize,
+    protocol: i32,
     sequence: u32,
     /// For a reusable socket, the inode of its network namespace.
     netns: Option<u64>,
@@ -179,8 +181,8 @@ impl Drop for Netlink {
 impl Netlink {
     /// A socket in the calling thread's network namespace. `protocol` is `NETLINK_ROUTE` or
     /// `NETLINK_NETFILTER`.
-    pub fn open(protocol: isize) -> io::Result<Self> {
-        let mut socket = Socket::new(protocol)?;
+    pub fn open(protocol: i32) -> io::Result<Self> {
+        let socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
         if protocol == NETLINK_NETFILTER {
@@ -227,7 +229,7 @@ impl Netlink {
 
     /// Whether [`Netlink::receive`] waits.
     pub fn set_non_blocking(&self, yes: bool) -> io::Result<()> {
-        self.socket.set_non_blocking(yes)
+        self.socket.set_nonblocking(yes)
     }
 
     /// Sends all requests at once and waits for the answers to those that want one. All are executed; the
@@ -320,7 +322,7 @@ impl Netlink {
     /// non-blocking.
     pub fn receive(&self) -> io::Result<Vec<Reply>> {
         let mut buffer = Vec::with_capacity(RECEIVE_BYTES);
-        self.socket.recv(&mut buffer, 0)?;
+        rustix::net::recv(&self.socket, spare_capacity(&mut buffer), RecvFlags::empty())?;
         let mut rest = buffer.as_slice();
         let mut replies = Vec::new();
         while let Some((header, _)) = rest.split_first_chunk::<HEADER_BYTES>() {

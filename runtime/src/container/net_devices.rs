@@ -10,6 +10,7 @@ use std::{
     os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
 };
 
+use libc::NETLINK_ROUTE;
 use netlink_packet_core::{
     Emitable as _, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REPLACE, NLM_F_REQUEST, NetlinkMessage,
     NetlinkPayload,
@@ -19,7 +20,7 @@ use netlink_packet_route::{
     address::{AddressAttribute, AddressFlags, AddressHeaderFlags, AddressMessage, AddressScope},
     link::{LinkAttribute, LinkFlags, LinkMessage},
 };
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+use netlink_sys::{Socket, SocketAddr};
 use oci_spec::runtime::LinuxNetDevice;
 use rustix::{
     fs::{Mode, OFlags},
@@ -290,7 +291,7 @@ fn own_namespace() -> io::Result<OwnedFd> {
 }
 
 fn socket() -> io::Result<Socket> {
-    let mut socket = Socket::new(NETLINK_ROUTE).context(|| "create a netlink socket".into())?;
+    let socket = Socket::new(NETLINK_ROUTE).context(|| "create a netlink socket".into())?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
     Ok(socket)

@@ -14,7 +14,9 @@ use std::{
 /// when there is a listener already.
 pub fn load_filter(filter: &[u8], flags: u64) -> io::Result<Option<OwnedFd>> {
     let instructions: Vec<libc::sock_filter> = filter
-        .chunks_exact(8)
+        .as_chunks::<8>()
+        .0
+        .iter()
         .map(|c| libc::sock_filter {
             code: u16::from_ne_bytes([c[0], c[1]]),
             jt: c[2],

@@ -47,11 +47,8 @@ pub(super) async fn request(
         json!({"group": group, "version": version, "kind": kind})
     };
     let plural = |resource: &Resource| json!({"group": resource.group, "version": resource.version, "resource": resource.plural});
-    let mut objects = [
-        Some(object).filter(|_| operation != Operation::Delete),
-        attributes.old,
-    ]
-    .map(|object| object.cloned());
+    let mut objects =
+        [(operation != Operation::Delete).then_some(object), attributes.old].map(|object| object.cloned());
     if attributes.payload.is_none() {
         for object in objects.iter_mut().flatten() {
             *object = storage.in_version(matched, object.take()).await?;

@@ -132,10 +132,14 @@ impl Cluster {
         let certificate = params.signed_by(&key, &ca)?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(ca_pem.as_bytes())?)?;
-        let clients = rustls::server::WebPkiClientVerifier::builder(roots.into())
-            .allow_unauthenticated()
-            .build()?;
-        let tls = rustls::ServerConfig::builder()
+        let clients = rustls::server::WebPkiClientVerifier::builder_with_provider(
+            roots.into(),
+            skiff_socket::tls::ring_provider().into(),
+        )
+        .allow_unauthenticated()
+        .build()?;
+        let tls = rustls::ServerConfig::builder_with_provider(skiff_socket::tls::ring_provider().into())
+            .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(clients)
             .with_single_cert(
                 vec![certificate.der().clone()],

@@ -126,7 +126,7 @@ fn only_the_issuers_keys_and_the_configured_algorithms_sign() {
     let (other, _) = key();
     let verdict = |key, algorithm, id| judge(&rules(), &keys, &token(key, algorithm, id, &json!({})));
     assert!(verdict(&own, Algorithm::ES256, None).contains("#jane"));
-    let secret = EncodingKey::from_secret(b"secret");
+    let secret = EncodingKey::from_secret(b"secret").unwrap();
     for (key, algorithm, id, error) in [
         (&other, Algorithm::ES256, Some("a"), OidcError::Signature),
         (&other, Algorithm::ES256, None, OidcError::UnknownKey),

@@ -51,7 +51,7 @@ fn child_writes_until_it_is_killed() {
             let store = store.clone();
             let prefix = prefix.clone();
             writers.push(tokio::spawn(async move {
-                for number in 0.. {
+                for number in 0..usize::MAX {
                     let key = format!("/{prefix}/{writer}/{}", number % 40);
                     let text = format!("{prefix}-{writer}-{number}-");
                     let mut bytes = text.clone().into_bytes();

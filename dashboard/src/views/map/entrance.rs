@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 use url::Url;
 
@@ -27,7 +27,7 @@ pub struct Entrance<'a> {
     pub href: String,
     /// The UID of the Ingress or the route.
     pub uid: &'a str,
-    pub caption: Markup,
+    pub caption: Html,
     /// The names that a search finds besides the address.
     pub keywords: String,
     pub fault: Option<String>,
@@ -54,7 +54,7 @@ impl<'a> Entrance<'a> {
         entrances.collect()
     }
 
-    pub fn render(&self, flows: &HashMap<Flow, Measure>) -> Markup {
+    pub fn render(&self, flows: &HashMap<Flow, Measure>) -> Html {
         html! { div.box.route.broken[self.fault.is_some()] {
             div.spread {
                 strong { a href=(self.href) title=(self.address) { (self.address) } }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::entrance::Entrance;
@@ -95,7 +95,7 @@ impl Gateways {
     }
 
     /// Returns the card above the lanes, or nothing if no Gateway matches.
-    pub fn card(&self, cx: &Context) -> Markup {
+    pub fn card(&self, cx: &Context) -> Html {
         let matching: Vec<_> = self
             .objects("Gateway")
             .filter(|(_, gateway)| cx.matches(&[&gateway.key(), &listeners(gateway)]))
@@ -108,7 +108,7 @@ impl Gateways {
     }
 }
 
-fn gateway_box(cx: &Context, resource: &Resource, gateway: &Value) -> Markup {
+fn gateway_box(cx: &Context, resource: &Resource, gateway: &Value) -> Html {
     let statuses = gateway.items("status.listeners");
     let fault = fault(&gateway["status"]).or_else(|| statuses.iter().find_map(fault));
     let addresses = Vec::from_iter(

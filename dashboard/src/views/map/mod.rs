@@ -6,7 +6,7 @@ mod gateways;
 
 use std::collections::{BTreeMap, HashMap};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use self::{entrance::Entrance, gateways::Gateways};
@@ -95,7 +95,7 @@ fn is_ready(endpoints: &[&Value]) -> bool {
         .any(|endpoint| endpoint.at("conditions.ready") != false)
 }
 
-pub fn page(cx: &Context) -> Markup {
+pub fn page(cx: &Context) -> Html {
     let [ingresses, services, slices, pods, autoscalers] =
         [&INGRESSES, &SERVICES, &SLICES, &PODS, &AUTOSCALERS].map(|resource| cx.list(resource));
     let traffic = cx.track(cx.cache.traffic());
@@ -164,7 +164,7 @@ struct Map<'a> {
 }
 
 impl Map<'_> {
-    fn lane(&self, key: &str, lane: &Lane) -> Markup {
+    fn lane(&self, key: &str, lane: &Lane) -> Html {
         let (namespace, name) = key.split_once('/').unwrap_or_default();
         let routes: Vec<_> = lane.routes.iter().map(|route| self.route(route)).collect();
         let requests: f64 = lane
@@ -240,7 +240,7 @@ impl Map<'_> {
     }
 
     /// Returns a route's box and the class of its edge.
-    fn route(&self, route: &Entrance) -> (Markup, &'static str) {
+    fn route(&self, route: &Entrance) -> (Html, &'static str) {
         let measure = self.flows.get(&route.flow).copied().unwrap_or_default();
         (
             route.render(self.flows),
@@ -255,7 +255,7 @@ impl Map<'_> {
         node: &str,
         pods: &BTreeMap<&str, Vec<&Value>>,
         has_requests: bool,
-    ) -> (Markup, &'static str) {
+    ) -> (Html, &'static str) {
         let measures = |endpoints: &[&Value]| -> Vec<&Measure> {
             let flow = |endpoint| Flow::Backend {
                 service: service.to_owned(),
@@ -334,7 +334,7 @@ enum Side {
 }
 
 /// Draws the curves between a column of boxes and the Service at its middle.
-fn edges(boxes: &[(Markup, &str)], side: Side) -> Markup {
+fn edges(boxes: &[(Html, &str)], side: Side) -> Html {
     let height = boxes.len().max(1) * PITCH;
     html! { svg.edges height=(height) viewBox={ "0 0 100 " (height) } preserveAspectRatio="none" aria-hidden="true" {
         @for (index, (_, class)) in boxes.iter().enumerate() {

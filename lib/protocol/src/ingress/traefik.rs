@@ -144,7 +144,7 @@ pub fn resolve(all: &impl Lookup, namespace: &str, annotation: &str) -> Result<R
         let id = reference.trim().strip_suffix(PROVIDER);
         let id = id.filter(|id| id.len() <= MAX_ID_BYTES);
         let id = id.ok_or(Fault::InvalidReference)?;
-        let scope = Some(namespace).filter(|_| id.starts_with(&own_prefix));
+        let scope = id.starts_with(&own_prefix).then_some(namespace);
         first = first.or(Some(follow(all, id, scope, &mut room)?));
     }
     first.ok_or(Fault::InvalidReference)

@@ -49,6 +49,10 @@ pub(crate) type Outcome = Result<Response<Incoming>, TrySendError<Request<Reques
 
 impl Sender {
     /// Sends `request`. An error returns it if none of it was written.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the error returns the request, for a retry"
+    )]
     pub fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = Outcome> {
         match self {
             Self::Http1(sender) => Either::Left(sender.send(request)),

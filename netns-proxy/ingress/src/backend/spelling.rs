@@ -64,6 +64,10 @@ impl Http1Sender {
         self.sender.is_ready()
     }
 
+    #[expect(
+        clippy::result_large_err,
+        reason = "the error returns the request, for a retry"
+    )]
     pub(super) fn send(&mut self, request: Request<RequestBody>) -> impl Future<Output = Outcome> + use<> {
         // hyper's table of spellings is an extension. Without one, every name is written in title case.
         if !request.extensions().is_empty() {

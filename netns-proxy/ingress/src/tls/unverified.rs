@@ -4,7 +4,7 @@
 //! certificates or small keys adds no security. This module therefore accepts more than the verifiers do:
 //! any X.509 version, and RSA from 1024 bits.
 
-use rsa::{Pkcs1v15Sign, Pss, RsaPublicKey, pkcs1::DecodeRsaPublicKey as _, traits::PublicKeyParts as _};
+use rsa::{Pkcs1v15Sign, Pss, pkcs1::DecodeRsaPublicKey as _, traits::PublicKeyParts as _};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, PeerMisbehaved, ProtocolVersion,
     SignatureScheme as Scheme,
@@ -172,12 +172,12 @@ impl Proof<'_> {
     }
 }
 
-fn small_rsa(key: &PublicKey<'_>) -> Option<RsaPublicKey> {
+fn small_rsa(key: &PublicKey<'_>) -> Option<rsa::PublicKey> {
     if key.algorithm != alg_id::RSA_ENCRYPTION.as_ref() {
         return None;
     }
-    let key = RsaPublicKey::from_pkcs1_der(key.key).ok()?;
-    SMALL_RSA_BITS.contains(&key.n().bits()).then_some(key)
+    let key = rsa::PublicKey::from_pkcs1_der(key.key).ok()?;
+    SMALL_RSA_BITS.contains(&key.n().bit_width()).then_some(key)
 }
 
 #[cfg(test)]

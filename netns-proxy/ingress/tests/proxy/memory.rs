@@ -151,7 +151,7 @@ async fn generated_floods_hold_one_share_wherever_they_wait_and_leave_room_for_o
             responses.push(match client {
                 Client::Http1(mut sender) => tokio::spawn(sender.send_request(request)),
                 Client::Http2(mut sender) => {
-                    shared = Some(sender.clone()).filter(|_| random.random_bool(0.8));
+                    shared = random.random_bool(0.8).then(|| sender.clone());
                     tokio::spawn(sender.send_request(request))
                 }
             });

@@ -236,7 +236,7 @@ impl Engine {
             .iter()
             .filter(|backup| backup.rejected && backup.volume == self.volume);
         let is_recorded = rejected == recorded.map(|backup| backup_id(&backup.id)).collect();
-        Ok((latest, Some(rejected).filter(|_| !is_recorded)))
+        Ok((latest, (!is_recorded).then_some(rejected)))
     }
 
     /// Records which backups of this volume a user has given up.

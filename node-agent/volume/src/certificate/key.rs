@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use rsa::{RsaPrivateKey, pkcs8::EncodePrivateKey as _};
+use rsa::{PrivateKey, pkcs8::EncodePrivateKey as _};
 use skiff_tasks::offload::Lane;
 
 /// An RSA key takes seconds of CPU time that no pod is charged for, so a node generates one at a time.
@@ -54,6 +54,6 @@ fn ed25519_pair() -> Result<KeyPair, rcgen::Error> {
 }
 
 fn rsa_pair(bits: usize) -> Result<KeyPair, KeyError> {
-    let der = RsaPrivateKey::new(&mut rand::rng(), bits)?.to_pkcs8_der();
+    let der = PrivateKey::new(&mut rand::rng(), bits)?.to_pkcs8_der();
     Ok(KeyPair::try_from(der.map_err(rsa::Error::from)?.as_bytes())?)
 }

@@ -41,7 +41,7 @@ fn home(volume: &PersistentVolume) -> Option<PathBuf> {
     let name = volume.name_any();
     let is_provisioned =
         store::check_name(&name).is_ok() && path.ends_with(Path::new(&name).join(store::DATA));
-    Some(path.parent()?.parent()?.to_owned()).filter(|_| is_provisioned)
+    is_provisioned.then_some(path.parent()?.parent()?.to_owned())
 }
 
 /// Returns whether the volume's data is to be deleted, or has been: the object is being deleted, its claim is

@@ -8,6 +8,7 @@ use skiff_allocator::census;
 static ALLOCATOR: skiff_allocator::Allocator = skiff_allocator::Allocator;
 
 unsafe extern "C" {
+    #[expect(suspicious_runtime_symbol_definitions, reason = "any size may be requested")]
     safe fn malloc(size: usize) -> *mut c_void;
 }
 

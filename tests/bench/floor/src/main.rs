@@ -62,7 +62,8 @@ fn main() -> Result<()> {
 
 fn acceptor(options: &Options) -> Result<TlsAcceptor> {
     let chain = vec![CertificateDer::from_pem_file(&options.certificate)?];
-    let config = ServerConfig::builder()
+    let config = ServerConfig::builder_with_provider(skiff_socket::tls::ring_provider().into())
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(chain, PrivateKeyDer::from_pem_file(&options.key)?)?;
     Ok(Arc::new(config).into())

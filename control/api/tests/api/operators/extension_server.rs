@@ -59,8 +59,15 @@ impl ExtensionServer {
         let certificate = rcgen::CertificateParams::new(["api.default.svc".to_owned()])?.self_signed(&key)?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(client_ca.as_bytes()).flatten());
-        let config = rustls::ServerConfig::builder()
-            .with_client_cert_verifier(rustls::server::WebPkiClientVerifier::builder(roots.into()).build()?)
+        let config = rustls::ServerConfig::builder_with_provider(skiff_socket::tls::ring_provider().into())
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(
+                rustls::server::WebPkiClientVerifier::builder_with_provider(
+                    roots.into(),
+                    skiff_socket::tls::ring_provider().into(),
+                )
+                .build()?,
+            )
             .with_single_cert(
                 vec![certificate.der().clone()],
                 PrivatePkcs8KeyDer::from(key.serialize_der()).into(),

@@ -36,7 +36,8 @@ fn cap_memory(cluster: &Cluster) -> Result<Process> {
 fn webhook(cluster: &Cluster) -> Result<Value> {
     let key = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let private = rustls::pki_types::PrivatePkcs8KeyDer::from(key.signing_key.serialize_der());
-    let config = rustls::ServerConfig::builder()
+    let config = rustls::ServerConfig::builder_with_provider(skiff_socket::tls::ring_provider().into())
+        .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![key.cert.der().clone()], private.into())?;
     let acceptor = TlsAcceptor::from(Arc::new(config));
