@@ -214,6 +214,11 @@ impl Offline {
         Summary::of(state.revision, state.map.iter())
     }
 
+    /// Returns the values whose keys start with `prefix`.
+    pub fn values(&self, prefix: &str) -> Values {
+        select(self.watched.state.read().map.iter(), prefix)
+    }
+
     /// Returns the term and the index of the last entry of the log. Among the members of a quorum, the one
     /// with the greatest pair has every acknowledged write.
     pub fn log_end(&self) -> (u64, u64) {
