@@ -227,7 +227,8 @@ fn become_container(root: &Path, spec: &Spec) -> anyhow::Result<std::convert::In
     nix::unistd::pivot_root(".", ".")?;
     umount2(".", MntFlags::MNT_DETACH)?;
     let [program, path] = [c"/bin/true", c"PATH=/bin"];
-    Ok(nix::unistd::execve(program, &[program], &[path])?)
+    let Err(error) = nix::unistd::execve(program, &[program], &[path]);
+    Err(error.into())
 }
 
 /// Returns the PSS of one idle supervisor among ten, which share the binary's pages as an agent's supervisors

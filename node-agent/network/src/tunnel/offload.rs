@@ -47,13 +47,13 @@ impl Header {
     pub fn write(&self, bytes: &mut [u8; HEADER_BYTES]) {
         bytes[0] = self.flags;
         bytes[1] = self.gso_type;
-        for (place, number) in bytes[2..].chunks_exact_mut(2).zip([
+        for (place, number) in bytes[2..].as_chunks_mut().0.iter_mut().zip([
             self.header_length,
             self.gso_size,
             self.checksum_start,
             self.checksum_offset,
         ]) {
-            place.copy_from_slice(&number.to_ne_bytes());
+            *place = number.to_ne_bytes();
         }
     }
 }
@@ -61,18 +61,18 @@ impl Header {
 /// Adds `bytes` to an unfinished internet checksum (RFC 1071).
 pub(crate) fn sum(start: u64, bytes: &[u8]) -> u64 {
     let mut total = start;
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
+    let (words, rest) = bytes.as_chunks();
+    for word in words {
         // Two halves, so that the carries of half a million words still fit. In host order: the sum does not
         // care, as long as it is stored the same way.
-        let word = u64::from_ne_bytes(word.try_into().unwrap_or_default());
+        let word = u64::from_ne_bytes(*word);
         total += (word & 0xffff_ffff) + (word >> 32);
     }
-    let mut pairs = words.remainder().chunks_exact(2);
-    for pair in &mut pairs {
-        total += u64::from(u16::from_ne_bytes([pair[0], pair[1]]));
+    let (pairs, rest) = rest.as_chunks();
+    for pair in pairs {
+        total += u64::from(u16::from_ne_bytes(*pair));
     }
-    if let [last] = pairs.remainder() {
+    if let [last] = rest {
         total += u64::from(u16::from_ne_bytes([*last, 0]));
     }
     total

@@ -8,8 +8,7 @@ use skiff_allocator::census;
 static ALLOCATOR: skiff_allocator::Allocator = skiff_allocator::Allocator;
 
 unsafe extern "C" {
-    #[expect(suspicious_runtime_symbol_definitions, reason = "any size may be requested")]
-    safe fn malloc(size: usize) -> *mut c_void;
+    fn malloc(size: usize) -> *mut c_void;
 }
 
 /// Returns the live bytes in blocks of this size. The test uses sizes that its harness does not.
@@ -33,7 +32,8 @@ fn blocks_are_counted_while_they_live_and_those_of_c_apart() {
         }
         assert_eq!([live(777), live(1777)], [2000 * 777, 1000 * 1777]);
         let leaked = if switches { 2 } else { 1 } * 1_000_000;
-        black_box(malloc(1_000_000));
+        // SAFETY: malloc takes any size, and the block is never used.
+        black_box(unsafe { malloc(1_000_000) });
         if let Some((before, now)) = foreign.zip(census::foreign_bytes()) {
             // The thread caches of glibc hold a few free blocks.
             assert!((now - before - leaked).abs() < 100_000, "{before}, then {now}");
