@@ -66,7 +66,8 @@ pub async fn a_syn_is_held_until_a_backend_listens() -> Result<()> {
         set(&backend[..usize::from(is_known)]).await?;
         let wake = async {
             let demand = timeout(SOON, proxy.next_demand()).await?;
-            ensure!(demand.client == Some(both(&client)[family]) && idle(&proxy).await.is_none());
+            let from = SocketAddr::new(both(&client)[family], 0);
+            ensure!(demand.client == Some(from) && idle(&proxy).await.is_none());
             set(&backend).await?;
             greet(
                 TcpListener::from_std(server.namespace.tcp_listener(backend[0]).await?)?,
