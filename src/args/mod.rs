@@ -113,10 +113,10 @@ pub struct ServerCommand {
     _joining: Flags<JoinArgs>,
     #[command(flatten)]
     pub start: StartArgs,
-    /// Close the cluster to the network: skiff listens only on loopback
+    /// Listen only on loopback, as `skiff up` does without --lan
     #[arg(long, conflicts_with = "join")]
     local_only: bool,
-    /// Open the cluster to other machines again, after --local-only
+    /// Open the cluster to other machines
     #[arg(long, conflicts_with = "local_only")]
     lan: bool,
     /// Recover from a permanent loss of quorum: after confirmation, this server becomes the only member

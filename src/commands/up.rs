@@ -45,6 +45,12 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
         _ if is_running => Phase::Running,
         _ => Phase::Stopped,
     };
+    let lacks_server = monitor.is_none() && server.is_none() && !has_running_nodes;
+    // The check of the machine forks, which it cannot once a look into the store has started threads.
+    let has_store = crate::paths::exists(&paths.data.join("store"))?;
+    if lacks_server && has_store {
+        check::require_node(paths)?;
+    }
     let has_other_machines = || super::joined::has_other_machines(paths);
     let start = Start::of_up(paths, given, phase, forget_flags, has_other_machines)?;
     let mut settings = start.settings.clone();
@@ -57,8 +63,10 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
     }
     check_start(paths, &settings)?;
     let node = node::name(settings.node.node_name.as_deref(), paths)?;
-    if monitor.is_none() && server.is_none() && !has_running_nodes {
+    if lacks_server {
         ports_are_free(&settings)?;
+    }
+    if lacks_server && !has_store {
         check::require_node(paths)?;
     }
     paths.create()?;

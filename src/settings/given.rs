@@ -72,7 +72,7 @@ pub(super) fn lan_flag() -> Arg {
         .long(LAN)
         .action(ArgAction::SetTrue)
         .conflicts_with("local_only")
-        .help("Open the cluster to other machines; `skiff up` listens only on loopback otherwise")
+        .help("Open the cluster to other machines")
 }
 
 /// Returns the directory of the default configuration file; `None` for a user without a home.

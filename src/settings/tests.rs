@@ -267,8 +267,12 @@ fn every_setting_outlasts_a_stop() {
     };
     for line in samples() {
         let machine = Machine::new(None);
-        let line = exists(line).replace("--listen=::1", "--listen=127.0.0.1");
-        let first = machine.start(&line.replace("--local-only", "--lan")).unwrap();
+        // The samples only have to parse, so they are made fit for a start.
+        let line = exists(line)
+            .replace("--listen=::1", "--listen=127.0.0.1")
+            .replace("--egress=pasta", "--egress=sockets")
+            .replace("--local-only", "--lan");
+        let first = machine.start(&line).unwrap();
         let mut expected = first.settings.layer();
         expected.retain(|name, _| Key::named(name).unwrap().lifetime == Lifetime::Remembered);
         let mut next = machine.start("").unwrap().settings.layer();

@@ -73,7 +73,7 @@ settings! {
         /// exists
         #[arg(long, value_name = "KEY=VALUE:EFFECT", value_delimiter = ',', value_parser = item::<skiff_node_agent::Taint>)]
         pub node_taint: Vec<skiff_node_agent::Taint> => Remembered,
-        /// Close the cluster to the network: skiff listens only on loopback [default: under `skiff up`]
+        /// Listen only on loopback, as `skiff up` does without --lan
         #[arg(long)]
         pub local_only: bool => Remembered,
         /// TCP port on this machine's loopback that pods reach at host.skiff.internal
