@@ -115,6 +115,9 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
             ""
         };
         say!("skiff is down, its data is removed{exception}");
+    }
+    // The cache also outlives the clusters of `skiff with`, which leave no other data.
+    if args.purge {
         node::image_cache::mention();
     }
     if let Some(start) = start {
