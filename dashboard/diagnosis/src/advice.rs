@@ -64,8 +64,19 @@ fn named_image<'a>(pod: &'a Value, own_image: &'a str, message: &str) -> &'a str
     named.max_by_key(|image| image.len()).unwrap_or(own_image)
 }
 
+/// Returns the remedy for a pod that a warning holds back, if its message allows an exact one.
+pub fn for_warning(pod: &Subject, reason: &str, message: &str) -> Option<Text> {
+    match reason {
+        "FailedMount" => for_missing_reference(pod, message),
+        "FailedCreatePodSandBox" if message.contains("hostUsers: false") => Some(
+            "Remove hostUsers from the pod, or give it a nodeSelector for a node that runs as root.".into(),
+        ),
+        _ => None,
+    }
+}
+
 /// Returns the remedy if the kubelet's message names a Secret, a ConfigMap or a key that does not exist.
-pub fn for_missing_reference(pod: &Subject, message: &str) -> Option<Text> {
+fn for_missing_reference(pod: &Subject, message: &str) -> Option<Text> {
     let missing = |kind: &str| {
         let (_, rest) = message.split_once(&format!("{kind} \""))?;
         Some(rest.split_once("\" not found")?.0)

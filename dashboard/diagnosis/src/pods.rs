@@ -193,7 +193,7 @@ fn explain_wait(case: &Case, subject: &Subject) -> (Option<Text>, Text) {
     }
     if let Some(warning) = warning {
         let reason = event.text("reason");
-        let exact = advice::for_missing_reference(subject, warning).filter(|_| reason == "FailedMount");
+        let exact = advice::for_warning(subject, reason, warning);
         let remedy = exact.unwrap_or_else(|| subject.remedy(reason));
         return (Some(remedy), remedies::message(reason, warning));
     }

@@ -86,6 +86,15 @@ async fn a_remedy_for_an_image_names_the_one_that_is_missing_and_keeps_a_private
 }
 
 #[tokio::test]
+async fn a_pod_that_cannot_get_its_own_users_is_not_told_to_wait() {
+    let event = json!({"metadata": {"namespace": "n"}, "reason": "FailedCreatePodSandBox", "lastTimestamp": ago(1),
+        "message": "remove hostUsers: false to share", "involvedObject": {"uid": "u"}});
+    let pending = pod(json!({"nodeName": "a"}), json!({"phase": "Pending"}));
+    let (_, remedy) = first(json!({"pods": [pending], "events": [event]})).await;
+    assert!(remedy.starts_with("Remove hostUsers"), "{remedy}");
+}
+
+#[tokio::test]
 async fn a_waiting_init_container_is_traced_to_its_service_and_not_to_an_old_warning() {
     let status = json!({"phase": "Pending", "initContainerStatuses": [{"name": "wait", "state": {"running": {"startedAt": ago(90)}}}]});
     let old = json!({"metadata": {"namespace": "n"}, "reason": "FailedScheduling", "message": "no node", "lastTimestamp": ago(99), "involvedObject": {"uid": "u"}});

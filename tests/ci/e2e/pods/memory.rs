@@ -60,7 +60,7 @@ fn a_limit_spares_shared_pages_and_follows_a_resize_and_an_agent_restart(user: U
         until test -f /tmp/more; do sleep 0.1; done
         {} &
         until test -f /tmp/most; do sleep 0.1; done
-        exec busybox dd if=/dev/zero of=/dev/null bs=100M",
+        exec busybox dd if=/dev/zero of=/dev/null bs=160M",
         hold(64)
     );
     let mut container = guaranteed("main", "500m", "72Mi");

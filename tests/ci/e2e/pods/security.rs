@@ -230,10 +230,12 @@ fn a_pod_gets_the_confinement_that_it_asks_for_or_does_not_start(cluster: &Clust
     if cluster.user() == User::Root {
         has(&ns.wait_succeeded("users")?, &[" 65536"])?;
     } else {
-        ns.wait_pod("users", "to be refused", |pod| {
-            let status = json!(pod.status).to_string();
-            status.contains("cannot give a pod its own user namespace") && status.contains("Pending")
+        eventually("the refusal", || {
+            let events = ns.kubectl("get events --field-selector reason=FailedCreatePodSandBox");
+            has(&events.succeeds()?, &["cannot give a pod its own user namespace"])
         })?;
+        let phase = ns.kubectl("get pod users -o jsonpath={.status.phase}");
+        same(phase.succeeds()?.as_str(), "Pending")?;
     }
     // The host decides which of the three happens.
     let is_refused =
