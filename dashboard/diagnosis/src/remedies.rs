@@ -135,6 +135,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("InvalidPath TooLarge UnsupportedBackend UnusableExternalName", Followed(Bad), "Change the rule to one that docs/reference/ingress.md describes."),
     ("RouteErrors", Restated, "Check the Service's pods and their logs."),
     ("BackendNotFound", Restated, "Create the Service, or name an existing one and one of its ports in the route's backendRefs."),
+    ("BackendDenied", Once, "Give the backend's NetworkPolicy a rule for the proxy, as docs/reference/ingress.md describes."),
     ("Backend*", Once, "Check the backend's port and protocol, and the pod's log."),
     ("NotAttached NoMatching* NotAllowedByListeners", Restated, "Make the route's parentRefs and hostnames match a listener that allows its namespace."),
     ("RefNotPermitted", Restated, "Create a ReferenceGrant in the namespace of the target."),

@@ -23,6 +23,7 @@ fn cluster(namespace: &str, direction: &str) -> Value {
     json!({
         "pods": [pod("n"), pod("sso")],
         "services": [service("n"), service("sso")],
+        "kube-system": super::bare_namespace("kube-system").as_ref(),
         "ingressclasses": [{"metadata": {"name": "skiff"}, "spec": {"controller": "skiff.dev/ingress"}}],
         "networkpolicies": [{"metadata": metadata(namespace, "deny"), "spec": {"podSelector": {}, "policyTypes": [direction]}}],
     })
