@@ -211,7 +211,7 @@ fn request(paths: &Paths, node: &str) -> Result<(rcgen::KeyPair, String)> {
     let starts_over = displacement(paths)?.is_some_and(|displaced| displaced.node != node);
     let key = match NodeCredentials::load_unless_corrupt(paths)?.filter(|_| !starts_over) {
         Some(known) => rcgen::KeyPair::from_pem(&known.key_pem)?,
-        None => rcgen::KeyPair::generate()?,
+        None => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
     };
     let csr = rcgen::CertificateParams::default()
         .serialize_request(&key)?

@@ -143,7 +143,9 @@ mod tests {
         assert_ne!(name(None).unwrap(), "known");
         let identity = pki::Identity {
             certificate_pem: String::new(),
-            key_pem: rcgen::KeyPair::generate().unwrap().serialize_pem(),
+            key_pem: rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .unwrap()
+                .serialize_pem(),
         };
         let place = pki::ServerEndpoint::only("https://127.0.0.1:6443");
         let kubeconfig = pki::kubeconfig("", &[place], pki::CLUSTER, "system:node:known", &identity);

@@ -92,7 +92,7 @@ mod tests {
         params.not_before = rcgen::date_time_ymd(2030, 1, 1);
         params.not_after = rcgen::date_time_ymd(2030, 1, 31);
         let chain = params
-            .self_signed(&rcgen::KeyPair::generate().unwrap())
+            .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
             .unwrap()
             .pem();
         let mut secret = empty_secret("a", "tls");

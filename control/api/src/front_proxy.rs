@@ -89,7 +89,11 @@ mod tests {
 
     #[test]
     fn servers_with_the_same_keys_agree_and_a_rotation_keeps_the_old_ca() {
-        let [old, new] = [(); 2].map(|()| KeyPair::generate().unwrap().serialize_pem());
+        let [old, new] = [(); 2].map(|()| {
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .unwrap()
+                .serialize_pem()
+        });
         let [one, other] = [(); 2].map(|()| FrontProxy::derive(std::slice::from_ref(&old)).unwrap());
         assert_eq!(
             (&one.authorities, &one.identity),

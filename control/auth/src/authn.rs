@@ -173,7 +173,7 @@ mod tests {
                 .distinguished_name
                 .push(rcgen::DnType::OrganizationName, *o);
         }
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         params.self_signed(&key).unwrap().der().to_vec()
     }
 
@@ -190,7 +190,9 @@ mod tests {
             let attribute = rcgen::DnType::CustomDnType(vec![1, 3, 6, 1, 4, 1, 57683, 2]);
             let mut params = rcgen::CertificateParams::default();
             params.distinguished_name.push(attribute, uid);
-            let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+            let certificate = params
+                .self_signed(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap();
             from_certificate(certificate.der()).ok().map(|user| user.uid)
         };
         assert_eq!(uid_of("7").as_deref(), Some("7"));

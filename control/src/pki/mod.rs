@@ -225,7 +225,7 @@ impl Pki {
             subject: common_name.into(),
             source,
         };
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let params = client_params(common_name, organizations, CLIENT_LIFETIME, SystemTime::now());
         let keyring = self.keyring();
         let certificate = params.signed_by(&key, &keyring.issuer).map_err(failed)?;
@@ -276,7 +276,7 @@ impl Pki {
             subject: "kube-apiserver".into(),
             source,
         };
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?;
         let mut params = CertificateParams::new(names).map_err(failed)?;
         params.distinguished_name = name("kube-apiserver", &[]);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -508,7 +508,8 @@ mod tests {
         let pki = Pki::open(&dir.path().join("pki")).unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name = name("system:node:n1", &["system:nodes"]);
-        let request = params.serialize_request(&KeyPair::generate().unwrap());
+        let request =
+            params.serialize_request(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         let request = request.unwrap().pem().unwrap();
         let read = |chain: String| {
             let der = pem::parse(chain).unwrap().into_contents();
@@ -532,7 +533,7 @@ mod tests {
     fn a_node_gets_its_own_name_whatever_its_request_says() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::open(&dir.path().join("pki")).unwrap();
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name = name("kubernetes-admin", &["system:masters"]);
         let request = params.serialize_request(&key).unwrap().pem().unwrap();

@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn the_sec1_form_is_the_same_key() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let read = PrivateKeyDer::from_pem_slice(to_pem(&key).unwrap().as_bytes()).unwrap();
         assert!(matches!(read, PrivateKeyDer::Sec1(_)));
         let signer = rustls::crypto::ring::sign::any_ecdsa_type(&read).unwrap();

@@ -239,7 +239,7 @@ impl Turn<'_> {
             ),
             None => {
                 let order = order::place(&account, &goal.hosts).await?;
-                let key = KeyPair::generate()?;
+                let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
                 self.history
                     .value
                     .record_order(goal, order.url(), key.serialize_pem(), Timestamp::now());

@@ -92,7 +92,11 @@ mod tests {
     }
 
     fn root(change: Change) -> Root {
-        Root::self_signed(ca_params(change), KeyPair::generate().unwrap()).unwrap()
+        Root::self_signed(
+            ca_params(change),
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+        )
+        .unwrap()
     }
 
     /// Reads from a server with a `CA:TRUE` certificate, which hangs up without `close_notify`.
@@ -101,7 +105,7 @@ mod tests {
         reason = "a test needs no supervision of its tasks"
     )]
     async fn read(trusted: &Root, signer: &Root, change: Change) -> io::Result<String> {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let leaf = ca_params(change).signed_by(&key, signer).unwrap();
         let config = rustls::ServerConfig::builder_with_provider(skiff_socket::tls::ring_provider().into())
             .with_safe_default_protocol_versions()

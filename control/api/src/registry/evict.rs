@@ -240,7 +240,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = skiff_store::Config::new(dir.path().join("store"));
         let store = Store::open(config).await.unwrap();
-        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_pem();
         let codec = Codec::open(None, store.clone()).unwrap();
         let storage = Storage::new(
             store,

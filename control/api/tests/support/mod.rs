@@ -118,7 +118,7 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let _ = skiff_socket::tls::ring_provider().install_default();
         let dir = tempfile::tempdir()?;
-        let ca_key = KeyPair::generate()?;
+        let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "test ca");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -126,7 +126,7 @@ impl Cluster {
         let ca_pem = params.self_signed(&ca_key)?.pem();
         let ca = Issuer::new(params, ca_key);
 
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(vec!["127.0.0.1".into(), "localhost".into()])?;
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let certificate = params.signed_by(&key, &ca)?;
@@ -152,7 +152,9 @@ impl Cluster {
             store: store.clone(),
             listen: vec![listener],
             tls: Arc::new(tls),
-            service_account_keys: vec![KeyPair::generate()?.serialize_pem()],
+            service_account_keys: vec![
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem(),
+            ],
             issuer: "https://kubernetes.default.svc.cluster.local".into(),
             service_cidr: service_cidr.parse()?,
             node_ports: 30000..=32767,
@@ -181,7 +183,7 @@ impl Cluster {
     }
 
     pub fn identity(&self, name: &str, groups: &[&str]) -> anyhow::Result<Identity> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, name);

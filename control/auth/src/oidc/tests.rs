@@ -19,7 +19,11 @@ fn rules() -> Rules {
 
 /// A new key with the id `a`, and its key set.
 fn key() -> (EncodingKey, KeySet) {
-    let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
+    let key = EncodingKey::from_ec_der(
+        &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .unwrap()
+            .serialize_der(),
+    );
     let mut jwk = json!(Jwk::from_encoding_key(&key, Algorithm::ES256).unwrap());
     jwk["kid"] = json!("a");
     (key, KeySet::parse(&json!({"keys": [jwk]})))

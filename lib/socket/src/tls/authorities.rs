@@ -183,13 +183,16 @@ mod tests {
 
     #[test]
     fn a_certificate_is_accepted_if_it_or_its_ca_is_trusted_and_name_and_time_fit() {
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut ca = params();
         ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         ca.not_after = rcgen::date_time_ymd(2100, 1, 1);
         ca.distinguished_name.push(rcgen::DnType::CommonName, "ca");
         let own = ca.self_signed(&key).unwrap().der().clone();
-        let signed = params().signed_by(&KeyPair::generate().unwrap(), &Issuer::new(ca, key));
+        let signed = params().signed_by(
+            &KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            &Issuer::new(ca, key),
+        );
         let signed = signed.unwrap().der().clone();
         for certificate in [&own, &signed] {
             assert_eq!(check(Some(&own), certificate, "r.test", NOW), Ok(()));
@@ -211,7 +214,9 @@ mod tests {
         ] {
             let mut params = params();
             params.extended_key_usages = vec![usage];
-            let own = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            let own = params
+                .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+                .unwrap();
             assert_eq!(
                 check(Some(own.der()), own.der(), "r.test", NOW).is_ok(),
                 is_accepted

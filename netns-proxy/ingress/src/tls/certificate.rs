@@ -69,7 +69,7 @@ impl Certificate {
     /// If the system provides no random numbers.
     pub fn self_signed() -> io::Result<Self> {
         let generate = || {
-            let key = rcgen::KeyPair::generate()?;
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
             let mut params = rcgen::CertificateParams::new(["ingress.invalid".to_owned()])?;
             let subject = &mut params.distinguished_name;
             subject.push(rcgen::DnType::CommonName, "skiff Ingress fallback certificate");

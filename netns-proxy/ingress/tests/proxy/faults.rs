@@ -188,7 +188,7 @@ async fn each_failure_of_tls_is_reported_once() {
     }
 
     let own = issue("app.test");
-    let signing_key = KeyPair::generate().unwrap();
+    let signing_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::new(["app.test".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(2000, 1, 1);
     let cert = params.self_signed(&signing_key).unwrap();
@@ -227,7 +227,7 @@ async fn each_failure_of_tls_is_reported_once() {
 #[tokio::test]
 async fn an_old_certificate_passes_only_unverified_and_with_its_own_key() {
     let own = issue("app.test");
-    let stranger = KeyPair::generate().unwrap();
+    let stranger = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let old = version_1(&own.signing_key);
     let new = own.cert.der().to_vec();
     let verifying = verified(roots(&own), "app.test");

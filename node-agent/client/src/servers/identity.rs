@@ -262,7 +262,7 @@ mod tests {
         let mut params = rcgen::CertificateParams::default();
         params.not_before = now.into();
         params.not_after = (now + 90 * DAY).into();
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
         for (days, due) in [(0, false), (59, false), (61, true), (100, true), (730, true)] {
             assert_eq!(is_due(&pem, now + days * DAY).unwrap(), due, "after {days} days");

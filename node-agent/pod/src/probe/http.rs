@@ -222,7 +222,7 @@ mod tests {
     /// X.509 v1.
     async fn probe(mut action: Value) -> Result<u16, ProbeFailure> {
         let provider = Arc::new(skiff_socket::tls::ring_provider());
-        let key = rcgen::KeyPair::generate()
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
             .unwrap()
             .serialize_der()
             .try_into()

@@ -31,12 +31,14 @@ pub(super) fn server_config(kubeconfig: &Path, names: Vec<String>) -> anyhow::Re
         // During a CA rotation, hints would keep clients from offering a cross-signed certificate.
         .clear_root_hint_subjects()
         .build()?;
-    let own = rcgen::generate_simple_self_signed(names).context("generate a certificate")?;
-    let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("generate a key")?;
+    let own = rcgen::CertificateParams::new(names)?.self_signed(&key);
+    let own = own.context("generate a certificate")?;
+    let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(clients)
-        .with_single_cert(vec![own.cert.der().clone()], key)?;
+        .with_single_cert(vec![own.der().clone()], key)?;
     // A resumed session would outlast its client certificate.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

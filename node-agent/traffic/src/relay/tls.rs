@@ -220,13 +220,13 @@ impl Identity {
         use serde_json::json;
         let mut authority = CertificateParams::default();
         authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
-        let authority_key = KeyPair::generate().unwrap();
+        let authority_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let ca = authority.self_signed(&authority_key).unwrap();
         let mut params = CertificateParams::default();
         let name = format!("system:node:{node}");
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        let key = KeyPair::generate().unwrap();
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let issuer = Issuer::new(authority, authority_key);
         let certificate = params.signed_by(&key, &issuer).unwrap();
         let encode = |pem: String| BASE64_STANDARD.encode(pem);

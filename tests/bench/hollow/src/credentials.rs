@@ -45,7 +45,7 @@ impl Authority {
             .push(DnType::CommonName, format!("system:node:{name}"));
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         #[expect(
             clippy::disallowed_methods,

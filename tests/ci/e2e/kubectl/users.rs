@@ -15,7 +15,7 @@ skiff_tests::cases! {
 }
 
 fn an_approved_request_yields_a_certificate_that_rbac_knows(cluster: &Cluster) -> Result<()> {
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let dir = tempfile::tempdir()?;
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "jane");

@@ -144,7 +144,7 @@ fn access(ns: &Namespace<'_>) -> Result<()> {
         pem.extend(BASE64_STANDARD.decode(data.succeeds()?)?);
     }
     let admin = certificate("admin.pem", &pem)?;
-    let key = rcgen::KeyPair::generate()?;
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = rcgen::CertificateParams::default();
     params
         .distinguished_name

@@ -22,7 +22,10 @@ fn issue(request: &mut CertificateSigningRequestParams) -> Result<Value> {
     let [refresh, end] = [1, 2].map(|hours| start + jiff::SignedDuration::from_hours(hours));
     request.params.not_before = std::time::SystemTime::from(start).into();
     request.params.not_after = std::time::SystemTime::from(end).into();
-    let certificate = request.signed_by(&Issuer::new(CertificateParams::default(), KeyPair::generate()?))?;
+    let certificate = request.signed_by(&Issuer::new(
+        CertificateParams::default(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    ))?;
     let [start, refresh, end] = [start, refresh, end].map(|time| time.to_string());
     Ok(
         json!({"certificateChain": certificate.pem(), "notBefore": start, "beginRefreshAt": refresh, "notAfter": end,

@@ -15,7 +15,9 @@ skiff_tests::cases! {
 fn authority() -> Result<String> {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    Ok(params.self_signed(&KeyPair::generate()?)?.pem())
+    Ok(params
+        .self_signed(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .pem())
 }
 
 fn a_pod_gets_each_selected_certificate_once(cluster: &Cluster) -> Result<()> {

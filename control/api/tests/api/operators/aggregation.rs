@@ -244,7 +244,7 @@ async fn new_keys_rotate_the_front_proxy_ca() -> anyhow::Result<()> {
     let admin = cluster.admin()?;
     let _server = extend(&admin).await?;
     let before = front_proxy_ca(&admin).await?;
-    let key = rcgen::KeyPair::generate()?.serialize_pem();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
     cluster.server.registry().set_service_account_keys(&[key])?;
     // The extension still trusts only the old CA.
     assert_eq!(admin.get(THINGS).await?.code, 503);

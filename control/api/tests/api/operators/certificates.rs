@@ -15,7 +15,9 @@ fn request(name: &str, group: &str, signer: &str) -> anyhow::Result<Value> {
     params
         .distinguished_name
         .push(rcgen::DnType::OrganizationName, group);
-    let pem = params.serialize_request(&rcgen::KeyPair::generate()?)?.pem()?;
+    let pem = params
+        .serialize_request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?
+        .pem()?;
     Ok(json!({"metadata": {"name": name},
         "spec": {"request": STANDARD.encode(pem), "signerName": signer, "usages": ["client auth"]}}))
 }

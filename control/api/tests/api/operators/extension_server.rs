@@ -55,7 +55,7 @@ impl ExtensionServer {
         client_ca: &str,
         answer: impl Fn(Request<Incoming>) -> F + Clone + Send + Sync + 'static,
     ) -> anyhow::Result<Self> {
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let certificate = rcgen::CertificateParams::new(["api.default.svc".to_owned()])?.self_signed(&key)?;
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(client_ca.as_bytes()).flatten());

@@ -66,7 +66,9 @@ impl Issuer {
 
     /// A new key, as a JWK, and a token that it has signed.
     fn key(&self, id: &str) -> anyhow::Result<(Value, String)> {
-        let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate()?.serialize_der());
+        let key = EncodingKey::from_ec_der(
+            &rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_der(),
+        );
         let mut jwk = json!(Jwk::from_encoding_key(&key, Algorithm::ES256)?);
         jwk["kid"] = json!(id);
         let header = Header {

@@ -43,7 +43,7 @@ fn certificate(key: &KeyPair, is_ca: IsCa) -> anyhow::Result<String> {
 async fn a_bundle_needs_distinct_authorities_and_the_right_to_attest() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let client = signer(&cluster).await?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let ca = certificate(&key, IsCa::Ca(BasicConstraints::Unconstrained))?;
     for (domain, bundle, code) in [
         ("other.example.com", ca.clone(), 403),
@@ -63,7 +63,7 @@ async fn a_bundle_needs_distinct_authorities_and_the_right_to_attest() -> anyhow
 async fn a_pod_certificate_is_issued_once_and_for_the_requested_key() -> anyhow::Result<()> {
     let cluster = Cluster::start().await?;
     let client = signer(&cluster).await?;
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let stub = STANDARD.encode(CertificateParams::default().serialize_request(&key)?.der());
     for (name, domain, seconds) in [
         ("allowed", "allowed", 86400),
@@ -85,7 +85,11 @@ async fn a_pod_certificate_is_issued_once_and_for_the_requested_key() -> anyhow:
     for (name, patch, code) in [
         ("other", issued(&key, "12:00")?, 403),
         ("short", issued(&key, "12:00")?, 422),
-        ("allowed", issued(&KeyPair::generate()?, "12:00")?, 422),
+        (
+            "allowed",
+            issued(&KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, "12:00")?,
+            422,
+        ),
         ("allowed", issued(&key, "00:05")?, 422),
         ("allowed", issued(&key, "12:00")?, 200),
         ("allowed", issued(&key, "13:00")?, 422),

@@ -38,7 +38,7 @@ impl TlsServer {
     pub async fn start<F: Future<Output = Reply> + Send + 'static>(
         serve: impl Fn(http::Request<Incoming>) -> F + Clone + Send + 'static,
     ) -> anyhow::Result<Self> {
-        let key = rcgen::KeyPair::generate()?;
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = rcgen::CertificateParams::new(["127.0.0.1", "hook.default.svc"].map(str::to_owned))?;
         // As `openssl req -x509` makes it.
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

@@ -218,7 +218,8 @@ async fn a_node_asks_for_certificates_only_as_its_pods_do() -> anyhow::Result<()
     let uid = async |path: &str, object: Value| {
         anyhow::Ok(admin.post(path, &object).await?.json()["metadata"]["uid"].clone())
     };
-    let stub = rcgen::CertificateParams::default().serialize_request(&rcgen::KeyPair::generate()?)?;
+    let stub = rcgen::CertificateParams::default()
+        .serialize_request(&rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?)?;
     let mut requests = Vec::new();
     for name in ["n1", "n2"] {
         let mut pod = pod(name, name);

@@ -119,8 +119,8 @@ async fn a_bound_token_ends_a_minute_after_the_deletion_of_one_of_its_objects() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_key_rotation_leaves_a_secrets_token_valid_but_revives_no_replaced_one() -> anyhow::Result<()> {
     let (cluster, admin) = cluster().await?;
-    let old_key = rcgen::KeyPair::generate()?.serialize_pem();
-    let new_key = rcgen::KeyPair::generate()?.serialize_pem();
+    let old_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
+    let new_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?.serialize_pem();
     let registry = cluster.server.registry();
     registry.set_service_account_keys(std::slice::from_ref(&old_key))?;
     let replace = || patch_secret(&admin, "s", json!({"data": {"token": null}}));
