@@ -36,7 +36,7 @@ fn hour(hour: i64) -> Timestamp {
 
 fn owner(uid: &str, adopted: &[&str]) -> Owner {
     let adoption = serde_json::json!({"uid": uid, "from": adopted}).to_string();
-    let metadata = serde_json::json!({"uid": uid, "annotations": {ADOPTED_BACKUPS: adoption}});
+    let metadata = serde_json::json!({"uid": uid, "creationTimestamp": hour(0), "annotations": {ADOPTED_BACKUPS: adoption}});
     Owner::new(&serde_json::json!({"metadata": metadata}), 1, "")
 }
 
