@@ -386,7 +386,7 @@ impl Route {
             (RouteType::Unicast, None) => RouteScope::Link,
             _ => RouteScope::Universe,
         };
-        let mut message = RouteMessageBuilder::<IpAddr>::new()
+        let mut message = RouteMessageBuilder::<IpAddr>::new_static()
             .kind(self.kind)
             .scope(scope)
             .table_id(self.table.into());
