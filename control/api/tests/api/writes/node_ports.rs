@@ -103,6 +103,10 @@ async fn a_load_balancer_of_an_earlier_release_gets_its_free_numbers_within_the_
     assert_eq!(take(&client, 30000).await?, 201);
     let mut stored = client.post(RED, &balancer("old", [80])).await?.json();
     let port = |n: u16| json!({"name": format!("p{n}"), "port": n, "protocol": "TCP", "targetPort": 80});
+    stored["metadata"]
+        .as_object_mut()
+        .unwrap()
+        .remove("resourceVersion");
     stored["spec"]["ports"] = (30000..30020).map(port).collect();
     put_raw(
         &cluster.store,

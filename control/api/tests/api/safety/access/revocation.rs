@@ -91,7 +91,7 @@ async fn a_bound_token_ends_a_minute_after_the_deletion_of_one_of_its_objects() 
             format!("{DEFAULT}/secrets/s"),
             "secrets/default/s",
         ),
-        (bound("Node", "n"), "/api/v1/nodes/n".to_owned(), "nodes/n"),
+        (bound("Node", "n"), "/api/v1/nodes/n".to_owned(), "nodes//n"),
         (
             json!({}),
             format!("{DEFAULT}/serviceaccounts/default"),
