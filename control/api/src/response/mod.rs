@@ -76,7 +76,7 @@ pub(crate) fn warned(mut response: Response<Body>, warnings: &[String]) -> Respo
         } else {
             clip(text, WARNING_BYTES / 2)
         };
-        if let Ok(value) = HeaderValue::from_str(&format!("299 - {}", quote(&text))) {
+        if let Ok(value) = HeaderValue::from_bytes(format!("299 - {}", quote(&text)).as_bytes()) {
             room = room.saturating_sub(value.len());
             response.headers_mut().append(header::WARNING, value);
         }

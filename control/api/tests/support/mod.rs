@@ -332,7 +332,7 @@ impl Client {
             .uri(path)
             .header("host", "127.0.0.1");
         for (key, value) in headers {
-            request = request.header(*key, *value);
+            request = request.header(*key, value.as_bytes());
         }
         let request = request.body(Full::new(body.into()))?;
         Ok(self.connect().await?.send_request(request).await?)

@@ -99,7 +99,7 @@ fn headers(action: &HTTPGetAction, caller: Caller) -> Result<HeaderMap, ActionEr
     let mut headers = HeaderMap::new();
     for header in action.http_headers.iter().flatten() {
         let name = HeaderName::try_from(&header.name);
-        let value = HeaderValue::try_from(&header.value);
+        let value = HeaderValue::from_bytes(header.value.as_bytes());
         let (Ok(name), Ok(value)) = (name, value) else {
             return Err(ActionError::Header(header.name.clone()));
         };
