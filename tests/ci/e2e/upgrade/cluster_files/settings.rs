@@ -21,7 +21,8 @@ skiff_tests::cases! {
 
 /// Checks the values that `skiff config` shows for some settings.
 fn has_settings(host: &Host, expected: &[(&str, &str)]) -> Result<()> {
-    let settings: Vec<Value> = serde_json::from_str(&host.skiff("config -o json").succeeds()?)?;
+    let config: Value = serde_json::from_str(&host.skiff("config -o json").succeeds()?)?;
+    let settings = config["settings"].as_array().context("the settings")?;
     for (name, value) in expected {
         let setting = settings.iter().find(|setting| setting["name"] == *name);
         same(&setting.context(name.to_string())?["values"], &json!([value])).context(name.to_string())?;
