@@ -31,7 +31,7 @@ pub(crate) async fn offer(
 ) -> Result<Option<Incoming>, Error> {
     let unreachable = |error| Error::Unreachable(node.into(), error);
     let request = Request::post(offer::PATH)
-        .header(offer::HEADER, encode(offer))
+        .header(offer::HEADER, encode(offer).into_bytes())
         .body(body);
     let exchange = async {
         let sent = context

@@ -176,7 +176,7 @@ impl<'a> Link<'a> {
         let request = Request::builder()
             .method(method)
             .uri(path)
-            .header(TENANT_HEADER, &self.tenant)
+            .header(TENANT_HEADER, self.tenant.as_bytes())
             .body(body)
             .map_err(Status::internal)?;
         let broken = |error: hyper::Error| failed(&self.node, &error);

@@ -245,7 +245,7 @@ fn are_valid_headers(edits: &HeaderEdits) -> bool {
     let written = || edits.set.iter().chain(&edits.add);
     let mut names = written().map(|header| &header.name).chain(&edits.remove);
     names.all(|name| name.parse::<HeaderName>().is_ok())
-        && written().all(|header| header.value.parse::<HeaderValue>().is_ok())
+        && written().all(|header| HeaderValue::from_bytes(header.value.as_bytes()).is_ok())
 }
 
 fn is_valid_url(edits: &UrlEdits, matches: &[Match]) -> bool {

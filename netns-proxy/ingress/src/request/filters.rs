@@ -171,7 +171,13 @@ pub(super) fn edit_response(
             Group::token(endpoint),
             affinity.attributes
         );
-        headers.extend(cookie.try_into().ok().map(|cookie| (SET_COOKIE, cookie)));
+        headers.extend(
+            cookie
+                .into_bytes()
+                .try_into()
+                .ok()
+                .map(|cookie| (SET_COOKIE, cookie)),
+        );
     }
     Ok(())
 }

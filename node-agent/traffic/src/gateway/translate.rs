@@ -206,7 +206,10 @@ impl Translator<'_> {
 }
 
 fn header_edits(edits: &config::HeaderEdits) -> Option<HeaderEdits> {
-    let pair = |header: &config::Header| header.name.parse().ok().zip(header.value.parse().ok());
+    let pair = |header: &config::Header| {
+        let value = HeaderValue::from_bytes(header.value.as_bytes());
+        header.name.parse().ok().zip(value.ok())
+    };
     Some(HeaderEdits {
         remove: edits
             .remove

@@ -9,7 +9,7 @@ use skiff_ingress::{
 };
 use skiff_protocol::names::cluster_dns::service_of;
 
-use super::reader::{Invalid, Reader, cookie_name, header_name, header_value, list, number, parsed};
+use super::reader::{Invalid, Reader, cookie_name, header_name, header_value, list, number};
 use crate::ingress::external::is_permitted_outside;
 
 const BURST_MULTIPLIER: u32 = 5;
@@ -87,10 +87,9 @@ fn basic(reader: &mut Reader<'_>) -> Option<Basic> {
     let secret = reader.secret("auth-secret")?;
     reader.word("auth-type", &["basic"])?;
     let challenge = reader.get("auth-realm", |realm| {
-        parsed("one line")(&format!(
-            "Basic realm=\"{}\"",
-            realm.replace('\\', "\\\\").replace('"', "\\\"")
-        ))
+        let quoted = realm.replace('\\', "\\\\").replace('"', "\\\"");
+        let challenge = format!("Basic realm=\"{quoted}\"");
+        HeaderValue::from_bytes(challenge.as_bytes()).map_err(|_| Invalid::Expected("one line"))
     });
     Some(Basic {
         secret,

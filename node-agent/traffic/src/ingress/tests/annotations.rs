@@ -64,6 +64,17 @@ fn an_access_rule_that_cannot_be_honoured_reaches_no_backend() {
 }
 
 #[test]
+fn a_header_value_need_not_be_ascii() {
+    for words in [
+        "x-forwarded-prefix=/café",
+        "auth-type=basic auth-secret=gone auth-realm=Geschützt",
+    ] {
+        let ascii = words.replace(|letter: char| !letter.is_ascii(), "e");
+        assert_eq!(problems(&alone(words)), problems(&alone(&ascii)), "{words}");
+    }
+}
+
+#[test]
 fn other_invalid_values_are_ignored_with_an_event() {
     for words in [
         "proxy-body-size=8MB",
