@@ -126,6 +126,16 @@ impl Store {
         Ok(!is_own && lists_it())
     }
 
+    /// Fails if this data directory is a copy of the one that uses `dir`. A copy has the original's ID, unlike
+    /// a node that release 0.2.0 let share the directory.
+    pub(crate) fn check_not_copied(&self, dir: &Path) -> Result<(), StoreError> {
+        let id = marker_id(dir)?;
+        if id.is_some() && id == self.known_id()? && self.has_original(dir)? {
+            return Err(StoreError::OfOriginal(dir.to_owned()));
+        }
+        Ok(())
+    }
+
     /// Returns whether the node has ever had a volume or a `--volume-dir`. A data directory that cannot be
     /// inspected may have. Touches no other disk, which might hang.
     pub fn may_have_volumes(&self) -> bool {

@@ -65,6 +65,12 @@ pub enum StoreError {
          for good, take the directory over with {adopt}", adopt = remedy!("volume adopt")
     )]
     Shared(PathBuf),
+    /// This data directory is a copy, and its original still uses the volume directory.
+    #[error(
+        "the volume directory {0:?} belongs to the data directory of which this one is a copy. If that original is not needed \
+         any more, stop it and run {adopt}", adopt = remedy!("volume adopt {}", remedy::shell_word(&.0.to_string_lossy()))
+    )]
+    OfOriginal(PathBuf),
     /// A volume's description names another node.
     #[error(
         "volume {name} belongs to another node; if that node is gone for good, take over {dir:?} with {}", remedy!("volume adopt")

@@ -129,8 +129,19 @@ impl Store {
         }
     }
 
-    /// Returns whether a volume may be mounted, but neither marked nor deleted: the cluster in a copy of a
-    /// data directory assigns the same volumes as the original's.
+    /// Like [`Store::find_assigned`] for a pod, which must not write to the volume of a copy's original.
+    pub(crate) fn find_writable(&self, name: &str) -> Result<Option<Volume>, StoreError> {
+        let found = self.find_assigned(name)?;
+        if let Some(volume) = &found
+            && self.is_borrowed(volume)?
+        {
+            self.check_not_copied(&volume.dir.with_file_name(""))?;
+        }
+        Ok(found)
+    }
+
+    /// Returns whether a volume may be neither marked nor deleted: the cluster in a copy of a data directory
+    /// assigns the same volumes as the original's.
     pub(crate) fn is_borrowed(&self, volume: &Volume) -> Result<bool, StoreError> {
         Ok(self.owner(volume)? != Owner::ThisNode && self.has_original(&volume.dir.with_file_name(""))?)
     }

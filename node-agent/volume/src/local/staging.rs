@@ -87,6 +87,7 @@ impl Store {
         check_name(name)?;
         let parent = self.current_dir()?;
         self.check_available(&parent)?;
+        self.check_not_copied(&parent)?;
         Staging::open(&parent, name)
     }
 

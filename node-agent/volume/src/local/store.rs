@@ -254,6 +254,7 @@ impl Store {
         }
         let parent = self.current_dir()?;
         self.check_available(&parent)?;
+        self.check_not_copied(&parent)?;
         let new = parent.join(format!("{NEW}{name}"));
         let dir = parent.join(name);
         tree::remove(&new).map_err(StoreError::Remove)?;

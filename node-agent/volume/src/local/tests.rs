@@ -200,7 +200,7 @@ fn in_a_directory_that_release_0_2_0_shared_only_own_volumes_are_changed() {
             .collect()
     };
     assert_eq!(owners(&two), [Owner::OtherNode, Owner::ThisNode, Owner::Unknown]);
-    two.find_assigned("pvc-old").unwrap().unwrap();
+    two.find_writable("pvc-old").unwrap().unwrap();
     assert!(matches!(
         reclaim(&two, "pvc-1", &disk),
         Err(StoreError::Foreign { .. })
@@ -233,7 +233,7 @@ fn a_default_directory_that_another_node_has_adopted_is_not_purged() {
 }
 
 #[test]
-fn a_copy_of_a_data_directory_deletes_no_volume_while_the_original_exists() {
+fn a_copy_of_a_data_directory_changes_no_volume_while_the_original_exists() {
     let dir = tempfile::tempdir().unwrap();
     let disk = dir.path().join("disk");
     let [original, copy] = ["original", "copy"].map(|name| store_in(&dir.path().join(name)));
@@ -251,10 +251,16 @@ fn a_copy_of_a_data_directory_deletes_no_volume_while_the_original_exists() {
         reclaim(&copy, NAME, &disk),
         Err(StoreError::Unproven { .. })
     ));
+    let is_refused = |error: Option<StoreError>| matches!(error, Some(StoreError::OfOriginal(_)));
+    assert!(is_refused(copy.find_writable(NAME).err()));
+    assert!(is_refused(copy.create("pvc-new", &Info::default()).err()));
+    assert!(is_refused(copy.stage(NAME).err()));
+    original.find_writable(NAME).unwrap().unwrap();
     copy.purge(&[], true).unwrap();
     assert!(volume.path().exists() && original.unavailable().unwrap().is_empty());
 
     skiff_sys::tree::remove(&original.data_dir).unwrap();
+    copy.find_writable(NAME).unwrap().unwrap();
     reclaim(&copy, NAME, &disk).unwrap();
     assert!(!volume.path().exists());
 }

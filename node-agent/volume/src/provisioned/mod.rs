@@ -98,7 +98,7 @@ pub(super) async fn open(context: &Context, volume: &PersistentVolume) -> Result
     let info = info(volume);
     let home = home(volume).unwrap_or_default();
     // A directory that cannot be inspected counts as missing, which is an error and creates nothing.
-    let path = unblock(move || match store.find_assigned(&name)? {
+    let path = unblock(move || match store.find_writable(&name)? {
         Some(found) if found.path().is_dir() => Ok(found.path()),
         None if !is_created && !awaits_fill => store.create(&name, &info).map(|created| created.path()),
         _ => store.check_absent(&home).and(Err(StoreError::Missing(name))),
