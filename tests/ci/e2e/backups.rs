@@ -75,11 +75,27 @@ fn scheduled_backups_are_pruned_outlive_a_purge_and_restore(user: User) -> Resul
     )?;
     let newest = backups(&dir)?.pop().context("a backup")?;
     new.skiff(format!("restore {}", newest.display())).succeeds()?;
-    new.up("").succeeds()?;
+    let before = backups(&dir)?;
+    new.up(format!("--backup-dir {} --backup-interval 1s", dir.display()))
+        .succeeds()?;
     has(
         &new.kubectl("get secret db -o yaml").succeeds()?,
         &["aHVudGVyMg=="],
-    )
+    )?;
+
+    // The restored cluster may be a drill, so it adds to the original's backups only once it is confirmed.
+    eventually("a refusal", || {
+        let status = new.skiff("status").succeeds()?;
+        let failure = status
+            .lines()
+            .find(|line| line.contains("the last attempt failed"));
+        has(failure.context("no attempt has failed")?, &["confirm-restore"])
+    })?;
+    same(&backups(&dir)?, &before)?;
+    new.skiff("server confirm-restore --yes").succeeds()?;
+    eventually("a backup", || same(backups(&dir)?.len() > before.len(), true))?;
+    ensure!(before.iter().all(|file| file.exists()));
+    Ok(())
 }
 
 /// Checks the default destination. Dropping the cluster checks that the purge leaves nothing.

@@ -13,6 +13,7 @@ use crate::{has, same};
 skiff_tests::cases! {
     ordinary:
         only_the_owner_of_a_host_gets_a_certificate_within_its_limits,
+        a_restored_cluster_orders_nothing_until_it_is_confirmed,
         a_new_leader_completes_a_pending_renewal;
 }
 
@@ -150,6 +151,30 @@ fn a_gateway_gets_a_free_host(host: &Host, pebble: &Pebble) -> Result<()> {
         host.run("curl", words.as_str())?.succeeds()
     })
     .map(drop)
+}
+
+fn a_restored_cluster_orders_nothing_until_it_is_confirmed(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let host = lan.host(user)?;
+    let pebble = Pebble::start(&lan, &host, r#""certificateValidityPeriod": 86400"#)?;
+    host.up(host.node_options()).succeeds()?;
+    ask(&host, "default", "shop")?;
+    let state = host.home().join("state").display().to_string();
+    host.skiff(["backup", &state]).succeeds()?;
+    host.skiff("down --purge --yes").succeeds()?;
+    host.skiff(["restore", &state]).succeeds()?;
+    host.up([host.node_options(), pebble.options.clone()].concat())
+        .succeeds()?;
+
+    // The other controllers have done their work, so that of certificates would have begun.
+    host.kubectl("create namespace later").succeeds()?;
+    eventually("the controllers", || {
+        host.kubectl("-n later get serviceaccount default").succeeds()
+    })?;
+    same(pebble.process.text().contains("accounts in memory"), false)?;
+    host.skiff("server confirm-restore --yes").succeeds()?;
+    wait_event(&host, "default", "shop", &["CertificateIssued"])?;
+    same(orders(pebble)?, 1)
 }
 
 fn a_new_leader_completes_a_pending_renewal(user: User) -> Result<()> {
