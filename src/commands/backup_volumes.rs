@@ -21,6 +21,7 @@ use crate::{
     node::{self, volumes::store},
     output::{error_chain, printable, say},
     paths::{Paths, named},
+    process,
     topology::Node,
 };
 
@@ -36,11 +37,15 @@ fn locate(cluster: &Paths, name: &str) -> Result<(Paths, bool)> {
     Ok((cluster.clone(), is_other))
 }
 
-/// Returns the volumes whose files belong in a backup. Fails, naming the claims, if any is out of reach.
+/// Returns the volumes whose files belong in a backup. Fails, naming the claims, if any is out of reach
+/// and has no backup of its own.
 pub fn select(cluster: &Paths, all: &[Coverage]) -> Result<Vec<SavedVolume>> {
     let mut selected = Vec::new();
     let mut unreachable = String::new();
-    for volume in all.iter().filter(|volume| volume.backed_up.is_none()) {
+    for volume in all {
+        if volume.is_current && !is_stopped_here(cluster, &volume.node)? {
+            continue;
+        }
         let reason = match find(cluster, volume) {
             Ok(Some(info)) => {
                 selected.push(SavedVolume {
@@ -57,7 +62,14 @@ pub fn select(cluster: &Paths, all: &[Coverage]) -> Result<Vec<SavedVolume>> {
             ),
             Err(error) => error_chain(&error),
         };
-        unreachable.push_str(&format!("\n  {}: {}", volume.claim, printable(&reason)));
+        let line = printable(&format!("{}: {reason}", volume.claim));
+        if volume.backed_up.is_some() {
+            eprintln!(
+                "skiff: warning: no schedule keeps the backup of a volume current, and it is out of reach: {line}"
+            );
+        } else {
+            unreachable.push_str(&format!("\n  {line}"));
+        }
     }
     ensure!(
         unreachable.is_empty(),
@@ -66,6 +78,13 @@ pub fn select(cluster: &Paths, all: &[Coverage]) -> Result<Vec<SavedVolume>> {
         remedy!("volume backup CLAIM")
     );
     Ok(selected)
+}
+
+/// Whether a node is on this machine and has no running agent, so that it takes no scheduled backups.
+fn is_stopped_here(cluster: &Paths, name: &str) -> Result<bool> {
+    let (node, is_other) = locate(cluster, name)?;
+    let is_here = !is_other && store(&node).may_have_volumes();
+    Ok(is_here && process::running(&node.run, "agent").next().is_none())
 }
 
 /// Returns the description of a volume, if its node is on this machine and has its files. A directory on

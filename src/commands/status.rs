@@ -261,8 +261,10 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
         eprintln!("skiff: warning: {}", crate::output::error_chain(&error));
         Vec::new()
     });
-    let unprotected_claims = unprotected_claims(&client).await.context("list the volumes")?;
     let awaits_confirmation = super::confirm_restore::is_pending(&client).await?;
+    let unprotected_claims = unprotected_claims(&client, awaits_confirmation)
+        .await
+        .context("list the volumes")?;
     let pods = Api::<Pod>::all(client).list(&ListParams::default()).await?.items;
 
     let mut virtual_ips = members["virtualIPs"].as_array().cloned().unwrap_or_default();
@@ -287,11 +289,13 @@ async fn ask(paths: &Paths) -> Result<Cluster> {
     })
 }
 
-async fn unprotected_claims(client: &kube::Client) -> Result<Vec<String>> {
+async fn unprotected_claims(client: &kube::Client, awaits_confirmation: bool) -> Result<Vec<String>> {
     let request = http::Request::get("/api/v1/persistentvolumes").body(Vec::new())?;
     let list: Value = client.request(request).await?;
     let volumes = list["items"].as_array().into_iter().flatten();
-    let unprotected = volumes.filter_map(Coverage::of).filter(Coverage::is_unprotected);
+    let now = jiff::Timestamp::now();
+    let coverage = volumes.filter_map(|volume| Coverage::of(volume, awaits_confirmation, now));
+    let unprotected = coverage.filter(Coverage::is_unprotected);
     let mut claims = Vec::from_iter(unprotected.map(|volume| volume.claim));
     claims.sort();
     Ok(claims)
@@ -427,7 +431,7 @@ fn print_unprotected(claims: &[String]) {
         printable(&named.join(", "))
     );
     say!(
-        "         save their files with {}, or give them a repository (docs/guides/backup.md)",
+        "         save their files with {}, or schedule volume backups (docs/guides/backup.md)",
         remedy!("backup FILE")
     );
 }

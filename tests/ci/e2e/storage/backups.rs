@@ -63,7 +63,7 @@ fn a_backup_restores_with_restic_to_a_new_claim_and_on_a_new_machine(user: User)
     old.skiff("volume backup db").succeeds()?;
     has(
         &old.skiff(["backup", &state]).succeeds()?,
-        &["left out the files of default/db, whose repository has a backup"],
+        &["included the files of default/db"],
     )?;
     let first = old.skiff("volume backups").succeeds()?;
     let files = in_volume(&old, "db", &format!("{FILL}; {DESCRIBE}"))?;

@@ -13,6 +13,7 @@ use crate::{has, same};
 skiff_tests::cases! {
     ordinary: a_rollback_is_remembered_and_lost_files_are_reported,
         a_restored_cluster_finds_the_later_claim_and_pauses_the_retention,
+        a_cluster_backup_has_the_files_that_no_working_schedule_saves,
         a_claim_from_after_the_cluster_backup_waits_when_it_is_applied_again,
         the_advice_for_a_replaced_disk_works_on_a_single_node,
         a_claim_keeps_its_schedule_through_a_rollback_and_a_restore,
@@ -135,7 +136,7 @@ fn a_restored_cluster_finds_the_later_claim_and_pauses_the_retention(user: User)
     let cluster = start(user, "last=1")?;
     save(&cluster, "january")?;
     let state = cluster.home().join("state").display().to_string();
-    cluster.skiff(["backup", &state]).succeeds()?;
+    cluster.skiff(["backup", &state, "--objects-only"]).succeeds()?;
     cluster.kubectl("delete pvc db").succeeds()?;
     cluster.skiff("volume restore db --to db").succeeds()?;
     in_volume(&cluster, "db", "echo june >file")?;
@@ -171,6 +172,44 @@ fn a_restored_cluster_finds_the_later_claim_and_pauses_the_retention(user: User)
     })?;
     save(&cluster, "august")?;
     same(count()?, 1)
+}
+
+fn a_cluster_backup_has_the_files_that_no_working_schedule_saves(user: User) -> Result<()> {
+    let cluster = start(user, "off")?;
+    save(&cluster, "january")?;
+    in_volume(&cluster, "db", "echo june >file")?;
+    let state = cluster.home().join("state").display().to_string();
+    let backup = || cluster.skiff(["backup", &state]).succeeds();
+    let is_unprotected = || {
+        anyhow::Ok(
+            cluster
+                .skiff("status")
+                .succeeds()?
+                .contains("unprotected: default/db"),
+        )
+    };
+    let included = ["included the files of default/db"];
+    same(is_unprotected()?, true)?;
+    has(&backup()?, &included)?;
+
+    // This schedule is not due for months.
+    let month = (jiff::Timestamp::now().to_zoned(jiff::tz::TimeZone::UTC).month() + 5) % 12 + 1;
+    let schedule = format!("skiff.dev/backup-schedule=0 0 1 {month} *");
+    cluster.kubectl(["annotate", "pvc", "db", &schedule]).succeeds()?;
+    eventually("the schedule", || same(is_unprotected()?, false))?;
+    has(
+        &backup()?,
+        &["left out the files of default/db, whose repository has a backup"],
+    )?;
+
+    cluster.down().succeeds()?;
+    has(&backup()?, &included)?;
+    cluster.skiff("down --purge --yes").succeeds()?;
+    cluster.skiff(["restore", &state]).succeeds()?;
+    cluster.up("--node-name box").succeeds()?;
+    same(in_volume(&cluster, "db", "cat file")?.as_str(), "june\n")?;
+    same(is_unprotected()?, true)?;
+    has(&backup()?, &included)
 }
 
 fn a_claim_from_after_the_cluster_backup_waits_when_it_is_applied_again(user: User) -> Result<()> {
