@@ -12,6 +12,8 @@ struct StoredMiddlewares<'a> {
     storage: &'a Storage,
     /// The id, the namespace and the entry of each Middleware.
     entries: Vec<(String, String, Entry)>,
+    /// The id and the name of each namespace.
+    namespaces: Vec<(String, String)>,
 }
 
 impl<'a> StoredMiddlewares<'a> {
@@ -26,19 +28,34 @@ impl<'a> StoredMiddlewares<'a> {
                 }
             }
         }
-        Ok(Self { storage, entries })
+        let prefix = skiff_store::key::object("", "namespaces", "", "");
+        let named = |entry: &Entry| {
+            let name = String::from_utf8_lossy(&entry.key[prefix.len()..]).into_owned();
+            (traefik::namespace_id(&name), name)
+        };
+        let namespaces = storage.scan(prefix.clone())?.entries.iter().map(named).collect();
+        Ok(Self {
+            storage,
+            entries,
+            namespaces,
+        })
     }
 }
 
 impl Lookup for StoredMiddlewares<'_> {
-    fn find(&self, wanted: &str, scope: Option<&str>) -> impl Iterator<Item = (&str, Middleware)> {
+    fn find(&self, wanted: &str, scope: &str) -> impl Iterator<Item = Middleware> {
         self.entries
             .iter()
-            .filter(move |(id, namespace, _)| id == wanted && scope.is_none_or(|scope| scope == namespace))
+            .filter(move |(id, namespace, _)| id == wanted && namespace == scope)
             .map(|(_, namespace, entry)| match self.storage.parse(entry) {
-                Ok(object) => (namespace.as_str(), Middleware::of(namespace, &object["spec"])),
-                Err(_) => (namespace.as_str(), Middleware::Unsupported),
+                Ok(object) => Middleware::of(namespace, &object["spec"]),
+                Err(_) => Middleware::Unsupported,
             })
+    }
+
+    fn namespaces(&self, wanted: &str) -> impl Iterator<Item = &str> {
+        let fitting = self.namespaces.iter().filter(move |(id, _)| id == wanted);
+        fitting.map(|(_, name)| name.as_str())
     }
 }
 

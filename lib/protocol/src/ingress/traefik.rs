@@ -19,8 +19,9 @@ pub const PLURAL: &str = "middlewares";
 const PROVIDER: &str = "@kubernetescrd";
 /// The most Middlewares that are examined for one Ingress. The limit also ends a chain that contains itself.
 const MAX_MIDDLEWARES: usize = 32;
+const MAX_NAMESPACE_BYTES: usize = 63;
 /// The length of the longest namespace, a hyphen and the longest name.
-const MAX_ID_BYTES: usize = 63 + 1 + 253;
+const MAX_ID_BYTES: usize = MAX_NAMESPACE_BYTES + 1 + 253;
 
 /// The part of a Middleware that decides its effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +59,17 @@ pub enum Fault {
     /// Middlewares with different effects have this id.
     #[error("several different Middlewares have the NAMESPACE-NAME {0:?}; rename one")]
     Ambiguous(String),
+    /// The id fits several namespaces, and one of them has no such Middleware.
+    #[error(
+        "the NAMESPACE-NAME {id:?} also fits the namespace {namespace:?}, which has no such Middleware; name one of the \
+         Ingress's own namespace"
+    )]
+    MissingIn {
+        /// The id in the annotation.
+        id: String,
+        /// The namespace that lacks the Middleware.
+        namespace: String,
+    },
     /// The annotation and its chains name too many Middlewares.
     #[error("it leads to more than {MAX_MIDDLEWARES} Middlewares, or a chain contains itself")]
     TooMany,
@@ -69,6 +81,11 @@ pub fn id(namespace: &str, name: &str) -> String {
     let words = [namespace, name].map(|part| part.split(|one: char| !one.is_alphanumeric()));
     let words = words.into_iter().flatten().filter(|word| !word.is_empty());
     words.collect::<Vec<_>>().join("-")
+}
+
+/// Returns the beginning that the [`id`]s of a namespace's Middlewares have in common, without its hyphen.
+pub fn namespace_id(namespace: &str) -> String {
+    id(namespace, "")
 }
 
 impl Middleware {
@@ -121,47 +138,80 @@ fn members(namespace: &str, chain: &Value) -> Option<Vec<String>> {
     members.iter().map(member).collect()
 }
 
-/// The Middlewares of a cluster.
+/// The Middlewares and the namespaces of a cluster.
 pub trait Lookup {
-    /// Returns the namespace and the effect of each Middleware with this [`id`]. If `namespace` is given,
-    /// only those in it count.
-    fn find(&self, id: &str, namespace: Option<&str>) -> impl Iterator<Item = (&str, Middleware)>;
+    /// Returns the effect of each Middleware in `namespace` with this [`id`].
+    fn find(&self, id: &str, namespace: &str) -> impl Iterator<Item = Middleware>;
+
+    /// Returns the namespaces with this [`namespace_id`], whether or not they have Middlewares.
+    fn namespaces(&self, id: &str) -> impl Iterator<Item = &str>;
 }
 
 /// Returns the redirect that the [`ANNOTATION`] of an Ingress in `namespace` asks for. The first redirect
 /// answers, as in Traefik.
 ///
 /// An Ingress may name a Middleware of any namespace. An id that begins with the Ingress's own namespace is
-/// looked up only there, so no other namespace can replace that Middleware, or supply it while it is missing.
+/// looked up only there, and any other in every namespace that it begins with. So no namespace can replace
+/// the Middleware of another, or supply it while it is missing.
 ///
 /// # Errors
 /// Any of the Middlewares cannot be honoured, so the routes must be closed.
 pub fn resolve(all: &impl Lookup, namespace: &str, annotation: &str) -> Result<Redirect, Fault> {
-    let own_prefix = format!("{}-", id(namespace, ""));
+    let own_prefix = format!("{}-", namespace_id(namespace));
     let mut room = MAX_MIDDLEWARES;
     let mut first = None;
     for reference in annotation.split(',') {
         let id = reference.trim().strip_suffix(PROVIDER);
         let id = id.filter(|id| id.len() <= MAX_ID_BYTES);
         let id = id.ok_or(Fault::InvalidReference)?;
-        let scope = id.starts_with(&own_prefix).then_some(namespace);
-        first = first.or(Some(follow(all, id, scope, &mut room)?));
+        let redirect = match id.starts_with(&own_prefix) {
+            true => follow(all, id, namespace, &mut room)?,
+            false => follow_everywhere(all, id, &mut room)?,
+        };
+        first = first.or(Some(redirect));
     }
     first.ok_or(Fault::InvalidReference)
 }
 
-/// Returns the redirect of the Middlewares with one id, which must agree. Each Middleware that is examined
-/// takes one from `room`.
-fn follow(all: &impl Lookup, id: &str, scope: Option<&str>, room: &mut usize) -> Result<Redirect, Fault> {
+/// Returns the redirect on which all namespaces that an id fits agree. Each must have the Middleware, because
+/// the id does not say which of them is meant.
+fn follow_everywhere(all: &impl Lookup, id: &str, room: &mut usize) -> Result<Redirect, Fault> {
+    let hyphens = id.match_indices('-').map(|(end, _)| end);
+    let ends = hyphens.take_while(|end| *end <= MAX_NAMESPACE_BYTES);
     let mut agreed = None;
-    for (namespace, middleware) in all.find(id, scope) {
+    let mut lacking = None;
+    for namespace in ends.flat_map(|end| all.namespaces(&id[..end])) {
+        if all.find(id, namespace).next().is_none() {
+            lacking = Some(namespace);
+            continue;
+        }
+        let redirect = follow(all, id, namespace, room)?;
+        if *agreed.get_or_insert(redirect) != redirect {
+            return Err(Fault::Ambiguous(id.to_owned()));
+        }
+    }
+    match (agreed, lacking) {
+        (Some(redirect), None) => Ok(redirect),
+        (Some(_), Some(namespace)) => Err(Fault::MissingIn {
+            id: id.to_owned(),
+            namespace: namespace.to_owned(),
+        }),
+        (None, _) => Err(Fault::Missing(id.to_owned())),
+    }
+}
+
+/// Returns the redirect of a namespace's Middlewares with one id, which must agree. Each Middleware that is
+/// examined takes one from `room`.
+fn follow(all: &impl Lookup, id: &str, namespace: &str, room: &mut usize) -> Result<Redirect, Fault> {
+    let mut agreed = None;
+    for middleware in all.find(id, namespace) {
         *room = room.checked_sub(1).ok_or(Fault::TooMany)?;
         let mut first = None;
         match middleware {
             Middleware::Redirect(redirect) => first = Some(redirect),
             Middleware::Chain(members) => {
                 for member in members {
-                    first = first.or(Some(follow(all, &member, Some(namespace), room)?));
+                    first = first.or(Some(follow(all, &member, namespace, room)?));
                 }
             }
             Middleware::Unsupported => {}
@@ -184,12 +234,17 @@ mod tests {
     struct Objects(Value);
 
     impl Lookup for Objects {
-        fn find(&self, wanted: &str, scope: Option<&str>) -> impl Iterator<Item = (&str, Middleware)> {
+        fn find(&self, wanted: &str, scope: &str) -> impl Iterator<Item = Middleware> {
             self.0.as_object().unwrap().iter().filter_map(move |(key, spec)| {
                 let (namespace, name) = key.split_once('/')?;
-                let is_wanted = id(namespace, name) == wanted && scope.is_none_or(|scope| scope == namespace);
-                is_wanted.then(|| (namespace, Middleware::of(namespace, spec)))
+                let is_wanted = id(namespace, name) == wanted && scope == namespace;
+                is_wanted.then(|| Middleware::of(namespace, spec))
             })
+        }
+
+        fn namespaces(&self, wanted: &str) -> impl Iterator<Item = &str> {
+            let all = ["a", "a-b", "b", "c", "d-e", "d--e"].into_iter();
+            all.filter(move |namespace| namespace_id(namespace) == wanted)
         }
     }
 
@@ -251,6 +306,8 @@ mod tests {
             "a/b-login": {"basicAuth": {}}, "a-b/login": https(1),
             "a/b-port": https(1), "a-b/port": https(2),
             "a/chain": chain(&["b-gone"]), "a-b/gone": https(1),
+            "a/b-same": https(1), "a-b/same": https(1),
+            "d--e/login": https(1),
         }));
         let resolve = |namespace, id: &str| resolve(&all, namespace, &[id, PROVIDER].concat());
         assert_eq!(resolve("a", "a-b-own"), redirect(false, Some(1)));
@@ -259,5 +316,13 @@ mod tests {
         assert!(matches!(resolve("c", "a-chain"), Err(Fault::Missing(_))));
         assert!(matches!(resolve("c", "a-b-login"), Err(Fault::Unsupported(_))));
         assert!(matches!(resolve("c", "a-b-port"), Err(Fault::Ambiguous(_))));
+        assert_eq!(resolve("c", "a-b-same"), redirect(false, Some(1)));
+        for (id, lacking) in [("a-b-gone", "a"), ("d-e-login", "d-e")] {
+            let fault = Fault::MissingIn {
+                id: id.to_owned(),
+                namespace: lacking.to_owned(),
+            };
+            assert_eq!(resolve("c", id), Err(fault));
+        }
     }
 }

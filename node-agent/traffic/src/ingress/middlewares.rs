@@ -7,7 +7,9 @@
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::BoxStream};
-use k8s_openapi::{NamespaceResourceScope, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{
+    NamespaceResourceScope, api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use kube::{
     Api, Client, Resource,
     runtime::watcher::{self, Event},
@@ -81,10 +83,29 @@ impl<const GROUP: usize> Resource for Object<GROUP> {
     }
 }
 
-/// The id, the namespace and the name of a Middleware.
+/// The id, the namespace and the name of an object.
 type Key = (String, String, String);
 
-impl<const GROUP: usize> Object<GROUP> {
+/// A kind on which the effect of an Ingress's Middlewares depends.
+trait Input: items::Watched {
+    /// The part of an object that matters besides its key.
+    type Summary: Clone + PartialEq;
+
+    fn summary(self) -> (Key, Self::Summary);
+}
+
+impl Input for Namespace {
+    type Summary = ();
+
+    fn summary(self) -> (Key, ()) {
+        let name = self.metadata.name.unwrap_or_default();
+        ((traefik::namespace_id(&name), String::new(), name), ())
+    }
+}
+
+impl<const GROUP: usize> Input for Object<GROUP> {
+    type Summary = Middleware;
+
     fn summary(self) -> (Key, Middleware) {
         let namespace = self.metadata.namespace.unwrap_or_default();
         let name = self.metadata.name.unwrap_or_default();
@@ -93,12 +114,12 @@ impl<const GROUP: usize> Object<GROUP> {
     }
 }
 
-/// The Middlewares of one API group.
-struct Group<const GROUP: usize> {
-    events: BoxStream<'static, watcher::Result<Event<Object<GROUP>>>>,
-    listing: BTreeMap<Key, Middleware>,
+/// The Middlewares of one API group, or the namespaces.
+struct Watch<K: Input> {
+    events: BoxStream<'static, watcher::Result<Event<K>>>,
+    listing: BTreeMap<Key, K::Summary>,
     /// `None` until the server has listed the objects, or has said that it does not offer them.
-    objects: Option<BTreeMap<Key, Middleware>>,
+    objects: Option<BTreeMap<Key, K::Summary>>,
     state: State,
     backoff: Backoff,
 }
@@ -115,7 +136,7 @@ enum State {
     },
 }
 
-impl<const GROUP: usize> Group<GROUP> {
+impl<K: Input> Watch<K> {
     fn new(client: Client) -> Self {
         Self {
             events: items::watch(Api::all(client), watcher::Config::default()).boxed(),
@@ -124,6 +145,17 @@ impl<const GROUP: usize> Group<GROUP> {
             state: State::Watching,
             backoff: retry::backoff(MAX_RETRY_DELAY),
         }
+    }
+
+    /// Returns the name and the summary of each object with this id and namespace.
+    fn with_id(&self, wanted: &str, scope: &str) -> impl Iterator<Item = (&str, &K::Summary)> {
+        let start = (wanted.to_owned(), scope.to_owned(), String::new());
+        let from_start = self.objects.as_ref().map(|objects| objects.range(start..));
+        from_start
+            .into_iter()
+            .flatten()
+            .take_while(move |((id, namespace, _), _)| id == wanted && namespace == scope)
+            .map(|((_, _, name), summary)| (name.as_str(), summary))
     }
 
     /// Returns when the objects have changed. Asks for a kind that is not offered every `delay`. Cancel-safe.
@@ -147,7 +179,7 @@ impl<const GROUP: usize> Group<GROUP> {
     }
 
     /// Applies an event, and returns whether the objects have changed.
-    fn apply(&mut self, event: Event<Object<GROUP>>) -> bool {
+    fn apply(&mut self, event: Event<K>) -> bool {
         match event {
             Event::Init => self.listing.clear(),
             Event::InitApply(object) => self.listing.extend([object.summary()]),
@@ -183,7 +215,7 @@ impl<const GROUP: usize> Group<GROUP> {
             self.objects.get_or_insert_default();
             return is_first;
         }
-        warn!(%error, group = GROUPS[GROUP], "watch of Middlewares failed; retrying");
+        warn!(%error, kind = %K::kind(&()), group = %K::group(&()), "watch for Middlewares failed; retrying");
         self.state = State::Failed {
             retry: Instant::now() + self.backoff.next_jittered(),
         };
@@ -192,34 +224,34 @@ impl<const GROUP: usize> Group<GROUP> {
 }
 
 struct Watches {
-    current: Group<0>,
-    earlier: Group<1>,
+    current: Watch<Object<0>>,
+    earlier: Watch<Object<1>>,
+    /// Without them, no id is found outside an Ingress's own namespace.
+    namespaces: Watch<Namespace>,
     /// Set until the first lists are overdue.
     deadline: Option<Instant>,
 }
 
 impl Watches {
     fn is_loading(&self) -> bool {
-        self.deadline.is_some() && (self.current.objects.is_none() || self.earlier.objects.is_none())
+        self.deadline.is_some()
+            && (self.current.objects.is_none()
+                || self.earlier.objects.is_none()
+                || self.namespaces.objects.is_none())
     }
 }
 
 impl Lookup for Watches {
-    fn find(&self, wanted: &str, scope: Option<&str>) -> impl Iterator<Item = (&str, Middleware)> {
-        let groups = self.current.objects.iter().chain(&self.earlier.objects);
-        groups.flat_map(move |objects| {
-            let start = (
-                wanted.to_owned(),
-                scope.unwrap_or_default().to_owned(),
-                String::new(),
-            );
-            objects
-                .range(start..)
-                .take_while(move |((id, namespace, _), _)| {
-                    id == wanted && scope.is_none_or(|scope| scope == namespace)
-                })
-                .map(|((_, namespace, _), middleware)| (namespace.as_str(), middleware.clone()))
-        })
+    fn find(&self, id: &str, namespace: &str) -> impl Iterator<Item = Middleware> {
+        let both = self
+            .current
+            .with_id(id, namespace)
+            .chain(self.earlier.with_id(id, namespace));
+        both.map(|(_, middleware)| middleware.clone())
+    }
+
+    fn namespaces(&self, id: &str) -> impl Iterator<Item = &str> {
+        self.namespaces.with_id(id, "").map(|(name, ())| name)
     }
 }
 
@@ -263,6 +295,7 @@ impl Middlewares {
         tokio::select! {
             () = watches.current.changed(delay) => {}
             () = watches.earlier.changed(delay) => {}
+            () = watches.namespaces.changed(delay) => {}
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => watches.deadline = None,
         }
     }
@@ -276,8 +309,9 @@ impl Middlewares {
             let Some(named) = &input.middlewares else { continue };
             let watches = self.watches.get_or_insert_with(|| {
                 Box::new(Watches {
-                    current: Group::new(self.client.clone()),
-                    earlier: Group::new(self.client.clone()),
+                    current: Watch::new(self.client.clone()),
+                    earlier: Watch::new(self.client.clone()),
+                    namespaces: Watch::new(self.client.clone()),
                     deadline: Some(Instant::now() + LIST_TIMEOUT),
                 })
             });
@@ -285,7 +319,7 @@ impl Middlewares {
                 return None;
             }
             let effect = traefik::resolve(&**watches, &input.namespace, &named.annotation);
-            self.is_any_missing |= matches!(effect, Err(Fault::Missing(_)));
+            self.is_any_missing |= matches!(effect, Err(Fault::Missing(_) | Fault::MissingIn { .. }));
             let applied = match previous.remove(&input.uid) {
                 Some(known) if Arc::ptr_eq(&known.input, input) && known.effect == effect => known,
                 _ => EffectiveIngress {

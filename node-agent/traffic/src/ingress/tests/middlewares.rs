@@ -25,6 +25,8 @@ fn start() -> (Middlewares, Arc<Mutex<Server>>) {
         let uri = request.uri().to_string();
         server.requests += 1;
         let items = server.items.as_ref().filter(|_| uri.contains("containo.us"));
+        let namespaces = json!(["a", "b", "b-c"].map(|name| json!({"metadata": {"name": name}})));
+        let items = items.or(uri.starts_with("/api/v1/namespaces").then_some(&namespaces));
         let (status, body) = match items {
             Some(items) => (200, json!({"metadata": {"resourceVersion": "1"}, "items": items})),
             None => (404, json!({"kind": "Status", "status": "Failure", "code": 404})),
@@ -105,5 +107,17 @@ async fn a_site_is_closed_until_its_middleware_is_known_to_only_redirect() {
         ),
     ] {
         assert_eq!(filters(&*applied(&mut middlewares, &closed).await), None);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_middleware_does_not_stand_in_for_the_missing_one_of_another_namespace() {
+    let (mut middlewares, server) = start();
+    let spec = json!({"redirectScheme": {"scheme": "https"}});
+    let object = |name| json!({"metadata": {"namespace": "b", "name": name}, "spec": spec});
+    server.lock().items = Some(json!([object("to-https"), object("c-login")]));
+    for (id, is_open) in [("b-to-https", true), ("b-c-login", false)] {
+        let site = applied(&mut middlewares, &naming(id, json!({}))).await;
+        assert_eq!(filters(&site).is_some(), is_open, "{id}");
     }
 }
