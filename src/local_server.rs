@@ -33,10 +33,18 @@ pub struct LocalServer {
     /// The virtual IP, with the API's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub virtual_address: Option<SocketAddr>,
+    /// Whether the virtual IP may lead to the original of a restored cluster, which has the same keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_be_copy: bool,
 }
 
 impl LocalServer {
-    pub fn new(args: &ServerArgs, listening: SocketAddr, advertise: SocketAddr) -> Result<Self> {
+    pub fn new(
+        args: &ServerArgs,
+        listening: SocketAddr,
+        advertise: SocketAddr,
+        is_confirmed: bool,
+    ) -> Result<Self> {
         let is_chosen = args.advertise.is_some() || advertise.ip() != host::default_address()?.ip;
         Ok(Self {
             url: local_url(listening),
@@ -46,7 +54,13 @@ impl LocalServer {
             virtual_address: args
                 .virtual_ip
                 .map(|ip| SocketAddr::new(ip.into(), listening.port())),
+            may_be_copy: args.virtual_ip.is_some() && !is_confirmed,
         })
+    }
+
+    /// Returns the virtual IP with the API's port, if clients find this cluster there.
+    pub fn shared_address(&self) -> Option<SocketAddr> {
+        self.virtual_address.filter(|_| !self.may_be_copy)
     }
 
     pub fn save(&self, paths: &Paths) -> Result<()> {

@@ -4,7 +4,7 @@
 use std::{
     collections::VecDeque,
     net::{IpAddr, SocketAddr},
-    sync::Mutex,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use skiff_control::{FindLocalNames, member::FindNewAddress};
@@ -15,21 +15,62 @@ use crate::{host, local_server::LocalServer, paths::Paths, settings::ServerArgs}
 /// How many former addresses the server may return to.
 const MAX_FORMER: usize = 8;
 
-/// Records the address for the agent and for commands on this machine.
-pub fn record(paths: &Paths, args: &ServerArgs, listening: SocketAddr, advertise: IpAddr) {
-    let advertise = SocketAddr::new(advertise, listening.port());
-    if let Err(error) = LocalServer::new(args, listening, advertise).and_then(|server| server.save(paths)) {
-        tracing::warn!(
-            error = format!("{error:#}"),
-            "cannot record this server's address for the agent"
-        );
+/// Records the server's addresses for the agent and for commands on this machine.
+pub struct Recorder {
+    paths: Paths,
+    args: ServerArgs,
+    listening: SocketAddr,
+    /// Locked during each write, so that the last one has every change.
+    facts: Mutex<Facts>,
+}
+
+struct Facts {
+    advertise: IpAddr,
+    /// Whether the cluster is known to await no confirmation of a restore.
+    is_confirmed: bool,
+}
+
+impl Recorder {
+    /// Writes the first record.
+    pub fn start(paths: &Paths, args: &ServerArgs, listening: SocketAddr, advertise: IpAddr) -> Arc<Self> {
+        let recorder = Self {
+            paths: paths.clone(),
+            args: args.clone(),
+            listening,
+            facts: Mutex::new(Facts {
+                advertise,
+                is_confirmed: false,
+            }),
+        };
+        recorder.record(|_| {});
+        Arc::new(recorder)
+    }
+
+    /// Records that the virtual IP, if there is one, belongs to this cluster.
+    pub fn confirm(&self) {
+        if self.args.virtual_ip.is_some() {
+            self.record(|facts| facts.is_confirmed = true);
+        }
+    }
+
+    fn record(&self, change: impl FnOnce(&mut Facts)) {
+        let mut facts = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut facts);
+        let advertise = SocketAddr::new(facts.advertise, self.listening.port());
+        let server = LocalServer::new(&self.args, self.listening, advertise, facts.is_confirmed);
+        if let Err(error) = server.and_then(|server| server.save(&self.paths)) {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "cannot record this server's address for the agent"
+            );
+        }
     }
 }
 
 /// Returns a function that checks for a new address and records it. The function looks up routes, and sends
 /// nothing.
-pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewAddress {
-    if args.advertise.is_some() || !args.listen.is_unspecified() {
+pub fn follow(recorder: Arc<Recorder>) -> FindNewAddress {
+    if recorder.args.advertise.is_some() || !recorder.args.listen.is_unspecified() {
         return Box::new(|_, _| None);
     }
     let history = Mutex::new(History {
@@ -53,7 +94,7 @@ pub fn follow(paths: Paths, args: ServerArgs, listening: SocketAddr) -> FindNewA
             }
         };
         let new = successor(former, old, is_provisional, |ip| local.contains(ip), routed)?;
-        record(&paths, &args, listening, new);
+        recorder.record(|facts| facts.advertise = new);
         Some(new)
     })
 }

@@ -18,12 +18,13 @@ use crate::{
 
 const NAMESPACE: &str = "kube-system";
 const SHARED: &str = "backup repositories, backup destination, audit log or ACME account";
+const ADDRESSES: &str = "virtual IP or load balancer pool";
 
 /// Returns the sentences that tell the user of a restored cluster what it waits for.
 pub fn advice() -> String {
     format!(
-        "The restored cluster writes nothing to the original's {SHARED}. Unless this is a drill, run {} once it is up, \
-         or it takes no backups and renews no certificates.",
+        "The restored cluster writes nothing to the original's {SHARED}, and does not announce its {ADDRESSES}. \
+         Unless this is a drill, run {} once it is up, or it takes no backups and renews no certificates.",
         remedy!("server confirm-restore")
     )
 }
@@ -44,7 +45,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         }
         if !yes {
             confirm_change(&format!(
-                "Two clusters must not share their {SHARED}. Has the original stopped for good?"
+                "Two clusters must not share their {SHARED}, nor a {ADDRESSES}. Has the original stopped for good?"
             ))?;
         }
         let patch = json!({"metadata": {"annotations": {UNCONFIRMED_RESTORE: null}}});

@@ -107,7 +107,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
     start.record(paths);
     let pki = Arc::new(Pki::open(&paths.pki())?);
     let kubeconfig = kubeconfig::Updater::start(paths, pki.clone(), address, &identity)?;
-    server_address::record(paths, args, address, advertise.ip());
+    let addresses = server_address::Recorder::start(paths, args, address, advertise.ip());
     let own = paths.clone();
     let local_node = move || {
         // While the credentials cannot be read, no node is trusted as the local one.
@@ -120,7 +120,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         data_dir: paths.data.clone(),
         listener,
         advertise,
-        new_address: server_address::follow(paths.clone(), args.clone(), address),
+        new_address: server_address::follow(addresses.clone()),
         names,
         local_names: server_address::local_names(args),
         min_tls: match args.tls_min_version {
@@ -169,7 +169,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         tasks.spawn_until_stop(super::heap::trim_after_bursts(Some(member.registry())));
         super::census::serve(&paths.run, "server");
         backups.start(&member, pki)?;
-        publish_pending_confirmation(&member);
+        publish_pending_confirmation(&member, addresses);
         member.serve_virtual_ip(args.virtual_ip, virtual_ip::announce);
         manifests::Report::clear(paths);
         if let Some(dir) = &args.manifests {
@@ -187,6 +187,10 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
             () = &mut shutdown => Ok(()),
             error = member.failed() => Err(error),
         };
+        // During a drill on the original's machine, the address on the interface is the original's.
+        let own_virtual_ip = args
+            .virtual_ip
+            .filter(|_| !confirmation::is_pending(&member.store()));
         if tokio::time::timeout(Duration::from_secs(10), member.stop())
             .await
             .is_err()
@@ -195,17 +199,19 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         }
         // The virtual IP is withdrawn last, because the server needs it to tell its clients that their
         // connections are closed.
-        if let Some(Err(error)) = args.virtual_ip.map(virtual_ip::withdraw) {
+        if let Some(Err(error)) = own_virtual_ip.map(virtual_ip::withdraw) {
             tracing::warn!(?error, "cannot remove the virtual IP; it expires by itself");
         }
         ended
     })
 }
 
-/// Tells the log, alerts and `skiff why` if the cluster is a restored copy that awaits its confirmation.
-fn publish_pending_confirmation(member: &member::Member) {
+/// Tells the log, alerts, `skiff why` and the commands that name the virtual IP if the cluster is a restored
+/// copy that awaits its confirmation.
+fn publish_pending_confirmation(member: &member::Member, addresses: Arc<server_address::Recorder>) {
     let store = member.store();
     if !confirmation::is_pending(&store) {
+        addresses.confirm();
         return;
     }
     tracing::warn!("{}", skiff_protocol::volume::AWAITS_CONFIRMATION);
@@ -217,6 +223,7 @@ fn publish_pending_confirmation(member: &member::Member) {
     });
     member.tasks().spawn_until_stop(async move {
         confirmation::wait(&store).await;
+        addresses.confirm();
         is_pending.set(0);
     });
 }

@@ -398,7 +398,7 @@ fn print_cluster(cluster: &Cluster) {
     say!("pods     {}, {} ready", cluster.pods.all, cluster.pods.ready);
     if cluster.awaits_confirmation {
         say!(
-            "restore  unconfirmed: volume backups, backups to other disks and certificates wait for {}",
+            "restore  unconfirmed: volume backups, backups to other disks, certificates, a virtual IP and pool addresses wait for {}",
             remedy!("server confirm-restore")
         );
     }

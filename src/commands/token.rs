@@ -98,7 +98,7 @@ fn prefix(paths: &Paths, kind: &TokenKind) -> Result<String> {
         "the server advertises {}, which other machines cannot reach; start it with --advertise ADDRESS",
         server.advertise.ip()
     );
-    let address = server.virtual_address.unwrap_or(server.advertise);
+    let address = server.shared_address().unwrap_or(server.advertise);
     let url = output::shell_word(&format!("https://{address}"));
     Ok(format!(
         "skiff install {} --join {url} --token ",

@@ -55,7 +55,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// a context that answers.
 pub fn export(paths: &Paths, server: Option<&str>) -> Result<String> {
     // The stored file never names the virtual IP: local commands must also work without a quorum.
-    let shared = LocalServer::load(paths).and_then(|server| server.virtual_address);
+    let shared = LocalServer::load(paths).and_then(|server| server.shared_address());
     let shared = shared.map(|address| format!("https://{address}"));
     current(paths, &read(paths)?, server.or(shared.as_deref()))
 }

@@ -2,7 +2,8 @@
 //!
 //! The original may still run, or may be started again after a drill. Until the confirmation, the copy
 //! therefore writes nothing to the places that both have in their settings: the repositories of volume
-//! backups, the destination of scheduled backups, the audit log and the ACME account.
+//! backups, the destination of scheduled backups, the audit log and the ACME account. Nor does it announce
+//! the virtual IP or the addresses of the load balancer pool, which would draw the original's clients.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use std::{net::Ipv4Addr, time::Duration};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use skiff_api::members::VIRTUAL_IP_PREFIX;
+use skiff_api::{confirmation, members::VIRTUAL_IP_PREFIX};
 use skiff_store::{Compare, Entry, Error, Op, Range, Revision, Store, Txn};
 use skiff_support::chain;
 use tokio::time::{Instant, sleep, timeout};
@@ -58,9 +58,11 @@ fn leases(store: &Store) -> Vec<Entry> {
     store.range(&range).map(|page| page.entries).unwrap_or_default()
 }
 
-/// Lists the virtual IPs with their holders.
+/// Lists the virtual IPs with their holders. The leases of an unconfirmed copy are those of its original.
 pub(super) fn describe(store: &Store) -> Value {
-    let describe = |lease: &Entry| json!({"address": address_of(lease), "member": holder_of(lease)});
+    let is_copy = confirmation::is_pending(store);
+    let holder = |lease: &Entry| holder_of(lease).filter(|_| !is_copy);
+    let describe = |lease: &Entry| json!({"address": address_of(lease), "member": holder(lease)});
     leases(store).iter().map(describe).collect()
 }
 
@@ -120,6 +122,8 @@ impl Candidate {
         let address = self.address;
         let mut held_until: Option<Instant> = None;
         loop {
+            // The original of a restored cluster may still hold the address.
+            confirmation::wait(&self.store).await;
             let begun = Instant::now();
             if held_until.take_if(|until| *until < begun).is_some() {
                 tracing::warn!(%address, "lost the virtual IP, because its lease could not be renewed");

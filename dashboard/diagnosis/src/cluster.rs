@@ -208,7 +208,8 @@ fn backups(subject: &Subject, gauges: &Value, report: &mut Report) {
     // Scheduled backups fail for this same reason.
     if gauges.int("backup_awaits_confirmation") > 0 {
         let why = "The restored cluster waits to be confirmed as the original's successor. Until then it writes nothing \
-                   to the original's backups or audit log, and orders no certificates.";
+                   to the original's backups or audit log, orders no certificates, and announces no virtual IP or \
+                   pool address.";
         report.add(subject, Tone::Warn, "RestoreUnconfirmed", why);
         return;
     }

@@ -119,7 +119,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("RestrictionIgnored", Limit, "Set loadBalancerSourceRanges, or use the type ClusterIP."),
     ("PortNotAllocated", Restated, "Give the Service another port, or an address of its own. It gets this port when the other Service gives it up."),
     ("AddressUnreachable", Restated, "Add the address to a node's machine and route it there, or run a node as root in its subnet (docs/reference/networking.md)."),
-    ("AddressNotAnnounced", Retried, "Run a node as root in the address's subnet, or route the address to a node yourself."),
+    ("AddressNotAnnounced", Retried, "Confirm a restored cluster whose original has stopped for good. Otherwise run a node as root in the address's subnet, or route the address to a node yourself."),
     ("WakeFailed CannotWake", Restated, "Fix the pods behind the Service, or raise its wake timeout (docs/reference/scale-to-zero.md)."),
     ("CannotSleep", Restated, "Remove the obstacle that the message names, or the Service's sleep annotation."),
     ("InvalidDNSConfig IgnoredDNSConfig", Followed(Warn), "Correct that line of the ConfigMap coredns-custom."),

@@ -184,6 +184,7 @@ fn validate_additions(attributes: &Attributes<'_>, object: &Value) -> Result<Vec
     pod::check_size(attributes, object)?;
     pod::check_host_ports(attributes, object)?;
     super::virtual_ip::check(attributes, object)?;
+    super::pool_lease::check(attributes, object)?;
     // A write of the status can change annotations too.
     super::keys::check(attributes, object)?;
     super::volume_source::check(attributes, object)?;

@@ -24,6 +24,7 @@ mod node_volume;
 mod pod;
 mod pod_resize;
 mod policy;
+mod pool_lease;
 pub(crate) mod quota;
 mod review;
 mod rootless;

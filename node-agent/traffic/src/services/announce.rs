@@ -9,6 +9,8 @@
 //!                                               └─ failure: the kernel drops the address when its lifetime, the rest of the lease, ends
 //! ```
 //!
+//! A restored cluster refuses these Leases until it is confirmed, because its original may still run.
+//!
 //! Only an agent that runs as root can do this. Where none can (rootless nodes, or an address outside the
 //! nodes' networks), something else must route the address to a node.
 
@@ -149,6 +151,8 @@ struct State {
     held: BTreeMap<Ipv4Addr, Arc<Service>>,
     /// The addresses that this node failed to announce, with the time of the next attempt.
     failed: BTreeMap<Ipv4Addr, Instant>,
+    /// Those of `failed` whose lease the server has refused, which is reported once.
+    refused: BTreeSet<Ipv4Addr>,
 }
 
 /// The action to take for an address.
@@ -183,10 +187,11 @@ fn plan(wanted: &WantedAddresses, state: &State, me: &str, now: Instant) -> Vec<
             steps.push((*address, Step::Hold));
         }
     }
+    // A restored lease may name this node, while the original announces the address on the same machine.
     let own = state
         .leases
         .iter()
-        .filter(|(_, lease)| lease.holder() == Some(me));
+        .filter(|(address, lease)| lease.holder() == Some(me) && !state.refused.contains(address));
     let held = state.held.keys().chain(own.map(|(address, _)| address));
     let unwanted = BTreeSet::from_iter(held.filter(|address| !wanted.contains_key(address)));
     steps.extend(unwanted.into_iter().map(|address| (*address, Step::Leave)));
@@ -293,6 +298,12 @@ impl Node<'_> {
         };
         let lease = match tokio::time::timeout(RENEW_INTERVAL, written).await {
             Ok(Ok(lease)) => lease,
+            Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
+                if is_held {
+                    self.stop_announcing(address).await;
+                }
+                return StepOutcome::Refused(address, status.message);
+            }
             // Another node was first, or the API server is unreachable: the watch or the lease's expiry
             // decides the next step.
             Ok(Err(error)) => {
@@ -386,6 +397,8 @@ enum StepOutcome {
     Left(Ipv4Addr),
     /// The address cannot be announced. The reason is set if it is worth reporting.
     Failed(Ipv4Addr, Option<String>),
+    /// The server has refused the lease, for this reason.
+    Refused(Ipv4Addr, String),
 }
 
 impl State {
@@ -411,11 +424,20 @@ impl State {
     fn record(&mut self, step_outcome: StepOutcome, wanted: &WantedAddresses, node: &Node<'_>) {
         let me = &node.context.node.name;
         let events = &node.context.node.events;
+        let report = |address: Ipv4Addr, reason: String| {
+            let Some(service) = wanted.get(&address) else {
+                return;
+            };
+            warn!(error = reason, %address, "failed to announce a LoadBalancer address");
+            let text = format!("node {me} cannot announce {address}: {reason}");
+            events.service(service, Severity::Warning, "AddressNotAnnounced", text);
+        };
         match step_outcome {
             StepOutcome::Nothing => {}
             StepOutcome::Held(address, lease) => {
                 self.observe(*lease);
                 self.failed.remove(&address);
+                self.refused.remove(&address);
                 let Some(service) = wanted.get(&address) else {
                     return;
                 };
@@ -433,10 +455,15 @@ impl State {
             StepOutcome::Failed(address, reason) => {
                 self.held.remove(&address);
                 self.failed.insert(address, Instant::now() + RETRY_DELAY);
-                if let (Some(reason), Some(service)) = (reason, wanted.get(&address)) {
-                    warn!(error = reason, %address, "failed to announce a LoadBalancer address");
-                    let text = format!("node {me} cannot announce {address}: {reason}");
-                    events.service(service, Severity::Warning, "AddressNotAnnounced", text);
+                if let Some(reason) = reason {
+                    report(address, reason);
+                }
+            }
+            StepOutcome::Refused(address, reason) => {
+                self.held.remove(&address);
+                self.failed.insert(address, Instant::now() + LEASE_DURATION);
+                if self.refused.insert(address) {
+                    report(address, reason);
                 }
             }
         }
@@ -530,6 +557,9 @@ mod tests {
         assert_eq!(steps(&answering(held_by("me", start))), [(ADDRESS, Step::Leave)]);
         assert_eq!(steps(&held_by("me", start)), [(ADDRESS, Step::Leave)]);
         assert_eq!(steps(&held_by("other", start)), []);
+        let mut restored = held_by("me", start);
+        restored.refused.insert(ADDRESS);
+        assert_eq!(steps(&restored), []);
     }
 
     #[test]

@@ -10,7 +10,8 @@ use crate::{has, same};
 skiff_tests::cases! {
     root:
         the_virtual_ip_moves_when_its_holder_is_killed_cut_off_frozen_or_stopped,
-        the_virtual_ip_belongs_to_no_node_and_no_service;
+        the_virtual_ip_belongs_to_no_node_and_no_service,
+        a_restored_copy_announces_the_addresses_of_its_original_only_once_it_is_confirmed;
     ordinary:
         a_rootless_server_refuses_a_virtual_ip;
 }
@@ -22,8 +23,12 @@ fn url() -> String {
 }
 
 fn holds(host: &Host) -> Result<bool> {
+    announces(host, ADDRESS)
+}
+
+fn announces(host: &Host, address: &str) -> Result<bool> {
     let list = host.link().netns().ip("-4 -o address show dev eth0")?;
-    Ok(list.contains(&format!(" {ADDRESS}/32 ")))
+    Ok(list.contains(&format!(" {address}/32 ")))
 }
 
 /// Waits until `holder` has the address and `client` is served there. `former` must have lost it first.
@@ -139,6 +144,54 @@ fn the_virtual_ip_belongs_to_no_node_and_no_service(user: User) -> Result<()> {
     });
     let created = server.kubectl_with_input("-n default create -f -", service.to_string());
     has(&created.fails(1)?, &["is the virtual IP"])
+}
+
+fn a_restored_copy_announces_the_addresses_of_its_original_only_once_it_is_confirmed(
+    user: User,
+) -> Result<()> {
+    const POOL: &str = "192.168.50.200";
+    let lan = Lan::new()?;
+    let original = lan.host(user)?;
+    let copy = lan.host(user)?;
+    let options = original.node_options().join(" ");
+    original
+        .up(format!(
+            "{options} --virtual-ip {ADDRESS} --load-balancer-pool {POOL}"
+        ))
+        .succeeds()?;
+    original
+        .kubectl("-n default create service loadbalancer web --tcp 8081")
+        .succeeds()?;
+    eventually("the pool's address", || same(announces(&original, POOL)?, true))?;
+    let backup = original.home().join("cluster.backup").display().to_string();
+    original.skiff(["backup", &backup]).succeeds()?;
+
+    copy.skiff(["restore", &backup]).succeeds()?;
+    copy.up(copy.node_options()).succeeds()?;
+    eventually("the refusal of the pool's address", || {
+        has(
+            &copy.kubectl("-n default describe service web").succeeds()?,
+            &["AddressNotAnnounced", "skiff server confirm-restore"],
+        )
+    })?;
+    same((holds(&copy)?, announces(&copy, POOL)?), (false, false))?;
+    has(&copy.skiff("status").succeeds()?, &[ADDRESS, "no known holder"])?;
+    // The original would accept the copy's credentials.
+    for command in ["kubeconfig", "token create --print-join-command"] {
+        let printed = copy.skiff(command).succeeds()?;
+        ensure!(
+            !printed.contains(ADDRESS),
+            "skiff {command} leads to the original"
+        );
+    }
+
+    original.skiff("down").succeeds()?;
+    copy.skiff("server confirm-restore --yes").succeeds()?;
+    moves(&original, &copy, &copy)?;
+    eventually("the pool's address", || same(announces(&copy, POOL)?, true))?;
+    eventually("the virtual IP in the kubeconfig", || {
+        has(&copy.skiff("kubeconfig").succeeds()?, &[&url()])
+    })
 }
 
 fn a_rootless_server_refuses_a_virtual_ip(user: User) -> Result<()> {
