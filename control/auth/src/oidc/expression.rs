@@ -27,6 +27,11 @@ impl Expression {
         self.program.fields_of(self.variable)
     }
 
+    /// Returns whether the expression's source contains `text`.
+    pub(super) fn mentions(&self, text: &str) -> bool {
+        self.source.contains(text)
+    }
+
     pub(super) fn may_be_bool(&self) -> bool {
         matches!(self.program.output(), Output::Bool | Output::Dynamic)
     }

@@ -6,11 +6,39 @@ use skiff_cel::Budget;
 use super::{OidcError, expression::Expression, strings, wrong};
 use crate::User;
 
+/// The beginnings of the names of the cluster's own users and groups, which have rights without any binding
+/// by an administrator.
+const RESERVED: [&str; 2] = ["system:", "skiff:member"];
+/// The reserved names that anybody can have.
+const PUBLIC: [&str; 3] = [
+    "system:anonymous",
+    "system:authenticated",
+    "system:unauthenticated",
+];
+
 /// The origin of a user's name, groups or UID.
 #[derive(Debug)]
 pub(super) enum Source {
     Claim { name: String, prefix: String },
     Expression(Box<Expression>),
+}
+
+impl Source {
+    /// Refuses a reserved name, unless the administrator has spelled its beginning in this source. Otherwise
+    /// whoever names a group at the issuer could join `system:masters`.
+    fn check_reserved(&self, name: &str) -> Result<(), OidcError> {
+        let Some(reserved) = RESERVED.into_iter().find(|start| name.starts_with(start)) else {
+            return Ok(());
+        };
+        let is_spelled = match self {
+            Self::Claim { prefix, .. } => prefix.starts_with(reserved),
+            Self::Expression(expression) => expression.mentions(reserved),
+        };
+        if is_spelled || PUBLIC.contains(&name) {
+            return Ok(());
+        }
+        Err(OidcError::ReservedName(name.to_owned()))
+    }
 }
 
 /// The rules and mappings of one issuer.
@@ -60,6 +88,12 @@ impl Mapping {
             groups: self.groups(claims, budget)?,
             ..User::default()
         };
+        self.username.check_reserved(&user.name)?;
+        if let Some(source) = &self.groups {
+            for group in &user.groups {
+                source.check_reserved(group)?;
+            }
+        }
         if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
             let key = "authentication.kubernetes.io/credential-id";
             user.extra.insert(key.into(), vec![format!("JTI={id}")]);

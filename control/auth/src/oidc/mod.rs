@@ -72,6 +72,9 @@ pub enum OidcError {
         /// The rest of the sentence.
         fault: &'static str,
     },
+    /// The token's user or one of its groups would be one of the cluster's own.
+    #[error("the name {0:?} is reserved for the cluster; give the issuer's users and groups a prefix")]
+    ReservedName(String),
     /// A CEL expression has failed, has a result of the wrong type, or is a rule that does not hold.
     #[error("expression '{expression}' failed: {why}")]
     Expression {

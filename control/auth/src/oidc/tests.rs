@@ -197,6 +197,57 @@ fn a_file_maps_claims_to_a_user_or_refuses_them() {
 }
 
 #[test]
+fn an_issuer_gets_a_name_of_the_cluster_only_if_the_mapping_spells_it() {
+    let (key, keys) = key();
+    let refused_name = |authenticator: &Authenticator, changes: Value| {
+        let token = token(&key, Algorithm::ES256, Some("a"), &changes);
+        let token = UnverifiedToken::parse(token.as_bytes()).unwrap();
+        match authenticator.verify(&token, &keys, NOW) {
+            Ok(_) => None,
+            Err(OidcError::ReservedName(name)) => Some(name),
+            Err(other) => panic!("{other}"),
+        }
+    };
+    let flags = |prefix: &str| {
+        Authenticator::from(Rules {
+            username_prefix: "-".into(),
+            groups_prefix: prefix.into(),
+            ..rules()
+        })
+    };
+    for (prefix, changes, expected) in [
+        (
+            "",
+            json!({"groups": ["dev", "system:masters"]}),
+            Some("system:masters"),
+        ),
+        (
+            "",
+            json!({"sub": "system:kube-scheduler"}),
+            Some("system:kube-scheduler"),
+        ),
+        ("skiff:", json!({"groups": "members"}), Some("skiff:members")),
+        ("", json!({"groups": ["dev", "system:authenticated"]}), None),
+        ("sso:", json!({"groups": "system:masters"}), None),
+        ("system:", json!({"groups": "masters"}), None),
+    ] {
+        assert_eq!(refused_name(&flags(prefix), changes).as_deref(), expected);
+    }
+    for (expression, expected) in [
+        ("claims.role", Some("system:masters")),
+        ("claims.sub == 'jane' ? 'system:masters' : ''", None),
+    ] {
+        let entry = json!({"claimMappings": {"groups": {"expression": expression}}});
+        let configuration = parse(&file(&entry)).unwrap();
+        let found = refused_name(
+            &configuration.authenticators[0],
+            json!({"role": "system:masters"}),
+        );
+        assert_eq!(found.as_deref(), expected);
+    }
+}
+
+#[test]
 fn a_fault_in_a_file_is_named_by_its_path() {
     for case in cases("faults") {
         let error = parse(&file(&case[1])).err().map(|error| error.to_string());
