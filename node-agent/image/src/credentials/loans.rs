@@ -21,7 +21,12 @@ impl FromStr for LoginScope {
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
         check_registry(text)?;
-        let Scope { host, path } = Scope::parse(text);
+        // Only in a URL is `/v1` or `/v2` the path of the API, and not the beginning of a repository.
+        let Scope { host, path } = if text.contains("://") {
+            Scope::parse(text)
+        } else {
+            Scope::literal(text)
+        };
         Ok(Self(format!("{host}/{path}").trim_end_matches('/').to_owned()))
     }
 }
@@ -74,7 +79,7 @@ impl ImageStore {
     /// Returns which of the user's logins a pull may use for a repository at `host`; blocks.
     pub(crate) fn login_sharing(&self, host: &str, repository: &str) -> LoginSharing {
         // The slash keeps a loan for `team` from covering `teamwork`.
-        let covers = |scope: &String| Scope::parse(&format!("{scope}/")).covers(host, repository);
+        let covers = |scope: &String| Scope::literal(&format!("{scope}/")).covers(host, repository);
         match self.lent_logins() {
             Ok(loans) if loans.iter().any(covers) => return LoginSharing::All,
             Ok(_) => {}
@@ -88,6 +93,14 @@ impl ImageStore {
 mod tests {
     use super::*;
     use crate::{Config, testing};
+
+    #[test]
+    fn a_loan_for_a_path_that_looks_like_the_api_does_not_cover_the_whole_registry() {
+        let (_dir, store) = testing::store(Config::default());
+        store.lend_login(&"a.test/v2".parse().unwrap()).unwrap();
+        assert_eq!(store.login_sharing("a.test", "v2/app"), LoginSharing::All);
+        assert_eq!(store.login_sharing("a.test", "other/app"), LoginSharing::Nothing);
+    }
 
     #[test]
     fn a_loan_covers_one_host_and_whole_path_components_until_it_is_withdrawn() {

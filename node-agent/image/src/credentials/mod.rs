@@ -203,11 +203,16 @@ struct Scope {
 impl Scope {
     fn parse(key: &str) -> Self {
         let key = key.split_once("://").map_or(key, |(_, rest)| rest);
+        let mut scope = Self::literal(key);
+        if let ("v1" | "v2", rest) = scope.path.split_once('/').unwrap_or((&scope.path, "")) {
+            scope.path = rest.to_owned();
+        }
+        scope
+    }
+
+    /// Reads `HOST[:PORT][/PATH]`, whose whole path belongs to the repositories.
+    fn literal(key: &str) -> Self {
         let (host, path) = key.split_once('/').unwrap_or((key, ""));
-        let path = match path.split_once('/').unwrap_or((path, "")) {
-            ("v1" | "v2", rest) => rest,
-            _ => path,
-        };
         Self {
             host: canonical_host(host),
             path: path.to_owned(),
