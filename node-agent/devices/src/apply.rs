@@ -48,6 +48,12 @@ pub enum ApplyError {
         "the device's createContainer hook {0:?} cannot run with hostUsers: false on a root node; remove that field"
     )]
     HookWithoutBundle(PathBuf),
+    /// The container would be able to write to a device that it is only meant to read.
+    #[error(
+        "a rootless node cannot make the device {0:?} read-only; add w to its permissions, take the right to \
+         write from the node's user, or use a node that runs as root"
+    )]
+    Writable(PathBuf),
 }
 
 impl Edits {
@@ -204,6 +210,11 @@ fn add_node(spec: &mut Value, node: &Node, users: Users) -> Result<Option<Metada
     match host {
         // The node is left out, because no device cgroup could keep a rootless container from opening it.
         _ if users == Users::Rootless && node.permissions == "none" => {}
+        Some(_)
+            if users == Users::Rootless && is_read_only(node) && access(path, Access::WRITE_OK).is_ok() =>
+        {
+            return Err(ApplyError::Writable(path.to_owned()));
+        }
         Some(host) if users != Users::Host => {
             add_mount(spec, path, &node.path, "none", &["bind".into()]);
             return Ok(Some(host));
@@ -222,6 +233,10 @@ fn add_node(spec: &mut Value, node: &Node, users: Users) -> Result<Option<Metada
         }
     }
     Ok(None)
+}
+
+fn is_read_only(node: &Node) -> bool {
+    !node.permissions.is_empty() && !node.permissions.contains('w')
 }
 
 fn needs_own_groups(spec: &Value) -> bool {
@@ -248,14 +263,8 @@ fn type_of(file: &Metadata) -> Option<&'static str> {
 fn grant_access(spec: &mut Value, node: &Node, host: &Metadata, users: Users, warnings: &mut Vec<String>) {
     let path = node.on_host();
     let may = |what| users == Users::Rootless && access(path, what).is_ok();
-    if !node.permissions.is_empty() && !node.permissions.contains('w') && may(Access::WRITE_OK) {
-        warnings.push(format!(
-            "A rootless node cannot make the device {path:?} read-only"
-        ));
-    }
     // A device that not even its owner may write is only ever read.
-    let is_written =
-        host.mode() & 0o200 != 0 && (node.permissions.is_empty() || node.permissions.contains('w'));
+    let is_written = host.mode() & 0o200 != 0 && !is_read_only(node);
     let is_closed =
         users == Users::Rootless && (!may(Access::READ_OK) || (is_written && !may(Access::WRITE_OK)));
     if is_closed {
@@ -295,5 +304,25 @@ fn grant_access(spec: &mut Value, node: &Node, host: &Metadata, users: Users, wa
                  supplementary groups; use runAsGroup instead"
             ));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rootless_container_does_not_get_a_read_only_device_that_it_could_write_to() {
+        let apply = |permissions, users| {
+            let mut edits = Edits::default();
+            edits.add_node("/dev/null".into(), "dev/sensor", permissions);
+            edits.apply(&mut json!({"process": {"user": {"uid": 0, "gid": 0}}}), users)
+        };
+        assert!(matches!(
+            apply("r", Users::Rootless),
+            Err(ApplyError::Writable(_))
+        ));
+        apply("rw", Users::Rootless).unwrap();
+        apply("r", Users::Host).unwrap();
     }
 }
