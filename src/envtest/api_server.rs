@@ -41,7 +41,7 @@ const HARMLESS: &str = "advertise-address allow-metric-* audit-log-* audit-webho
 )]
 struct Args {
     /// Address to listen on
-    #[arg(long, value_name = "IP", default_value = "0.0.0.0")]
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1")]
     bind_address: IpAddr,
     /// Port to listen on
     #[arg(long, value_name = "PORT", default_value_t = 6443, value_parser = clap::value_parser!(u16).range(1..))]
@@ -260,4 +260,20 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>> {
 
 fn read(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("read {path:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_an_address_only_this_machine_is_served() {
+        let words = [
+            "--service-account-issuer=https://issuer.test",
+            "--service-account-signing-key-file=key",
+            "--service-account-key-file=key",
+        ];
+        let args: Args = flags::parse(words.map(OsString::from).into(), HARMLESS).unwrap();
+        assert!(args.bind_address.is_loopback());
+    }
 }
