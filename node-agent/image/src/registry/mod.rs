@@ -278,7 +278,7 @@ impl Pull<'_> {
             );
             // The advice is the same with and without a login, so that it tells a tenant nothing.
             if could_borrow {
-                let lend = remedy!("image login --lend {}", tries.source.host);
+                let lend = remedy!("image login --lend {}/{scope}", tries.source.host);
                 reason.push_str(&format!(
                     "; a private image needs imagePullSecrets, or a login that is lent with {lend}"
                 ));

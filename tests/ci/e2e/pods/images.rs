@@ -232,7 +232,7 @@ fn a_personal_login_serves_the_command_and_pods_only_if_lent(cluster: &Cluster) 
         if must_lend {
             start("refused")?;
             eventually("the refusal", || {
-                let advice = format!("image login --lend {host}");
+                let advice = format!("image login --lend {host}/");
                 has(
                     &ns.kubectl("get events").succeeds()?,
                     &["no credentials", &advice],
