@@ -126,8 +126,8 @@ impl Store {
         Ok(!is_own && lists_it())
     }
 
-    /// Fails if this data directory is a copy of the one that uses `dir`. A copy has the original's ID, unlike
-    /// a node that release 0.2.0 let share the directory.
+    /// Fails if this data directory is a copy of the one that uses `dir`. A copy has the original's ID,
+    /// unlike a node that release 0.2.0 let share the directory.
     pub(crate) fn check_not_copied(&self, dir: &Path) -> Result<(), StoreError> {
         let id = marker_id(dir)?;
         if id.is_some() && id == self.known_id()? && self.has_original(dir)? {
