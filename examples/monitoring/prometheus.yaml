@@ -14,8 +14,6 @@ kind: ClusterRole
 metadata: {name: prometheus}
 rules:
   - {apiGroups: [""], resources: [nodes], verbs: [list, watch]}
-  # For the direct jobs.
-  - {apiGroups: [""], resources: [nodes/metrics], verbs: [get]}
   # For the job through the API server. This also allows reading the specs and logs of all pods.
   - {apiGroups: [""], resources: [nodes/proxy], verbs: [get]}
 ---
@@ -24,6 +22,31 @@ kind: ClusterRoleBinding
 metadata: {name: prometheus}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: prometheus}
 subjects: [{kind: ServiceAccount, name: prometheus, namespace: monitoring}]
+---
+# The direct jobs cannot verify a node, so they send the token of an account that may only read metrics.
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: node-metrics, namespace: monitoring}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/service-account-token
+metadata:
+  name: node-metrics
+  namespace: monitoring
+  annotations: {kubernetes.io/service-account.name: node-metrics}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata: {name: prometheus-node-metrics}
+rules:
+  - {apiGroups: [""], resources: [nodes/metrics], verbs: [get]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata: {name: prometheus-node-metrics}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: prometheus-node-metrics}
+subjects: [{kind: ServiceAccount, name: node-metrics, namespace: monitoring}]
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -37,7 +60,7 @@ data:
       - job_name: nodes
         kubernetes_sd_configs: [{role: node}]
         scheme: https
-        authorization: {credentials_file: /var/run/secrets/kubernetes.io/serviceaccount/token}
+        authorization: {credentials_file: /node-metrics/token}
         # A node's certificate is self-signed.
         tls_config: {insecure_skip_verify: true}
       # CPU, memory and network of containers.
@@ -45,7 +68,7 @@ data:
         kubernetes_sd_configs: [{role: node}]
         scheme: https
         metrics_path: /metrics/cadvisor
-        authorization: {credentials_file: /var/run/secrets/kubernetes.io/serviceaccount/token}
+        authorization: {credentials_file: /node-metrics/token}
         tls_config: {insecure_skip_verify: true}
       # The same with verified TLS, and without an open port on the nodes.
       - job_name: cadvisor-through-api
@@ -81,9 +104,11 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /config}
             - {name: data, mountPath: /data}
+            - {name: node-metrics, mountPath: /node-metrics}
       volumes:
         - {name: config, configMap: {name: prometheus}}
         - {name: data, emptyDir: {}}
+        - {name: node-metrics, secret: {secretName: node-metrics, items: [{key: token, path: token}]}}
 ---
 apiVersion: v1
 kind: Service
