@@ -121,8 +121,12 @@ fn first_clients_wait_for_endpoints_which_then_outlast_a_restart_and_the_server(
     same(&*proxied(&ns, &near, false)?, "empty unused")?;
     same(&*proxied(&ns, &far, true)?, "")?;
 
-    // The other node knows its own backends of routes, and so admits the Ingress in spite of a policy.
-    ns.apply(&[json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"}, "spec": {"podSelector": {}}})])?;
+    // The policy admits only the Ingress, whose identity the other node learns from the relay.
+    let proxy = json!({"namespaceSelector": {}, "podSelector": {"matchLabels": {"app.kubernetes.io/name": "skiff-ingress"}}});
+    ns.apply(&[
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "deny"},
+        "spec": {"podSelector": {}, "ingress": [{"from": [proxy]}]}}),
+    ])?;
     eventually("the policy", || same(paths[0].once().is_err(), true))?;
     near.restart_agents()?;
     eventually("the new agent", || {
