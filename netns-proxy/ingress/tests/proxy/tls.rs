@@ -16,7 +16,10 @@ use crate::{
 pub type Issued = CertifiedKey<KeyPair>;
 
 pub fn issue(name: &str) -> Issued {
-    rcgen::generate_simple_self_signed([name.to_owned()]).unwrap()
+    let signing_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+    let cert = params.self_signed(&signing_key).unwrap();
+    Issued { cert, signing_key }
 }
 
 pub fn load(chain: &Issued, key: &Issued) -> Result<Certificate, CertificateError> {
