@@ -66,7 +66,12 @@ impl Pass<'_> {
         let placement = &mut volume.status.placement;
         let notes = &mut volume.notes;
         let has_repository = placement.settings.backup_repository.is_some();
-        if volume.claim.is_none() || !has_repository || is_unconfirmed {
+        // The owner retries an open order by itself.
+        let is_open = placement
+            .backup
+            .as_ref()
+            .is_some_and(|order| notes.backed_up.as_ref().is_none_or(|done| done.id != order.id));
+        if volume.claim.is_none() || !has_repository || (is_unconfirmed && is_open) {
             placement.backup = None;
         }
         placement.backup_deadline = None;
@@ -92,11 +97,6 @@ impl Pass<'_> {
         let Some(due) = next_due(&schedule, last, self.now) else {
             return;
         };
-        // The owner retries an open order by itself.
-        let is_open = placement
-            .backup
-            .as_ref()
-            .is_some_and(|order| notes.backed_up.as_ref().is_none_or(|done| done.id != order.id));
         if !is_open && !is_unconfirmed && self.timers.has_passed(due, Duration::ZERO) {
             placement.backup = Some(BackupOrder {
                 id: new_id(),
