@@ -8,8 +8,8 @@ updates:
     groups:
       patches:
         update-types: [patch]
-    # Our dependencies use the versions below these, so a newer one would be compiled a second time, which
-    # deny.toml forbids. Raise a bound when they have moved on.
+    # Most of our dependencies use the versions below these, so a newer one would be compiled a second time.
+    # Raise a bound when they have moved on.
     ignore:
       - dependency-name: json-patch
         versions: [">= 5"]
