@@ -269,9 +269,8 @@ fn emit_status_event(reporter: &Reporter, node: &Node, reason: &str) {
 async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> {
     let name = &reporter.node.name;
     let labels = status::labels(name, &reporter.config.labels);
-    let volume_dir = skiff_tasks::offload::in_place(|| {
-        skiff_volume::local::Store::new(&reporter.pods.config().dirs).current_dir()
-    })?;
+    let store = skiff_volume::local::Store::new(&reporter.pods.config().dirs);
+    let volume_dir = skiff_tasks::offload::in_place(|| store.current_dir())?;
     let rootless = reporter.pods.config().rootless.to_string();
     let annotations = [
         (local_volume::VOLUME_DIR, &*volume_dir.to_string_lossy()),
@@ -282,7 +281,7 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
         (NODE_KEY, reporter.node.key()),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let annotations = BTreeMap::from(annotations);
+    let mut annotations = BTreeMap::from(annotations);
     if let Some(known) = api.get_opt(name).await.context("get the Node")? {
         let has = |known: Option<&BTreeMap<String, String>>, wanted: &BTreeMap<String, String>| {
             let mut wanted = wanted.iter();
@@ -298,6 +297,11 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
             .patch(name, &PatchParams::default(), &Patch::Merge(body))
             .await
             .context("label the Node");
+    }
+    // A restore may have put volumes on a node of a new name. The survey must wait for its first inventory, or
+    // those volumes would be reported as lost.
+    if skiff_tasks::offload::in_place(|| store.may_have_volumes()) {
+        annotations.insert(volume::INVENTORY.into(), volume::INVENTORY_PENDING.into());
     }
     let mut status = status::status(
         reporter,
