@@ -298,8 +298,8 @@ async fn register(reporter: &Reporter, api: &Api<Node>) -> anyhow::Result<Node> 
             .await
             .context("label the Node");
     }
-    // A restore may have put volumes on a node of a new name. The survey must wait for its first inventory, or
-    // those volumes would be reported as lost.
+    // A restore may have put volumes on a node of a new name. The survey must wait for its first inventory,
+    // or those volumes would be reported as lost.
     if skiff_tasks::offload::in_place(|| store.may_have_volumes()) {
         annotations.insert(volume::INVENTORY.into(), volume::INVENTORY_PENDING.into());
     }
