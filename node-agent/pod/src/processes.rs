@@ -128,7 +128,7 @@ pub fn proc_bytes(text: &str, name: &str) -> Option<u64> {
 }
 
 /// Reads a file of a process lossily, because its name need not be UTF-8.
-pub(crate) fn read_file(pid: u32, file: &str) -> io::Result<String> {
+pub fn read_file(pid: u32, file: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}"))?).into_owned())
 }
 

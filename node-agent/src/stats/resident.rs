@@ -1,8 +1,6 @@
 //! The resident memory of processes, for a pod that has no cgroup.
 
-use std::fs;
-
-use skiff_pod::processes::{Process, proc_bytes};
+use skiff_pod::processes::{Process, proc_bytes, read_file};
 
 use super::snapshot::Memory;
 
@@ -16,8 +14,7 @@ pub(super) fn memory(processes: &[Process]) -> Memory {
     let mut sum = Memory::default();
     for Process { pid, .. } in processes {
         let read = |file: &str, all, anonymous| {
-            let text = fs::read(format!("/proc/{pid}/{file}")).ok()?;
-            let text = String::from_utf8_lossy(&text);
+            let text = read_file(*pid, file).ok()?;
             Some((proc_bytes(&text, all)?, proc_bytes(&text, anonymous).unwrap_or(0)))
         };
         // Pss counts pages that forked processes share once, but needs ptrace access.
