@@ -61,7 +61,7 @@ fn leases(store: &Store) -> Vec<Entry> {
 /// Lists the virtual IPs with their holders. The leases of an unconfirmed copy are those of its original.
 pub(super) fn describe(store: &Store) -> Value {
     let is_copy = confirmation::is_pending(store);
-    let holder = |lease: &Entry| holder_of(lease).filter(|_| !is_copy);
+    let holder = |lease: &Entry| if is_copy { None } else { holder_of(lease) };
     let describe = |lease: &Entry| json!({"address": address_of(lease), "member": holder(lease)});
     leases(store).iter().map(describe).collect()
 }

@@ -117,12 +117,12 @@ struct Destination {
 
 impl Destination {
     fn open(config: &Config, store: &Store) -> io::Result<Self> {
-        let own = config.unconfirmed_path.as_ref();
-        let own = own.filter(|_| confirmation::is_pending(store));
-        Ok(Self {
-            file: RotatingFile::open(own.unwrap_or(&config.path), config.rotation)?,
-            pending: own.map(|_| (store.clone(), config.path.clone())),
-        })
+        let (path, pending) = match &config.unconfirmed_path {
+            Some(own) if confirmation::is_pending(store) => (own, Some((store.clone(), config.path.clone()))),
+            _ => (&config.path, None),
+        };
+        let file = RotatingFile::open(path, config.rotation)?;
+        Ok(Self { file, pending })
     }
 }
 

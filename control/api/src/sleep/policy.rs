@@ -46,8 +46,10 @@ pub(super) fn objection(
         .find(|port| port["port"] == client.port);
     let proxy = Identity::at(client.address);
     // The proxy has already left out the monitors among its own clients.
-    let is_monitor = proxy.is_none() && monitors.has_client(client.address, None);
-    let Some(port) = port.filter(|_| !is_monitor) else {
+    if proxy.is_none() && monitors.has_client(client.address, None) {
+        return Ok(Some(Verdict::Denied));
+    }
+    let Some(port) = port else {
         return Ok(Some(Verdict::Denied));
     };
     if monitors.namespaces.is_empty() && storage.store().count(&policy_prefix(None)) == 0 {

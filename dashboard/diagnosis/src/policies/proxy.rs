@@ -94,9 +94,11 @@ fn backends(route: &Subject) -> Vec<(String, &Value)> {
 
 /// Returns the namespace, the name and the port of the Service that an Ingress's `auth-url` may name.
 fn auth_service(route: &Subject) -> Option<(String, String, u16)> {
+    if route.resource != INGRESSES {
+        return None;
+    }
     let annotation = format!("{}auth-url", nginx::PREFIX);
-    let text = route.object.at("metadata.annotations")[&annotation].as_str();
-    let text = text.filter(|_| route.resource == INGRESSES)?;
+    let text = route.object.at("metadata.annotations")[&annotation].as_str()?;
     let url = url::Url::parse(text.split('$').next()?).ok()?;
     let host = url.host_str()?;
     // The cluster's domain is not known here, so any is taken for it.

@@ -212,7 +212,10 @@ impl Pass<'_> {
 
 /// Whether the owner's current report names the pod among those that must let go of the volume.
 fn is_asked_to_stop(status: &Status, pod: &Pod) -> bool {
-    let report = status.owner_report().filter(|_| !status.is_stale(&status.owner));
+    if status.is_stale(&status.owner) {
+        return false;
+    }
+    let report = status.owner_report();
     report.is_some_and(|report| report.pods_to_stop.iter().any(|uid| uid == pod.uid()))
 }
 
