@@ -135,7 +135,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
         Command::Token(args) => token::run(paths, args),
         Command::PodRange(action) => commands::pod_range::run(paths, action),
         Command::Backup(args) => commands::backup::save(paths, args),
-        Command::Restore(args) => commands::backup::restore(paths, args),
+        Command::Restore(args) => commands::restore::run(paths, args),
         Command::BackupStep(step) => commands::backup_volumes::run_step(paths, step),
         Command::StopPods => {
             agent::stop_pods(paths);

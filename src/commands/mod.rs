@@ -24,6 +24,7 @@ pub mod node;
 pub mod pod_range;
 pub mod recover;
 pub mod reset;
+pub mod restore;
 pub mod server;
 pub mod services;
 pub mod snapshot;

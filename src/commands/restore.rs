@@ -1,0 +1,152 @@
+//! `skiff restore`: fills a data directory from the file of `skiff backup`.
+
+use anyhow::{Context as _, Result, ensure};
+use skiff_control::{
+    members::identity::Identity,
+    pki::{self, Pki},
+    snapshot,
+};
+use skiff_support::remedy;
+
+use super::{backup::scratch, backup_volumes as volumes, reset, server, snapshot as snapshots};
+use crate::{
+    args::RestoreArgs,
+    backup::{SNAPSHOT, coverage::Coverage, encryption, rotation, unpack},
+    output::{self, say},
+    paths::{Paths, exists, list},
+    settings::{self, Layer, Record},
+};
+
+/// Fills a data directory without a store from a backup. Nothing changes before the whole file has been
+/// verified.
+pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
+    let open = || {
+        encryption::open(
+            &args.file,
+            args.identity.as_deref(),
+            args.passphrase_file.as_deref(),
+        )
+        .with_context(|| format!("read {:?}", args.file))
+    };
+    let input = open()?;
+    let store = paths.data.join("store");
+    paths.create()?;
+    let _lock = server::lock(paths)?;
+    reset::check_finished(paths)?;
+    ensure!(
+        list(&store)?.is_empty(),
+        "{store:?} holds a cluster: run {}, or give another --data-dir",
+        remedy!("server reset")
+    );
+    let scratch = scratch(paths)?;
+    let snapshot = scratch.path().join(SNAPSHOT);
+    let keys = scratch.path().join("pki");
+    let verified = unpack(input, scratch.path()).and_then(|manifest| {
+        snapshot::inspect(&snapshot)?;
+        pki::prepare_member_key(&keys)?;
+        manifest.keys.install(&keys)?;
+        Pki::open(&keys)?;
+        Ok(manifest)
+    });
+    let mut manifest = verified.with_context(|| format!("{:?} is corrupt, or is not a backup", args.file))?;
+    if args.objects_only {
+        manifest.volumes.clear();
+    }
+    let files = if manifest.volumes.is_empty() {
+        None
+    } else {
+        ensure!(
+            args.file.is_file(),
+            "a backup with volumes is read twice, so {:?} must be a regular file",
+            args.file
+        );
+        Some(open()?)
+    };
+    let rotation = rotation::keep_newer_keys(paths, &keys, scratch.path())?;
+    let pins = Pki::open(&keys)?.pins();
+    let has_keys = exists(&paths.ca_key())?;
+    // This file remains after a reset or an interrupted restore.
+    let was_server = exists(&paths.data.join("member.json"))?;
+    let is_node_only = exists(&paths.node_kubeconfig())? && paths.is_node_only();
+    ensure!(
+        (!is_node_only || was_server) && (!has_keys || Pki::open(&paths.pki())?.pins() == pins),
+        "{:?} holds keys that are not the backup's: run {} if it is a server, or give another --data-dir",
+        paths.data,
+        remedy!("server reset")
+    );
+    if let Some(doubt) = &rotation.doubt {
+        eprintln!("skiff: {doubt}");
+        if !args.yes {
+            output::confirm_change("Restore with keys that may have been revoked?")?;
+        }
+    }
+    // The settings are recorded before the keys and the store, so that no start finds those without their
+    // protection.
+    let restored = match &manifest.settings {
+        Some(settings) => Some(Record::restore(paths, settings).context("record the backup's settings")?),
+        None => None,
+    };
+    // The identity is next: if we are killed, no server starts an empty cluster here, and the restore can be
+    // repeated.
+    let identity = Identity {
+        stored: true,
+        ..Identity::first().alone()
+    };
+    identity.save(&paths.data)?;
+    manifest.cluster.record(&paths.data)?;
+    if !has_keys {
+        skiff_sys::tree::remove(paths.pki())?;
+        skiff_support::atomic_file::rename_synced(&keys, &paths.pki()).context("store the keys")?;
+    }
+    // The store is last, so that no server starts with only some of the volumes.
+    if let Some(files) = files {
+        volumes::restore(paths, files, &manifest)?;
+    }
+    snapshots::print(&snapshot::restore(&snapshot, &store, identity.id)?);
+    match Coverage::in_snapshot(&snapshot) {
+        Ok(coverage) => volumes::report_left_out(&coverage, &manifest.volumes),
+        Err(error) => eprintln!("skiff: warning: cannot list the volumes: {error:#}"),
+    }
+    if let Some(source) = &rotation.kept {
+        say!("The cluster keeps its rotation of keys, which {source:?} has and the backup lacks.");
+    }
+    say!("{}", snapshots::RETAINED);
+    say!("{}", super::confirm_restore::advice());
+    match manifest.settings.zip(restored) {
+        Some((backup, restored)) => report_settings(paths, &backup, restored),
+        None => say!("This backup has no settings, so give the flags of the old server again."),
+    }
+    // A named cluster cannot be installed.
+    let install = match paths.name() {
+        Some(_) => String::new(),
+        None => format!("{} or ", remedy!("install server")),
+    };
+    say!(
+        "restored the backup of {:.0}. Start the server with {install}{}.",
+        manifest.created,
+        remedy!("up")
+    );
+    Ok(())
+}
+
+/// Says which settings the next start keeps, and which of the backup it lacks.
+fn report_settings(paths: &Paths, backup: &Layer, mut restored: Layer) {
+    // A named cluster gets addresses of its own.
+    restored.retain(|_, entry| entry.source != settings::Source::Slot || paths.name().is_none());
+    let kept = settings::arguments(&restored, |_| true);
+    if !kept.is_empty() {
+        say!("The next start keeps {}.", output::printable(&kept.join(" ")));
+    }
+    let mut lacking = backup.clone();
+    lacking.retain(|name, entry| {
+        settings::Key::named(name).is_some_and(|key| key.is_chosen(entry))
+            && restored.get(name).is_none_or(|kept| kept.values != entry.values)
+    });
+    let lacking = settings::arguments(&lacking, |_| true);
+    if !lacking.is_empty() {
+        say!(
+            "The old server also had {}; give those again if you need them.",
+            output::printable(&lacking.join(" "))
+        );
+    }
+}
