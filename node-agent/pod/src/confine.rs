@@ -6,18 +6,23 @@
 //!
 //! The node's copy of the Pod is changed as it arrives, so all later steps see an ordinary pod.
 
-use std::{fs, io};
+use std::{fs, io, time::Duration};
 
 use k8s_openapi::api::core::v1::{EnvVar, Pod};
 use skiff_pod_spec::pod;
+use skiff_support::Backoff;
+use skiff_tasks::offload::on_path;
 use tracing::warn;
 
-use crate::{context::Context, supervisors};
+use crate::{context::Context, model::View, offline, plan, saved::SavedPod, supervisors};
 
 const REASON: &str = "HostNetworkLimited";
 
-/// Confines a `hostNetwork` pod if the cluster is closed. A pod that has a worker, whose copy is `known`, or
-/// a sandbox stays in the network that it is in.
+/// The longest grace period of a pod that leaves the machine's network.
+const GRACE_LIMIT: Duration = Duration::from_secs(90);
+
+/// Confines a `hostNetwork` pod if the cluster is closed. A pod that has a worker, whose copy is `known`,
+/// stays in the network that it is in. So does one with a sandbox, unless [`leave_host`] can restart it.
 pub(crate) fn apply(context: &Context, pod: &mut Pod, known: Option<&Pod>) {
     if !pod::host_network(pod) {
         return;
@@ -25,7 +30,9 @@ pub(crate) fn apply(context: &Context, pod: &mut Pod, known: Option<&Pod>) {
     let is_confined = match known {
         Some(known) => !pod::host_network(known),
         None => match has_own_network(context, pod) {
-            Ok(found) => found.unwrap_or(context.config.is_closed),
+            Ok(Some(true)) => true,
+            Ok(Some(false)) => context.config.is_closed && plan::survives_restart(pod),
+            Ok(None) => context.config.is_closed,
             // A sandbox may be on the host, and attaching it would change the machine's own network.
             Err(error) => {
                 warn!(%error, "failed to find the network of a sandbox");
@@ -36,6 +43,33 @@ pub(crate) fn apply(context: &Context, pod: &mut Pod, known: Option<&Pod>) {
     if is_confined {
         confine(pod, &context.node.name);
     }
+}
+
+/// Stops the sandbox of a confined pod if it is still in the machine's network. The worker then creates
+/// another, as the kubelet does for a sandbox in the wrong network.
+pub(crate) async fn leave_host(context: &Context, pod: &Pod, view: &View) {
+    if !is_confined(pod, &context.node.name) {
+        return;
+    }
+    let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+    // The worker must not adopt such a sandbox, because attaching it would change the machine's network.
+    while let Err(error) = stop_if_on_host(context, pod, view).await {
+        warn!(%error, "failed to stop a sandbox in the machine's network");
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+async fn stop_if_on_host(context: &Context, pod: &Pod, view: &View) -> io::Result<()> {
+    if has_own_network(context, pod)? != Some(false) {
+        return Ok(());
+    }
+    let saved = SavedPod {
+        pod: pod.clone(),
+        view: view.clone(),
+    };
+    offline::terminate(&context.config.dirs, &saved, GRACE_LIMIT).await;
+    let dir = context.config.dirs.pod(pod).run;
+    on_path(&dir.clone(), move || supervisors::stop(&dir)).await
 }
 
 /// Returns whether the pod's sandbox has another network namespace than the agent; `None` without a sandbox.
@@ -90,8 +124,8 @@ pub(crate) fn report(context: &Context, pod: &Pod) {
         "The cluster is closed to the network, so this hostNetwork pod has a network namespace of its own, and only its \
          declared ports answer on the machine's loopback. A cluster that is started with --lan gives it the machine's network."
     } else if context.config.is_closed && pod::host_network(pod) {
-        "This hostNetwork pod started before the cluster was closed to the network, so other machines can still reach it. \
-         Delete the pod, or restart the cluster."
+        "This hostNetwork pod started before the cluster was closed to the network, and a restart would fail it. Other \
+         machines can still reach it until it ends or is deleted."
     } else {
         return;
     };

@@ -10,7 +10,7 @@ use tracing::{debug, info};
 
 use super::Worker;
 use crate::{
-    admit,
+    admit, confine,
     container::user,
     earlier_releases, exec,
     model::{self, Image, Sandbox, State},
@@ -21,6 +21,7 @@ impl Worker {
     /// Takes over what an earlier agent left of this pod.
     pub(super) async fn restore(&mut self) {
         quiesce::resume_abandoned(&self.dirs).await;
+        confine::leave_host(&self.context, &self.pod, &self.view).await;
         let saved = std::mem::take(&mut self.view);
         let restored = restore::restore(&self.dirs, saved, &self.sender).await;
         self.view = restored.view;

@@ -8,7 +8,9 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
-use skiff_tests::{API_PORT, Background, Host, Lan, User, eventually, need, web_deployment, web_service};
+use skiff_tests::{
+    API_PORT, Background, Host, Lan, Role, User, eventually, need, shell_pod, web_deployment, web_service,
+};
 
 use super::registry_flag;
 use crate::has;
@@ -179,6 +181,30 @@ fn a_host_network_pod_is_reached_from_outside_only_with_lan(user: User) -> Resul
             ensure!(connect(port).is_ok() == is_open, "port {port} after `up {flags}`");
         }
     }
+
+    // The cluster closes while its pods run, as in an upgrade.
+    host.down().succeeds()?;
+    host.skiff("up --lan").succeeds()?;
+    is_served_locally()?;
+    let mut once = shell_pod("once", &host.image("v1")?, "sleep 999");
+    once["spec"]["hostNetwork"] = true.into();
+    once["spec"]["restartPolicy"] = "Never".into();
+    ns.apply(&[once])?;
+    ns.kubectl("wait --for condition=Ready pod/once").succeeds()?;
+    let daemons = [Role::Monitor, Role::Agent, Role::Server].map(|role| host.processes_with(role));
+    daemons.iter().flatten().for_each(|daemon| daemon.kill());
+    eventually("the end of the daemons", || {
+        ensure!(!daemons.iter().flatten().any(|daemon| daemon.is_alive()));
+        Ok(())
+    })?;
+    host.skiff("up --local-only").succeeds()?;
+    eventually("the pod to leave the network", || {
+        ensure!(connect(8080).is_err());
+        Ok(())
+    })?;
+    is_served_locally()?;
+    listens_only_on_loopback(&host, "")?;
+    ns.kubectl("exec once -- true").succeeds()?;
     Ok(())
 }
 
