@@ -79,12 +79,27 @@ impl ImageStore {
             reader: reader.clone(),
             ..Names::new(&parsed, digests)
         };
+        let _turn = self.pull_turn(&parsed[0].whole()).await;
+        match self.reuse(names(&[digest.to_owned()])).await? {
+            Some(image) if image.is_verified => Ok(image),
+            // Holders that are out of reach must not stop an image that the store has.
+            Some(image) => Ok(self
+                .fetch_from_holders(&holders, digest, names)
+                .await
+                .unwrap_or(image)),
+            None => self.fetch_from_holders(&holders, digest, names).await,
+        }
+    }
+
+    /// Fetches the image `digest`. `names` gets the digests that lead to its manifest.
+    async fn fetch_from_holders(
+        &self,
+        holders: &Holders<'_>,
+        digest: &str,
+        names: impl Fn(&[String]) -> Names,
+    ) -> Result<Image, Error> {
         let mut search = Search::new();
         let mut digests = vec![digest.to_owned()];
-        let _turn = self.pull_turn(&parsed[0].whole()).await;
-        if let Some(image) = self.reuse(names(&digests)).await? {
-            return Ok(image);
-        }
         let manifest = loop {
             let bytes = holders.document(&digests[digests.len() - 1]).await?;
             match search
@@ -103,7 +118,7 @@ impl ImageStore {
         let names = names(&digests);
         let diff_ids = config.diff_ids.clone();
         let image = self
-            .assemble(&holders, &manifest, config, &names, &holders.progress)
+            .assemble(holders, &manifest, config, &names, &holders.progress)
             .await?;
         if let Some(repository) = holders.repository.clone() {
             self.adopt_blobs(repository, &manifest, diff_ids).await;

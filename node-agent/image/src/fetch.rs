@@ -156,6 +156,7 @@ impl ImageStore {
                 layers: config.diff_ids.clone(),
                 process: config.process.clone(),
                 used: Some(SystemTime::now()),
+                verified: true,
                 ..Record::default()
             };
             let id = manifest.config.digest.clone();

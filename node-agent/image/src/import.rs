@@ -88,6 +88,7 @@ impl Import {
             let record = Record {
                 layers: found.config.diff_ids,
                 process: found.config.process,
+                verified: true,
                 ..Record::default()
             };
             let added = self

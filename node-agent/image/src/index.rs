@@ -55,6 +55,9 @@ pub struct Record {
     /// ignore and drop this field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub readers: BTreeMap<String, Vec<Reader>>,
+    /// Whether `process` and `readers` are reliable. Releases up to 0.5.0 lack and drop this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verified: bool,
 }
 
 /// The way in which a tag came into the store.

@@ -126,6 +126,8 @@ pub struct Image {
     pub origins: BTreeMap<String, Origin>,
     /// Whether a pod needs a pull secret for some of the image's names; see [`ImageStore::admits`].
     pub is_restricted: bool,
+    /// Whether the image's config and readers were recorded by a release after 0.5.0.
+    pub is_verified: bool,
     is_imported: bool,
     hold: Option<Arc<Hold>>,
 }
@@ -428,6 +430,7 @@ impl ImageStore {
             origins: record.tag_origins(),
             is_imported: record.used.is_none(),
             is_restricted: !record.readers.is_empty(),
+            is_verified: record.verified,
             hold: None,
         }
     }
@@ -530,6 +533,7 @@ impl ImageStore {
             let is_imported = record.used.is_none();
             let layers = record.layers.clone();
             let process = record.process.clone();
+            let is_verified = record.verified;
             let mut names = names.clone();
             // An import without its tag can be deleted, so only the user's own pull takes that tag.
             if names.origin.is_none() && !self.namespace.is_empty() {
@@ -545,8 +549,13 @@ impl ImageStore {
             known.used = known.used.filter(|_| !is_imported);
             // A record of 0.1.0 lacks the layer of inherited directories.
             known.layers = layers;
-            // Releases up to 0.5.0 have dropped the keys of a config that were in another letter case.
-            known.process = process;
+            if is_verified {
+                if known.has_unknown_readers() && names.reader.is_some() {
+                    known.restrict_open_names();
+                }
+                known.process = process;
+                known.verified = true;
+            }
             index.add_names(id, &names);
             Ok(Some(self.held_image(id, &index.images[id])))
         })

@@ -129,7 +129,26 @@ impl Record {
 
     /// Returns whether every pod may run the image.
     pub(crate) fn is_open(&self) -> bool {
-        self.decide("", &Claim::default()) == Decision::Allowed
+        !self.has_unknown_readers() && self.decide("", &Claim::default()) == Decision::Allowed
+    }
+
+    /// Returns whether the image has only come from registries, to a release that may have used a personal
+    /// login for its open names.
+    pub(crate) fn has_unknown_readers(&self) -> bool {
+        !self.verified && self.used.is_some() && self.origins.is_empty()
+    }
+
+    /// Returns the names that no reader restricts.
+    pub(crate) fn open_names(&self) -> impl Iterator<Item = &String> {
+        self.names()
+            .filter(|name| !self.readers.contains_key(repository_of(name)))
+    }
+
+    /// Restricts all open names, so that their next pull decides who may use them.
+    pub(crate) fn restrict_open_names(&mut self) {
+        let open = Vec::from_iter(self.open_names().map(|name| repository_of(name).to_owned()));
+        self.readers
+            .extend(open.into_iter().map(|repository| (repository, Vec::new())));
     }
 
     fn is_open_in(&self, repository: &str) -> bool {

@@ -4,7 +4,7 @@
 //! The main path starts at [`Puller::ensure`]. The module [`share`] exchanges cluster images with other
 //! nodes.
 
-mod deadline;
+mod earlier_releases;
 mod plan;
 mod registry;
 mod secrets;
@@ -17,7 +17,7 @@ use std::{
 };
 
 use crate::share::Cluster;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod};
 use skiff_image::{Image, ImageStore, Origin};
 use skiff_node_client::NodeContext;
 use skiff_pod_spec::{NodeDirs, pod};
@@ -29,7 +29,7 @@ use skiff_support::chain;
 use skiff_tasks::offload::{on_host_path, on_path};
 
 use self::{
-    deadline::RegistryDeadlines,
+    earlier_releases::{SilentSources, has_run_image},
     plan::{Local, Plan, asks_registry_first, plan},
     registry::{RegistryFailure, RegistryImage, RegistryPull},
 };
@@ -44,6 +44,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a restart waits for the cluster to resolve its image. A restart must not depend on the control
 /// plane.
 const RESTART_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a container waits for a registry when an image of this node could run at once.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The source of a container's root filesystem.
 #[derive(Clone, Debug)]
@@ -84,7 +86,7 @@ pub struct Puller {
     node: Arc<NodeContext>,
     images: ImageStore,
     dirs: NodeDirs,
-    deadlines: Arc<RegistryDeadlines>,
+    silent_sources: Arc<SilentSources>,
 }
 
 impl Puller {
@@ -94,7 +96,7 @@ impl Puller {
             node,
             images,
             dirs,
-            deadlines: Arc::default(),
+            silent_sources: Arc::default(),
         }
     }
 
@@ -128,7 +130,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     let store = puller.images.clone();
     let reference = name.clone();
     let found = on_path(&puller.dirs.pod(pod).containers(), move || store.find(&reference)).await;
-    let found = found.map_err(|error| fail(&error, ""))?;
+    let mut found = found.map_err(|error| fail(&error, ""))?;
     let is_restart = found.is_some() && has_run(pod, container);
     let limit = if is_restart {
         RESTART_RESOLVE_TIMEOUT
@@ -152,6 +154,19 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             Some(Origin::Imported(time)) => Local::Imported(time.elapsed().unwrap_or(Duration::MAX)),
         });
     let mut chosen = plan(policy, local, resolution.as_ref().ok(), is_current);
+    if chosen.runs_local_image()
+        && let Some(image) =
+            found.take_if(|image| !image.is_verified && !has_run_image(pod, container, image))
+    {
+        let resolution = resolution.as_ref().ok();
+        let image = earlier_releases::verify(puller, pod, container, &full_name, resolution, image).await;
+        let is_personal = puller.images.may_be_personal(&image.id).await;
+        if is_personal.map_err(|error| fail(&error, ""))? {
+            local = Local::Withheld;
+            chosen = plan(policy, local, resolution, false);
+        }
+        found = Some(image);
+    }
     if chosen.runs_local_image()
         && let Some(image) = found.as_ref().filter(|image| image.is_restricted)
     {
@@ -316,10 +331,7 @@ async fn registry_digest(puller: &Puller, pod: &Pod, full_name: &str) -> Result<
         let keyring = secrets::keyring(&puller.node, pod).await;
         puller.images.resolve(full_name, &keyring).await
     };
-    let answer = puller
-        .deadlines
-        .limit(pod::namespace(pod), full_name, request)
-        .await;
+    let answer = tokio::time::timeout(REGISTRY_TIMEOUT, request).await;
     answer.map_err(|late| skiff_image::Error::Pull {
         reference: full_name.into(),
         operation: "wait for the registry".into(),
@@ -329,6 +341,10 @@ async fn registry_digest(puller: &Puller, pod: &Pod, full_name: &str) -> Result<
 
 /// Returns whether the pod's status shows an earlier start of this container.
 fn has_run(pod: &Pod, container: &Container) -> bool {
+    statuses(pod, container).any(|status| status.container_id.is_some())
+}
+
+fn statuses<'a>(pod: &'a Pod, container: &'a Container) -> impl Iterator<Item = &'a ContainerStatus> {
     let lists = pod
         .status
         .iter()
@@ -336,13 +352,13 @@ fn has_run(pod: &Pod, container: &Container) -> bool {
     lists
         .flatten()
         .flatten()
-        .any(|status| status.name == container.name && status.container_id.is_some())
+        .filter(|status| status.name == container.name)
 }
 
 /// Says why the node's image does not count, or names an image that the user may have meant.
 async fn hint(puller: &Puller, name: &str, local: Local) -> String {
     if local == Local::Withheld {
-        return "; this node's copy was pulled with a Secret, so add one with the same credentials to the pod's imagePullSecrets".into();
+        return "; this node's copy was pulled with a Secret or a login, so add one with the same credentials to the pod's imagePullSecrets".into();
     }
     let reference = name.to_owned();
     if let Some(similar) = puller

@@ -8,7 +8,7 @@ use skiff_protocol::image::Resolution;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Local {
     Absent,
-    /// The image was pulled with a Secret that the pod lacks, so it counts as absent.
+    /// The image was pulled with credentials that the pod lacks, so it counts as absent.
     Withheld,
     /// The image came from a registry.
     Pulled,

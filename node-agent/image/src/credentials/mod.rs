@@ -12,7 +12,10 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
 use skiff_formats::go_json;
 
-pub use self::{loans::LoginScope, node::node_logins};
+pub use self::{
+    loans::LoginScope,
+    node::{has_unlent_login, node_logins},
+};
 use crate::{SecretId, reference::canonical_host};
 
 /// Registry credentials.

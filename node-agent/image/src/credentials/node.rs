@@ -32,11 +32,26 @@ struct HelperOutput {
 /// Reads the user's logins that a pull may use for a repository of the registry at `host`. Also returns the
 /// rule that has selected them.
 pub async fn node_logins(store: &ImageStore, host: &str, repository: &str) -> (LoginSharing, Logins) {
+    select_logins(store, host, repository, LoginSharing::allows).await
+}
+
+/// Returns whether the user may have a login for this repository that pulls must not use.
+pub async fn has_unlent_login(store: &ImageStore, host: &str, repository: &str) -> bool {
+    let (_, logins) = select_logins(store, host, repository, |sharing, file| !sharing.allows(file)).await;
+    !logins.credentials.is_empty() || !logins.problems.is_empty()
+}
+
+async fn select_logins(
+    store: &ImageStore,
+    host: &str,
+    repository: &str,
+    is_selected: fn(LoginSharing, &Path) -> bool,
+) -> (LoginSharing, Logins) {
     let wanted = (host.to_owned(), repository.to_owned());
     let select = move |store: &ImageStore| {
         let sharing = store.login_sharing(&wanted.0, &wanted.1);
         let mut files = store.inner.config.user_files.logins.clone();
-        files.retain(|file| sharing.allows(file));
+        files.retain(|file| is_selected(sharing, file));
         (sharing, files)
     };
     let (sharing, files) = store.on_disk(select).await;

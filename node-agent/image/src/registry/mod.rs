@@ -5,6 +5,7 @@
 
 mod access;
 mod auth;
+mod earlier_releases;
 mod endpoint;
 mod file;
 mod http;
@@ -210,6 +211,16 @@ impl Pull<'_> {
         of_flags.chain(of_file).collect()
     }
 
+    /// Returns the address of a mirror or of the registry itself, and the name of the repository there.
+    fn locate<'a>(&'a self, mirror: Option<&'a Mirror<'_>>) -> Result<(Location, &'a str), Error> {
+        let registry = crate::reference::serving_host(self.reference);
+        let location = Location::parse(mirror.map_or(&registry, |mirror| mirror.address));
+        let mut location = location.map_err(|error| self.bad_address(error))?;
+        location.is_root = mirror.is_some_and(|mirror| mirror.is_root);
+        let repository = mirror.map_or(self.reference.repository(), |mirror| &mirror.repository);
+        Ok((location, repository))
+    }
+
     /// Pulls from a mirror, or from the registry itself.
     async fn try_source<G: Goal>(
         &self,
@@ -217,28 +228,17 @@ impl Pull<'_> {
         answers: &mut Answers,
     ) -> Result<G::Output, Error> {
         let config = &self.store.inner.config;
-        let registry = crate::reference::serving_host(self.reference);
-        let location = Location::parse(mirror.map_or(&registry, |mirror| mirror.address));
-        let mut location = location.map_err(|error| self.bad_address(error))?;
-        location.is_root = mirror.is_some_and(|mirror| mirror.is_root);
+        let (location, repository) = self.locate(mirror)?;
         let host = canonical_host(&location.host);
-        let repository = mirror.map_or(self.reference.repository(), |mirror| &mirror.repository);
         let scope = location.repository(repository);
         let (sharing, logins) = node_logins(self.store, &host, &scope).await;
         let mut of_node = config.registries.logins.lookup(&host, &scope);
         of_node.extend(logins.credentials);
         let credentials = self.credentials(&host, &scope, of_node);
         let could_borrow = sharing == LoginSharing::Nothing && credentials.len() == 1;
-        let dirs = Vec::from_iter(
-            config
-                .user_files
-                .certificate_dirs
-                .iter()
-                .map(|dir| dir.join(&host)),
-        );
-        let settings = config.registries.tls_of(&host);
-        let read = move |_: &ImageStore| {
-            let files = TlsFiles::find(settings, &dirs, sharing);
+        let name = host.clone();
+        let read = move |store: &ImageStore| {
+            let files = TlsFiles::find(&store.inner.config, &name, sharing);
             let certificate = match &files.client {
                 // The connection reads the file again, and reports a failure. If that read succeeds, what the
                 // certificate was granted must not be recorded for the nodes that have none.
@@ -500,6 +500,7 @@ impl Puller<'_> {
         let digest = digest.map(|told| reference.digest().map_or(told, str::to_owned));
         if digest.is_some()
             && let Some(image) = store.reuse(self.names(digest.as_slice()).await).await?
+            && image.is_verified
         {
             return Ok((image, Vec::from_iter(digest)));
         }

@@ -10,8 +10,8 @@ use rustls::{
 };
 use skiff_socket::tls::{Authorities, unverified_client};
 
-use super::{TlsSettings, endpoint::Endpoint};
-use crate::LoginSharing;
+use super::endpoint::Endpoint;
+use crate::{Config, LoginSharing};
 
 /// The certificate files for one registry or mirror.
 #[derive(Clone)]
@@ -25,7 +25,15 @@ pub struct TlsFiles {
 impl TlsFiles {
     /// Adds the files in the host's certificate directories to its settings. A client certificate there is
     /// a login, so `sharing` must allow it. Blocks.
-    pub fn find(settings: TlsSettings, dirs: &[PathBuf], sharing: LoginSharing) -> Self {
+    pub fn find(config: &Config, host: &str, sharing: LoginSharing) -> Self {
+        let settings = config.registries.tls_of(host);
+        let dirs = &Vec::from_iter(
+            config
+                .user_files
+                .certificate_dirs
+                .iter()
+                .map(|dir| dir.join(host)),
+        );
         let in_dirs = files(dirs, "cert").into_iter().find(|file| sharing.allows(file));
         Self {
             authorities: settings.authority.into_iter().chain(files(dirs, "crt")).collect(),

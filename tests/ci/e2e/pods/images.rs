@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 use skiff_tests::{Cluster, Registry, User, container_status, eventually, need, run, shell_pod};
@@ -18,6 +18,7 @@ skiff_tests::cases! {
         a_personal_login_serves_the_command_and_pods_only_if_lent,
         the_policy_always_prefers_the_registry_and_leaves_the_import_its_tag,
         an_image_with_odd_layers_and_volumes_runs;
+    ordinary: an_image_of_an_earlier_release_is_verified_before_a_new_pod_runs_it;
 }
 
 fn waits_for(reason: &'static str) -> impl Fn(&Pod) -> bool {
@@ -249,6 +250,50 @@ fn a_personal_login_serves_the_command_and_pods_only_if_lent(cluster: &Cluster) 
     let withdrawn = withdraw().succeeds().is_ok();
     same((output?.as_str(), withdrawn), ("let in\n", must_lend))?;
     has(&withdraw().fails(1)?, &["no login is lent"])
+}
+
+fn an_image_of_an_earlier_release_is_verified_before_a_new_pod_runs_it(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    let registry = Registry::private()?;
+    let ns = cluster.namespace()?;
+    let host = registry.address();
+    let image = registry.reference("v1");
+    let docker = cluster.home().join(".docker");
+    fs::create_dir(&docker)?;
+    let login = json!({"auths": {&host: {"username": "someone", "password": "secret"}}});
+    fs::write(docker.join("config.json"), login.to_string())?;
+    cluster.skiff(["image", "pull", &image]).succeeds()?;
+    // The index becomes that of 0.5.0, which has misread the image's environment.
+    let path = cluster.data_dir().join("images/index.json");
+    let mut index: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
+    for record in index["images"]
+        .as_object_mut()
+        .context("the images")?
+        .values_mut()
+    {
+        record.as_object_mut().context("an image")?.remove("verified");
+        record["process"]["env"] = json!(["MISREAD=misread"]);
+    }
+    fs::write(&path, index.to_string())?;
+    let start = |name: &str, policy: &str| {
+        let mut pod = shell_pod(name, &image, "echo let in $MISREAD");
+        pod["spec"]["containers"][0]["imagePullPolicy"] = json!(policy);
+        ns.apply(&[pod])
+    };
+    for (name, policy) in [("asks", "IfNotPresent"), ("never", "Never")] {
+        start(name, policy)?;
+        eventually("the refusal", || {
+            let events = format!("get events --field-selector involvedObject.name={name}");
+            has(
+                &ns.kubectl(events).succeeds()?,
+                &["was pulled with a Secret or a login"],
+            )
+        })?;
+        ns.kubectl(["delete", "pod", name]).succeeds()?;
+    }
+    cluster.skiff(["image", "login", "--lend", &host]).succeeds()?;
+    start("lent", "IfNotPresent")?;
+    same(ns.wait_succeeded("lent")?.as_str(), "let in\n")
 }
 
 fn the_policy_always_prefers_the_registry_and_leaves_the_import_its_tag(cluster: &Cluster) -> Result<()> {
