@@ -5,6 +5,9 @@ use std::path::Path;
 
 use k8s_openapi::api::core::v1::NodeStatus;
 
+/// The start of the name of the directory in which releases up to 0.5.0 tried to mount an overlay.
+pub const OVERLAY_TRIAL: &str = ".skiff-overlay-";
+
 /// Whether a node runs release 0.1.0, the only one that cannot route added pod ranges.
 pub fn cannot_route_added_ranges(status: &NodeStatus) -> bool {
     let info = status.node_info.as_ref();

@@ -89,6 +89,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
     let paths = &choice.paths;
     skiff_support::remedy::address(choice.program());
     invocation.check()?;
+    paths.sweep();
     if let Some(notice) = invocation.notice() {
         eprintln!("skiff: {notice}");
     }

@@ -4,15 +4,18 @@ use std::{
     fmt::Arguments,
     fs::File,
     io::{self, BufRead as _, ErrorKind, IsTerminal as _, Write as _},
-    os::fd::AsRawFd as _,
     path::{Path, PathBuf},
     sync::OnceLock,
 };
 
 use anyhow::{Context as _, Result, bail};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags};
+use rustix::fs::{Mode, OFlags};
 pub use skiff_support::remedy::shell_word;
-use tempfile::NamedTempFile;
+use skiff_support::{
+    Temporary,
+    atomic_file::{directory_of, rename_synced},
+    temporary,
+};
 
 /// The first write error. The caller continues: a half-done change is worse than a missing line.
 static FAILURE: OnceLock<io::Error> = OnceLock::new();
@@ -149,45 +152,34 @@ pub fn regular_file(file: &Path, hint: &str) -> Result<PathBuf> {
 }
 
 /// Writes a private file that replaces `target` only when `write` has succeeded and the content is on disk.
-pub fn save<T>(target: &Path, write: impl FnOnce(&mut NamedTempFile) -> Result<T>) -> Result<T> {
-    let failed = || format!("write {target:?}");
-    let mut unfinished = NamedTempFile::new_in(directory_of(target)).with_context(failed)?;
-    let result = write(&mut unfinished)?;
-    unfinished.as_file().sync_all().with_context(failed)?;
-    skiff_support::atomic_file::rename_synced(unfinished.path(), target).with_context(failed)?;
-    Ok(result)
-}
-
-/// Like [`save`] for a large file. It has no name until it is complete, so a killed process leaves nothing
-/// behind, unless the filesystem lacks `O_TMPFILE`.
-pub fn save_unnamed(target: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<()> {
+/// The file has no name until then, so a killed process leaves no part of it, unless the filesystem lacks
+/// `O_TMPFILE`. `write` may also read the file.
+pub fn save<T>(target: &Path, write: impl FnOnce(&mut File) -> Result<T>) -> Result<T> {
     let failed = || format!("write {target:?}");
     let dir = directory_of(target);
-    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
+    // This frees the space of a killed writer before the new file needs its own.
+    temporary::sweep(dir);
+    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
     // Any other cause of a failure is reported by the second attempt.
     let Ok(mut file) = rustix::fs::open(dir, flags, Mode::RUSR | Mode::WUSR).map(File::from) else {
-        return save(target, |unfinished| write(unfinished.as_file_mut()));
+        let mut named = Temporary::file(dir, 0o600).with_context(failed)?;
+        let result = write(named.as_file_mut())?;
+        named.as_file_mut().sync_all().with_context(failed)?;
+        rename_synced(named.path(), target).with_context(failed)?;
+        return Ok(result);
     };
-    write(&mut file)?;
+    let result = write(&mut file)?;
     file.sync_all().with_context(failed)?;
-    // A link cannot replace a file, so the complete file gets a temporary name first.
-    let source = format!("/proc/self/fd/{}", file.as_raw_fd());
-    let link = |path: &Path| {
-        Ok(rustix::fs::linkat(
-            CWD,
-            &source,
-            CWD,
-            path,
-            AtFlags::SYMLINK_FOLLOW,
-        )?)
+    let published = match temporary::link(&file, target) {
+        Ok(()) => File::open(dir).and_then(|dir| dir.sync_all()),
+        // A link cannot replace a file, so the complete file gets a temporary name first.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            Temporary::name(dir, &file).and_then(|named| rename_synced(named.path(), target))
+        }
+        Err(error) => Err(error),
     };
-    let named = tempfile::Builder::new().make_in(dir, link).with_context(failed)?;
-    skiff_support::atomic_file::rename_synced(named.path(), target).with_context(failed)
-}
-
-fn directory_of(file: &Path) -> &Path {
-    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
-    dir.unwrap_or(Path::new("."))
+    published.with_context(failed)?;
+    Ok(result)
 }
 
 #[cfg(test)]
@@ -195,12 +187,12 @@ mod tests {
     use std::{fs, io::Write as _, os::unix::fs::PermissionsExt as _};
 
     #[test]
-    fn a_large_file_replaces_its_target_only_when_it_is_complete() {
+    fn a_file_replaces_its_target_only_when_it_is_complete() {
         let dir = tempfile::tempdir().unwrap();
         let target = dir.path().join("target");
         fs::write(&target, "old").unwrap();
         for (is_complete, content) in [(false, "old"), (true, "new")] {
-            let saved = super::save_unnamed(&target, |file| {
+            let saved = super::save(&target, |file| {
                 file.write_all(b"new")?;
                 anyhow::ensure!(is_complete);
                 Ok(())

@@ -62,7 +62,7 @@ pub use self::{
     node::{
         eviction::{EvictionConfig, ThresholdError, Thresholds},
         images::names as image_names,
-        overlay::{OverlayError, check_overlay, is_overlay_trial},
+        overlay::{OverlayError, check_overlay},
         taint::Taint,
     },
     restart::RestartConfig,

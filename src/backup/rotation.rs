@@ -140,7 +140,7 @@ fn adopt_newest(states: &[Paths], keys: &Path, scratch: &Path) -> Result<Option<
 
 /// Reads a copy of a directory of keys, because opening one creates the files that it lacks.
 fn read_keys(dir: &Path, scratch: &Path) -> Result<Keys> {
-    let copy = tempfile::tempdir_in(scratch)?;
+    let copy = skiff_support::Temporary::dir(scratch)?;
     copy_tree(dir, copy.path())?;
     Ok(Pki::open(copy.path())?.keys()?)
 }

@@ -3,6 +3,7 @@
 use std::{fs::File, io};
 
 use anyhow::{Context as _, Result};
+use skiff_support::Temporary;
 
 use super::{backup_volumes as volumes, snapshot as snapshots};
 use crate::{
@@ -36,7 +37,7 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     };
     let manifest = Manifest::encode(paths, cluster, &rotation::latest_keys(paths)?, &saved)?;
     let is_encrypted = encryptor.is_some();
-    output::save_unnamed(&target, |file| {
+    output::save(&target, |file| {
         let mut snapshot = File::open(&snapshot)?;
         let bytes = snapshot.metadata()?.len();
         let copy = |out: &mut dyn io::Write| io::copy(&mut snapshot, out).map(drop);
@@ -57,9 +58,6 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn scratch(paths: &Paths) -> Result<tempfile::TempDir> {
-    let parent = paths.snapshots();
-    let made = std::fs::create_dir_all(&parent)
-        .and_then(|()| tempfile::Builder::new().prefix(".backup-").tempdir_in(&parent));
-    made.with_context(|| format!("create a directory in {parent:?}"))
+pub(super) fn scratch(paths: &Paths) -> Result<Temporary> {
+    Temporary::dir(&paths.data).with_context(|| format!("create a directory in {:?}", paths.data))
 }

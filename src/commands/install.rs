@@ -344,8 +344,7 @@ fn apply(paths: &Paths, units: &[(&'static str, String)], has_joined: bool) -> R
         let is_changed = systemd::read(unit)?.as_ref() != Some(text);
         if is_changed {
             output::save(&dir.join(unit), |file| {
-                file.as_file()
-                    .set_permissions(std::fs::Permissions::from_mode(0o644))?;
+                file.set_permissions(std::fs::Permissions::from_mode(0o644))?;
                 Ok(file.write_all(text.as_bytes())?)
             })?;
         }

@@ -93,7 +93,7 @@ fn cached() -> Result<PathBuf> {
     output::save(&program, |file| {
         file.write_all(&binary)
             .with_context(|| format!("write {program:?}"))?;
-        Ok(file.as_file().set_permissions(Permissions::from_mode(0o755))?)
+        Ok(file.set_permissions(Permissions::from_mode(0o755))?)
     })?;
     Ok(program)
 }

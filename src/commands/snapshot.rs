@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{BufWriter, Write as _},
+    os::fd::AsRawFd as _,
     path::Path,
 };
 
@@ -94,8 +95,9 @@ fn save(file: &Path, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summ
         "a snapshot is verified by reading it back, so give the path of a regular file",
     )?;
     crate::output::save(&target, |unfinished| {
-        write(unfinished.as_file_mut())?;
-        snapshot::inspect(unfinished.path()).context("the snapshot is incomplete")
+        write(unfinished)?;
+        let path = format!("/proc/self/fd/{}", unfinished.as_raw_fd());
+        snapshot::inspect(path.as_ref()).context("the snapshot is incomplete")
     })
 }
 

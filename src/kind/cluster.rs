@@ -92,6 +92,7 @@ impl Cluster {
             "node(s) already exist for a cluster with the name {:?}",
             self.name
         );
+        self.paths.sweep();
         // A claim that was killed has left at most its temporary file.
         let is_of_claim =
             |entry: &fs::DirEntry| is_unfinished(&entry.file_name().to_string_lossy(), &[names::KIND]);

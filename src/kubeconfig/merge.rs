@@ -6,15 +6,18 @@
 
 use std::{
     fs::File,
-    io::{ErrorKind, Write as _},
+    io::{self, Write as _},
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::{Value, json};
 
-use super::edit::{join, lines, put_item};
+use super::{
+    edit::{join, lines, put_item},
+    lock::Lock,
+};
 use crate::{
     output::{self, say},
     paths::{Paths, exists, is_marked},
@@ -27,9 +30,6 @@ const PINNED: &str = "skiff.dev/server-given";
 /// The extension that marks a cluster entry whose user has the cluster's own name, as in kind.
 const KIND: &str = "skiff.dev/kind";
 pub(super) const MAX_BYTES: u64 = 16 << 20;
-/// How long another program may hold the lock. Scripts create several clusters at once.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
-const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const EMPTY: &str = "apiVersion: v1\nkind: Config\n";
 
 /// An entry of one of the lists `clusters`, `users` and `contexts`.
@@ -84,8 +84,10 @@ pub(super) fn write(file: &Path, entries: &[Entry; 3], select: Select) -> Result
     let merged =
         merge(&old, entries, select).with_context(|| format!("merge into {target:?}, which is unchanged"))?;
     if merged.is_reformatted {
-        let copy = beside(&target, &format!("{}.bak", jiff::Timestamp::now().as_second()));
-        std::fs::copy(&target, &copy).with_context(|| format!("write {copy:?}"))?;
+        // The copy is named after the original's time, so that a retry replaces it.
+        let original = target.metadata().with_context(|| format!("inspect {target:?}"))?;
+        let copy = target.with_added_extension(format!("{}.bak", original.mtime()));
+        output::save(&copy, |file| Ok(io::copy(&mut File::open(&target)?, file)?))?;
         say!(
             "the file had to be reformatted; the original is {}",
             copy.display()
@@ -170,40 +172,6 @@ pub fn is_generated(paths: &Paths, file: &Path) -> bool {
         own.canonicalize().is_ok_and(|own| own == real)
             || has_own_name && real.parent().is_some_and(is_marked)
     })
-}
-
-fn beside(path: &Path, extension: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{extension}"));
-    name.into()
-}
-
-/// The lock file that kubectl creates while it changes a kubeconfig.
-pub(super) struct Lock(PathBuf);
-
-impl Lock {
-    pub fn take(target: &Path) -> Result<Self> {
-        let path = beside(target, "lock");
-        let deadline = Instant::now() + LOCK_TIMEOUT;
-        loop {
-            match File::create_new(&path) {
-                Ok(_) => return Ok(Self(path)),
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => ensure!(
-                    Instant::now() < deadline,
-                    "another program is changing {target:?}; if none is, remove {path:?}"
-                ),
-                Err(error) => return Err(error).with_context(|| format!("create {path:?}")),
-            }
-            std::thread::sleep(LOCK_POLL_INTERVAL);
-        }
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        // If the lock file stays, the next writer's error names it.
-        let _ = std::fs::remove_file(&self.0);
-    }
 }
 
 pub(super) fn parse(text: &str) -> Result<Value> {

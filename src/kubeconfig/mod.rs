@@ -7,6 +7,7 @@
 mod additions;
 pub mod check;
 mod edit;
+mod lock;
 mod merge;
 mod remove;
 

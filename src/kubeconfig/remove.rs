@@ -16,10 +16,12 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use skiff_formats::text_file;
+use skiff_support::{atomic_file::directory_of, temporary};
 
 use super::{
     edit,
-    merge::{Lock, MAX_BYTES, OWNER, find, items, owner, parse, user_files, user_name},
+    lock::Lock,
+    merge::{MAX_BYTES, OWNER, find, items, owner, parse, user_files, user_name},
 };
 use crate::{
     output::{self, say},
@@ -49,6 +51,7 @@ fn remove_from(files: &[PathBuf], data: &Path, mut print: impl FnMut(String)) ->
     };
     let mut seen = BTreeSet::new();
     for file in files {
+        remove_leftovers(file);
         // A file that cannot be inspected keeps its contexts.
         if !file.is_file() || !seen.insert(file.canonicalize().ok()) {
             continue;
@@ -74,6 +77,14 @@ fn remove_from(files: &[PathBuf], data: &Path, mut print: impl FnMut(String)) ->
     }
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
+}
+
+/// Removes the lock and the temporary file that a killed merge or removal has left beside a kubeconfig.
+fn remove_leftovers(file: &Path) {
+    for name in file.canonicalize().iter().map(PathBuf::as_path).chain([file]) {
+        Lock::remove_abandoned(name);
+        temporary::sweep(directory_of(name));
+    }
 }
 
 /// Parses a kubeconfig. Returns `None` for an invalid one into which nothing was ever merged.
@@ -102,11 +113,11 @@ fn rewrite(file: &Path, all: &[&Value], data: &Path) -> Result<Plan> {
     let bytes = encode_like(&fs::read(&target)?, &plan.apply(&old, config)?);
     let before = target.metadata()?;
     output::save(&target, |new| {
-        let created = new.as_file().metadata()?;
+        let created = new.metadata()?;
         if (created.uid(), created.gid()) != (before.uid(), before.gid()) {
-            fchown(new.as_file(), Some(before.uid()), Some(before.gid())).context("keep its owner")?;
+            fchown(&*new, Some(before.uid()), Some(before.gid())).context("keep its owner")?;
         }
-        new.as_file().set_permissions(before.permissions())?;
+        new.set_permissions(before.permissions())?;
         Ok(new.write_all(&bytes)?)
     })?;
     Ok(plan)

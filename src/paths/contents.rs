@@ -8,10 +8,11 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use skiff_control::members::identity::Identity;
+use skiff_support::temporary;
 use skiff_sys::mount_point::is_mount_point;
 
 use super::{if_present, list, names, run_dir};
-use crate::process;
+use crate::{earlier_releases, process};
 
 /// The entries that skiff makes in the data directory. Only the volume store removes `agent`.
 pub const IN_DATA: &[&str] = &[
@@ -114,10 +115,13 @@ pub fn check_own(dir: &Path, names: &[&str]) -> Result<()> {
     }
 }
 
-/// Whether a path is a file or directory that is not empty. A new filesystem counts as empty.
+/// Whether a path is a file or directory that is not empty. A new filesystem counts as empty, and
+/// so does a directory with only temporary files.
 fn has_content(path: &Path) -> bool {
     match if_present(path.metadata()) {
-        Ok(Some(found)) if found.is_dir() => has_entry(path, |entry| !entry.ends_with("lost+found")),
+        Ok(Some(found)) if found.is_dir() => has_entry(path, |entry| {
+            !entry.ends_with("lost+found") && !entry.file_name().is_some_and(temporary::is_temporary)
+        }),
         Ok(Some(found)) => found.len() > 0,
         Ok(None) => false,
         // A link can be removed although its target cannot be inspected. Any other such entry cannot.
@@ -205,13 +209,14 @@ fn is_made_in(parent: &str, name: &str) -> bool {
 
 /// Removes skiff's files from a directory, and the directory itself if it is then empty.
 pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
+    temporary::sweep(dir);
     let mut found: Vec<_> = list(dir)?.iter().map(fs::DirEntry::path).collect();
     // Files are removed last, because they identify the directory as skiff's if another removal fails. The
     // very last is the one without which `kind delete` could not be repeated.
     found.sort_by_key(|path| (!path.is_dir(), path.ends_with(names::KIND)));
     for path in &found {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if skiff_node_agent::is_overlay_trial(path) {
+        if name.starts_with(earlier_releases::OVERLAY_TRIAL) {
             skiff_sys::tree::remove(path)?;
             continue;
         }
@@ -236,6 +241,7 @@ pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
             skiff_sys::tree::remove(path)?;
             continue;
         }
+        temporary::sweep(path);
         for entry in list(path)? {
             if name == names::RESET && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 remove(&entry.path(), names)?;
@@ -268,8 +274,8 @@ fn remove_empty(dir: &Path) -> io::Result<()> {
     if is_link { fs::remove_file(dir) } else { Ok(()) }
 }
 
-/// Whether a file is the temporary file of one of `names`, left by a killed writer: `NAME.tmp` or
-/// `NAME.PID.tmp` from `skiff_support::atomic_file`, or `STEM.PID.tmp`, `STEM.tmp` or `STEM.new` from earlier
+/// Whether a file is the temporary file of one of `names`, left by a killed writer: `NAME.tmp` from
+/// `skiff_support::atomic_file`, or `NAME.PID.tmp`, `STEM.PID.tmp`, `STEM.tmp` or `STEM.new` from earlier
 /// releases.
 pub fn is_unfinished(found: &str, names: &[&str]) -> bool {
     let stem = |name: &str| name.split('.').next().unwrap_or_default().to_owned();
@@ -383,6 +389,8 @@ mod tests {
         let left = [
             names::KIND,
             "pki/member.key.77.tmp",
+            "pki/.skiff-tmp-0123456789abcdef",
+            ".skiff-tmp-0123456789abcdef/snapshot",
             ".skiff-overlay-a1B2c3/work/work/incompat/volatile/dirty",
         ];
         put(&data, &left);

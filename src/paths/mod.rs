@@ -170,6 +170,15 @@ impl Paths {
         locator().claim(self)
     }
 
+    /// Removes the temporary files of killed commands. Their home is the data directory, or until that exists
+    /// its nearest ancestor. Those of the run directory's records are removed too.
+    pub fn sweep(&self) {
+        let home = self.data.ancestors().find(|dir| dir.exists());
+        for dir in home.into_iter().chain([&*self.run]) {
+            skiff_support::temporary::sweep(dir);
+        }
+    }
+
     /// Fails where [`Self::create`] would. Writes nothing.
     pub fn check_creatable(&self) -> Result<()> {
         contents::check_usable(&self.data, IN_DATA)?;
@@ -258,11 +267,6 @@ impl Paths {
     /// backups contain keys.
     pub fn scheduled_backups(&self) -> PathBuf {
         self.data.join("scheduled-backups")
-    }
-
-    /// The directory for automatic snapshots.
-    pub fn snapshots(&self) -> PathBuf {
-        self.data.join("snapshots")
     }
 
     /// Logs of server and agent.

@@ -12,10 +12,12 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+use crate::Temporary;
 
 /// A pending replacement of one file. By default the file is durable, has the mode that the umask allows, and
 /// has one writer at a time.
@@ -64,9 +66,8 @@ impl<'a> AtomicFile<'a> {
         }
     }
 
-    /// Allows several processes to write at once, by naming the temporary file `NAME.PID.tmp`. A temporary
-    /// file that a killed process leaves is not reused by the next write. Each process may still have only
-    /// one writer.
+    /// Allows several writers at once, by giving each a [`Temporary`] of its own instead of `NAME.tmp`. Each
+    /// write lists the directory, to remove the files of killed writers.
     pub fn shared(self) -> Self {
         Self {
             is_shared: true,
@@ -88,7 +89,13 @@ impl<'a> AtomicFile<'a> {
     /// Fails if `fill` or the file system does. The old content stays, unless only the fsync of the directory
     /// failed.
     pub fn write_with(self, fill: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<()> {
-        let temporary = self.temporary();
+        if self.is_shared {
+            let mut temporary = Temporary::file(directory_of(self.path), self.mode)?;
+            let path = temporary.path().to_owned();
+            fill(temporary.as_file_mut())?;
+            return self.publish(temporary.as_file_mut(), &path);
+        }
+        let temporary = self.path.with_added_extension("tmp");
         // A leftover temporary file may have another mode, or be a link. If its removal fails, so does the
         // exclusive creation.
         let _ = fs::remove_file(&temporary);
@@ -98,18 +105,7 @@ impl<'a> AtomicFile<'a> {
             .create_new(true)
             .mode(self.mode)
             .open(&temporary)?;
-        let replaced = fill(&mut file).and_then(|()| {
-            if self.is_synced {
-                file.sync_all()?;
-                rename_synced(&temporary, self.path)
-            } else if self.is_volatile && self.swap(&temporary) {
-                // The temporary name holds the old content. If this removal fails, the next write removes it.
-                let _ = fs::remove_file(&temporary);
-                Ok(())
-            } else {
-                fs::rename(&temporary, self.path)
-            }
-        });
+        let replaced = fill(&mut file).and_then(|()| self.publish(&file, &temporary));
         if replaced.is_err() {
             // The temporary file is removed because its space matters on a full disk.
             let _ = fs::remove_file(&temporary);
@@ -117,19 +113,24 @@ impl<'a> AtomicFile<'a> {
         replaced
     }
 
+    /// Puts the complete file, whose path is `temporary`, in the place of the old one.
+    fn publish(&self, file: &File, temporary: &Path) -> io::Result<()> {
+        if self.is_synced {
+            file.sync_all()?;
+            rename_synced(temporary, self.path)
+        } else if self.is_volatile && self.swap(temporary) {
+            // The temporary name holds the old content. If this removal fails, the next write removes it.
+            let _ = fs::remove_file(temporary);
+            Ok(())
+        } else {
+            fs::rename(temporary, self.path)
+        }
+    }
+
     /// Exchanges the temporary file with the old one. Returns false if there is no old file, or the file
     /// system cannot swap.
     fn swap(&self, temporary: &Path) -> bool {
         self.path.is_file() && renameat_with(CWD, temporary, CWD, self.path, RenameFlags::EXCHANGE).is_ok()
-    }
-
-    fn temporary(&self) -> PathBuf {
-        if self.is_shared {
-            let pid = std::process::id();
-            self.path.with_added_extension(format!("{pid}.tmp"))
-        } else {
-            self.path.with_added_extension("tmp")
-        }
     }
 }
 
@@ -139,8 +140,13 @@ impl<'a> AtomicFile<'a> {
 /// Those of the file system.
 pub fn rename_synced(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
-    let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    File::open(directory_of(to))?.sync_all()
+}
+
+/// Returns the directory that holds a file, also if its path is a bare name.
+pub fn directory_of(file: &Path) -> &Path {
+    let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty());
+    dir.unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! - [`duration`] parses Go's durations.
 //! - [`error_chain`] prints and inspects the causes of an error.
 //! - [`mod@remedy`] renders the commands that messages advise.
+//! - [`temporary`] creates temporary files, and removes those of killed processes.
 
 pub mod absence;
 pub mod age;
@@ -17,11 +18,14 @@ pub mod boolean;
 pub mod duration;
 pub mod error_chain;
 pub mod remedy;
+pub mod temporary;
 pub mod versioned;
 
 use std::{fs::File, io, os::unix::fs::OpenOptionsExt as _, path::Path};
 
-pub use self::{atomic_file::AtomicFile, backoff::Backoff, error_chain::chain, remedy::Remedy};
+pub use self::{
+    atomic_file::AtomicFile, backoff::Backoff, error_chain::chain, remedy::Remedy, temporary::Temporary,
+};
 
 /// Opens a file for reading and writing, and keeps its content. A missing file is created with access for its
 /// owner only.

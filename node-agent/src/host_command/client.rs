@@ -49,7 +49,7 @@ pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
     setns(network, CloneFlags::CLONE_NEWNET).context("enter the network namespace")?;
     unshare(CloneFlags::CLONE_NEWNS).context("create a mount namespace")?;
     detach_mounts()?;
-    use_cluster_dns(&grant, namespace)?;
+    use_cluster_dns(run_dir, &grant, namespace)?;
     if !uid.is_root() {
         // In the agent's user namespace the command would be root, with power over all pods.
         let inner_uid = geteuid();
@@ -63,14 +63,14 @@ pub fn enter(run_dir: &Path, namespace: &str) -> Result<()> {
     Ok(())
 }
 
-fn use_cluster_dns(grant: &Grant, namespace: &str) -> Result<()> {
+fn use_cluster_dns(run_dir: &Path, grant: &Grant, namespace: &str) -> Result<()> {
     let of_node = grant.resolv_conf.read()?.unwrap_or_default();
     let mut files = vec![("resolv.conf", resolv_conf(&of_node, grant, namespace))];
     // If this user cannot read the file, neither can the command, and libc then uses DNS.
     if let Ok(bytes) = fs::read(NSSWITCH_CONF) {
         files.push(("nsswitch.conf", nsswitch_conf(&String::from_utf8_lossy(&bytes))));
     }
-    etc::cover(&files)?;
+    etc::cover(run_dir, &files)?;
     // nscd would resolve names in the host's network. It replaces its socket at each start.
     let nscd = Path::new(NSCD_DIR);
     if nscd.is_dir() {

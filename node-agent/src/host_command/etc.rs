@@ -11,9 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use rustix::mount::{
-    MountFlags, UnmountFlags, mount, mount_bind_recursive, mount_move, mount_remount, unmount,
-};
+use rustix::mount::{MountFlags, mount, mount_bind_recursive, mount_move, mount_remount};
 
 const ETC: &str = "/etc";
 /// The entry of the new directory at which the host's is mounted.
@@ -21,25 +19,15 @@ const OF_HOST: &str = ".host";
 const FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 /// Covers `/etc` with a directory that has these files, each a name and a text. The caller must have a mount
-/// namespace of its own.
-pub(super) fn cover(files: &[(&str, String)]) -> Result<()> {
-    // A failure must not remove the directory recursively, because the host's files are mounted in it.
-    let stage = tempfile::tempdir()
-        .context("create a temporary directory")?
-        .keep();
-    let covered = mount_tmpfs(&stage).and_then(|()| {
-        fill(&stage, files)?;
-        // A new entry would be lost with the tmpfs, so its creation fails instead.
-        mount_remount(&stage, FLAGS | MountFlags::BIND | MountFlags::RDONLY, "")
-            .context("protect the new /etc")?;
-        mount_move(&stage, ETC).context("mount over /etc")
-    });
-    // The cleanup may fail: the mount ends with the command's namespace, and the directory is empty.
-    if covered.is_err() {
-        let _ = unmount(&stage, UnmountFlags::DETACH);
-    }
-    let _ = fs::remove_dir(&stage);
-    covered
+/// namespace of its own. The new directory is assembled in a mount on `stage`, which may be any directory,
+/// and is unchanged afterwards.
+pub(super) fn cover(stage: &Path, files: &[(&str, String)]) -> Result<()> {
+    mount_tmpfs(stage)?;
+    fill(stage, files)?;
+    // A new entry would be lost with the tmpfs, so its creation fails instead.
+    mount_remount(stage, FLAGS | MountFlags::BIND | MountFlags::RDONLY, "")
+        .context("protect the new /etc")?;
+    mount_move(stage, ETC).context("mount over /etc")
 }
 
 /// Covers a directory with an empty one.

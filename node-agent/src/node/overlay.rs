@@ -17,12 +17,10 @@ use nix::{
     },
     unistd::Pid,
 };
+use skiff_support::Temporary;
 use skiff_sys::process::{Forked, exit, fork};
 
 use crate::enter;
-
-/// The start of the name of the directory in which an overlay is tried.
-const TRIAL_PREFIX: &str = ".skiff-overlay-";
 
 /// Why containers cannot run with a data directory.
 #[derive(Debug, thiserror::Error)]
@@ -63,12 +61,6 @@ pub fn check_overlay(dir: &Path) -> Result<bool, OverlayError> {
     explain(errno, dir).map_or(Ok(false), Err)
 }
 
-/// Returns whether `path` is the directory of [`check_overlay`], which stays if that test is killed.
-pub fn is_overlay_trial(path: &Path) -> bool {
-    let name = path.file_name().and_then(|name| name.to_str());
-    name.is_some_and(|name| name.starts_with(TRIAL_PREFIX))
-}
-
 /// Makes the test of [`check_overlay`] inside the agent's user namespace. Blocks. A test that cannot be set
 /// up finds no fault, and a pod then reports its own failure to mount.
 pub(super) fn refusal(dir: &Path, rootless: bool) -> Option<OverlayError> {
@@ -101,9 +93,7 @@ fn explain(errno: Errno, dir: &Path) -> Option<OverlayError> {
 fn try_mount(dir: &Path, rootless: bool) -> Result<(), Errno> {
     let prepare = || -> io::Result<_> {
         let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
-        let scratch = tempfile::Builder::new()
-            .prefix(TRIAL_PREFIX)
-            .tempdir_in(existing)?;
+        let scratch = Temporary::dir(existing)?;
         for name in ["lower", "upper", "work", "merged"] {
             fs::create_dir(scratch.path().join(name))?;
         }

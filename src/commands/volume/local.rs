@@ -257,7 +257,7 @@ fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
         let root = root.canonicalize().with_context(|| format!("resolve {root:?}"))?;
         ensure!(!dir.starts_with(root), "{file:?} is inside the volume");
     }
-    output::save(&target, |unfinished| write(unfinished.as_file_mut()))?;
+    output::save(&target, |unfinished| write(unfinished))?;
     say!("exported {name} to {}", file.display());
     Ok(())
 }

@@ -7,9 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::{
+    fs::{CWD, RenameFlags, renameat_with},
+    io::Errno,
+};
 use serde::{Serialize, de::DeserializeOwned};
-use skiff_support::remedy;
 use skiff_support::versioned::{Format, FormatError};
+use skiff_support::{Temporary, remedy};
 
 /// The format version of all these files, and of the layout that they describe.
 pub(super) const FORMAT: Format = Format {
@@ -157,7 +161,7 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StoreE
 
 /// Replaces a file atomically and durably.
 pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), StoreError> {
-    let replaced = stage(path, content).and_then(|file| Ok(file.persist(path)?));
+    let replaced = stage(path, content).and_then(|file| fs::rename(file.path(), path));
     replaced.map_err(StoreError::io("write", path))?;
     sync_dir(path.parent().unwrap_or(path))
 }
@@ -165,7 +169,7 @@ pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), StoreEr
 /// Creates a file atomically and durably, unless it exists. Of several writers, also on different machines,
 /// one wins.
 pub(crate) fn write_new(path: &Path, content: &impl Serialize) -> Result<(), StoreError> {
-    match stage(path, content).and_then(|file| Ok(file.persist_noclobber(path)?)) {
+    match stage(path, content).and_then(|file| rename_new(file.path(), path)) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || path.is_symlink() => {
             Err(StoreError::io("write", path)(error))
         }
@@ -173,13 +177,21 @@ pub(crate) fn write_new(path: &Path, content: &impl Serialize) -> Result<(), Sto
     }
 }
 
-fn stage(path: &Path, content: &impl Serialize) -> io::Result<tempfile::NamedTempFile> {
+fn stage(path: &Path, content: &impl Serialize) -> io::Result<Temporary> {
     let mut json = serde_json::to_value(content)?;
     json["version"] = FORMAT.version.into();
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    file.write_all(format!("{json:#}\n").as_bytes())?;
-    file.as_file().sync_all()?;
+    let mut file = Temporary::file(path.parent().unwrap_or(path), 0o600)?;
+    file.as_file_mut().write_all(format!("{json:#}\n").as_bytes())?;
+    file.as_file_mut().sync_all()?;
     Ok(file)
+}
+
+/// Gives a file the name `to`, unless that exists. NFS has no such rename, and other filesystems no links.
+fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        Err(Errno::INVAL | Errno::NOSYS) => fs::hard_link(from, to),
+        renamed => Ok(renamed?),
+    }
 }
 
 /// Makes the entries of a directory durable.
