@@ -11,11 +11,10 @@ use http::{Method, Request, header};
 use kube::client::Body;
 use serde_json::{Value, json};
 use skiff_protocol::image::{GROUP, RESOURCE};
-use skiff_support::AtomicFile;
 
 use super::remote::Remote;
 use crate::{
-    output::{error_chain, say},
+    output::{self, error_chain, say},
     paths::find_programs,
 };
 
@@ -119,7 +118,9 @@ fn trust(remote: &Remote, host: &str) -> Result<()> {
         .map(|der| pem::Pem::new("CERTIFICATE", der.clone()))
         .collect();
     std::fs::create_dir_all(&dir)?;
-    Ok(AtomicFile::new(&dir.join("skiff.crt")).write(pem::encode_many(&roots))?)
+    output::save(&dir.join("skiff.crt"), |file| {
+        Ok(file.write_all(pem::encode_many(&roots).as_bytes())?)
+    })
 }
 
 fn log_in(engine: &str, host: &str, token: &str) -> Result<()> {

@@ -165,6 +165,8 @@ fn find(store: &Store, given: &str, access: Access) -> Result<Volume> {
 }
 
 fn delete(store: &Store, given: &str, yes: bool) -> Result<()> {
+    // A deletion that was killed has hidden its volume, and may have left the files.
+    or_warn(store.finish_deletions());
     let volume = find(store, given, Access::Destroy)?;
     if !yes {
         say!("{}", describe(&volume));

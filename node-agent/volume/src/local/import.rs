@@ -84,6 +84,8 @@ impl Store {
             Err(error) => error.kind() == ErrorKind::NotFound,
         };
         if !is_empty && !replace {
+            // This may be the retry of an import that was killed before its last step.
+            Staging::remove_if_idle(&volume.dir.with_file_name(""), name);
             return Err(StoreError::NotEmpty(name.to_owned()));
         }
         Ok(found)

@@ -46,6 +46,17 @@ impl Staging {
         Ok(Self { dir, lock })
     }
 
+    /// Removes the staging directory of the volume `name` in `parent` if it is empty and not in use.
+    pub(super) fn remove_if_idle(parent: &Path, name: &str) {
+        let dir = parent.join(format!("{IMPORTED}{name}"));
+        if let Ok(lock) = File::open(&dir)
+            && lock.try_lock().is_ok()
+        {
+            // A directory with files is left to `Store::sweep`.
+            let _ = fs::remove_dir(&dir);
+        }
+    }
+
     /// Returns the directory for the volume's files.
     pub fn data(&self) -> PathBuf {
         self.dir.join(DATA)

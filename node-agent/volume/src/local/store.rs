@@ -325,7 +325,7 @@ impl Store {
     ///
     /// # Errors
     /// Returns the first error, after trying all directories.
-    pub(crate) fn finish_deletions(&self) -> Result<(), StoreError> {
+    pub fn finish_deletions(&self) -> Result<(), StoreError> {
         let outcomes = Vec::from_iter(self.dirs()?.iter().map(|dir| remove_temporary(dir, &[DELETED])));
         outcomes.into_iter().collect()
     }
@@ -346,8 +346,10 @@ pub(super) fn may_exist(path: &Path) -> bool {
     !fs::symlink_metadata(path).is_err_and(|error| is_absent(&error))
 }
 
-/// Removes the entries of a volume directory that are named like a volume with one of these prefixes.
+/// Removes the abandoned temporary files of a volume directory, and the entries that are named like a volume
+/// with one of these prefixes.
 pub(crate) fn remove_temporary(dir: &Path, prefixes: &[&str]) -> Result<(), StoreError> {
+    skiff_support::temporary::sweep(dir);
     for path in list(dir).map_err(StoreError::List)? {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let mut names = prefixes.iter().filter_map(|prefix| name.strip_prefix(prefix));
