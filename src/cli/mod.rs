@@ -1,6 +1,8 @@
 //! The top of the parser: the global flags and the list of commands. The main path is [`Invocation::parse`].
 
 pub mod completion;
+#[cfg(test)]
+pub mod fault_table;
 mod intent;
 mod invocation;
 pub mod manual;

@@ -178,3 +178,8 @@ fn the_link_replaces_no_file() {
     assert!(super::link(dir.path()).is_err());
     assert_eq!(fs::read_to_string(real).unwrap(), "real");
 }
+
+#[test]
+fn every_command_is_interrupted_by_the_end_to_end_test_or_has_a_reason_not_to_be() {
+    crate::cli::fault_table::assert_covers(&Cli::command());
+}

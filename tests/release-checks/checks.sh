@@ -12,7 +12,7 @@ background_builds=(old_releases build_arm64 rustdoc cargo_install)
 # These checks judge real time, so they wait until those builds have ended.
 timed_checks=(latencies)
 # The other checks run one at a time. The short ones come first.
-checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats latencies fuzz guest_images virtualbox
+checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats interruptions latencies fuzz guest_images virtualbox
     build_amd64 doc_commands volumes runc_suite nfs nested containers resources kernels programs differential conformance quickstart readme
     vagrant_default vagrant_lifecycle vagrant_servers scenario packages image upgrades arm64)
 
@@ -27,7 +27,7 @@ product_commit=$(tests/lib/product-commit)
 prerequisites() {
     case $1 in
         build_* | old_releases | guest_images | site | rustdoc | cargo_install | virtualbox | fuzz) ;;
-        simulation | root_repeats | latencies | allocations | quickstart | readme) echo build_tests ;;
+        simulation | root_repeats | interruptions | latencies | allocations | quickstart | readme) echo build_tests ;;
         programs | differential | kernels) echo build_tests build_amd64 ;;
         upgrades) echo build_tests build_amd64 old_releases ;;
         packages | arm64) echo build_amd64 build_arm64 ;;
@@ -76,6 +76,7 @@ check_site() { packaging/site; }
 check_rustdoc() { CARGO_INCREMENTAL=0 RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --target-dir "$target/rustdoc"; }
 check_simulation() { with_ci_build -u SKIFF_BIN SKIFF_SIM_SEEDS=3000 ./test simulation::; }
 check_root_repeats() { with_ci_build -u SKIFF_BIN CI=true ./test --repeats; }
+check_interruptions() { with_ci_build -u SKIFF_BIN CI=true SKIFF_FAULTS=all cargo test --locked --workspace --test e2e faults::commands; }
 check_latencies() { with_ci_build -u SKIFF_BIN tests/bench/latencies; }
 check_fuzz() {
     provide_packages g++

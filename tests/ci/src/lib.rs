@@ -22,6 +22,7 @@ mod drop_failure;
 mod exec;
 mod harness;
 mod image;
+mod inject;
 mod kept;
 mod kubectl;
 mod lan;
@@ -47,6 +48,7 @@ pub use command::{Output, run, run_with_input};
 pub use disk::{Disk, DiskKind};
 pub use harness::run_cases;
 pub use image::ImageArchive;
+pub use inject::{Effect, Fault, Operation, Trace, inject};
 #[doc(hidden)]
 pub use inventory::submit;
 pub use kubectl::{Words, kubectl_versions};
