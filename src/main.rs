@@ -7,6 +7,7 @@ mod args;
 mod backup;
 mod choice;
 mod cli;
+mod cluster_lock;
 mod commands;
 mod earlier_releases;
 mod envtest;
@@ -29,6 +30,7 @@ mod process;
 mod progress;
 mod ranges;
 mod server_address;
+mod server_state;
 mod server_url;
 mod settings;
 mod store_origin;
@@ -88,7 +90,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
     } = invocation;
     let paths = &choice.paths;
     skiff_support::remedy::address(choice.program());
-    invocation.check()?;
+    let lock = invocation.lock()?;
     if let Some(notice) = invocation.notice() {
         eprintln!("skiff: {notice}");
     }
@@ -114,7 +116,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
         Command::Check(args) => check::run(paths, args, file, given),
         Command::SupportBundle { file } => commands::support_bundle::run(paths, file),
         Command::Server(command) => match &command.action {
-            None => server::run(paths, command, given),
+            None => server::run(paths, command, given, lock),
             Some(ServerAction::List(args)) => commands::members::list(paths, args),
             Some(ServerAction::Remove { id }) => members::remove(paths, *id),
             Some(ServerAction::Reset { yes }) => commands::reset::run(paths, *yes),
@@ -127,7 +129,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
             Some(ServerAction::RevokeNode { node }) => commands::members::revoke_node(paths, node),
         },
         // From here on single-threaded until the agent is in its namespaces.
-        Command::Agent(args) => return agent::run(paths, args, given, file.server_port()),
+        Command::Agent(args) => return agent::run(paths, args, given, file.server_port(), lock),
         Command::Kubeconfig(args) => commands::kubeconfig::run(paths, args),
         Command::Install(command) => install::install(paths, command, selectors, file, given),
         Command::Uninstall(args) => install::uninstall(paths, args),

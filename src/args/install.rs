@@ -55,3 +55,11 @@ pub struct UninstallArgs {
     #[arg(long)]
     pub dry_run: bool,
 }
+
+impl InstallCommand {
+    pub fn common(&self) -> &InstallArgs {
+        match self {
+            Self::Server { common, .. } | Self::Agent { common, .. } => common,
+        }
+    }
+}

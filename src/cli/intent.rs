@@ -17,7 +17,7 @@ use crate::{
     commands::exec,
     paths::Paths,
     process,
-    topology::{self, Layout},
+    topology::{self, Layout, NodeId},
 };
 
 impl Command {
@@ -206,15 +206,15 @@ fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
         Command::Snapshot(args) => matches!(args.command, SnapshotCommand::Restore { .. }),
         _ => matches!(command, Command::Restore(_)),
     };
-    ensure!(
-        !restores || !Layout::exists(&paths.data) || Layout::load(paths)?.servers() == 1,
-        "the other servers of this cluster would keep their state: restore a backup under a new --name"
-    );
+    if restores {
+        check_restorable(paths)?;
+    }
     let bypasses = match command {
-        Command::Server(server) => matches!(
-            server.action,
-            None | Some(ServerAction::Remove { .. } | ServerAction::Reset { .. })
-        ),
+        Command::Server(server) => match server.action {
+            None => !server.recover,
+            Some(ServerAction::Remove { .. }) => true,
+            Some(_) => false,
+        },
         // Only the volumes that a removal has kept are purged through a node's own directory.
         Command::Down(_) | Command::Uninstall(_) => {
             !Layout::exists(&paths.data) && paths.node_kubeconfig().exists()
@@ -224,8 +224,41 @@ fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
     ensure!(
         !bypasses || process::has_monitor(&paths.run) || topology::attachment(paths).is_none(),
         "this cluster has several nodes on this machine: start and remove them with {} and {}",
-        remedy!("up"),
-        remedy!("node")
+        remedy!("up").via(&cluster_program(paths)),
+        remedy!("node remove NODE").via(&cluster_program(paths))
+    );
+    Ok(())
+}
+
+/// Returns the start of a command for the whole cluster, also if `paths` are those of one of its nodes.
+fn cluster_program(paths: &Paths) -> String {
+    match topology::owner_of(paths) {
+        Ok(Some((id, cluster))) if id != NodeId::FIRST => cluster.program(),
+        _ => remedy::program().to_owned(),
+    }
+}
+
+/// Refuses a restore after which the servers of a local cluster would disagree about its state.
+fn check_restorable(paths: &Paths) -> Result<()> {
+    ensure!(
+        topology::cluster_of(&paths.data).is_none(),
+        "this is one node of a cluster: restore the whole cluster with {}",
+        remedy!("restore BACKUP").via(&cluster_program(paths))
+    );
+    if !Layout::exists(&paths.data) {
+        return Ok(());
+    }
+    let mut others = Layout::load(paths)?.server_nodes(paths);
+    others.retain(|node| node.id != NodeId::FIRST && node.paths.ca_key().exists());
+    let resets = others
+        .iter()
+        .map(|node| remedy!("server reset").via(&node.program()).to_string());
+    ensure!(
+        others.is_empty(),
+        "the other servers of this cluster would keep their state: restore a backup under a new --name, or set that state aside \
+         with {}, {}",
+        remedy!("down"),
+        Vec::from_iter(resets).join(", ")
     );
     Ok(())
 }

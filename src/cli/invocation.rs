@@ -8,6 +8,7 @@ use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, parser::ValueSo
 use super::{Cli, Command};
 use crate::{
     choice::{self, Choice, Selectors, Sourced},
+    cluster_lock::ClusterLock,
     settings::{ConfigFile, GivenSettings, Source},
 };
 
@@ -67,9 +68,16 @@ impl Invocation {
         self.choice.notice().filter(|_| !is_silent)
     }
 
-    /// Refuses a command that cannot run on its cluster.
-    pub fn check(&self) -> Result<()> {
-        self.command.check(&self.choice)
+    /// Takes the cluster's lock if the command needs it, and refuses a command that cannot run on its cluster.
+    pub fn lock(&self) -> Result<Option<ClusterLock>> {
+        // A mistyped directory is refused before the lock creates it.
+        self.command.check(&self.choice)?;
+        let lock = self.command.lock(&self.choice)?;
+        if lock.is_some() {
+            // The previous holder may have changed the cluster.
+            self.command.check(&self.choice)?;
+        }
+        Ok(lock)
     }
 }
 

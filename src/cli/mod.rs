@@ -3,6 +3,7 @@
 pub mod completion;
 mod intent;
 mod invocation;
+mod locking;
 pub mod manual;
 pub mod tips;
 

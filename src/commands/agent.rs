@@ -5,6 +5,7 @@ use skiff_node_agent::{Handover, Stage};
 
 use crate::{
     args::AgentArgs,
+    cluster_lock::ClusterLock,
     join,
     local_server::LocalServer,
     logging,
@@ -18,10 +19,19 @@ use crate::{
 /// How long to wait for the previous agent to exit, as when a script restarts it.
 const PREDECESSOR_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
-/// Joins if necessary, then runs the agent and returns its exit code.
-pub fn run(paths: &Paths, args: &AgentArgs, given: &GivenSettings, server_port: Option<u16>) -> Result<i32> {
+/// Joins if necessary, then runs the agent and returns its exit code. Gives up `lock` once the settings are
+/// recorded.
+pub fn run(
+    paths: &Paths,
+    args: &AgentArgs,
+    given: &GivenSettings,
+    server_port: Option<u16>,
+    lock: Option<ClusterLock>,
+) -> Result<i32> {
     super::census::start_if_asked();
     if service::is_main_process() {
+        paths.create()?;
+        drop(lock);
         return service::run(paths, || given.mask_token());
     }
     if !process::has_monitor(&paths.run) {
@@ -58,7 +68,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, given: &GivenSettings, server_port: 
         .as_ref()
         .is_some_and(|server| server.advertise.ip().is_loopback());
     let last_port = local.as_ref().map(|server| server.advertise.port());
-    if args.local_server && super::reset::is_waiting(paths) && paths.node_kubeconfig().exists() {
+    if args.local_server && crate::server_state::is_waiting(paths) && paths.node_kubeconfig().exists() {
         eprintln!("skiff agent: the local server was reset; continuing with the other servers");
     } else if args.local_server {
         let server = local.context("no server has started with this data directory and run directory")?;
@@ -88,6 +98,7 @@ pub fn run(paths: &Paths, args: &AgentArgs, given: &GivenSettings, server_port: 
     let fixed = FixedSettings::read(&paths.data)?.unwrap_or_default();
     fixed.check_agent_args(&settings.server)?;
     start.record(paths);
+    drop(lock);
     let mut config = node::agent_config(paths, &settings.node, &fixed);
     // Only under `skiff up` may a tenant's Service have a port of 127.0.0.1. With several nodes, the switch
     // opens those.

@@ -40,10 +40,7 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
         !paths.is_data_in_run_dir() || !exists(&volumes)?,
         "{volumes:?} would be deleted with the run directory: move it away, and back after `down`. Then use a separate --run-dir"
     );
-    let nodes_lock = match topology::Layout::exists(&paths.data) {
-        true => Some(topology::lock(paths)?),
-        false => None,
-    };
+    let has_layout = topology::Layout::exists(&paths.data);
     let has_data = is_marked(&paths.data) || !topology::Node::others(paths).is_empty();
     let consent = Consent::obtain(paths, args)?;
     let other_nodes = local_nodes::remove::Purge::prepare(paths, args)?;
@@ -52,7 +49,7 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     if args.purge {
         systemd::check_readable()?;
         process::check_readable(&paths.run)?;
-        if nodes_lock.is_some() {
+        if has_layout {
             topology::Node::check_readable(paths)?;
         }
     }
@@ -61,7 +58,7 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
         true => Stopping::Final,
         false => Stopping::Graceful,
     };
-    if nodes_lock.is_some() {
+    if has_layout {
         local_nodes::stop::down(paths, stopping)?;
     }
     services::stop(paths)?;

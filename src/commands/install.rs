@@ -285,7 +285,7 @@ fn describe(plan: &Plan<'_>, units: &[(&str, String)]) -> Result<()> {
 
 /// Checks for errors that would otherwise show only in the server's log, and joins if requested.
 fn prepare_server(paths: &Paths, server: &ServerArgs, joining: &JoinArgs) -> Result<()> {
-    super::reset::check_finished(paths)?;
+    crate::server_state::check_finished(paths)?;
     if !process::is_running(&paths.run, "server") && !systemd::installed(paths).contains(&SERVER) {
         host::require_free_port(server.listen, server.port, "--port")?;
     }

@@ -17,7 +17,7 @@ use crate::{
     monitor,
     output::{aligned, say},
     paths::{Paths, names},
-    topology::{self, Layout, Node, NodeId, State},
+    topology::{Layout, Node, NodeId, State},
 };
 
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,15 +64,13 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
     }
 }
 
-/// Runs `work` on a running cluster, while no other command changes it.
+/// Runs `work` on a running cluster.
 fn change(cluster: &Paths, work: impl FnOnce(Layout, State) -> Result<()>) -> Result<()> {
-    // The layout is checked before taking the lock, which creates a directory.
-    Layout::load(cluster)?;
-    let _lock = topology::lock(cluster)?;
+    let layout = Layout::load(cluster)?;
     let state = State::load(cluster)?
         .with_context(|| format!("the cluster is down: start it with {}", remedy!("up")))?;
     switch::ensure(cluster, SWITCH_TIMEOUT)?;
-    work(Layout::load(cluster)?, state)
+    work(layout, state)
 }
 
 fn require_quorum(cluster: &Paths, layout: &Layout, state: &State) -> Result<()> {

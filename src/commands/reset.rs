@@ -9,11 +9,11 @@ use std::{
     fs::{self, File},
     io::ErrorKind,
     os::unix::fs::DirBuilderExt as _,
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use skiff_control::members::identity::Identity;
 use skiff_support::atomic_file::rename_synced;
 use skiff_support::remedy;
@@ -21,13 +21,15 @@ use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
     output::{self, say},
-    paths::{Paths, exists, if_present, names},
+    paths::{Paths, if_present, names},
     process,
+    server_state::is_waiting,
     systemd::{self, units},
+    topology::{self, Layout, NodeId},
 };
 
 /// The entries that are set aside. The keys go first, because no release starts the server without them.
-const STATE: [&str; 8] = [
+const STATE: [&str; 9] = [
     "pki",
     "pki.joining",
     "store",
@@ -35,6 +37,7 @@ const STATE: [&str; 8] = [
     "scheduled-backups",
     "snapshots",
     "kubeconfig",
+    names::RESTORING,
     "member.json",
 ];
 
@@ -42,37 +45,88 @@ const STATE: [&str; 8] = [
 pub fn run(paths: &Paths, yes: bool) -> Result<()> {
     let data = &paths.data;
     let unfinished = data.join(names::RESETTING);
+    let local = topology::owner_of(paths)?;
     if is_waiting(paths) {
         say!("this server is reset already");
         return Ok(());
     }
     ensure!(
         crate::paths::is_marked(data)
-            && ["member.json", "pki/ca.key", "store/FORMAT", names::RESETTING]
-                .iter()
-                .any(|name| data.join(name).exists()),
+            && [
+                "member.json",
+                "pki/ca.key",
+                "store/FORMAT",
+                names::RESETTING,
+                names::RESTORING
+            ]
+            .iter()
+            .any(|name| data.join(name).exists()),
         "{data:?} holds no server"
     );
-    ensure!(
-        !process::is_running(&paths.run, "monitor"),
-        "`skiff up` is running the server: run {} first, which keeps the data",
-        remedy!("down")
+    if process::surviving(&paths.run, "monitor").is_some() {
+        let stop = match &local {
+            None => remedy!("down"),
+            Some((NodeId::FIRST, _)) => remedy!("node stop {}", NodeId::FIRST),
+            Some((id, cluster)) => remedy!("node stop {id}").via(&cluster.program()),
+        };
+        bail!("`skiff up` is running the server: run {stop} first, which keeps the data");
+    }
+    check_movable(paths)?;
+    let _lock = lock(paths)?;
+    if !unfinished.exists() && !yes && !has_other_members(paths) {
+        say!("This server knows no other member, so it may have the only copy of its cluster.");
+        output::confirm_change("Reset it?")?;
+    }
+    let old = set_aside(paths)?;
+    let next = match &local {
+        None if paths.name().is_some() => format!(
+            "join a cluster with {}, or run {}",
+            remedy!("server --join URL --token-file FILE"),
+            remedy!("restore BACKUP")
+        ),
+        None => format!(
+            "join a cluster with {}, or run {}",
+            remedy!("install server --join URL --token-file FILE"),
+            remedy!("restore BACKUP")
+        ),
+        Some((_, cluster)) if crate::local_nodes::start::has_members(cluster)? => {
+            "start the cluster: this server then gets its data from the others".to_owned()
+        }
+        Some((NodeId::FIRST, _)) => format!("run {}", remedy!("restore BACKUP")),
+        Some((_, cluster)) => format!("run {}", remedy!("restore BACKUP").via(&cluster.program())),
+    };
+    say!(
+        "The server is reset; the node, its pods, volumes and images are unchanged.\n\
+         Its old store and the cluster's keys are in {}: delete that once you no longer need it.\n\
+         Next, {next}.",
+        old.display()
     );
+    Ok(())
+}
+
+/// Fails if a part of the server's state cannot be set aside.
+pub(super) fn check_movable(paths: &Paths) -> Result<()> {
+    let data = &paths.data;
     for path in STATE.iter().map(|name| data.join(name)) {
         ensure!(
             !is_mount_point(&path).with_context(|| format!("inspect {path:?}"))?,
             "{path:?} is a mount point, which cannot be moved: unmount it first, and empty its disk before you mount it again"
         );
     }
-    let _lock = lock(paths)?;
-    if !unfinished.exists() {
-        if !yes && !has_other_members(paths) {
-            say!("This server knows no other member, so it may have the only copy of its cluster.");
-            output::confirm_change("Reset it?")?;
-        }
-        create_dir(&unfinished)?;
-    }
-    for name in STATE {
+    Ok(())
+}
+
+/// Moves the state of a stopped server, and returns its new directory.
+pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf> {
+    let data = &paths.data;
+    let unfinished = data.join(names::RESETTING);
+    create_dir(&unfinished)?;
+    // The kubeconfig of the first local node is the whole cluster's.
+    let keeps_kubeconfig = Layout::exists(data);
+    for name in STATE
+        .into_iter()
+        .filter(|name| !(keeps_kubeconfig && *name == "kubeconfig"))
+    {
         let from = data.join(name);
         let to = unfinished.join(name);
         // If both exist, this is the `member.json` of an interrupted reset.
@@ -93,33 +147,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
     File::open(data)
         .and_then(|dir| dir.sync_all())
         .with_context(|| format!("sync {data:?}"))?;
-    say!(
-        "The server is reset; the node, its pods, volumes and images are unchanged.\n\
-         Its old store and the cluster's keys are in {}: delete that once you no longer need it.\n\
-         Next, join a cluster with {}, or run {}.",
-        old.display(),
-        remedy!("install server --join URL --token-file FILE"),
-        remedy!("restore BACKUP")
-    );
-    Ok(())
-}
-
-/// Fails while a reset is interrupted.
-pub fn check_finished(paths: &Paths) -> Result<()> {
-    ensure!(
-        !exists(&paths.data.join(names::RESETTING))?,
-        "the reset of this server was interrupted: run {} again",
-        remedy!("server reset")
-    );
-    Ok(())
-}
-
-/// Whether the server was reset, or its join was interrupted, so that it has no cluster yet.
-pub fn is_waiting(paths: &Paths) -> bool {
-    let has_state = ["pki", "store", names::RESETTING]
-        .iter()
-        .any(|name| paths.data.join(name).exists());
-    !has_state && matches!(Identity::load(&paths.data), Ok(Some(known)) if known.joined)
+    Ok(old)
 }
 
 /// Whether a path exists, also as a dangling link.
@@ -160,6 +188,7 @@ fn create_dir(dir: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server_state::check_finished;
 
     #[test]
     fn a_reset_that_is_interrupted_after_any_step_is_finished_by_the_next_and_loses_nothing() {

@@ -8,13 +8,15 @@ use skiff_control::{
 };
 use skiff_support::remedy;
 
-use super::{backup::scratch, backup_volumes as volumes, reset, server, snapshot as snapshots};
+use super::{backup::scratch, backup_volumes as volumes, server, snapshot as snapshots};
 use crate::{
     args::RestoreArgs,
     backup::{SNAPSHOT, coverage::Coverage, encryption, rotation, unpack},
     output::{self, say},
-    paths::{Paths, exists, list},
+    paths::{Paths, exists},
+    server_state,
     settings::{self, Layer, Record},
+    topology::Layout,
 };
 
 /// Fills a data directory without a store from a backup. Nothing changes before the whole file has been
@@ -32,9 +34,9 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     let store = paths.data.join("store");
     paths.create()?;
     let _lock = server::lock(paths)?;
-    reset::check_finished(paths)?;
+    server_state::check_reset_finished(paths, remedy::program())?;
     ensure!(
-        list(&store)?.is_empty(),
+        server_state::is_store_vacant(paths)?,
         "{store:?} holds a cluster: run {}, or give another --data-dir",
         remedy!("server reset")
     );
@@ -80,14 +82,14 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
             output::confirm_change("Restore with keys that may have been revoked?")?;
         }
     }
+    server_state::begin_restore(paths, &arguments(args)?)?;
     // The settings are recorded before the keys and the store, so that no start finds those without their
     // protection.
     let restored = match &manifest.settings {
         Some(settings) => Some(Record::restore(paths, settings).context("record the backup's settings")?),
         None => None,
     };
-    // The identity is next: if we are killed, no server starts an empty cluster here, and the restore can be
-    // repeated.
+    // The identity is next, so that not even a release that ignores the mark starts an empty cluster here.
     let identity = Identity {
         stored: true,
         ..Identity::first().alone()
@@ -116,10 +118,12 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         Some((backup, restored)) => report_settings(paths, &backup, restored),
         None => say!("This backup has no settings, so give the flags of the old server again."),
     }
-    // A named cluster cannot be installed.
-    let install = match paths.name() {
-        Some(_) => String::new(),
-        None => format!("{} or ", remedy!("install server")),
+    drop(scratch);
+    server_state::finish_restore(paths)?;
+    // A named cluster cannot be installed, nor can one with several nodes.
+    let install = match paths.name().is_some() || Layout::exists(&paths.data) {
+        true => String::new(),
+        false => format!("{} or ", remedy!("install server")),
     };
     say!(
         "restored the backup of {:.0}. Start the server with {install}{}.",
@@ -127,6 +131,23 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         remedy!("up")
     );
     Ok(())
+}
+
+/// Returns the arguments that repeat a restore.
+fn arguments(args: &RestoreArgs) -> Result<String> {
+    let mut words = format!("restore {}", server_state::file_argument(&args.file)?);
+    for (flag, file) in [
+        ("identity", &args.identity),
+        ("passphrase-file", &args.passphrase_file),
+    ] {
+        if let Some(file) = file {
+            words.push_str(&format!(" --{flag} {}", server_state::file_argument(file)?));
+        }
+    }
+    if args.objects_only {
+        words.push_str(" --objects-only");
+    }
+    Ok(words)
 }
 
 /// Says which settings the next start keeps, and which of the backup it lacks.

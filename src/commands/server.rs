@@ -20,6 +20,7 @@ use skiff_support::remedy;
 
 use crate::{
     args::ServerCommand,
+    cluster_lock::ClusterLock,
     executor::{runtime, shutdown_signal},
     host,
     join::NodeCredentials,
@@ -32,8 +33,26 @@ use crate::{
 };
 
 /// Serves until SIGTERM or SIGINT, or until one of its tasks dies. Joins first, if requested and not done
-/// yet.
-pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Result<()> {
+/// yet. Gives up `cluster_lock` once the settings and the keys are stored.
+pub fn run(
+    paths: &Paths,
+    command: &ServerCommand,
+    given: &GivenSettings,
+    cluster_lock: Option<ClusterLock>,
+) -> Result<()> {
+    let served = match crate::topology::owner_of(paths)? {
+        Some((_, cluster)) if command.recover => super::recover::run_for_local_nodes(&cluster, command.yes),
+        _ => serve(paths, command, given, cluster_lock),
+    };
+    served.map_err(|error| super::corruption::advise(paths, error))
+}
+
+fn serve(
+    paths: &Paths,
+    command: &ServerCommand,
+    given: &GivenSettings,
+    cluster_lock: Option<ClusterLock>,
+) -> Result<()> {
     super::census::start_if_asked();
     given.mask_token();
     let start = Start::of_process(paths, given, command.start.forget_flags)?;
@@ -54,7 +73,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
     }
     let listener = listen(args)?;
     let _lock = lock(paths)?;
-    super::reset::check_finished(paths)?;
+    crate::server_state::check_finished(paths)?;
     process::register(&paths.run, "server")?;
     let address = listener.local_addr()?;
     let known = Identity::load(&paths.data)?;
@@ -108,6 +127,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
     let pki = Arc::new(Pki::open(&paths.pki())?);
     let kubeconfig = kubeconfig::Updater::start(paths, pki.clone(), address, &identity)?;
     let addresses = server_address::Recorder::start(paths, args, address, advertise.ip());
+    drop(cluster_lock);
     let own = paths.clone();
     let local_node = move || {
         // While the credentials cannot be read, no node is trusted as the local one.

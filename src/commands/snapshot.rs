@@ -13,7 +13,7 @@ use serde_json::Value;
 use skiff_control::{
     OpenError,
     members::identity::Identity,
-    snapshot::{self, Offline, Summary},
+    snapshot::{self, Offline, Snapshot, Summary},
 };
 
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
     executor, kubeconfig,
     output::say,
     paths::{Paths, exists},
+    server_state,
     settings::FixedSettings,
     topology::Node,
 };
@@ -36,28 +37,49 @@ pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {
             say!("saved {}", file.display());
         }
         SnapshotCommand::Inspect { file } => print(&snapshot::inspect(file)?),
-        SnapshotCommand::Restore { file } => {
-            paths.create()?;
-            super::reset::check_finished(paths)?;
-            let settings = FixedSettings::read(&paths.data)?;
-            let identity = Identity::load(&paths.data)?.unwrap_or_else(Identity::first);
-            print(&snapshot::restore(file, &paths.data.join("store"), identity.id)?);
-            say!("{RETAINED}");
-            say!("{}", super::confirm_restore::advice());
-            // The snapshot lists the members of the time it was taken, not those of this cluster.
-            identity.alone().save(&paths.data)?;
-            say!(
-                "restored; decrypting its Secrets needs the cluster's keys, {}",
-                paths.pki().display()
-            );
-            if settings.is_none() {
-                say!(
-                    "Its --cluster-cidr, --service-cidr and --cluster-domain are not in it: copy cluster.json of the old data directory to \
-                     {}, or give them at the first start, unless they were the defaults",
-                    paths.data.display()
-                );
-            }
-        }
+        SnapshotCommand::Restore { file } => restore(paths, file)?,
+    }
+    Ok(())
+}
+
+/// Creates the store from a snapshot. Nothing changes before the whole file has been verified.
+fn restore(paths: &Paths, file: &Path) -> Result<()> {
+    const COMMAND: &str = "snapshot restore";
+    let store = paths.data.join("store");
+    paths.create()?;
+    // A snapshot cannot finish the restore of a backup, which also has keys and volumes.
+    match server_state::interrupted_restore(paths)? {
+        Some(words) if words.starts_with(COMMAND) => {}
+        _ => server_state::check_finished(paths)?,
+    }
+    if !server_state::is_store_vacant(paths)? {
+        return Err(OpenError::NotEmpty { dir: store }.into());
+    }
+    let _lock = super::server::lock(paths)?;
+    let settings = FixedSettings::read(&paths.data)?;
+    let identity = Identity::load(&paths.data)?.unwrap_or_else(Identity::first);
+    let snapshot = Snapshot::read(file)?;
+    server_state::begin_restore(
+        paths,
+        &format!("{COMMAND} {}", server_state::file_argument(file)?),
+    )?;
+    let summary = snapshot.restore(&store, identity.id)?;
+    // The snapshot lists the members of the time it was taken, not those of this cluster.
+    identity.alone().save(&paths.data)?;
+    server_state::finish_restore(paths)?;
+    print(&summary);
+    say!("{RETAINED}");
+    say!("{}", super::confirm_restore::advice());
+    say!(
+        "restored; decrypting its Secrets needs the cluster's keys, {}",
+        paths.pki().display()
+    );
+    if settings.is_none() {
+        say!(
+            "Its --cluster-cidr, --service-cidr and --cluster-domain are not in it: copy cluster.json of the old data directory to \
+             {}, or give them at the first start, unless they were the defaults",
+            paths.data.display()
+        );
     }
     Ok(())
 }

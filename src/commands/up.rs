@@ -17,6 +17,7 @@ use crate::{
     output::say,
     paths::Paths,
     process::{self, Process},
+    server_state,
     settings::{FixedSettings, GivenSettings, Phase, Record, Settings, Start},
     systemd::services,
     topology,
@@ -72,19 +73,11 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
     paths.create()?;
     let is_new = FixedSettings::read(&paths.data)?.is_none();
     let fixed = FixedSettings::check(&settings.server, &paths.data)?;
-    let nodes_lock = match layout {
-        Some(_) => Some(topology::lock(paths)?),
-        None => None,
-    };
-    if nodes_lock.is_some() && topology::is_running(paths) != has_running_nodes {
-        // Another command got the lock first, so the settings and ports were chosen for an outdated state.
-        drop((nodes_lock, start));
-        return run(paths, args, given, forget_flags);
-    }
     report_ranges(&fixed, &settings, is_new);
     fixed.apply_to(&mut settings.server);
     // An existing or restored cluster must not begin to serve an Ingress that was dormant.
-    if !is_running && !paths.data.join("store").exists() {
+    let nodes = topology::Node::all(paths);
+    if !is_running && !nodes.iter().any(|node| node.paths.data.join("store").exists()) {
         settings.server.class_aliases.get_or_insert(true);
     }
     if is_running {
@@ -104,7 +97,15 @@ pub fn run(paths: &Paths, args: &UpArgs, given: &GivenSettings, forget_flags: bo
         };
         format!("{count} nodes")
     } else {
-        let since = start_single(paths, &settings, &start, &node, [monitor, server, agent], begin)?;
+        let since = start_single(
+            paths,
+            &settings,
+            &start,
+            &node,
+            [monitor, server, agent],
+            begin,
+            timeout,
+        )?;
         readiness::wait_for_local_node(paths, paths, &node, since, timeout)?;
         format!("node {node}")
     };
@@ -139,6 +140,7 @@ fn start_single(
     node: &str,
     [monitor, server, agent]: [Option<Process>; 3],
     begin: Instant,
+    timeout: Duration,
 ) -> Result<Option<SystemTime>> {
     let mut settings = running_settings(asked, [monitor, server, agent])?;
     if start.closes_cluster() && monitor.is_some_and(Process::is_outdated) {
@@ -167,6 +169,7 @@ fn start_single(
             say!("restarted the server and agent with this binary; pods keep running");
         }
         Some(monitor) => {
+            monitor::launch::wait_for_running(paths, timeout)?;
             say!("skiff is already running (process {})", monitor.pid());
             if !monitor.has_our_program()
                 && let Some(program) = monitor.program()
@@ -220,10 +223,10 @@ fn running_settings(asked: &Settings, [monitor, server, agent]: [Option<Process>
 
 /// Finds the errors that would otherwise show only in a log.
 fn check_start(paths: &Paths, settings: &Settings) -> Result<()> {
-    super::reset::check_finished(paths)?;
+    server_state::check_finished(paths)?;
     check::require_settings(paths, settings)?;
     ensure!(
-        !super::reset::is_waiting(paths),
+        !server_state::is_waiting(paths) || topology::Layout::exists(&paths.data),
         "this server was reset, or its joining was not finished: run {} or {}. Or start over with {}",
         remedy!("server --join URL --token-file FILE"),
         remedy!("restore BACKUP"),

@@ -2,18 +2,20 @@
 //! its data directory has a file with `NAME`.
 
 use std::{
+    ffi::OsStr,
     fs,
-    os::unix::fs::DirBuilderExt as _,
     process::{Command, Stdio},
 };
 
 use anyhow::{Context as _, Result, ensure};
+use skiff_control::pki::write_private;
 
 use crate::{
-    paths::{Paths, is_unfinished, list, named, names},
+    cluster_lock::{ClusterLock, Mode},
+    paths::{Paths, if_present, is_unfinished, list, named, names},
     process,
     settings::values::dns_label,
-    topology::Layout,
+    topology::{self, Layout, Node},
 };
 
 /// The length at which `NAME-control-plane2` is still a host name.
@@ -77,32 +79,10 @@ impl Cluster {
         format!("kind-{}", self.name)
     }
 
-    /// Creates the data directory with the name in it. This never adopts another cluster, and only one of two
-    /// concurrent calls succeeds.
-    pub fn claim(&self) -> Result<()> {
-        let data = &self.paths.data;
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(data);
-        created.with_context(|| format!("create {data:?}"))?;
-        // The data directory's own lock may be held for long, by a command that uses the cluster.
-        let parent = data.parent().context("the cluster has no name")?;
-        let lock = fs::File::open(parent).with_context(|| format!("open {parent:?}"))?;
-        lock.lock().with_context(|| format!("lock {parent:?}"))?;
-        ensure!(
-            !self.exists()?,
-            "node(s) already exist for a cluster with the name {:?}",
-            self.name
-        );
-        // A claim that was killed has left at most its temporary file.
-        let is_of_claim =
-            |entry: &fs::DirEntry| is_unfinished(&entry.file_name().to_string_lossy(), &[names::KIND]);
-        ensure!(
-            list(data)?.iter().all(is_of_claim),
-            "{data:?} belongs to another cluster of skiff: choose another name, or see `skiff clusters`"
-        );
-        Ok(skiff_control::pki::write_private(
-            &data.join(names::KIND),
-            &self.name,
-        )?)
+    /// Takes the cluster's lock, which the commands that create and delete it need.
+    pub fn lock(self) -> Result<LockedCluster> {
+        let lock = ClusterLock::take(&self.paths.data, Mode::Exclusive)?;
+        Ok(LockedCluster { cluster: self, lock })
     }
 
     /// Returns the names of the nodes; none if the cluster does not exist, or has never started.
@@ -126,6 +106,70 @@ impl Cluster {
         // A `kind create` that is killed must not go on starting the cluster that the next command deletes.
         skiff_sys::process::end_with_thread(&mut command);
         command
+    }
+}
+
+/// A cluster that no other command changes.
+pub struct LockedCluster {
+    pub cluster: Cluster,
+    lock: ClusterLock,
+}
+
+/// The cluster that a `kind create` is about to start.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Claim {
+    New,
+    /// An interrupted `kind create` has begun the cluster. It may have been used since.
+    Resumed,
+}
+
+impl LockedCluster {
+    /// Gives the cluster its name, and marks it as unfinished until [`Self::finish`]. `arguments` are those of
+    /// its first start. This never adopts another cluster, nor an unfinished one with other arguments.
+    pub fn claim(&self, arguments: &[String]) -> Result<Claim> {
+        let Cluster { name, paths } = &self.cluster;
+        let mark = paths.data.join(names::KIND_CREATING);
+        let arguments = arguments.join("\n");
+        if self.is_vacant()? {
+            write_private(&paths.data.join(names::KIND), name)?;
+            write_private(&mark, &arguments)?;
+            return Ok(Claim::New);
+        }
+        ensure!(
+            self.cluster.exists()?,
+            "{:?} belongs to another cluster of skiff: choose another name, or see `skiff clusters`",
+            paths.data
+        );
+        let begun = if_present(fs::read_to_string(&mark)).with_context(|| format!("read {mark:?}"))?;
+        ensure!(
+            begun == Some(arguments),
+            "node(s) already exist for a cluster with the name {name:?}"
+        );
+        Ok(Claim::Resumed)
+    }
+
+    /// Marks the cluster as created, so that the next claim fails.
+    pub fn finish(&self) -> Result<()> {
+        let mark = self.cluster.paths.data.join(names::KIND_CREATING);
+        fs::remove_file(&mark).with_context(|| format!("remove {mark:?}"))
+    }
+
+    /// Whether the data directory holds no more than an interrupted claim of this name leaves.
+    pub fn is_vacant(&self) -> Result<bool> {
+        let paths = &self.cluster.paths;
+        let has_name = self.cluster.exists()?;
+        let is_leftover = |entry: &fs::DirEntry| match &*entry.file_name().to_string_lossy() {
+            names::KIND | names::KIND_CREATING => has_name,
+            // The purge of release 0.5.0 overlooked a node that had never started.
+            topology::DIR => Node::others(paths).is_empty(),
+            other => is_unfinished(other, &[names::KIND, names::KIND_CREATING]),
+        };
+        Ok(list(&paths.data)?.iter().all(is_leftover))
+    }
+
+    /// Runs a command of skiff for this cluster, under this lock.
+    pub fn run(&self, arguments: &[impl AsRef<OsStr>]) -> Result<()> {
+        run(self.cluster.skiff().args(arguments).stdin(self.lock.lend()?))
     }
 }
 

@@ -21,7 +21,7 @@ use clap::{CommandFactory as _, Parser as _};
 
 use self::{
     args::{Cli, Command, ContextArgs, Create, CreateArgs, Delete, Export, Get, Kubeconfig, Load, LoadArgs},
-    cluster::Cluster,
+    cluster::{Claim, Cluster, LockedCluster},
     config::Plan,
 };
 use crate::{
@@ -169,20 +169,22 @@ fn create(base: &Paths, args: &CreateArgs) -> Result<()> {
     let plan = Plan::new(config::read(&args.config)?, args.name.given(), &args.image)?;
     let cluster = Cluster::new(base, &plan.name)?;
     args.kubeconfig.target(&cluster.paths)?;
-    cluster.claim()?;
-    eprintln!("Creating cluster {:?} ...", cluster.name);
+    let locked = cluster.lock()?;
+    let claim = locked.claim(&plan.arguments())?;
+    eprintln!("Creating cluster {:?} ...", plan.name);
     plan.warnings.iter().for_each(|text| warn(text));
-    let started = start(&cluster, &plan, args);
+    let started = start(&locked, &plan, args);
     if started.is_err()
+        && claim == Claim::New
         && args.retain != Some(true)
-        && let Err(error) = purge(&cluster)
+        && let Err(error) = purge(&locked)
     {
         warn(&format!("the cluster was not removed: {}", error_chain(&error)));
     }
     started
 }
 
-fn start(cluster: &Cluster, plan: &Plan, args: &CreateArgs) -> Result<()> {
+fn start(locked: &LockedCluster, plan: &Plan, args: &CreateArgs) -> Result<()> {
     // Docker creates the missing source of a mount too.
     for mount in plan.nodes.iter().flat_map(|node| &node.mounts) {
         if !paths::exists(&mount.source)? {
@@ -190,8 +192,9 @@ fn start(cluster: &Cluster, plan: &Plan, args: &CreateArgs) -> Result<()> {
         }
     }
     let timeout = format!("--timeout={}", args.wait.as_secs().max(MIN_WAIT_SECONDS));
-    cluster::run(cluster.skiff().arg("up").arg(timeout).args(plan.arguments()))?;
-    export_kubeconfig(cluster, &args.kubeconfig)
+    locked.run(&[vec!["up".to_owned(), timeout], plan.arguments()].concat())?;
+    export_kubeconfig(&locked.cluster, &args.kubeconfig)?;
+    locked.finish()
 }
 
 fn export_kubeconfig(cluster: &Cluster, files: &Kubeconfig) -> Result<()> {
@@ -222,14 +225,15 @@ fn warn_if_stopped(cluster: &Cluster) {
     }
 }
 
-fn purge(cluster: &Cluster) -> Result<()> {
-    cluster::run(cluster.skiff().args(["down", "--purge", "--yes"]))
+fn purge(locked: &LockedCluster) -> Result<()> {
+    locked.run(&["down", "--purge", "--yes"])
 }
 
 /// Deletes a cluster and its contexts, and returns whether it existed. It is no error if they are gone.
 fn delete(base: &Paths, name: &str, files: &Kubeconfig) -> Result<bool> {
     let delete = || {
-        let cluster = Cluster::new(base, name)?;
+        let locked = Cluster::new(base, name)?.lock()?;
+        let cluster = &locked.cluster;
         let exists = cluster.exists()?;
         if !exists && cluster.paths.has_cluster() {
             warn(&format!(
@@ -239,9 +243,10 @@ fn delete(base: &Paths, name: &str, files: &Kubeconfig) -> Result<bool> {
             return Ok(false);
         }
         let unmerged = kubeconfig::remove_merged_from(&files.files(), &cluster.paths);
-        if exists {
-            purge(&cluster)?;
-        } else {
+        if exists || locked.is_vacant()? {
+            purge(&locked)?;
+        }
+        if !exists {
             warn(&format!("there is no cluster {name:?}; see `kind get clusters`"));
         }
         unmerged.map(|()| exists)

@@ -145,20 +145,22 @@ fn only_a_claimed_directory_is_a_cluster_of_kind() {
     let users = cluster("mine");
     fs::create_dir_all(&users.paths.data).unwrap();
     fs::write(users.paths.node_kubeconfig(), "").unwrap();
-    assert!(users.claim().is_err() && !users.exists().unwrap());
+    let claim = |name, flag: &str| cluster(name).lock().unwrap().claim(&[flag.to_owned()]);
+    assert!(claim("mine", "a").is_err() && !users.exists().unwrap());
 
     // A claim that was killed does not block the next one.
     fs::create_dir(&cluster("v1.2").paths.data).unwrap();
     fs::write(cluster("v1.2").paths.data.join("kind-name.77.tmp"), "").unwrap();
-    cluster("v1.2").claim().unwrap();
-    assert!(
-        cluster("v1.2")
-            .claim()
-            .unwrap_err()
-            .to_string()
-            .contains("already exist")
-    );
-    assert!(cluster("v1--2").claim().is_err() && !cluster("v1--2").exists().unwrap());
+    assert_eq!(claim("v1.2", "a").unwrap(), Claim::New);
+    fs::write(cluster("v1.2").paths.node_kubeconfig(), "").unwrap();
+    // Only the same command continues a cluster, and only until it is finished.
+    let is_refused =
+        |flag| claim("v1.2", flag).is_err_and(|error| error.to_string().contains("already exist"));
+    assert!(is_refused("b"));
+    assert_eq!(claim("v1.2", "a").unwrap(), Claim::Resumed);
+    cluster("v1.2").lock().unwrap().finish().unwrap();
+    assert!(is_refused("a"));
+    assert!(claim("v1--2", "a").is_err() && !cluster("v1--2").exists().unwrap());
     // A copy of the directory keeps the name of its original.
     fs::write(users.paths.data.join(names::KIND), "v1.2").unwrap();
     let listed = Vec::from_iter(Cluster::all(&base).unwrap().into_iter().map(|found| found.name));

@@ -9,6 +9,7 @@
 
 pub mod objects;
 pub mod options;
+mod rejoin;
 pub mod remove;
 pub mod start;
 pub mod stop;

@@ -76,7 +76,7 @@ fn ask(node: &Node, yes: bool) -> Result<Consent> {
 }
 
 /// Returns the ID of the node's server, if it is a member.
-fn find_member(cluster: &Paths, name: &str) -> Result<Option<u64>> {
+pub(super) fn find_member(cluster: &Paths, name: &str) -> Result<Option<u64>> {
     let answer = with_client(cluster, members::ask)?;
     let mut members = answer["members"].as_array().into_iter().flatten();
     Ok(members

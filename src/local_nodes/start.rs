@@ -13,23 +13,23 @@ use skiff_control::pki::Pki;
 use skiff_node_agent::{Stopping, lan::Host};
 use skiff_support::remedy;
 
-use super::{options, stop, switch};
+use super::{options, rejoin, stop, switch};
 use crate::{
     executor, join, kubeconfig, local_server, members,
     monitor::{self, launch::Launch},
     node::{readiness, volumes},
     output::say,
     paths::Paths,
-    process,
+    process, server_state,
     settings::{FixedSettings, Settings},
     topology::{Layout, Node, NodeId, State},
 };
 
-/// The members' roles are polled, because they cannot be watched.
-const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval between looks at the members' roles, which cannot be watched, and at each monitor's report.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts the switch and all nodes, ends partitions, and waits until the nodes are ready. Returns the number
-/// of nodes. `settings` apply unless the cluster runs. The caller holds the [`crate::topology::lock`].
+/// of nodes. `settings` apply unless the cluster runs.
 pub fn up(
     cluster: &Paths,
     mut layout: Layout,
@@ -37,10 +37,7 @@ pub fn up(
     settings: &Settings,
     timeout: Duration,
 ) -> Result<usize> {
-    if Layout::exists(&cluster.data) {
-        // The layout may have changed before the lock was taken.
-        layout = Layout::load(cluster)?;
-    } else {
+    if !Layout::exists(&cluster.data) {
         layout.choose_range(fixed, &settings.node.resolv_conf());
         layout.api_port = settings.server.port;
         layout.save(cluster)?;
@@ -80,6 +77,7 @@ pub fn start(
     nodes: &[Node],
     timeout: Duration,
 ) -> Result<bool> {
+    rejoin::check(cluster, layout, nodes)?;
     for node in nodes {
         let member = layout.members[&node.id];
         ensure!(!member.is_leaving, "{}", half_removed(node.id));
@@ -148,20 +146,35 @@ impl Starter<'_> {
             servers.into_iter().partition(|node| self.has_joined(node));
         let has_quorum = has_quorum(self.cluster, self.layout, &self.state);
         // All servers are launched before any is awaited, because each needs a quorum.
-        let launches: Vec<_> = members
-            .iter()
-            .map(|node| self.launch(node))
-            .collect::<Result<_>>()?;
-        for (node, launch) in members.iter().zip(launches) {
-            self.wait_for_server(node, launch.filter(|_| has_quorum))?;
+        let mut launches = Vec::new();
+        let mut running = Vec::new();
+        for node in members {
+            match self.launch(node)? {
+                Some(launch) => launches.push((node.id, launch)),
+                None => running.push(node),
+            }
+        }
+        if has_quorum {
+            self.wait_for_servers(launches)?;
+            running.iter().try_for_each(|node| self.wait_for_running(node))?;
         }
         for node in workers.iter().chain(&newcomers) {
             if !self.has_joined(node) {
                 self.join(node)
                     .with_context(|| format!("add {} to the cluster", node.id))?;
+            } else if has_quorum
+                && !node.is_running()
+                && let Err(error) = self.rejoin_if_foreign(node)
+            {
+                eprintln!(
+                    "skiff: warning: {} cannot join the cluster again: {error:#}",
+                    node.id
+                );
             }
             let launch = self.launch(node)?;
-            self.wait_for_server(node, launch.filter(|_| self.is_server(node.id)))?;
+            if self.is_server(node.id) {
+                self.wait_for_servers(Vec::from_iter(launch.map(|launch| (node.id, launch))))?;
+            }
         }
         let serving = self.state.topology.serving();
         if !has_quorum || nodes.iter().any(|node| !serving.contains(&node.id.0)) {
@@ -228,7 +241,7 @@ impl Starter<'_> {
                 join::set_server(&node.paths, &format!("https://{}", self.server_address(server)))?;
             }
         }
-        Launch::node(&node.paths, &settings)?.recorded().map(Some)
+        Launch::node(&node.paths, &settings).map(Some)
     }
 
     /// Returns a new node's subdirectory of the `--volume-dir` of an earlier start. Only the nodes that
@@ -249,10 +262,39 @@ impl Starter<'_> {
         Some(first.with_file_name(node.id.to_string()))
     }
 
-    fn wait_for_server(&self, node: &Node, launch: Option<Launch>) -> Result<()> {
-        let Some(launch) = launch else { return Ok(()) };
-        let waited = launch.wait(Some(self.remaining()));
+    /// Waits for the reports of new monitors in the order of their arrival. A server may never become ready,
+    /// because one that has failed is missing from its quorum.
+    fn wait_for_servers(&self, mut launches: Vec<(NodeId, Launch)>) -> Result<()> {
+        while !launches.is_empty() {
+            let is_due = |(_, launch): &(NodeId, Launch)| {
+                launch.has_reported(POLL_INTERVAL) || self.remaining().is_zero()
+            };
+            if let Some(index) = launches.iter().position(is_due) {
+                let (id, launch) = launches.remove(index);
+                let waited = launch.wait(Some(self.remaining()));
+                waited.with_context(|| format!("start {id}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn wait_for_running(&self, node: &Node) -> Result<()> {
+        // A server that is cut off cannot become ready.
+        if !self.state.topology.serving().contains(&node.id.0) {
+            return Ok(());
+        }
+        let waited = monitor::launch::wait_for_running(&node.paths, self.remaining());
         waited.with_context(|| format!("start {}", node.id))
+    }
+
+    /// Joins a worker again if its certificate is not of this cluster, as after the restore of another
+    /// cluster's backup.
+    fn rejoin_if_foreign(&self, worker: &Node) -> Result<()> {
+        let token = Pki::open(&Node::new(self.cluster, self.live_server()?).paths.pki())?.join_token();
+        match join::NodeCredentials::load(&worker.paths)? {
+            Some(joined) if !joined.is_valid_for(&token) => self.join(worker),
+            _ => Ok(()),
+        }
     }
 
     fn live_server(&self) -> Result<NodeId> {
@@ -268,11 +310,13 @@ impl Starter<'_> {
 
     /// Joins on the node's behalf, through the switch, so that no token is stored or passed on.
     fn join(&self, node: &Node) -> Result<()> {
-        let pki = Pki::open(&Node::new(self.cluster, self.live_server()?).paths.pki())?;
+        let server = Node::new(self.cluster, self.live_server()?);
+        let pki = Pki::open(&server.paths.pki())?;
         let url = local_server::local_url((Ipv4Addr::LOCALHOST, self.settings.server.port).into());
         let name = self.layout.name(node.id);
         let address = self.server_address(node.id);
         if self.is_server(node.id) {
+            rejoin::remove_former_member(&server, node, &name)?;
             members::join(
                 &node.paths,
                 &self.settings.server,
@@ -303,7 +347,7 @@ impl Starter<'_> {
                 if nodes.iter().all(votes) {
                     return Ok(());
                 }
-                tokio::time::sleep(MEMBER_POLL_INTERVAL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         let waited =
@@ -313,8 +357,8 @@ impl Starter<'_> {
 }
 
 /// Whether a node's server founds the control plane or has joined it.
-fn is_member(node: &Node) -> bool {
-    node.id == NodeId::FIRST || node.paths.ca_key().exists()
+pub(super) fn is_member(node: &Node) -> bool {
+    node.paths.ca_key().exists() || (node.id == NodeId::FIRST && !server_state::is_waiting(&node.paths))
 }
 
 /// Whether more than half of the members are connected to each other.
@@ -324,4 +368,9 @@ pub fn has_quorum(cluster: &Paths, layout: &Layout, state: &State) -> bool {
     let serving = state.topology.serving();
     let (connected, others): (Vec<_>, Vec<_>) = members.partition(|node| serving.contains(&node.id.0));
     connected.len() > others.len()
+}
+
+/// Whether any server of the cluster has its state, so that the others can get theirs from it.
+pub fn has_members(cluster: &Paths) -> Result<bool> {
+    Ok(Layout::load(cluster)?.server_nodes(cluster).iter().any(is_member))
 }

@@ -31,7 +31,7 @@ pub fn ensure(cluster: &Paths, timeout: Duration) -> Result<()> {
         }
         monitor::end_outdated(&cluster.run, supervisor, SWITCH);
     }
-    Launch::switch(cluster)?.recorded()?.wait(Some(timeout))
+    Launch::switch(cluster)?.wait(Some(timeout))
 }
 
 /// Stops the switch, and with it the network.

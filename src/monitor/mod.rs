@@ -116,6 +116,7 @@ fn supervise(
     notify_path: PathBuf,
     adopt: impl FnOnce() -> [Option<Child>; 2],
 ) -> Result<()> {
+    launch::await_record(paths, role)?;
     paths.create()?;
     // Leave the session of `skiff up`, so that closing its terminal does not affect the monitor. The call
     // fails only in a group leader, which a new child is not.
@@ -139,6 +140,7 @@ fn supervise(
             agent.replace_if_outdated(paths);
         }
         say!("{READY}");
+        launch::end_start();
     };
     let mut kept = FdStore::new();
     // A failure only costs memory.

@@ -50,7 +50,6 @@ pub fn run(paths: &Paths, started: impl FnOnce()) -> Result<i32> {
         .take(max_stored_fds());
     let stored: FdStore = stored.map(|(name, fd)| (fd.as_raw_fd(), (name, fd))).collect();
     let run = &paths.run;
-    paths.create()?;
     std::fs::create_dir_all(run.join(ROLE)).with_context(|| format!("create a directory in {run:?}"))?;
     let socket_path = run.join(ROLE).join("notify.sock");
     // If an earlier main process was killed, its agent still runs and must retire.

@@ -7,7 +7,6 @@ mod run_dir;
 
 use std::{
     ffi::OsString,
-    fs::File,
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
 };
@@ -126,10 +125,15 @@ impl Paths {
         self.check_run_dir_owner()
     }
 
-    /// Fails unless the run directory shows all pods of this node, and keeps it so until the result is
-    /// dropped.
-    pub fn pin_run_dir(&self) -> Result<File> {
+    /// Fails unless the run directory shows all pods of this node. The cluster's lock keeps it so.
+    pub fn pin_run_dir(&self) -> Result<()> {
         locator().pin(self)
+    }
+
+    /// Whether [`Self::create`] has recorded the pair, or cannot. Recording it needs the cluster's exclusive
+    /// lock.
+    pub fn is_paired(&self) -> bool {
+        self.run.to_str().is_none() || run_dir::recorded(&self.data).as_ref() == Some(&self.run)
     }
 
     /// Returns the UIDs of the pods that may be running. A pod that is stopped has no containers.
@@ -234,8 +238,11 @@ impl Paths {
 
     /// Whether this machine has joined a cluster as a node, and has no server of it.
     pub fn is_node_only(&self) -> bool {
-        // A server that has lost its key is still a server.
-        let is_server = self.ca_key().exists() || self.data.join("store").exists();
+        // A server that has lost its key is still a server, and so is the first of several local nodes.
+        let is_server = self.ca_key().exists()
+            || ["store", names::LAYOUT]
+                .iter()
+                .any(|name| self.data.join(name).exists());
         self.node_kubeconfig().exists() && !is_server
     }
 

@@ -9,6 +9,8 @@ pub const RECORD: &str = "up.json";
 pub const LAYOUT: &str = "local-nodes.json";
 /// The name that a cluster has for `kind`. Only a cluster that `kind create` has made has this file.
 pub const KIND: &str = "kind-name";
+/// The arguments of a `kind create` that has not finished.
+pub const KIND_CREATING: &str = "kind-creating";
 /// The running nodes of a cluster with a layout, in the run directory.
 pub const TOPOLOGY: &str = "topology.json";
 /// The holders of the ports that the switch publishes on the machine.
@@ -28,6 +30,8 @@ pub const UNCONFIRMED_AUDIT_LOG: &str = "audit-unconfirmed";
 pub const BACKUP_HISTORY: &str = "scheduled-backups.json";
 /// The state that `skiff server reset` is setting aside.
 pub const RESETTING: &str = "server.resetting";
+/// The arguments of a restore that has not finished.
+pub const RESTORING: &str = "restoring";
 /// The states that `skiff server reset` has set aside.
 pub const RESET: &str = "server.old";
 

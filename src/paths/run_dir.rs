@@ -142,14 +142,17 @@ impl RunDirLocator {
         Ok(())
     }
 
-    /// Records the pair in both directories, which must exist. Of two commands that race for either, one
-    /// fails.
+    /// Records the pair in both directories, which must exist. Of two clusters that race for the run
+    /// directory, one fails.
     pub fn claim(&self, paths: &Paths) -> Result<()> {
         let Paths { data, run, .. } = paths;
         let is_recorded = recorded(data).as_ref() == Some(run);
-        let _data = if is_recorded { None } else { Some(lock(data)?) };
-        let is_run_locked = !is_recorded && is_same(data, run);
-        let _run = if is_run_locked { None } else { Some(lock(run)?) };
+        // The cluster's lock is on the data directory.
+        let _run = if is_same(data, run) {
+            None
+        } else {
+            Some(lock(run)?)
+        };
         self.check(paths)?;
         let is_claimed = owner(run).is_some_and(|owner| {
             is_same(&owner.data_dir, data) && owner.claimant.is_some_and(Process::is_alive)
@@ -168,11 +171,9 @@ impl RunDirLocator {
     }
 
     /// Fails unless the run directory shows all pods of the node. No other run directory can take its place
-    /// until the result is dropped.
-    pub fn pin(&self, paths: &Paths) -> Result<File> {
+    /// while the caller holds the cluster's lock.
+    pub fn pin(&self, paths: &Paths) -> Result<()> {
         let Paths { data, run, .. } = paths;
-        let pinned = File::open(data).and_then(|dir| dir.lock_shared().map(|()| dir));
-        let pinned = pinned.with_context(|| format!("lock {data:?}"))?;
         self.check(paths)?;
         let has_pods = paths.may_have_started_pods();
         let forwarder = paths.forwarder();
@@ -195,14 +196,14 @@ impl RunDirLocator {
             let path = data.join(RECORD);
             fs::remove_file(&path).with_context(|| format!("remove {path:?}"))?;
         }
-        Ok(pinned)
+        Ok(())
     }
 }
 
 fn lock(dir: &Path) -> Result<File> {
     let locked = File::open(dir).and_then(|file| process::lock(file, LOCK_TIMEOUT));
     let locked = locked.with_context(|| format!("lock {dir:?}"))?;
-    locked.with_context(|| format!("{dir:?} is locked by another command, such as `skiff volume import`"))
+    locked.with_context(|| format!("{dir:?} is locked by another command"))
 }
 
 /// Writes a record. A full disk is not an error, because a cluster must start then too.

@@ -127,7 +127,11 @@ impl Layout {
     pub fn resolve(cluster: &Paths, size: &SizeArgs) -> Result<Option<Self>> {
         if Self::exists(&cluster.data) {
             let layout = Self::load(cluster)?;
-            ensure!(size.profile.is_empty(), "only a new cluster takes --profile");
+            // A first start that was interrupted is repeated with the same profiles.
+            ensure!(
+                size.profile.is_empty() || size.profile.iter().eq(layout.profiles.values()),
+                "only a new cluster takes --profile"
+            );
             let nodes = layout.members.len();
             let servers = layout.servers();
             let agrees = |given: Option<u8>, count| given.is_none_or(|given| usize::from(given) == count);
@@ -135,7 +139,7 @@ impl Layout {
                 agrees(size.nodes, nodes) && agrees(size.servers, servers),
                 "this cluster has --nodes {nodes} --servers {servers}: leave the flags out, and change it with {} or {}",
                 remedy!("node add"),
-                remedy!("node remove")
+                remedy!("node remove NODE")
             );
             return Ok(Some(layout));
         }
@@ -231,6 +235,13 @@ impl Layout {
             Vec::from_iter(profile.ports.iter().map(|port| port.at(self.address(*id))))
         };
         self.profiles.iter().flat_map(of_node).collect()
+    }
+
+    /// Returns the nodes that have a server and are not being removed.
+    pub fn server_nodes(&self, cluster: &Paths) -> Vec<Node> {
+        let members = self.members.iter();
+        let servers = members.filter(|(_, member)| member.is_server && !member.is_leaving);
+        servers.map(|(id, _)| Node::new(cluster, *id)).collect()
     }
 
     pub fn servers(&self) -> usize {

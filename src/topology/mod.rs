@@ -13,9 +13,9 @@ use anyhow::Result;
 
 pub use self::{
     layout::{Layout, SizeArgs},
-    node::{DIR, Node, NodeId, attachment, cluster_of},
+    node::{DIR, Node, NodeId, attachment, cluster_of, owner_of},
     profile::{MountedPath, PortMapping, Profile},
-    state::{State, has_processes, is_running, lock, machine_address, machine_port},
+    state::{State, has_processes, is_running, machine_address, machine_port},
 };
 use crate::paths::Paths;
 

@@ -2,12 +2,13 @@
 
 use std::{fmt, path::Path, str::FromStr};
 
+use anyhow::Result;
 use serde::{Deserialize, Serialize};
 use skiff_node_agent::lan::Attachment;
 
 use super::Layout;
 use crate::{
-    paths::{Paths, entries, exists, is_marked, list, names},
+    paths::{IN_DATA, Paths, check_own, entries, exists, is_marked, list, names},
     process::{self, Process},
 };
 
@@ -70,16 +71,19 @@ impl Node {
     /// Finds all nodes but the first by their directories. This also works if the layout is corrupt or a
     /// purge has kept their volumes.
     pub fn others(cluster: &Paths) -> Vec<Self> {
+        // A node's directory has no mark yet, or none any more, if its start or its purge was interrupted.
+        let is_node =
+            |dir: &Path| is_marked(dir) || (Layout::exists(&cluster.data) && check_own(dir, IN_DATA).is_ok());
         let dirs = entries(&cluster.data.join(DIR))
             .map(|entry| entry.path())
-            .filter(|dir| !dir.is_symlink() && is_marked(dir));
+            .filter(|dir| !dir.is_symlink() && dir.is_dir() && is_node(dir));
         let mut ids: Vec<_> = dirs.filter_map(|dir| NodeId::of_dir(&dir)).collect();
         ids.sort();
         ids.into_iter().map(|id| Self::new(cluster, id)).collect()
     }
 
     /// Fails if [`Self::others`] would miss a node, or one of its processes, because a file cannot be read.
-    pub fn check_readable(cluster: &Paths) -> anyhow::Result<()> {
+    pub fn check_readable(cluster: &Paths) -> Result<()> {
         for entry in list(&cluster.data.join(DIR))? {
             if let Some(id) = NodeId::of_dir(&entry.path()) {
                 let node = Self::new(cluster, id);
@@ -96,6 +100,14 @@ impl Node {
             .into_iter()
             .chain(Self::others(cluster))
             .collect()
+    }
+
+    /// Returns the start of a command for the node's directories, in a process that acts on the cluster.
+    pub fn program(&self) -> String {
+        match self.id {
+            NodeId::FIRST => skiff_support::remedy::program().to_owned(),
+            _ => self.paths.program(),
+        }
     }
 
     pub fn process(&self, role: &str) -> Option<Process> {
@@ -125,6 +137,15 @@ pub(super) fn locate(data: &Path) -> Option<(NodeId, &Path)> {
     match Layout::exists(data) {
         true => Some((NodeId::FIRST, data)),
         false => NodeId::of_dir(data).zip(cluster_of(data)),
+    }
+}
+
+/// Returns the local node with these directories, and those of its cluster.
+pub fn owner_of(node: &Paths) -> Result<Option<(NodeId, Paths)>> {
+    match locate(&node.data) {
+        None => Ok(None),
+        Some((NodeId::FIRST, _)) => Ok(Some((NodeId::FIRST, node.clone()))),
+        Some((id, data)) => Ok(Some((id, Paths::resolve(Some(data.to_owned()), None)?))),
     }
 }
 

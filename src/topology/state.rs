@@ -1,11 +1,6 @@
 //! The state of a running cluster, which commands write and the switch reads.
 
-use std::{
-    fs::{DirBuilder, File},
-    net::SocketAddr,
-    os::unix::fs::DirBuilderExt as _,
-    path::Path,
-};
+use std::{net::SocketAddr, path::Path};
 
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
@@ -13,7 +8,7 @@ use skiff_node_agent::lan::{self, Topology};
 use skiff_support::AtomicFile;
 use skiff_support::versioned::Format;
 
-use super::{DIR, Layout, Node};
+use super::{Layout, Node};
 use crate::{
     paths::{Paths, names},
     process,
@@ -111,17 +106,4 @@ pub fn machine_address(node: &Paths) -> Option<SocketAddr> {
     let state = State::read(super::attachment(node)?.socket.parent()?).ok()??;
     let server = state.settings().ok()?.server;
     Some(SocketAddr::new(server.listen, server.port))
-}
-
-/// Keeps other commands from changing the nodes until the result is dropped.
-pub fn lock(cluster: &Paths) -> Result<File> {
-    let path = cluster.data.join(DIR);
-    // The directory usually exists. If it could not be created, opening it fails.
-    let _ = DirBuilder::new().mode(0o700).create(&path);
-    let dir = File::open(&path).with_context(|| format!("open {path:?}"))?;
-    if dir.try_lock().is_err() {
-        eprintln!("skiff: waiting for another command that changes the nodes");
-        dir.lock().with_context(|| format!("lock {path:?}"))?;
-    }
-    Ok(dir)
 }

@@ -24,6 +24,16 @@ pub(super) fn create_private_dir(dir: &Path) -> Result<(), PkiError> {
         })
 }
 
+/// Waits for the lock of a directory, which is held until the result is dropped.
+pub(super) fn lock(dir: &Path) -> Result<File, PkiError> {
+    let locked = File::open(dir).and_then(|dir| dir.lock().map(|()| dir));
+    locked.map_err(|source| PkiError::File {
+        operation: "lock",
+        path: dir.into(),
+        source,
+    })
+}
+
 /// Reads a file, creating it first if it is missing.
 pub(super) fn read_or_make(
     path: &Path,

@@ -120,12 +120,14 @@ pub struct Pki {
 
 impl Pki {
     /// Reads the keys in `dir`, creating the missing ones. A crash at any point leaves a directory that the
-    /// next start completes: the CA's certificate is written last and can be recreated from its key.
+    /// next start completes: the CA's certificate can be recreated from its key.
     ///
     /// # Errors
     /// `File` and `Unusable`.
     pub fn open(dir: &Path) -> Result<Self, PkiError> {
         files::create_private_dir(dir)?;
+        // Two processes that both find a file missing would each go on with a key of their own.
+        let _lock = files::lock(dir)?;
         // The member's key is the first file, because a purge recognizes the directory by it.
         let member_key_pem = files::read_or_make(&dir.join(keys::MEMBER_KEY), || new_key_pem("member"))?;
         let keyring = Keyring::open(dir)?;

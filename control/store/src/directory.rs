@@ -21,17 +21,6 @@ const LOCK_WAIT: Duration = Duration::from_secs(1);
 /// The version of the directory's layout. A release opens only layouts that it knows.
 pub(crate) const FORMAT: u32 = 1;
 
-/// Returns the advice for a corrupt store.
-fn corruption_advice() -> String {
-    format!(
-        "If the cluster has other servers, run `skiff server remove` on one of them, and {} here, and join again. If this \
-         is the only server, move the store away and restore a snapshot (the store's `checkpoint` file, if intact, is the \
-         newest one). If only the end of the log is corrupt, {} keeps the rest",
-        skiff_support::remedy!("server reset"),
-        skiff_support::remedy!("server --recover")
-    )
-}
-
 /// Why a store could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -66,7 +55,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// The checkpoint or the log is unreadable, or has lost data. Nothing was changed.
-    #[error("{path} is corrupt: {reason}. {}", corruption_advice())]
+    #[error("{path} is corrupt: {reason}")]
     Damaged {
         /// The file, or the log's directory.
         path: PathBuf,

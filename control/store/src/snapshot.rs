@@ -64,6 +64,30 @@ impl Snapshot {
         Self(Image::of(state, at))
     }
 
+    /// Reads a whole snapshot, and verifies its checksums. Blocks.
+    ///
+    /// # Errors
+    /// As [`inspect`].
+    pub fn read(path: &Path) -> Result<Self, OpenError> {
+        read(path).map(Self)
+    }
+
+    /// Creates a store in `dir`, a group of one. The revision jumps ahead. Blocks.
+    ///
+    /// # Errors
+    /// The directory holds a store, or cannot be written.
+    pub fn restore(self, dir: &Path, member: u64) -> Result<Summary, OpenError> {
+        let image = of_new_group(self.0, member, INITIAL_POSITION);
+        let directory = Directory::open(dir)?;
+        if !directory.is_empty() {
+            return Err(OpenError::NotEmpty { dir: dir.into() });
+        }
+        let summary = Summary::of(image.revision(), image.entries());
+        CheckpointStorage::replace(&directory, &|out| image.write(out))
+            .map_err(failed("write", &directory.checkpoint()))?;
+        Ok(summary)
+    }
+
     /// Writes the snapshot, and flushes `out`. Blocks.
     ///
     /// # Errors
@@ -157,20 +181,12 @@ fn select<'a>(entries: impl Iterator<Item = &'a crate::StoredEntry>, prefix: &st
         .collect()
 }
 
-/// Creates a store in `dir`, a group of one, from a snapshot. The revision jumps ahead. Blocks.
+/// Reads a snapshot, and [restores](Snapshot::restore) it in `dir`. Blocks.
 ///
 /// # Errors
-/// The snapshot is invalid, or the directory holds a store. Nothing was changed.
+/// The snapshot is invalid, or the directory holds a store or cannot be written.
 pub fn restore(path: &Path, dir: &Path, member: u64) -> Result<Summary, OpenError> {
-    let image = of_new_group(read(path)?, member, INITIAL_POSITION);
-    let directory = Directory::open(dir)?;
-    if !directory.is_empty() {
-        return Err(OpenError::NotEmpty { dir: dir.into() });
-    }
-    let summary = Summary::of(image.revision(), image.entries());
-    CheckpointStorage::replace(&directory, &|out| image.write(out))
-        .map_err(failed("write", &directory.checkpoint()))?;
-    Ok(summary)
+    Snapshot::read(path)?.restore(dir, member)
 }
 
 /// A stopped store. Holds its directory's lock.

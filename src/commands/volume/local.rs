@@ -29,7 +29,7 @@ const BUSY_POLL: Duration = Duration::from_millis(100);
 pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
     // The run directory is pinned before entering the user namespace, in which this process is UID 0 and
     // would look for root's directories.
-    let _pinned = match command {
+    match command {
         LocalVolumeCommand::Import { .. } | LocalVolumeCommand::Delete { .. } => {
             let agent = paths.data.join("agent");
             ensure!(
@@ -37,14 +37,11 @@ pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
                 "{:?} holds no node: start one first",
                 paths.data
             );
-            Some(paths.pin_run_dir()?)
+            paths.pin_run_dir()?;
         }
-        LocalVolumeCommand::Adopt { .. } => {
-            paths.create()?;
-            None
-        }
-        LocalVolumeCommand::List(_) | LocalVolumeCommand::Export { .. } => None,
-    };
+        LocalVolumeCommand::Adopt { .. } => paths.create()?,
+        LocalVolumeCommand::List(_) | LocalVolumeCommand::Export { .. } => {}
+    }
     skiff_node_agent::map_ids()?;
     let store = store(paths);
     match command {

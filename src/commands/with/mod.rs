@@ -25,6 +25,7 @@ use super::{down, exec};
 use crate::{
     args::WithArgs,
     choice::Selectors,
+    cluster_lock::{ClusterLock, Mode},
     executor,
     paths::{Paths, named},
     process,
@@ -179,6 +180,7 @@ pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
     }
     purge_nested(paths);
+    let _lock = ClusterLock::take(&paths.data, Mode::Exclusive)?;
     down::run(
         paths,
         &PurgeArgs {

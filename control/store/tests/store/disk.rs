@@ -392,10 +392,7 @@ async fn an_end_of_the_log_that_was_acknowledged_and_is_damaged_is_noticed() {
                 "case {number}: {refused}"
             );
             let text = refused.to_string();
-            assert!(
-                text.contains("may have been acknowledged") && text.contains("--recover"),
-                "{text}"
-            );
+            assert!(text.contains("may have been acknowledged"), "{text}");
             // The damaged file is kept for inspection. An empty file gets a header.
             let now = std::fs::read(&path).unwrap();
             assert!(now.starts_with(damaged), "case {number}: it was changed");
