@@ -5,6 +5,7 @@ pub mod completion;
 pub mod fault_table;
 mod intent;
 mod invocation;
+mod locking;
 pub mod manual;
 pub mod tips;
 
