@@ -13,7 +13,7 @@ use skiff_support::remedy;
 
 use crate::{
     args::{FormatArgs, NodeAction},
-    local_nodes::{objects, options, remove, start, stop, switch},
+    local_nodes::{add, objects, options, remove, start, stop, switch},
     monitor,
     output::{aligned, say},
     paths::{Paths, names},
@@ -28,8 +28,7 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
         NodeAction::List(format) => list(cluster, format),
         NodeAction::Add { server, timeout } => change(cluster, |mut layout, state| {
             require_quorum(cluster, &layout, &state)?;
-            let id = layout.add(cluster, *server)?;
-            layout.save(cluster)?;
+            let id = add::begin(cluster, &mut layout, *server)?;
             start_nodes(cluster, &layout, state, &[id], seconds(timeout))
         }),
         NodeAction::Start { list, timeout } => change(cluster, |layout, state| {

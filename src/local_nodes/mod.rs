@@ -7,6 +7,7 @@
 //! The *switch* is the process that provides those namespaces and connects them ([`skiff_node_agent::lan`]).
 //! [`crate::topology`] keeps the list of nodes.
 
+pub mod add;
 pub mod objects;
 pub mod options;
 mod rejoin;

@@ -13,7 +13,7 @@ use skiff_control::pki::Pki;
 use skiff_node_agent::{Stopping, lan::Host};
 use skiff_support::remedy;
 
-use super::{options, rejoin, stop, switch};
+use super::{add, options, rejoin, stop, switch};
 use crate::{
     executor, join, kubeconfig, local_server, members,
     monitor::{self, launch::Launch},
@@ -103,7 +103,9 @@ pub fn start(
     };
     switch::ensure(cluster, timeout)?;
     starter.state.apply(cluster)?;
-    starter.run(nodes)
+    let is_ready = starter.run(nodes)?;
+    add::finish(cluster, nodes)?;
+    Ok(is_ready)
 }
 
 fn create_dirs(cluster: &Paths, node: &Node) -> Result<()> {

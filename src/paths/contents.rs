@@ -44,6 +44,7 @@ pub const IN_DATA: &[&str] = &[
 ];
 /// The entries that skiff makes in the run directory.
 pub const IN_RUN: &[&str] = &[
+    names::ADDED_NODE,
     "agent",
     "agent.foreground.json",
     "agent.json",

@@ -13,6 +13,8 @@ pub const KIND: &str = "kind-name";
 pub const KIND_CREATING: &str = "kind-creating";
 /// The running nodes of a cluster with a layout, in the run directory.
 pub const TOPOLOGY: &str = "topology.json";
+/// The node of a `skiff node add` that has not finished, in the run directory.
+pub const ADDED_NODE: &str = "added-node";
 /// The holders of the ports that the switch publishes on the machine.
 pub const PUBLISHED_PORTS: &str = "published-ports.json";
 /// The socket of the switch that connects those nodes.
