@@ -3,6 +3,7 @@
 //!
 //! The modules form floors, which `docs/architecture.md` lists. Each uses only those below it.
 
+mod advice;
 mod args;
 mod backup;
 mod choice;
@@ -89,7 +90,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
         given,
     } = invocation;
     let paths = &choice.paths;
-    skiff_support::remedy::address(choice.program());
+    skiff_support::remedy::address(invocation.program());
     let lock = invocation.lock()?;
     if let Some(notice) = invocation.notice() {
         eprintln!("skiff: {notice}");

@@ -5,6 +5,7 @@ use skiff_support::remedy;
 
 use super::Command;
 use crate::{
+    advice::cluster_program,
     args::{
         ClaimCommand, ImageCommand, LocalVolumeCommand, NodeAction, PodRangeAction, RepositoryCommand,
         ServerAction, SnapshotCommand, TokenAction, VolumeCommand,
@@ -207,7 +208,7 @@ fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
         _ => matches!(command, Command::Restore(_)),
     };
     if restores {
-        check_restorable(paths)?;
+        check_restorable(paths, matches!(command, Command::Restore(_)))?;
     }
     let bypasses = match command {
         Command::Server(server) => match server.action {
@@ -215,6 +216,7 @@ fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
             Some(ServerAction::Remove { .. }) => true,
             Some(_) => false,
         },
+        Command::Down(args) if !args.purge => false,
         // Only the volumes that a removal has kept are purged through a node's own directory.
         Command::Down(_) | Command::Uninstall(_) => {
             !Layout::exists(&paths.data) && paths.node_kubeconfig().exists()
@@ -230,16 +232,9 @@ fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
     Ok(())
 }
 
-/// Returns the start of a command for the whole cluster, also if `paths` are those of one of its nodes.
-fn cluster_program(paths: &Paths) -> String {
-    match topology::owner_of(paths) {
-        Ok(Some((id, cluster))) if id != NodeId::FIRST => cluster.program(),
-        _ => remedy::program().to_owned(),
-    }
-}
-
-/// Refuses a restore after which the servers of a local cluster would disagree about its state.
-fn check_restorable(paths: &Paths) -> Result<()> {
+/// Refuses a restore after which the servers of a local cluster would disagree about its state. A restore
+/// that `has_keys` needs none of the first server's.
+fn check_restorable(paths: &Paths, has_keys: bool) -> Result<()> {
     ensure!(
         topology::cluster_of(&paths.data).is_none(),
         "this is one node of a cluster: restore the whole cluster with {}",
@@ -248,13 +243,13 @@ fn check_restorable(paths: &Paths) -> Result<()> {
     if !Layout::exists(&paths.data) {
         return Ok(());
     }
-    let mut others = Layout::load(paths)?.server_nodes(paths);
-    others.retain(|node| node.id != NodeId::FIRST && node.paths.ca_key().exists());
-    let resets = others
+    let mut servers = Layout::load(paths)?.server_nodes(paths);
+    servers.retain(|node| node.paths.ca_key().exists() && (has_keys || node.id != NodeId::FIRST));
+    let resets = servers
         .iter()
         .map(|node| remedy!("server reset").via(&node.program()).to_string());
     ensure!(
-        others.is_empty(),
+        servers.iter().all(|node| node.id == NodeId::FIRST),
         "the other servers of this cluster would keep their state: restore a backup under a new --name, or set that state aside \
          with {}, {}",
         remedy!("down"),

@@ -68,7 +68,17 @@ impl Invocation {
         self.choice.notice().filter(|_| !is_silent)
     }
 
-    /// Takes the cluster's lock if the command needs it, and refuses a command that cannot run on its cluster.
+    /// Returns the start of the commands that this one advises. A monitor's child knows its cluster only by
+    /// its directories, but a named cluster has other defaults unless it is selected by name.
+    pub fn program(&self) -> String {
+        match crate::process::has_monitor(&self.choice.paths.run) {
+            true => self.choice.paths.clone().with_name_of_dir().program(),
+            false => self.choice.program(),
+        }
+    }
+
+    /// Takes the cluster's lock if the command needs it, and refuses a command that cannot run on its
+    /// cluster.
     pub fn lock(&self) -> Result<Option<ClusterLock>> {
         // A mistyped directory is refused before the lock creates it.
         self.command.check(&self.choice)?;

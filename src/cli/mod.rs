@@ -1,5 +1,7 @@
 //! The top of the parser: the global flags and the list of commands. The main path is [`Invocation::parse`].
 
+#[cfg(test)]
+mod advice_tests;
 pub mod completion;
 mod intent;
 mod invocation;

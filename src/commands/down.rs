@@ -17,6 +17,13 @@ use crate::{
 
 /// Stops the processes, then the pods, and removes their mounts, namespaces and cgroups.
 pub fn run(paths: &Paths, args: &PurgeArgs) -> Result<()> {
+    // The messages of a local node advise this command with that node's directories.
+    if let Some((id, cluster)) = topology::owner_of(paths)?
+        && id != topology::NodeId::FIRST
+        && !args.purge
+    {
+        return super::node::down(&cluster, id);
+    }
     // Services without their data would start a new cluster at the next boot.
     match args.purge {
         true => stop(paths, args, Services::Remove),

@@ -3,7 +3,6 @@
 use std::{ffi::OsStr, io, os::unix::process::CommandExt as _, process::Command};
 
 use anyhow::{Result, ensure};
-use skiff_support::remedy;
 
 use crate::{
     args::ExecArgs,
@@ -22,7 +21,7 @@ pub fn run(paths: &Paths, args: &ExecArgs) -> Result<i32> {
     ensure!(
         process::is_running(&node.run, "agent"),
         "no node runs here (start one with {})",
-        remedy!("up")
+        crate::advice::start(paths)
     );
     skiff_node_agent::host_command::enter(&node.run.join("agent"), &args.namespace)?;
     let mut command = Command::new(&args.command[0]);

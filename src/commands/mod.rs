@@ -8,7 +8,6 @@ pub mod check;
 pub mod clusters;
 pub mod config;
 pub mod confirm_restore;
-mod corruption;
 pub mod dashboard;
 pub mod down;
 pub mod exec;

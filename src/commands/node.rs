@@ -17,7 +17,7 @@ use crate::{
     monitor,
     output::{aligned, say},
     paths::{Paths, names},
-    topology::{Layout, Node, NodeId, State},
+    topology::{self, Layout, Node, NodeId, State},
 };
 
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,11 +64,28 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
     }
 }
 
+/// Stops one node and cleans up after its pods, whether or not the cluster runs.
+pub fn down(cluster: &Paths, id: NodeId) -> Result<()> {
+    let nodes = [Node::new(cluster, id)];
+    match topology::is_running(cluster) {
+        true => change(cluster, |_, mut state| {
+            stop::shut_down(cluster, &mut state, &nodes, monitor::STOP_TIMEOUT)
+        })?,
+        false => stop::halt(&nodes, Stopping::Graceful)?,
+    }
+    report(&nodes, "stopped");
+    Ok(())
+}
+
 /// Runs `work` on a running cluster.
 fn change(cluster: &Paths, work: impl FnOnce(Layout, State) -> Result<()>) -> Result<()> {
     let layout = Layout::load(cluster)?;
-    let state = State::load(cluster)?
-        .with_context(|| format!("the cluster is down: start it with {}", remedy!("up")))?;
+    let state = State::load(cluster)?.with_context(|| {
+        format!(
+            "the cluster is down: start it with {}",
+            crate::advice::start(cluster)
+        )
+    })?;
     switch::ensure(cluster, SWITCH_TIMEOUT)?;
     work(layout, state)
 }

@@ -33,8 +33,9 @@ pub fn run(paths: &Paths, member: u64, yes: bool) -> Result<()> {
 }
 
 /// Recovers a stopped cluster of local nodes from the server whose log is the most advanced. The other
-/// servers are reset, so the next start joins them to that one.
-pub fn run_for_local_nodes(cluster: &Paths, yes: bool) -> Result<()> {
+/// servers are reset, so the next start joins them to that one. `skiff` is the start of a command for
+/// the cluster.
+pub fn run_for_local_nodes(cluster: &Paths, skiff: &str, yes: bool) -> Result<()> {
     let servers = Layout::load(cluster)?.server_nodes(cluster);
     let mut readable = Vec::new();
     let mut failure = None;
@@ -43,7 +44,7 @@ pub fn run_for_local_nodes(cluster: &Paths, yes: bool) -> Result<()> {
             !node.is_running(),
             "{} is running: run {} first, which keeps the data",
             node.id,
-            remedy!("down").via(&cluster.program())
+            remedy!("down").via(skiff)
         );
         reset::check_movable(&node.paths)?;
         let dir = node.paths.data.join("store");

@@ -20,12 +20,13 @@ use skiff_support::remedy;
 use skiff_sys::mount_point::is_mount_point;
 
 use crate::{
+    advice::{self, cluster_program},
     output::{self, say},
     paths::{Paths, if_present, names},
     process,
     server_state::is_waiting,
     systemd::{self, units},
-    topology::{self, Layout, NodeId},
+    topology::{self, Layout},
 };
 
 /// The entries that are set aside. The keys go first, because no release starts the server without them.
@@ -64,12 +65,8 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         "{data:?} holds no server"
     );
     if process::surviving(&paths.run, "monitor").is_some() {
-        let stop = match &local {
-            None => remedy!("down"),
-            Some((NodeId::FIRST, _)) => remedy!("node stop {}", NodeId::FIRST),
-            Some((id, cluster)) => remedy!("node stop {id}").via(&cluster.program()),
-        };
-        bail!("`skiff up` is running the server: run {stop} first, which keeps the data");
+        let stop = advice::stop(paths);
+        bail!("the server is running: run {stop} first, which keeps the data");
     }
     check_movable(paths)?;
     let _lock = lock(paths)?;
@@ -92,8 +89,7 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
         Some((_, cluster)) if crate::local_nodes::start::has_members(cluster)? => {
             "start the cluster: this server then gets its data from the others".to_owned()
         }
-        Some((NodeId::FIRST, _)) => format!("run {}", remedy!("restore BACKUP")),
-        Some((_, cluster)) => format!("run {}", remedy!("restore BACKUP").via(&cluster.program())),
+        Some(_) => format!("run {}", remedy!("restore BACKUP").via(&cluster_program(paths))),
     };
     say!(
         "The server is reset; the node, its pods, volumes and images are unchanged.\n\

@@ -41,10 +41,16 @@ pub fn run(
     cluster_lock: Option<ClusterLock>,
 ) -> Result<()> {
     let served = match crate::topology::owner_of(paths)? {
-        Some((_, cluster)) if command.recover => super::recover::run_for_local_nodes(&cluster, command.yes),
+        Some((_, cluster)) if command.recover => {
+            super::recover::run_for_local_nodes(&cluster, &crate::advice::cluster_program(paths), command.yes)
+        }
         _ => serve(paths, command, given, cluster_lock),
     };
-    served.map_err(|error| super::corruption::advise(paths, error))
+    served.map_err(|error| {
+        // A monitor gives up only on a server that has never been ready.
+        let is_restarted = process::has_monitor(&paths.run) && crate::monitor::launch::has_reported(paths);
+        crate::advice::add_repair(paths, error, is_restarted)
+    })
 }
 
 fn serve(

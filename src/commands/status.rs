@@ -191,11 +191,14 @@ fn report(paths: &Paths, args: &FormatArgs) -> Result<()> {
     if processes.is_empty() && is_node_only {
         bail!(
             "this node's agent is not running (start it with {})",
-            remedy!("agent")
+            crate::advice::start(paths)
         );
     }
     if processes.is_empty() {
-        bail!("no cluster runs here (start one with {})", remedy!("up"));
+        bail!(
+            "no cluster runs here (start one with {})",
+            crate::advice::start(paths)
+        );
     }
     let cluster = match is_node_only {
         true => None,

@@ -25,10 +25,13 @@ use crate::{
 
 pub fn run(paths: &Paths, args: &TokenArgs) -> Result<()> {
     ensure!(
+        !paths.is_node_only() || crate::server_state::is_waiting(paths),
+        "this machine has an agent and no server: run this command on a server"
+    );
+    ensure!(
         paths.ca_key().exists(),
-        "no server has been started here yet ({} or {})",
-        remedy!("up"),
-        remedy!("server")
+        "no server has been started here yet (start one with {})",
+        crate::advice::start(paths)
     );
     if matches!(args.action, None | Some(TokenAction::Create { .. })) {
         require_open(paths)?;
@@ -70,9 +73,13 @@ fn require_open(paths: &Paths) -> Result<()> {
     if crate::topology::Layout::exists(&paths.data) || !settings::Record::load(paths)?.is_server_closed() {
         return Ok(());
     }
-    let remedy = match crate::systemd::installed(paths).is_empty() {
-        true => format!("{} and then {}", remedy!("down"), remedy!("up --lan")),
-        false => remedy!("install server --lan").to_string(),
+    let units = crate::systemd::installed(paths);
+    let remedy = if units.is_empty() {
+        format!("{} and then {}", remedy!("down"), remedy!("up --lan"))
+    } else if units.contains(&crate::systemd::units::AGENT) {
+        remedy!("install server --lan").to_string()
+    } else {
+        remedy!("install server --lan --no-node").to_string()
     };
     bail!("this cluster listens only on loopback, so no other machine can join it; to open it, run {remedy}")
 }

@@ -124,8 +124,8 @@ pub enum Claim {
 }
 
 impl LockedCluster {
-    /// Gives the cluster its name, and marks it as unfinished until [`Self::finish`]. `arguments` are those of
-    /// its first start. This never adopts another cluster, nor an unfinished one with other arguments.
+    /// Gives the cluster its name, and marks it as unfinished until [`Self::finish`]. `arguments` are those
+    /// of its first start. This never adopts another cluster, nor an unfinished one with other arguments.
     pub fn claim(&self, arguments: &[String]) -> Result<Claim> {
         let Cluster { name, paths } = &self.cluster;
         let mark = paths.data.join(names::KIND_CREATING);

@@ -28,7 +28,6 @@ use skiff_control::{
     members::{identity::Identity, record::Record},
     pki::{self, CLUSTER, Pki, ServerEndpoint, write_private},
 };
-use skiff_support::remedy;
 use tokio::sync::watch;
 
 pub use self::{
@@ -153,7 +152,7 @@ pub fn read(paths: &Paths) -> Result<String> {
     let stored = std::fs::read_to_string(&path).with_context(|| {
         format!(
             "read {path:?} (there is no cluster here yet: start one with {})",
-            remedy!("up")
+            crate::advice::start(paths)
         )
     })?;
     additions::without(stored).with_context(|| format!("kubeconfig {path:?}"))

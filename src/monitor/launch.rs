@@ -42,6 +42,11 @@ pub(super) fn end_start() {
     let _ = rustix::fs::flock(io::stderr(), rustix::fs::FlockOperation::Unlock);
 }
 
+/// Whether a node's monitor has reported, if it runs.
+pub fn has_reported(paths: &Paths) -> bool {
+    open_log(paths, "monitor").is_ok_and(|log| log.try_lock().is_ok())
+}
+
 /// Waits until the monitor that an earlier command has started for a node has reported. That command may have
 /// been killed while it waited itself.
 pub fn wait_for_running(paths: &Paths, timeout: Duration) -> Result<()> {

@@ -90,6 +90,13 @@ impl Paths {
         })
     }
 
+    /// Returns these directories as selected by name, if they are those of a named cluster.
+    pub fn with_name_of_dir(self) -> Self {
+        let name = named::base(&self.data).and(self.data.file_name());
+        let name = name.and_then(|name| name.to_str()).map(str::to_owned);
+        Self { name, ..self }
+    }
+
     /// Fails if either directory is paired with another directory or used in the other role, or if another
     /// user created the run directory.
     pub fn check_pair(&self) -> Result<()> {

@@ -145,7 +145,13 @@ pub fn owner_of(node: &Paths) -> Result<Option<(NodeId, Paths)>> {
     match locate(&node.data) {
         None => Ok(None),
         Some((NodeId::FIRST, _)) => Ok(Some((NodeId::FIRST, node.clone()))),
-        Some((id, data)) => Ok(Some((id, Paths::resolve(Some(data.to_owned()), None)?))),
+        Some((id, data)) => {
+            // Unless a flag gives it, the run directory of a stopped node is not below that of its cluster.
+            let is_below = node.run.ends_with(format!("n{}", id.0));
+            let run = if is_below { node.run.parent() } else { None };
+            let cluster = Paths::resolve(Some(data.to_owned()), run.map(Path::to_owned))?;
+            Ok(Some((id, cluster.with_name_of_dir())))
+        }
     }
 }
 

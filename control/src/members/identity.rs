@@ -13,7 +13,8 @@ pub const FIRST: u64 = 1;
 const FILE: &str = "member.json";
 const FORMAT: Format = Format {
     version: 1,
-    remedy: "restore it from a backup, or remove this server with the command `server remove`, and join it again after `server reset`",
+    remedy: "restore it from a backup, or join this server again after the command `server reset`. If the other servers are on other \
+             machines, run `server remove` on one of them first",
 };
 
 /// This member, and the members that it knew when the file was last saved.

@@ -169,7 +169,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("BackupFailed BackupLate BackupVerifyFailed VerifyFailed", Unhealthy, "Check the destination of the backups and its credentials."),
     ("BackupPruneFailed", Once, "Check that the repository's credentials may delete."),
     // Nodes and the control plane
-    ("NodeDown", Restated, "Start the node, and read its agent's log. With `skiff up --nodes`, run `skiff node start {node}`."),
+    ("NodeDown", Restated, "Start the node, and read its agent's log. If it is one of several on a machine, `skiff up` there starts it."),
     ("MemoryPressure DiskPressure PIDPressure EvictionThresholdMet", Restated, "Free that resource on the node, or change --eviction-hard."),
     ("NetworkUnavailable NodeEgress NodeTunnel", Restated, "Check the host's firewall and forwarding (docs/reference/networking.md)."),
     ("NetworkOverlap", Restated, "Create the cluster with another --cluster-cidr and --service-cidr."),

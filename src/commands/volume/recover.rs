@@ -175,8 +175,8 @@ fn plan(claim: &Claim, sight: Sight<'_>, args: &RecoverVolumeArgs) -> Result<Opt
             }
             if chosen.kind != CopyKind::Backup && args.on.as_ref().is_some_and(|node| *node != chosen.node) {
                 eprintln!(
-                    "skiff: warning: --on places only backups; {} can move {claim} afterwards",
-                    remedy!("volume move")
+                    "skiff: warning: --on places only backups; {} can move the claim afterwards",
+                    remedy!("volume move {claim} --to NODE")
                 );
             }
             Ok(Some(action))

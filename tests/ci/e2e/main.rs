@@ -18,6 +18,7 @@ mod monitoring;
 mod nodes;
 mod operators;
 mod pods;
+mod repair;
 mod safety;
 mod scale;
 mod selection;

@@ -48,7 +48,7 @@ pub enum StoreError {
     /// A volume directory lacks its marker file.
     #[error(
         "the volume directory {0:?} is not available; mount its disk. If that is gone for good, create the directory \
-         and run {adopt} on this node", adopt = remedy!("volume adopt {}", remedy::shell_word(&.0.to_string_lossy()))
+         and run {adopt} on this node", adopt = adoption(.0)
     )]
     Unavailable(PathBuf),
     /// `--volume-dir` is inside one of the agent's directories.
@@ -62,18 +62,18 @@ pub enum StoreError {
     /// `--volume-dir` has the marker of another node.
     #[error(
         "the volume directory {0:?} belongs to another node and cannot be shared; give each node its own. If that node is gone \
-         for good, take the directory over with {adopt}", adopt = remedy!("volume adopt")
+         for good, take the directory over with {adopt}", adopt = adoption(.0)
     )]
     Shared(PathBuf),
     /// This data directory is a copy, and its original still uses the volume directory.
     #[error(
         "the volume directory {0:?} belongs to the data directory of which this one is a copy. If that original is not needed \
-         any more, stop it and run {adopt}", adopt = remedy!("volume adopt {}", remedy::shell_word(&.0.to_string_lossy()))
+         any more, stop it and run {adopt}", adopt = adoption(.0)
     )]
     OfOriginal(PathBuf),
     /// A volume's description names another node.
     #[error(
-        "volume {name} belongs to another node; if that node is gone for good, take over {dir:?} with {}", remedy!("volume adopt")
+        "volume {name} belongs to another node; if that node is gone for good, take over {dir:?} with {}", adoption(.dir)
     )]
     Foreign {
         /// The volume.
@@ -84,7 +84,7 @@ pub enum StoreError {
     /// A volume's description names no node.
     #[error(
         "volume {name} may belong to another node; start the agent, which marks the volumes that the cluster assigns to it, or \
-         take over {dir:?} with {} if no other node uses it", remedy!("volume adopt")
+         take over {dir:?} with {} if no other node uses it", adoption(.dir)
     )]
     Unproven {
         /// The volume.
@@ -113,7 +113,7 @@ pub enum StoreError {
     /// Several directories have the volume's name, and none could be set aside.
     #[error(
         "several directories have the name of volume {0}; {list} shows them. If one is not marked as this node's, take over \
-         its disk with {adopt}", list = remedy!("volume list"), adopt = remedy!("volume adopt")
+         its disk with {adopt}", list = remedy!("volume list"), adopt = remedy!("volume adopt DIR")
     )]
     Twins(String),
     /// A pod on this node uses the volume.
@@ -137,6 +137,11 @@ pub enum StoreError {
     /// The name is not that of a PersistentVolume.
     #[error("{0:?} is not a valid volume name")]
     Name(String),
+}
+
+/// Returns the command that takes over a volume directory.
+fn adoption(dir: &Path) -> remedy::Remedy {
+    remedy!("volume adopt {}", remedy::shell_word(&dir.to_string_lossy()))
 }
 
 impl StoreError {

@@ -404,7 +404,8 @@ fn a_refused_or_interrupted_start_loses_nothing(user: User) -> Result<()> {
     same(host.processes_with(Role::Monitor).len(), 4)?;
     has(&host.up("--nodes 2").fails(1)?, &["node remove"])?;
     has(&host.up("--max-pods 9").fails(1)?, &["already running"])?;
-    has(&host.skiff("server reset --yes").fails(1)?, &["several nodes"])?;
+    has(&host.skiff("server reset --yes").fails(1)?, &["node stop node-1"])?;
+    has(&host.skiff("server remove 1").fails(1)?, &["several nodes"])?;
     has(&host.skiff("token --print-join-command").fails(1)?, &["node add"])?;
     let data = host.data_dir().join("nodes/node-2");
     let run = host.run_dir().join("n2");
