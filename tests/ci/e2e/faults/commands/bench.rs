@@ -315,7 +315,8 @@ fn as_if_under_systemd(command: &Command) -> Command {
 }
 
 fn is_temporary(path: &Path) -> bool {
-    path.file_name().is_some_and(skiff_support::temporary::is_temporary)
+    path.file_name()
+        .is_some_and(skiff_support::temporary::is_temporary)
 }
 
 /// Returns all paths below a directory. A running cluster may remove any of them meanwhile.
