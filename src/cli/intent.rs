@@ -5,6 +5,7 @@ use skiff_support::remedy;
 
 use super::Command;
 use crate::{
+    advice::cluster_program,
     args::{
         ClaimCommand, ImageCommand, LocalVolumeCommand, NodeAction, PodRangeAction, RepositoryCommand,
         ServerAction, SnapshotCommand, TokenAction, VolumeCommand,
@@ -17,7 +18,7 @@ use crate::{
     commands::exec,
     paths::Paths,
     process,
-    topology::{self, Layout},
+    topology::{self, Layout, NodeId},
 };
 
 impl Command {
@@ -206,15 +207,16 @@ fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
         Command::Snapshot(args) => matches!(args.command, SnapshotCommand::Restore { .. }),
         _ => matches!(command, Command::Restore(_)),
     };
-    ensure!(
-        !restores || !Layout::exists(&paths.data) || Layout::load(paths)?.servers() == 1,
-        "the other servers of this cluster would keep their state: restore a backup under a new --name"
-    );
+    if restores {
+        check_restorable(paths, matches!(command, Command::Restore(_)))?;
+    }
     let bypasses = match command {
-        Command::Server(server) => matches!(
-            server.action,
-            None | Some(ServerAction::Remove { .. } | ServerAction::Reset { .. })
-        ),
+        Command::Server(server) => match server.action {
+            None => !server.recover,
+            Some(ServerAction::Remove { .. }) => true,
+            Some(_) => false,
+        },
+        Command::Down(args) if !args.purge => false,
         // Only the volumes that a removal has kept are purged through a node's own directory.
         Command::Down(_) | Command::Uninstall(_) => {
             !Layout::exists(&paths.data) && paths.node_kubeconfig().exists()
@@ -224,8 +226,34 @@ fn check_allowed(command: &Command, paths: &Paths) -> Result<()> {
     ensure!(
         !bypasses || process::has_monitor(&paths.run) || topology::attachment(paths).is_none(),
         "this cluster has several nodes on this machine: start and remove them with {} and {}",
-        remedy!("up"),
-        remedy!("node")
+        remedy!("up").via(&cluster_program(paths)),
+        remedy!("node remove NODE").via(&cluster_program(paths))
+    );
+    Ok(())
+}
+
+/// Refuses a restore after which the servers of a local cluster would disagree about its state. A restore
+/// that `has_keys` needs none of the first server's.
+fn check_restorable(paths: &Paths, has_keys: bool) -> Result<()> {
+    ensure!(
+        topology::cluster_of(&paths.data).is_none(),
+        "this is one node of a cluster: restore the whole cluster with {}",
+        remedy!("restore BACKUP").via(&cluster_program(paths))
+    );
+    if !Layout::exists(&paths.data) {
+        return Ok(());
+    }
+    let mut servers = Layout::load(paths)?.server_nodes(paths);
+    servers.retain(|node| node.paths.ca_key().exists() && (has_keys || node.id != NodeId::FIRST));
+    let resets = servers
+        .iter()
+        .map(|node| remedy!("server reset").via(&node.program()).to_string());
+    ensure!(
+        servers.iter().all(|node| node.id == NodeId::FIRST),
+        "the other servers of this cluster would keep their state: restore a backup under a new --name, or set that state aside \
+         with {}, {}",
+        remedy!("down"),
+        Vec::from_iter(resets).join(", ")
     );
     Ok(())
 }

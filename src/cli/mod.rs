@@ -1,8 +1,13 @@
 //! The top of the parser: the global flags and the list of commands. The main path is [`Invocation::parse`].
 
+#[cfg(test)]
+mod advice_tests;
 pub mod completion;
+#[cfg(test)]
+pub mod fault_table;
 mod intent;
 mod invocation;
+mod locking;
 pub mod manual;
 pub mod tips;
 

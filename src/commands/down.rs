@@ -17,6 +17,13 @@ use crate::{
 
 /// Stops the processes, then the pods, and removes their mounts, namespaces and cgroups.
 pub fn run(paths: &Paths, args: &PurgeArgs) -> Result<()> {
+    // The messages of a local node advise this command with that node's directories.
+    if let Some((id, cluster)) = topology::owner_of(paths)?
+        && id != topology::NodeId::FIRST
+        && !args.purge
+    {
+        return super::node::down(&cluster, id);
+    }
     // Services without their data would start a new cluster at the next boot.
     match args.purge {
         true => stop(paths, args, Services::Remove),
@@ -40,10 +47,7 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
         !paths.is_data_in_run_dir() || !exists(&volumes)?,
         "{volumes:?} would be deleted with the run directory: move it away, and back after `down`. Then use a separate --run-dir"
     );
-    let nodes_lock = match topology::Layout::exists(&paths.data) {
-        true => Some(topology::lock(paths)?),
-        false => None,
-    };
+    let has_layout = topology::Layout::exists(&paths.data);
     let has_data = is_marked(&paths.data) || !topology::Node::others(paths).is_empty();
     let consent = Consent::obtain(paths, args)?;
     let other_nodes = local_nodes::remove::Purge::prepare(paths, args)?;
@@ -52,7 +56,7 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
     if args.purge {
         systemd::check_readable()?;
         process::check_readable(&paths.run)?;
-        if nodes_lock.is_some() {
+        if has_layout {
             topology::Node::check_readable(paths)?;
         }
     }
@@ -61,7 +65,7 @@ pub fn stop(paths: &Paths, args: &PurgeArgs, units: Services) -> Result<()> {
         true => Stopping::Final,
         false => Stopping::Graceful,
     };
-    if nodes_lock.is_some() {
+    if has_layout {
         local_nodes::stop::down(paths, stopping)?;
     }
     services::stop(paths)?;

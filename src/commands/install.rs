@@ -285,7 +285,7 @@ fn describe(plan: &Plan<'_>, units: &[(&str, String)]) -> Result<()> {
 
 /// Checks for errors that would otherwise show only in the server's log, and joins if requested.
 fn prepare_server(paths: &Paths, server: &ServerArgs, joining: &JoinArgs) -> Result<()> {
-    super::reset::check_finished(paths)?;
+    crate::server_state::check_finished(paths)?;
     if !process::is_running(&paths.run, "server") && !systemd::installed(paths).contains(&SERVER) {
         host::require_free_port(server.listen, server.port, "--port")?;
     }
@@ -344,8 +344,7 @@ fn apply(paths: &Paths, units: &[(&'static str, String)], has_joined: bool) -> R
         let is_changed = systemd::read(unit)?.as_ref() != Some(text);
         if is_changed {
             output::save(&dir.join(unit), |file| {
-                file.as_file()
-                    .set_permissions(std::fs::Permissions::from_mode(0o644))?;
+                file.set_permissions(std::fs::Permissions::from_mode(0o644))?;
                 Ok(file.write_all(text.as_bytes())?)
             })?;
         }

@@ -13,7 +13,7 @@ use skiff_support::remedy;
 
 use crate::{
     args::{FormatArgs, NodeAction},
-    local_nodes::{objects, options, remove, start, stop, switch},
+    local_nodes::{add, objects, options, remove, start, stop, switch},
     monitor,
     output::{aligned, say},
     paths::{Paths, names},
@@ -28,8 +28,7 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
         NodeAction::List(format) => list(cluster, format),
         NodeAction::Add { server, timeout } => change(cluster, |mut layout, state| {
             require_quorum(cluster, &layout, &state)?;
-            let id = layout.add(cluster, *server)?;
-            layout.save(cluster)?;
+            let id = add::begin(cluster, &mut layout, *server)?;
             start_nodes(cluster, &layout, state, &[id], seconds(timeout))
         }),
         NodeAction::Start { list, timeout } => change(cluster, |layout, state| {
@@ -64,15 +63,30 @@ pub fn run(cluster: &Paths, action: &NodeAction) -> Result<()> {
     }
 }
 
-/// Runs `work` on a running cluster, while no other command changes it.
+/// Stops one node and cleans up after its pods, whether or not the cluster runs.
+pub fn down(cluster: &Paths, id: NodeId) -> Result<()> {
+    let nodes = [Node::new(cluster, id)];
+    match topology::is_running(cluster) {
+        true => change(cluster, |_, mut state| {
+            stop::shut_down(cluster, &mut state, &nodes, monitor::STOP_TIMEOUT)
+        })?,
+        false => stop::halt(&nodes, Stopping::Graceful)?,
+    }
+    report(&nodes, "stopped");
+    Ok(())
+}
+
+/// Runs `work` on a running cluster.
 fn change(cluster: &Paths, work: impl FnOnce(Layout, State) -> Result<()>) -> Result<()> {
-    // The layout is checked before taking the lock, which creates a directory.
-    Layout::load(cluster)?;
-    let _lock = topology::lock(cluster)?;
-    let state = State::load(cluster)?
-        .with_context(|| format!("the cluster is down: start it with {}", remedy!("up")))?;
+    let layout = Layout::load(cluster)?;
+    let state = State::load(cluster)?.with_context(|| {
+        format!(
+            "the cluster is down: start it with {}",
+            crate::advice::start(cluster)
+        )
+    })?;
     switch::ensure(cluster, SWITCH_TIMEOUT)?;
-    work(Layout::load(cluster)?, state)
+    work(layout, state)
 }
 
 fn require_quorum(cluster: &Paths, layout: &Layout, state: &State) -> Result<()> {

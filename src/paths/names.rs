@@ -9,8 +9,12 @@ pub const RECORD: &str = "up.json";
 pub const LAYOUT: &str = "local-nodes.json";
 /// The name that a cluster has for `kind`. Only a cluster that `kind create` has made has this file.
 pub const KIND: &str = "kind-name";
+/// The arguments of a `kind create` that has not finished.
+pub const KIND_CREATING: &str = "kind-creating";
 /// The running nodes of a cluster with a layout, in the run directory.
 pub const TOPOLOGY: &str = "topology.json";
+/// The node of a `skiff node add` that has not finished, in the run directory.
+pub const ADDED_NODE: &str = "added-node";
 /// The holders of the ports that the switch publishes on the machine.
 pub const PUBLISHED_PORTS: &str = "published-ports.json";
 /// The socket of the switch that connects those nodes.
@@ -28,6 +32,8 @@ pub const UNCONFIRMED_AUDIT_LOG: &str = "audit-unconfirmed";
 pub const BACKUP_HISTORY: &str = "scheduled-backups.json";
 /// The state that `skiff server reset` is setting aside.
 pub const RESETTING: &str = "server.resetting";
+/// The arguments of a restore that has not finished.
+pub const RESTORING: &str = "restoring";
 /// The states that `skiff server reset` has set aside.
 pub const RESET: &str = "server.old";
 

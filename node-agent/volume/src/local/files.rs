@@ -7,9 +7,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::{
+    fs::{CWD, RenameFlags, renameat_with},
+    io::Errno,
+};
 use serde::{Serialize, de::DeserializeOwned};
-use skiff_support::remedy;
 use skiff_support::versioned::{Format, FormatError};
+use skiff_support::{Temporary, remedy};
 
 /// The format version of all these files, and of the layout that they describe.
 pub(super) const FORMAT: Format = Format {
@@ -48,7 +52,7 @@ pub enum StoreError {
     /// A volume directory lacks its marker file.
     #[error(
         "the volume directory {0:?} is not available; mount its disk. If that is gone for good, create the directory \
-         and run {adopt} on this node", adopt = remedy!("volume adopt {}", remedy::shell_word(&.0.to_string_lossy()))
+         and run {adopt} on this node", adopt = adoption(.0)
     )]
     Unavailable(PathBuf),
     /// `--volume-dir` is inside one of the agent's directories.
@@ -62,18 +66,18 @@ pub enum StoreError {
     /// `--volume-dir` has the marker of another node.
     #[error(
         "the volume directory {0:?} belongs to another node and cannot be shared; give each node its own. If that node is gone \
-         for good, take the directory over with {adopt}", adopt = remedy!("volume adopt")
+         for good, take the directory over with {adopt}", adopt = adoption(.0)
     )]
     Shared(PathBuf),
     /// This data directory is a copy, and its original still uses the volume directory.
     #[error(
         "the volume directory {0:?} belongs to the data directory of which this one is a copy. If that original is not needed \
-         any more, stop it and run {adopt}", adopt = remedy!("volume adopt {}", remedy::shell_word(&.0.to_string_lossy()))
+         any more, stop it and run {adopt}", adopt = adoption(.0)
     )]
     OfOriginal(PathBuf),
     /// A volume's description names another node.
     #[error(
-        "volume {name} belongs to another node; if that node is gone for good, take over {dir:?} with {}", remedy!("volume adopt")
+        "volume {name} belongs to another node; if that node is gone for good, take over {dir:?} with {}", adoption(.dir)
     )]
     Foreign {
         /// The volume.
@@ -84,7 +88,7 @@ pub enum StoreError {
     /// A volume's description names no node.
     #[error(
         "volume {name} may belong to another node; start the agent, which marks the volumes that the cluster assigns to it, or \
-         take over {dir:?} with {} if no other node uses it", remedy!("volume adopt")
+         take over {dir:?} with {} if no other node uses it", adoption(.dir)
     )]
     Unproven {
         /// The volume.
@@ -113,7 +117,7 @@ pub enum StoreError {
     /// Several directories have the volume's name, and none could be set aside.
     #[error(
         "several directories have the name of volume {0}; {list} shows them. If one is not marked as this node's, take over \
-         its disk with {adopt}", list = remedy!("volume list"), adopt = remedy!("volume adopt")
+         its disk with {adopt}", list = remedy!("volume list"), adopt = remedy!("volume adopt DIR")
     )]
     Twins(String),
     /// A pod on this node uses the volume.
@@ -139,6 +143,11 @@ pub enum StoreError {
     Name(String),
 }
 
+/// Returns the command that takes over a volume directory.
+fn adoption(dir: &Path) -> remedy::Remedy {
+    remedy!("volume adopt {}", remedy::shell_word(&dir.to_string_lossy()))
+}
+
 impl StoreError {
     /// Returns a function that adds the action and the path to an I/O error.
     pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
@@ -157,7 +166,7 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, StoreE
 
 /// Replaces a file atomically and durably.
 pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), StoreError> {
-    let replaced = stage(path, content).and_then(|file| Ok(file.persist(path)?));
+    let replaced = stage(path, content).and_then(|file| fs::rename(file.path(), path));
     replaced.map_err(StoreError::io("write", path))?;
     sync_dir(path.parent().unwrap_or(path))
 }
@@ -165,7 +174,7 @@ pub(crate) fn write(path: &Path, content: &impl Serialize) -> Result<(), StoreEr
 /// Creates a file atomically and durably, unless it exists. Of several writers, also on different machines,
 /// one wins.
 pub(crate) fn write_new(path: &Path, content: &impl Serialize) -> Result<(), StoreError> {
-    match stage(path, content).and_then(|file| Ok(file.persist_noclobber(path)?)) {
+    match stage(path, content).and_then(|file| rename_new(file.path(), path)) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists || path.is_symlink() => {
             Err(StoreError::io("write", path)(error))
         }
@@ -173,13 +182,21 @@ pub(crate) fn write_new(path: &Path, content: &impl Serialize) -> Result<(), Sto
     }
 }
 
-fn stage(path: &Path, content: &impl Serialize) -> io::Result<tempfile::NamedTempFile> {
+fn stage(path: &Path, content: &impl Serialize) -> io::Result<Temporary> {
     let mut json = serde_json::to_value(content)?;
     json["version"] = FORMAT.version.into();
-    let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    file.write_all(format!("{json:#}\n").as_bytes())?;
-    file.as_file().sync_all()?;
+    let mut file = Temporary::file(path.parent().unwrap_or(path), 0o600)?;
+    file.as_file_mut().write_all(format!("{json:#}\n").as_bytes())?;
+    file.as_file_mut().sync_all()?;
     Ok(file)
+}
+
+/// Gives a file the name `to`, unless that exists. NFS has no such rename, and other filesystems no links.
+fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        Err(Errno::INVAL | Errno::NOSYS) => fs::hard_link(from, to),
+        renamed => Ok(renamed?),
+    }
 }
 
 /// Makes the entries of a directory durable.
