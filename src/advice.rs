@@ -9,6 +9,7 @@ use crate::{
     output::{error_chain, printable},
     paths::{Paths, names},
     server_state,
+    settings::Record,
     systemd::services,
     topology::{self, Node, NodeId},
 };
@@ -94,10 +95,13 @@ fn repair(paths: &Paths, identity: &Identity) -> String {
     // Opening would create a store that is missing, whose disk may only be unmounted.
     if store.join("FORMAT").exists() && Offline::open(&store, identity.id).is_ok_and(|store| store.lost() > 0)
     {
-        return format!(
-            "Only the end of the log is affected, and {} keeps the rest",
-            remedy!("server --recover")
-        );
+        // A recovered server goes on to serve, and unlike `skiff up` it is not closed by default.
+        let is_closed = Record::load(paths).is_ok_and(|record| record.is_server_closed());
+        let recover = match is_closed && topology::attachment(paths).is_none() {
+            true => remedy!("server --local-only --recover"),
+            false => remedy!("server --recover"),
+        };
+        return format!("Only the end of the log is affected, and {recover} keeps the rest");
     }
     format!(
         "Run {reset}, and then {}. Without a backup, move {store:?} away instead, and run {} with its `checkpoint` file if \

@@ -12,11 +12,12 @@ use super::{backup::scratch, backup_volumes as volumes, server, snapshot as snap
 use crate::{
     args::RestoreArgs,
     backup::{SNAPSHOT, coverage::Coverage, encryption, rotation, unpack},
+    join::NodeCredentials,
     output::{self, say},
     paths::{Paths, exists},
     server_state,
     settings::{self, Layer, Record},
-    topology::Layout,
+    topology::{Layout, Node},
 };
 
 /// Fills a data directory without a store from a backup. Nothing changes before the whole file has been
@@ -76,6 +77,7 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         paths.data,
         remedy!("server reset")
     );
+    check_running_workers(paths, &Pki::open(&keys)?)?;
     if let Some(doubt) = &rotation.doubt {
         eprintln!("skiff: {doubt}");
         if !args.yes {
@@ -130,6 +132,21 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
         manifest.created,
         remedy!("up")
     );
+    Ok(())
+}
+
+/// Fails if a local node runs with a certificate that the restored cluster would not accept. A node gets a
+/// new one when it starts.
+fn check_running_workers(paths: &Paths, restored: &Pki) -> Result<()> {
+    for node in Node::others(paths).iter().filter(|node| node.is_running()) {
+        let joined = NodeCredentials::load(&node.paths)?;
+        ensure!(
+            joined.is_none_or(|joined| joined.is_valid_for(&restored.join_token())),
+            "{} is running with other keys than the backup's: run {} first, which keeps the data",
+            node.id,
+            remedy!("down")
+        );
+    }
     Ok(())
 }
 

@@ -5,7 +5,11 @@ use std::fs;
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser as _};
 
-use super::{args::Cli, cluster::Cluster, config};
+use super::{
+    args::Cli,
+    cluster::{Claim, Cluster},
+    config,
+};
 use crate::paths::{Paths, names};
 
 fn plan(body: &str) -> Result<config::Plan> {

@@ -60,6 +60,7 @@ const FEATURES: &[&str] = &[
     "pods::network::names_resolve_as_the_specification_says",
     "pods::security::a_container_runs_as_the_user_it_asks_for",
     "pods::sidecars::sidecars_start_before_the_others_and_end_after_them",
+    "repair::advice::one_node_is_repaired_as_advised",
     "safety::data::a_scripted_purge_of_a_single_machine_keeps_only_retained_volumes",
     "scale::connections",
     "sleep::services_sleep_and_wake",
