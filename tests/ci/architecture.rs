@@ -123,7 +123,8 @@ fn forbidden_edges(graph: &Graph) -> Vec<String> {
                 }
                 None => user.is_empty() && !is_within(used, "tests"),
             };
-            if !is_allowed {
+            // The counters replace the allocator and memcmp of the program that links them.
+            if !is_allowed || used == "runtime/sys/counters" {
                 edges.push(format!("{user} uses {used}"));
             }
         }
@@ -148,6 +149,11 @@ fn upward_sideways_and_indirect_edges_are_noticed() {
     let graph = workspace();
     for (user, used, complaint) in [
         ("runtime", "lib/protocol", "runtime uses lib/protocol"),
+        (
+            "runtime",
+            "runtime/sys/counters",
+            "runtime uses runtime/sys/counters",
+        ),
         (
             "node-agent/spec",
             "control/schema",
