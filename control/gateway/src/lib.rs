@@ -19,6 +19,8 @@ mod certificates;
 mod feed;
 mod gateways;
 #[cfg(test)]
+mod growth;
+#[cfg(test)]
 mod histories;
 mod holds;
 mod hostname;

@@ -26,6 +26,7 @@ pub mod quota;
 mod resource;
 pub mod security;
 pub mod selector;
+mod size;
 mod subresource_metadata;
 mod table;
 #[cfg(test)]

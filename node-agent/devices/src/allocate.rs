@@ -231,7 +231,7 @@ impl Devices {
 
 /// Returns the containers that end before the named one starts, or start after it has ended.
 fn sequential(pod: &Pod, name: &str) -> Vec<String> {
-    let all = pod::containers(pod);
+    let all: Vec<_> = pod::each_container(pod).collect();
     let own = all
         .iter()
         .position(|(_, container)| container.name == name)

@@ -243,16 +243,23 @@ fn resolv_conf(pod: &Pod, cluster: &Cluster<'_>) -> String {
     if let Some(own) = &spec.dns_config {
         resolver.servers.extend(own.nameservers.iter().flatten().cloned());
         resolver.search.extend(own.searches.iter().flatten().cloned());
-        for option in own.options.iter().flatten() {
+        // An option replaces the earlier ones of its name, so they are read from the end.
+        let mut names = std::collections::HashSet::new();
+        let mut options = Vec::new();
+        for option in own.options.iter().flatten().rev() {
             let Some(name) = &option.name else { continue };
-            resolver.options.retain(|old| old.split(':').next() != Some(name));
-            resolver
-                .options
-                .push(match option.value.as_deref().filter(|value| !value.is_empty()) {
+            if !names.contains(name.split(':').next().unwrap_or_default()) {
+                options.push(match option.value.as_deref().filter(|value| !value.is_empty()) {
                     Some(value) => format!("{name}:{value}"),
                     None => name.clone(),
                 });
+            }
+            names.insert(name.as_str());
         }
+        resolver
+            .options
+            .retain(|old| !names.contains(old.split(':').next().unwrap_or_default()));
+        resolver.options.extend(options.into_iter().rev());
     }
     for list in [&mut resolver.servers, &mut resolver.search] {
         let mut seen = std::collections::BTreeSet::new();

@@ -28,6 +28,8 @@ mod etc;
 pub mod exec;
 mod failure;
 mod fd;
+#[cfg(test)]
+mod growth;
 mod handle;
 mod instance_files;
 mod lifecycle;

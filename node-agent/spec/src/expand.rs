@@ -8,6 +8,8 @@ pub const MAX_BYTES: usize = 8 << 20;
 pub fn expand(text: &str, see: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
+    // No reference begins after the last parenthesis, and searching there for each `$(` would be quadratic.
+    let unclosed = text.len() - text.rfind(')').map_or(0, |at| at + 1);
     // Nothing can use a longer result, so the rest is left as it is.
     while let Some(at) = rest.find('$').filter(|_| out.len() <= MAX_BYTES) {
         out.push_str(&rest[..at]);
@@ -15,7 +17,9 @@ pub fn expand(text: &str, see: impl Fn(&str) -> Option<String>) -> String {
         if let Some(tail) = after.strip_prefix('$') {
             out.push('$');
             rest = tail;
-        } else if let Some((name, tail)) = after.strip_prefix('(').and_then(|inner| inner.split_once(')')) {
+        } else if after.len() > unclosed
+            && let Some((name, tail)) = after.strip_prefix('(').and_then(|inner| inner.split_once(')'))
+        {
             match see(name) {
                 Some(value) => out.push_str(&value),
                 None => out.push_str(&format!("$({name})")),

@@ -19,9 +19,14 @@ pub enum Kind {
 
 /// Returns all containers of a pod in order, with their roles.
 pub fn containers(pod: &Pod) -> Vec<(Kind, Container)> {
-    let all = containers_named(pod, |_| true);
+    let all = each_container(pod);
     all.map(|(kind, container)| (kind, container.into_owned()))
         .collect()
+}
+
+/// Yields all containers of a pod in order, with their roles, and copies only the ephemeral ones.
+pub fn each_container(pod: &Pod) -> impl Iterator<Item = (Kind, Cow<'_, Container>)> {
+    containers_named(pod, |_| true)
 }
 
 /// Returns the init containers and then the main containers of a pod, without the ephemeral ones.

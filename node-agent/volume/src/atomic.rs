@@ -11,6 +11,7 @@ use std::{
         unix::fs::{PermissionsExt as _, chown, symlink},
     },
     path::{Component, Path},
+    sync::Arc,
 };
 
 use rustix::fs::{Mode, OFlags};
@@ -25,7 +26,8 @@ const MAX_READ_BYTES: u64 = 4 << 20;
 /// A file of a volume.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct File {
-    pub content: Vec<u8>,
+    /// Shared with the cached object, and with the other files of the same key.
+    pub content: Arc<[u8]>,
     pub mode: u32,
     /// `None` means root.
     pub owner: Option<u32>,
@@ -35,7 +37,7 @@ pub(super) struct File {
 impl File {
     pub fn new(content: Vec<u8>, mode: u32) -> Self {
         Self {
-            content,
+            content: content.into(),
             mode,
             owner: None,
         }
@@ -159,7 +161,7 @@ fn holds_exactly(data: &Path, files: &Files) -> bool {
             .count()
         && files
             .iter()
-            .all(|(path, file)| fs::read(data.join(path)).is_ok_and(|existing| existing == file.content))
+            .all(|(path, file)| fs::read(data.join(path)).is_ok_and(|existing| *existing == *file.content))
 }
 
 #[cfg(test)]

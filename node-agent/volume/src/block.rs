@@ -58,7 +58,7 @@ pub fn block_devices(mounted: &Mounted, container: &Container) -> Result<Vec<Blo
 /// Returns whether a PersistentVolume is a raw block volume, after checking that the node and the containers
 /// agree with its mode.
 pub(super) fn check_mode(request: &Request<'_>, spec: &PersistentVolumeSpec) -> Result<bool, BlockError> {
-    let containers = pod::containers(request.pod);
+    let containers: Vec<_> = pod::each_container(request.pod).collect();
     let name = &request.volume.name;
     let containers = || containers.iter().map(|(_, container)| container);
     let is_mounted = containers()

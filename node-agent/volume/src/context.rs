@@ -18,6 +18,7 @@ use crate::{
     local::{Store, stats::Stats},
     objects::Objects,
     propagation::HostMounts,
+    space::Space,
     token::Token,
 };
 
@@ -43,6 +44,8 @@ pub(crate) struct Context {
     pub csi: skiff_csi::Csi,
     /// The ConfigMaps, Secrets and trust bundles of pods' volumes.
     pub objects: Arc<Objects>,
+    /// The space that the files of those volumes take.
+    pub space: Space,
     /// The ServiceAccount tokens by pod UID, then by account, audience and lifetime.
     pub tokens: Mutex<HashMap<String, HashMap<String, Token>>>,
     pub certificates: Certificates,

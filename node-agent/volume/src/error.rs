@@ -62,6 +62,11 @@ pub enum Error {
     Key(#[from] KeyError),
     #[error("references non-existent {object} key: {key}")]
     MissingKey { object: String, key: String },
+    #[error(
+        "the files of the pod's ConfigMap, Secret, downward API and projected volumes would take more than {} MiB",
+        crate::space::MAX_BYTES >> 20
+    )]
+    TooManyBytes,
     /// A field of the downward API cannot be resolved.
     #[error(transparent)]
     Field(skiff_pod_spec::downward::Error),

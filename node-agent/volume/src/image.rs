@@ -84,12 +84,14 @@ async fn pull(request: &Request<'_>) -> Result<Box<skiff_image::Image>, Error> {
     {
         return Err(invalid());
     }
-    let user = pod::containers(request.pod).into_iter().find(|(_, container)| {
+    let user = pod::each_container(request.pod).find(|(_, container)| {
         let mut mounts = container.volume_mounts.iter().flatten();
         mounts.any(|mount| mount.name == request.volume.name)
     });
     let container = Container {
-        name: user.map(|(_, container)| container.name).unwrap_or_default(),
+        name: user
+            .map(|(_, container)| container.name.clone())
+            .unwrap_or_default(),
         image: source.reference,
         image_pull_policy: source.pull_policy,
         ..Container::default()

@@ -21,8 +21,11 @@ mod earlier_releases;
 mod emptydir;
 mod error;
 mod exposed;
+mod files;
 mod fs;
 mod fsgroup;
+#[cfg(test)]
+mod growth;
 mod holds;
 mod hostpath;
 mod ids;
@@ -41,6 +44,7 @@ mod provisioned;
 mod record;
 mod remove;
 mod setup;
+mod space;
 mod subpath;
 mod token;
 mod trust_bundle;
@@ -89,6 +93,7 @@ impl Volumes {
             csi: Csi::start(&config.dirs.data, Arc::clone(&node), tasks),
             objects: Objects::start(node.client.clone(), tasks),
             stats: Stats::default(),
+            space: Default::default(),
             tokens: Default::default(),
             certificates: Default::default(),
             exposed: Default::default(),
@@ -138,6 +143,7 @@ impl Volumes {
     pub fn forget(&self, pod_uid: &str) {
         self.0.tokens.lock().remove(pod_uid);
         self.0.certificates.forget(pod_uid);
+        self.0.space.forget(pod_uid);
         self.0.exposed.forget(pod_uid);
     }
 

@@ -21,6 +21,12 @@ use crate::{
     subpath,
 };
 
+/// The longest path that the kernel resolves.
+const MAX_SUB_PATH_BYTES: usize = 4096;
+
+/// The variables of a container by name.
+type Variables<'a> = BTreeMap<&'a str, &'a str>;
+
 /// The reason that a container cannot use a volume.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages say it")]
@@ -29,6 +35,8 @@ pub enum BindError {
     UnknownVolume(String),
     #[error("missing value for {0}")]
     MissingVariables(String),
+    #[error("the subPathExpr is longer than {MAX_SUB_PATH_BYTES} bytes")]
+    LongSubPath,
     #[error("the filesystem of volume {0:?} does not respond")]
     Unresponsive(String),
     #[error(transparent)]
@@ -79,6 +87,7 @@ impl Mounted {
     /// Returns the files of the host among a container's mounts. Leaves out those mounts whose error
     /// [`binds`] reports without looking at a file.
     pub fn host_files(&self, container: &Container, env: &[(String, String)]) -> Vec<HostFile> {
+        let env = &variables(env);
         let file = |mount: &VolumeMount| {
             let volume = self.volumes.get(&mount.name)?;
             if volume.origin == Origin::Provided {
@@ -232,13 +241,18 @@ pub fn binds(
     env: &[(String, String)],
 ) -> Result<Vec<Bind>, BindError> {
     let mut binds = Vec::new();
-    for (index, wanted) in container.volume_mounts.iter().flatten().enumerate() {
+    let env = &variables(env);
+    let mounts = container.volume_mounts.as_deref().unwrap_or_default();
+    let targets: Vec<String> = mounts
+        .iter()
+        .map(|mount| path::absolute(&mount.mount_path))
+        .collect();
+    for (index, wanted) in mounts.iter().enumerate() {
         let volume = mounted.volume(&wanted.name)?;
-        if container
-            .volume_mounts
-            .iter()
-            .flatten()
-            .any(|outer| mounted.repeats(wanted, outer) == Some(true))
+        if Propagation::of(wanted) == Propagation::Bidirectional
+            && mounts
+                .iter()
+                .any(|outer| mounted.repeats(wanted, outer) == Some(true))
         {
             continue;
         }
@@ -248,17 +262,13 @@ pub fn binds(
         restrictions.extend(&volume.restrictions);
         let slot = format!("{}-{index}", container.name);
         let parts = mounted.parts(container, wanted, &sub, &slot)?;
-        let top = path::absolute(&wanted.mount_path);
+        let top = &targets[index];
         for part in &parts {
             let below = part.at.strip_prefix(&parts[0].at).unwrap_or(&part.at);
             let target = path::absolute(&format!("{top}/{}", below.display()));
-            let mut others = container
-                .volume_mounts
-                .iter()
-                .flatten()
-                .map(|other| path::absolute(&other.mount_path));
+            let hides = |other: &String| other.len() > top.len() && Path::new(&target).starts_with(other);
             // Another volume that is mounted inside this one hides the part.
-            if others.any(|other| other.len() > top.len() && Path::new(&target).starts_with(other)) {
+            if target.len() > top.len() && targets.iter().any(hides) {
                 continue;
             }
             binds.push(Bind {
@@ -280,8 +290,14 @@ pub fn binds(
     Ok(binds)
 }
 
+fn variables(env: &[(String, String)]) -> Variables<'_> {
+    env.iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .collect()
+}
+
 /// Returns the sub-path of a mount, or an empty string.
-fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<String, BindError> {
+fn sub_path(mount: &VolumeMount, env: &Variables<'_>) -> Result<String, BindError> {
     match mount.sub_path_expr.as_deref().filter(|text| !text.is_empty()) {
         Some(text) => expand_sub_path(text, env),
         None => Ok(mount.sub_path.clone().unwrap_or_default()),
@@ -290,17 +306,23 @@ fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<String, Bin
 
 /// Expands a `subPathExpr`. An empty variable is an error, because it would mount more of the volume than was
 /// meant.
-fn expand_sub_path(text: &str, env: &[(String, String)]) -> Result<String, BindError> {
+fn expand_sub_path(text: &str, env: &Variables<'_>) -> Result<String, BindError> {
     let missing = std::cell::RefCell::new(Vec::new());
+    let bytes = std::cell::Cell::new(0);
     let expanded = expand(text, |name| {
-        let found = env
-            .iter()
-            .find(|(known, value)| known == name && !value.is_empty());
-        if found.is_none() {
+        let Some(value) = env.get(name).filter(|value| !value.is_empty()) else {
             missing.borrow_mut().push(name.to_owned());
+            return None;
+        };
+        bytes.set(bytes.get() + value.len());
+        if bytes.get() > MAX_SUB_PATH_BYTES {
+            return None;
         }
-        found.map(|(_, value)| value.clone())
+        Some((*value).to_owned())
     });
+    if bytes.get() > MAX_SUB_PATH_BYTES {
+        return Err(BindError::LongSubPath);
+    }
     match missing.into_inner().join(", ") {
         names if names.is_empty() => Ok(expanded),
         names => Err(BindError::MissingVariables(names)),
@@ -338,7 +360,11 @@ mod tests {
 
     #[test]
     fn a_sub_path_needs_a_value_for_each_variable() {
-        let env = [("A".into(), "a".into()), ("EMPTY".into(), String::new())];
+        let env = Variables::from([("A", "a"), ("EMPTY", "")]);
+        assert!(matches!(
+            expand_sub_path(&"$(A)".repeat(4097), &env),
+            Err(BindError::LongSubPath)
+        ));
         assert_eq!(expand_sub_path("$(A)/$$(B)", &env).unwrap(), "a/$(B)");
         assert_eq!(
             expand_sub_path("$(EMPTY)/$(B)", &env).unwrap_err().to_string(),

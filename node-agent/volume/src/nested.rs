@@ -32,12 +32,21 @@ pub struct MountPointError {
 /// volume is never written to.
 pub fn make_mount_points(dirs: &PodDirs, binds: &[Bind]) -> Result<(), MountPointError> {
     let own = dirs.data.join(SCRATCH);
-    for inner in binds {
-        let around = binds.iter().filter_map(|outer| {
-            let below = Path::new(&inner.target).strip_prefix(&outer.target).ok()?;
-            (outer.target != inner.target).then_some((outer, below))
-        });
-        if let Some((outer, below)) = around.max_by_key(|(outer, _)| outer.target.len())
+    // In this order a mount comes after those that enclose it.
+    let mut sorted: Vec<&Bind> = binds.iter().collect();
+    sorted.sort_by_key(|bind| Path::new(&bind.target));
+    let mut enclosing: Vec<&Bind> = Vec::new();
+    for inner in sorted {
+        let target = Path::new(&inner.target);
+        while let Some(last) = enclosing.last()
+            && (last.target == inner.target || !target.starts_with(&last.target))
+        {
+            enclosing.pop();
+        }
+        let outer = enclosing.last().copied();
+        enclosing.push(inner);
+        if let Some(outer) = outer
+            && let Ok(below) = target.strip_prefix(&outer.target)
             && outer.access != Access::Write
             && (outer.source.starts_with(&own)
                 || outer.source.starts_with(holders(&dirs.data)) && outer.source.ends_with(SCRATCH_DIR))

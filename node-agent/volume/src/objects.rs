@@ -68,7 +68,7 @@ pub(super) enum Freshness {
 }
 
 /// The keys and values of an object.
-pub(super) type Data = BTreeMap<String, Vec<u8>>;
+pub(super) type Data = BTreeMap<String, Arc<[u8]>>;
 
 struct Content {
     /// `None` if the object does not exist.
@@ -196,9 +196,9 @@ impl Objects {
                     .await?;
                 object.map(|object| {
                     let text = object.data.into_iter().flatten();
-                    let text = text.map(|(key, value)| (key, value.into_bytes()));
+                    let text = text.map(|(key, value)| (key, value.into_bytes().into()));
                     let binary = object.binary_data.into_iter().flatten();
-                    let binary = binary.map(|(key, value)| (key, value.0));
+                    let binary = binary.map(|(key, value)| (key, value.0.into()));
                     (text.chain(binary).collect(), object.immutable)
                 })
             }
@@ -207,14 +207,14 @@ impl Objects {
                 object.map(|object| {
                     let data = object.data.into_iter().flatten();
                     (
-                        data.map(|(key, value)| (key, value.0)).collect(),
+                        data.map(|(key, value)| (key, value.0.into())).collect(),
                         object.immutable,
                     )
                 })
             }
             Source::TrustBundles(source) => {
                 let pem = trust_bundle::content(client, source).await?;
-                Some(([(source.path.clone(), pem)].into(), None))
+                Some(([(source.path.clone(), pem.into())].into(), None))
             }
         })
     }
@@ -256,7 +256,7 @@ mod tests {
             let data = objects
                 .get(Source::ConfigMap { namespace, name }, freshness)
                 .await;
-            String::from_utf8(data.unwrap().unwrap()["n"].clone()).unwrap()
+            String::from_utf8(data.unwrap().unwrap()["n"].to_vec()).unwrap()
         };
         assert_eq!(get("fixed", Freshness::Latest).await, "1");
         assert_eq!(get("plain", Freshness::Latest).await, "2");

@@ -1,28 +1,26 @@
 //! The files of volumes that are made from API objects: configMap, secret, downwardAPI, projected.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use k8s_openapi::api::{
     authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec},
-    core::v1::{
-        Container, DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccount, ServiceAccountTokenProjection,
-        Volume,
-    },
+    core::v1::{KeyToPath, Pod, ServiceAccount, ServiceAccountTokenProjection, Volume, VolumeProjection},
 };
 use kube::{Api, api::PostParams};
 use skiff_pod_spec::{
-    downward, path,
+    downward,
     pod::{init_and_main, name, namespace, uid},
 };
 
 use crate::{
-    atomic::{File, Files},
+    atomic::Files,
     certificate::Requester,
     context::Context,
     error::Error,
+    files::{Assembler, Content, Fields, Ownership, Part},
     fsgroup::FsGroup,
     ids::IdRanges,
-    objects::{Data, Freshness, Objects, Source},
+    objects::{Freshness, Objects, Source},
     token::Token,
 };
 
@@ -39,14 +37,29 @@ pub(super) fn is_secret(volume: &Volume) -> bool {
     volume.secret.is_some() || volume.projected.is_some()
 }
 
-/// Returns the files of a volume.
+/// Returns the files of a volume, and the bytes of space that are reserved for them.
 pub(super) async fn collect(
     context: &Context,
     pod: &Pod,
     volume: &Volume,
+    fields: &Fields,
     freshness: Freshness,
-) -> Result<Files, Error> {
-    let files = files(context, pod, volume, freshness).await?;
+) -> Result<(Files, usize), Error> {
+    let reader = Reader {
+        objects: &context.objects,
+        namespace: namespace(pod),
+        freshness,
+    };
+    let credential = |index, source, defaults| credential(context, pod, volume, index, source, defaults);
+    let parts = reader.parts(volume, credential).await?;
+    let node = &context.node;
+    let assembler = Assembler {
+        pod,
+        facts: &downward::Facts::new(&node.name, node.host_ips(), Vec::new(), &context.config.capacity),
+        fields,
+        space: &context.space,
+    };
+    let (files, bytes) = assembler.assemble(&volume.name, &parts)?;
     for owner in files
         .values()
         .filter_map(|file| file.owner)
@@ -56,141 +69,58 @@ pub(super) async fn collect(
             .check_user(owner)
             .map_err(Error::Owner)?;
     }
-    Ok(files
+    Ok((files, bytes))
+}
+
+/// Returns the token or the certificate of a projected source.
+async fn credential<'a>(
+    context: &Context,
+    pod: &Pod,
+    volume: &Volume,
+    index: usize,
+    source: &'a VolumeProjection,
+    defaults: Ownership,
+) -> Result<Part<'a>, Error> {
+    let (texts, user): (Vec<(String, String)>, _) = if let Some(part) = &source.service_account_token {
+        let token = token(context, pod, part).await?;
+        (vec![(part.path.clone(), token.text)], part.user)
+    } else if let Some(part) = &source.pod_certificate {
+        let dirs = context.config.dirs.pod(pod);
+        let requester = Requester {
+            client: &context.node.client,
+            node: &context.node.name,
+            pod,
+            source: part,
+            pod_dir: &dirs.data,
+            warn: &|reason, message| context.node.events.warn_pod(pod, reason, message),
+        };
+        let now = jiff::Timestamp::now();
+        // The future is boxed, so that other sources do not pay for its size.
+        let files = Box::pin(context.certificates.files(&requester, &volume.name, index, now)).await?;
+        (files.into_iter().collect(), part.user)
+    } else {
+        return Err(Error::UnsupportedProjection);
+    };
+    let data = texts
         .into_iter()
-        .map(|(name, file)| (path::relative(&name), file))
-        .collect())
+        .map(|(path, text)| (path, text.into_bytes().into()));
+    let ownership = of_credential(defaults.with(None, user), context, pod);
+    Ok((Content::AllKeys(Arc::new(data.collect())), ownership))
 }
 
-async fn files(context: &Context, pod: &Pod, volume: &Volume, freshness: Freshness) -> Result<Files, Error> {
-    let reader = &Reader {
-        objects: &context.objects,
-        namespace: namespace(pod),
-        freshness,
-    };
-    if let Some(source) = &volume.config_map {
-        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
-        let items = source.items.as_deref();
-        return reader
-            .files(Kind::ConfigMap, &source.name, items, source.optional, defaults)
-            .await;
-    }
-    if let Some(source) = &volume.secret {
-        let name = source.secret_name.as_deref().unwrap_or_default();
-        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
-        let items = source.items.as_deref();
-        return reader
-            .files(Kind::Secret, name, items, source.optional, defaults)
-            .await;
-    }
-    if let Some(source) = &volume.downward_api {
-        let defaults = DEFAULTS.with(source.default_mode, source.default_user);
-        return downward(context, pod, source.items.as_deref(), defaults);
-    }
-    let Some(projected) = &volume.projected else {
-        return Ok(Files::new());
-    };
-    let defaults = DEFAULTS.with(projected.default_mode, projected.default_user);
-    let sources = projected.sources.iter().flatten().enumerate();
-    let parts = sources.map(|(index, source)| async move {
-        if let Some(part) = &source.config_map {
-            let items = part.items.as_deref();
-            return reader
-                .files(Kind::ConfigMap, &part.name, items, part.optional, defaults)
-                .await;
-        }
-        if let Some(part) = &source.secret {
-            let items = part.items.as_deref();
-            return reader
-                .files(Kind::Secret, &part.name, items, part.optional, defaults)
-                .await;
-        }
-        if let Some(part) = &source.downward_api {
-            return downward(context, pod, part.items.as_deref(), defaults);
-        }
-        if let Some(part) = &source.service_account_token {
-            let ownership = defaults.with(None, part.user).of_credential(context, pod);
-            let file = ownership.file(token(context, pod, part).await?.text.into_bytes());
-            return Ok([(part.path.clone(), file)].into());
-        }
-        if let Some(part) = &source.pod_certificate {
-            let dirs = context.config.dirs.pod(pod);
-            let requester = Requester {
-                client: &context.node.client,
-                node: &context.node.name,
-                pod,
-                source: part,
-                pod_dir: &dirs.data,
-                warn: &|reason, message| context.node.events.warn_pod(pod, reason, message),
-            };
-            let now = jiff::Timestamp::now();
-            // The future is boxed, so that other sources do not pay for its size.
-            let files = Box::pin(context.certificates.files(&requester, &volume.name, index, now)).await?;
-            let ownership = defaults.with(None, part.user).of_credential(context, pod);
-            let file = |(path, text): (String, String)| (path, ownership.file(text.into_bytes()));
-            return Ok(files.into_iter().map(file).collect());
-        }
-        if let Some(part) = &source.cluster_trust_bundle {
-            let data = reader
-                .objects
-                .get(Source::TrustBundles(part.clone()), freshness)
-                .await?;
-            return Ok(all_files(
-                &data.unwrap_or_default(),
-                defaults.with(None, part.user),
-            ));
-        }
-        if *source == Default::default() {
-            return Ok(Files::new());
-        }
-        Err(Error::UnsupportedProjection)
+/// Narrows the access to a token or a key. Source: Kubernetes, "Projected Volumes", SecurityContext
+/// interactions.
+fn of_credential(ownership: Ownership, context: &Context, pod: &Pod) -> Ownership {
+    // A user that is out of range is reported when its container is created.
+    let user = sole_user(pod).filter(|uid| {
+        IdRanges::of(pod, context.config.rootless)
+            .check_user(*uid)
+            .is_ok()
     });
-    // A source that fails must not cancel another halfway through its request for a certificate.
-    let parts = futures::future::join_all(parts).await;
-    let parts = parts.into_iter().collect::<Result<Vec<Files>, _>>()?;
-    Ok(parts.into_iter().flatten().collect())
-}
-
-/// The mode and owner of files.
-#[derive(Clone, Copy, Debug)]
-struct Ownership {
-    mode: u32,
-    owner: Option<u32>,
-}
-
-const DEFAULTS: Ownership = Ownership {
-    mode: 0o644,
-    owner: None,
-};
-
-impl Ownership {
-    /// Overrides the settings that are given.
-    fn with(self, mode: Option<i32>, user: Option<i64>) -> Self {
-        Self {
-            mode: mode.map_or(self.mode, |mode| mode.cast_unsigned() & 0o777),
-            owner: user.and_then(|uid| uid.try_into().ok()).or(self.owner),
-        }
-    }
-
-    /// Narrows the access to a token or a key. Source: Kubernetes, "Projected Volumes", SecurityContext
-    /// interactions.
-    fn of_credential(self, context: &Context, pod: &Pod) -> Self {
-        // A user that is out of range is reported when its container is created.
-        let user = sole_user(pod).filter(|uid| {
-            IdRanges::of(pod, context.config.rootless)
-                .check_user(*uid)
-                .is_ok()
-        });
-        let is_private = user.is_some() || FsGroup::of(pod).is_some();
-        Self {
-            mode: if is_private { 0o600 } else { self.mode },
-            owner: self.owner.or(user),
-        }
-    }
-
-    fn file(self, content: Vec<u8>) -> File {
-        let Self { mode, owner } = self;
-        File { content, mode, owner }
+    let is_private = user.is_some() || FsGroup::of(pod).is_some();
+    Ownership {
+        mode: if is_private { 0o600 } else { ownership.mode },
+        owner: ownership.owner.or(user),
     }
 }
 
@@ -217,101 +147,122 @@ enum Kind {
     Secret,
 }
 
-/// Reads the ConfigMaps and Secrets of one pod.
-struct Reader<'a> {
-    objects: &'a Objects,
-    namespace: &'a str,
-    freshness: Freshness,
+/// Reads the objects of one pod's volumes.
+pub(super) struct Reader<'a> {
+    pub objects: &'a Objects,
+    pub namespace: &'a str,
+    pub freshness: Freshness,
 }
 
 impl Reader<'_> {
-    async fn files(
+    /// Returns the sources of a volume. `credential` serves a projected source that is no object, and gets its
+    /// index.
+    pub async fn parts<'v, F: Future<Output = Result<Part<'v>, Error>>>(
+        &self,
+        volume: &'v Volume,
+        credential: impl Fn(usize, &'v VolumeProjection, Ownership) -> F,
+    ) -> Result<Vec<Part<'v>>, Error> {
+        let with = |mode, user| Ownership::DEFAULT.with(mode, user);
+        if let Some(source) = &volume.config_map {
+            let content = self.object(
+                Kind::ConfigMap,
+                &source.name,
+                source.items.as_deref(),
+                source.optional,
+            );
+            return Ok(vec![(
+                content.await?,
+                with(source.default_mode, source.default_user),
+            )]);
+        }
+        if let Some(source) = &volume.secret {
+            let name = source.secret_name.as_deref().unwrap_or_default();
+            let content = self.object(Kind::Secret, name, source.items.as_deref(), source.optional);
+            return Ok(vec![(
+                content.await?,
+                with(source.default_mode, source.default_user),
+            )]);
+        }
+        if let Some(source) = &volume.downward_api {
+            let content = Content::Downward(source.items.as_deref().unwrap_or_default());
+            return Ok(vec![(content, with(source.default_mode, source.default_user))]);
+        }
+        let Some(projected) = &volume.projected else {
+            return Ok(Vec::new());
+        };
+        let defaults = with(projected.default_mode, projected.default_user);
+        let mut parts = Vec::new();
+        for (index, source) in projected.sources.iter().flatten().enumerate() {
+            let credential = &credential;
+            parts.push(async move {
+                match self.projection(source, defaults).await? {
+                    Some(part) => Ok(part),
+                    None => credential(index, source, defaults).await,
+                }
+            });
+        }
+        // A source that fails must not cancel another halfway through its request for a certificate.
+        futures::future::join_all(parts).await.into_iter().collect()
+    }
+
+    /// Returns a projected source, unless it is a credential.
+    async fn projection<'v>(
+        &self,
+        source: &'v VolumeProjection,
+        mut defaults: Ownership,
+    ) -> Result<Option<Part<'v>>, Error> {
+        let content = if let Some(part) = &source.config_map {
+            self.object(Kind::ConfigMap, &part.name, part.items.as_deref(), part.optional)
+                .await?
+        } else if let Some(part) = &source.secret {
+            self.object(Kind::Secret, &part.name, part.items.as_deref(), part.optional)
+                .await?
+        } else if let Some(part) = &source.downward_api {
+            Content::Downward(part.items.as_deref().unwrap_or_default())
+        } else if let Some(part) = &source.cluster_trust_bundle {
+            let data = self
+                .objects
+                .get(Source::TrustBundles(part.clone()), self.freshness);
+            defaults = defaults.with(None, part.user);
+            Content::AllKeys(data.await?.unwrap_or_default())
+        } else if *source == VolumeProjection::default() {
+            Content::AllKeys(Arc::default())
+        } else {
+            return Ok(None);
+        };
+        Ok(Some((content, defaults)))
+    }
+
+    async fn object<'v>(
         &self,
         kind: Kind,
         name: &str,
-        items: Option<&[KeyToPath]>,
+        items: Option<&'v [KeyToPath]>,
         optional: Option<bool>,
-        defaults: Ownership,
-    ) -> Result<Files, Error> {
-        let optional = optional == Some(true);
+    ) -> Result<Content<'v>, Error> {
+        let is_optional = optional == Some(true);
         let (kind, source) = match (kind, self.namespace.to_owned(), name.to_owned()) {
             (Kind::ConfigMap, namespace, name) => ("configmap", Source::ConfigMap { namespace, name }),
             (Kind::Secret, namespace, name) => ("secret", Source::Secret { namespace, name }),
         };
-        match self.objects.get(source, self.freshness).await? {
-            Some(data) => {
-                let what = format!("{kind} {}/{name}", self.namespace);
-                select(&data, items, optional, defaults, &what)
-            }
-            None if optional => Ok(Files::new()),
-            None => Err(Error::NotFound {
+        match (
+            self.objects.get(source, self.freshness).await?,
+            items.unwrap_or_default(),
+        ) {
+            (Some(data), []) => Ok(Content::AllKeys(data)),
+            (Some(data), items) => Ok(Content::Items {
+                data,
+                items,
+                is_optional,
+                object: format!("{kind} {}/{name}", self.namespace),
+            }),
+            (None, _) if is_optional => Ok(Content::AllKeys(Arc::default())),
+            (None, _) => Err(Error::NotFound {
                 kind,
                 name: name.into(),
             }),
         }
     }
-}
-
-/// Returns a file for every key, or only for the keys in `items`, at their paths.
-fn select(
-    data: &Data,
-    items: Option<&[KeyToPath]>,
-    optional: bool,
-    defaults: Ownership,
-    what: &str,
-) -> Result<Files, Error> {
-    let Some(items) = items.filter(|items| !items.is_empty()) else {
-        return Ok(all_files(data, defaults));
-    };
-    let mut files = Files::new();
-    for item in items {
-        match data.get(&item.key) {
-            Some(value) => {
-                let ownership = defaults.with(item.mode, item.user);
-                files.insert(item.path.clone(), ownership.file(value.clone()));
-            }
-            None if optional => {}
-            None => {
-                return Err(Error::MissingKey {
-                    object: what.into(),
-                    key: item.key.clone(),
-                });
-            }
-        }
-    }
-    Ok(files)
-}
-
-fn all_files(data: &Data, ownership: Ownership) -> Files {
-    let file = |(key, value): (&String, &Vec<u8>)| (key.clone(), ownership.file(value.clone()));
-    data.iter().map(file).collect()
-}
-
-fn downward(
-    context: &Context,
-    pod: &Pod,
-    items: Option<&[DownwardAPIVolumeFile]>,
-    defaults: Ownership,
-) -> Result<Files, Error> {
-    let facts = downward::Facts::new(
-        &context.node.name,
-        context.node.host_ips(),
-        Vec::new(),
-        &context.config.capacity,
-    );
-    let mut files = Files::new();
-    for item in items.into_iter().flatten() {
-        let text = if let Some(reference) = &item.field_ref {
-            downward::pod(pod, &reference.field_path, &facts).map_err(Error::Field)?
-        } else if let Some(reference) = &item.resource_field_ref {
-            downward::resource(pod, &Container::default(), reference, &facts).map_err(Error::Field)?
-        } else {
-            String::new()
-        };
-        let ownership = defaults.with(item.mode, item.user);
-        files.insert(item.path.clone(), ownership.file(text.into_bytes()));
-    }
-    Ok(files)
 }
 
 /// Returns a ServiceAccount token that is bound to the pod. It is cached for four fifths of its lifetime.
@@ -380,31 +331,6 @@ pub(super) async fn token(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn item(key: &str, path: &str, mode: Option<i32>) -> KeyToPath {
-        KeyToPath {
-            key: key.into(),
-            path: path.into(),
-            mode,
-            ..KeyToPath::default()
-        }
-    }
-
-    #[test]
-    fn items_choose_keys_paths_and_modes() {
-        let data = &[("a".to_owned(), b"1".to_vec()), ("b".to_owned(), b"2".to_vec())].into();
-        let all = select(data, None, false, DEFAULTS, "x").expect("all");
-        assert_eq!(all.len(), 2);
-        let one = select(data, Some(&[item("a", "d/f", Some(0o400))]), false, DEFAULTS, "x").expect("one");
-        assert_eq!(one["d/f"], File::new(b"1".to_vec(), 0o400));
-        let missing = [item("z", "z", None)];
-        assert!(select(data, Some(&missing), false, DEFAULTS, "configmap n/m").is_err());
-        assert!(
-            select(data, Some(&missing), true, DEFAULTS, "x")
-                .expect("optional")
-                .is_empty()
-        );
-    }
 
     #[test]
     fn a_token_has_an_owner_only_if_all_containers_share_one() {

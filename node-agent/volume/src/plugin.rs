@@ -19,6 +19,8 @@ pub(super) struct Request<'a> {
     pub pod: &'a Arc<Pod>,
     pub dirs: &'a PodDirs,
     pub volume: &'a Volume,
+    /// Shared by the volumes of the pod.
+    pub fields: &'a crate::files::Fields,
     /// Cancelled when the pod has ended.
     pub leaving: &'a CancellationToken,
 }

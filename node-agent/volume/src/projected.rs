@@ -4,7 +4,7 @@ use std::{fs, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use skiff_pod_spec::dirs::SCRATCH;
+use skiff_pod_spec::{dirs::SCRATCH, pod::uid};
 use skiff_support::chain;
 use skiff_tasks::offload::on_path;
 use tokio::{sync::watch, time::Instant};
@@ -15,6 +15,7 @@ use crate::{
     atomic,
     context::Context,
     error::Error,
+    files::Fields,
     fs::resident_tmpfs,
     fsgroup::FsGroup,
     objects::Freshness,
@@ -43,8 +44,15 @@ impl Plugin for Projected {
 
     async fn set_up(&self, request: &Request<'_>) -> Result<ReadyVolume, Error> {
         let path = request.scratch_dir();
-        let files = payload::collect(request.context, request.pod, request.volume, Freshness::Latest);
-        let files = request
+        let Request {
+            context,
+            pod,
+            volume,
+            fields,
+            ..
+        } = *request;
+        let files = payload::collect(context, pod, volume, fields, Freshness::Latest);
+        let (files, bytes) = request
             .leaving
             .run_until_cancelled(files)
             .await
@@ -60,6 +68,7 @@ impl Plugin for Projected {
             atomic::write(&dir, &files, group).map_err(Error::io("write to", &dir))
         };
         request.on_pod_dir(write).await?;
+        context.space.settle(uid(pod), &volume.name, bytes);
         let read_only = true;
         let path = crate::propagation::confine(request, path).await?;
         Ok(ReadyVolume::new(path, read_only))
@@ -121,17 +130,23 @@ impl Refresher {
 
 async fn update(context: &Context, pod: &Pod, freshness: Freshness) {
     let dirs = context.config.dirs.pod(pod);
+    let fields = Fields::default();
     for volume in payload_volumes(pod).collect::<Vec<_>>() {
         let path = dirs.data.join(SCRATCH).join(&volume.name);
-        match payload::collect(context, pod, volume, freshness).await {
-            Ok(files) => {
+        match payload::collect(context, pod, volume, &fields, freshness).await {
+            Ok((files, bytes)) => {
                 let dir = path.clone();
                 let group = fs_group(pod);
                 // The write runs in the pod's lane, because two writes at once would delete each other's
                 // directory.
-                if let Err(error) = on_path(&dirs.data, move || atomic::write(&dir, &files, group)).await {
-                    warn!(?path, %error, "failed to update a volume");
+                match on_path(&dirs.data, move || atomic::write(&dir, &files, group)).await {
+                    Ok(()) => context.space.settle(uid(pod), &volume.name, bytes),
+                    Err(error) => warn!(?path, %error, "failed to update a volume"),
                 }
+            }
+            Err(error @ Error::TooManyBytes) => {
+                let message = format!("volume \"{}\" keeps its earlier files: {error}", volume.name);
+                context.node.events.warn_pod(pod, "FailedMount", message);
             }
             // The existing files stay; the object may come back.
             Err(error) => debug!(?path, error = chain(&error), "look at a volume's objects"),

@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     context::Context,
     error::Error,
+    files::Fields,
     fs::tmpfs,
     mounted::Mounted,
     plugin::{ReadyVolume, Request},
@@ -36,11 +37,13 @@ pub(crate) async fn set_up(
 ) -> Result<Mounted, SetUpFailure> {
     let dirs = context.config.dirs.pod(pod);
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let fields = Fields::default();
     let requests = volumes.map(|volume| Request {
         context,
         pod,
         dirs: &dirs,
         volume,
+        fields: &fields,
         leaving,
     });
     let ready: Vec<_> = requests.map(set_up_one).collect();

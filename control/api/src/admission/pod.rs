@@ -18,33 +18,12 @@ const CRITICAL: [(&str, i64); 2] = [
     ("system-node-critical", 2_000_001_000),
 ];
 
-/// The most containers of a pod, and the most volumes. A quota counts pods, but a node's memory, mounts and
-/// time grow with these counts.
-const MAX_PARTS: usize = 256;
-
-/// Refuses a pod that gets more containers or volumes than [`MAX_PARTS`]. A stored pod with more can still be
-/// updated.
+/// Refuses a pod, a workload or a budget that grows beyond one of skiff's limits.
 pub(super) fn check_size(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
-    if !attributes.resource.is("", "pods") {
-        return Ok(());
+    match attributes.resource.exceeded_limit(object, attributes.old) {
+        Some(why) => Err(attributes.forbidden(object, &why)),
+        None => Ok(()),
     }
-    let containers = skiff_resources::CONTAINER_PATHS;
-    for (what, fields) in [("containers", &containers[..]), ("volumes", &["spec.volumes"])] {
-        let count = |pod: &Value| -> usize {
-            fields
-                .iter()
-                .map(|field| skiff_formats::json::list(pod, field).len())
-                .sum()
-        };
-        if count(object) > attributes.old.map_or(0, count).max(MAX_PARTS) {
-            let why = format!(
-                "a pod may have at most {MAX_PARTS} {what}, but this one has {}",
-                count(object)
-            );
-            return Err(attributes.forbidden(object, &why));
-        }
-    }
-    Ok(())
 }
 
 /// Refuses a new pod with a host port in the range of node ports. Any Service may get that number on all

@@ -29,6 +29,7 @@ pub struct Cluster {
     pub pool: Option<crate::Pool>,
     /// Whether the Gateway API is served. It needs the namespace `kube-system`.
     pub has_gateway: bool,
+    pub has_autoscaler: bool,
     running: Option<(CancellationToken, JoinHandle<()>)>,
 }
 
@@ -47,6 +48,7 @@ impl Cluster {
             certificate_authority: None,
             pool: None,
             has_gateway: false,
+            has_autoscaler: false,
             running: None,
         }
     }
@@ -68,7 +70,7 @@ impl Cluster {
             gateways,
             has_gateway: self.has_gateway,
             load_balancer_pool: self.pool.clone(),
-            has_autoscaler: false,
+            has_autoscaler: self.has_autoscaler,
             metrics: crate::Metrics::default(),
         };
         let stop = CancellationToken::new();

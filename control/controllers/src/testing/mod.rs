@@ -3,6 +3,7 @@
 
 pub mod cluster;
 pub mod crash;
+mod growth;
 mod neighbours;
 
 use std::{

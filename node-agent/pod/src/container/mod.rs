@@ -156,21 +156,34 @@ async fn prepare(
     let context = Arc::clone(context);
     // Building the environment and the configuration reads volumes, which may be on any filesystem.
     let work = move || {
-        let mut given = env::environment(&env::Input {
-            pod: &request.pod,
-            container: &request.container,
-            services: &links,
-            config_maps: &config_maps,
-            secrets: &secrets,
-            facts: &facts,
-            volumes: &request.mounted,
-        })?;
-        for (name, value) in &edits.plugin_env {
-            if given.iter().all(|(own, _)| own != name) {
-                given.push((name.clone(), value.clone()));
-            }
-        }
-        build(&context, &request, &process, &given, pid_of, edits)
+        request
+            .object_cache
+            .budget
+            .spend(&request.container.name, |budget| {
+                let mut given = env::environment(&env::Input {
+                    pod: &request.pod,
+                    container: &request.container,
+                    services: &links,
+                    config_maps: &config_maps,
+                    secrets: &secrets,
+                    facts: &facts,
+                    volumes: &request.mounted,
+                    budget,
+                })?;
+                for (name, value) in &edits.plugin_env {
+                    if given.iter().all(|(own, _)| own != name) {
+                        given.push((name.clone(), value.clone()));
+                    }
+                }
+                let args = env::arguments(
+                    &request.container,
+                    &process.entrypoint,
+                    &process.cmd,
+                    &given,
+                    budget,
+                )?;
+                build(&context, &request, &process, &given, args, pid_of, edits)
+            })
     };
     on_path(&dir, work).await
 }
@@ -215,6 +228,7 @@ fn build(
     request: &StartRequest,
     process: &skiff_image::ImageProcess,
     given: &[(String, String)],
+    args: Vec<String>,
     pid_of: Option<u32>,
     mut edits: Edits,
 ) -> Result<(supervisor::Container, Option<String>), CreateError> {
@@ -228,7 +242,6 @@ fn build(
         .unwrap_or_default();
     let security = container.security_context.clone().unwrap_or_default();
 
-    let args = env::arguments(container, &process.entrypoint, &process.cmd, given);
     if args.is_empty() {
         return Err(CreateError::NoCommand);
     }
@@ -519,7 +532,7 @@ fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
         .write_all(bytes)
 }
 
-fn run_as(pod: &PodSecurityContext, container: &SecurityContext) -> user::RunAs {
+pub(crate) fn run_as(pod: &PodSecurityContext, container: &SecurityContext) -> user::RunAs {
     user::RunAs {
         uid: container.run_as_user.or(pod.run_as_user),
         gid: container.run_as_group.or(pod.run_as_group),

@@ -1,6 +1,6 @@
 //! Fetches the ConfigMaps and Secrets that a container's environment refers to.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -19,8 +19,10 @@ pub(crate) struct Error {
 /// unavailable.
 #[derive(Debug, Default)]
 pub(crate) struct ObjectCache {
-    pub(super) config_maps: Mutex<BTreeMap<String, ConfigMap>>,
-    pub(super) secrets: Mutex<BTreeMap<String, Secret>>,
+    pub(super) config_maps: Mutex<BTreeMap<String, Arc<ConfigMap>>>,
+    pub(super) secrets: Mutex<BTreeMap<String, Arc<Secret>>>,
+    /// Limits the environments that are built from them.
+    pub(super) budget: crate::env::PodBudget,
 }
 
 /// The timeout for reading an object that is cached.
@@ -29,14 +31,15 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 /// pods.
 const CONCURRENT_READS: usize = 6;
 
-/// Fetches objects by name and omits the missing ones. If a read fails, the cached object is used.
+/// Fetches objects by name and omits the missing ones. If a read fails, the cached object is used. The
+/// containers of a pod share one copy of an unchanged object.
 pub(super) async fn fetch<K>(
     api: Api<K>,
     names: Vec<String>,
-    cache: &Mutex<BTreeMap<String, K>>,
-) -> Result<BTreeMap<String, K>, Error>
+    cache: &Mutex<BTreeMap<String, Arc<K>>>,
+) -> Result<BTreeMap<String, Arc<K>>, Error>
 where
-    K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+    K: Clone + PartialEq + serde::de::DeserializeOwned + std::fmt::Debug,
 {
     let started = tokio::time::Instant::now();
     let reads = futures::stream::iter(names).map(|name| {
@@ -48,7 +51,11 @@ where
         async move {
             let answer = tokio::time::timeout(timeout, api.get_opt(&name)).await;
             let late = |late: tokio::time::error::Elapsed| Err(kube::Error::Service(late.into()));
-            (answer.unwrap_or_else(late), name)
+            let answer = answer.unwrap_or_else(late);
+            (
+                answer.map(|found| found.map(|object| share(cache, &name, object))),
+                name,
+            )
         }
     });
     let found: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
@@ -69,18 +76,27 @@ where
                 cache.get(&name).cloned().ok_or_else(failed)?
             }
         };
-        cache.insert(name.clone(), object.clone());
         map.insert(name, object);
     }
     Ok(map)
 }
 
+/// Returns the cached copy of an object, which replaces a different one.
+fn share<K: PartialEq>(cache: &Mutex<BTreeMap<String, Arc<K>>>, name: &str, object: K) -> Arc<K> {
+    let mut cache = cache.lock();
+    if let Some(known) = cache.get(name)
+        && **known == object
+    {
+        return Arc::clone(known);
+    }
+    let object = Arc::new(object);
+    cache.insert(name.to_owned(), Arc::clone(&object));
+    object
+}
+
 #[cfg(test)]
 mod tests {
-    use std::sync::{
-        Arc,
-        atomic::{AtomicU16, Ordering},
-    };
+    use std::sync::atomic::{AtomicU16, Ordering};
 
     use serde_json::json;
 
@@ -112,7 +128,7 @@ mod tests {
             }
         };
         let client = kube::Client::new(tower::service_fn(answer), "default");
-        let cache = Mutex::default();
+        let cache = ObjectCache::default().config_maps;
         let get = async |now: u16| {
             code.store(now, Ordering::Relaxed);
             let api: Api<ConfigMap> = Api::namespaced(client.clone(), "n");
@@ -121,6 +137,9 @@ mod tests {
         };
         assert!(get(503).await.is_err());
         assert_eq!(get(200).await.ok(), Some(true));
+        let first = Arc::clone(&cache.lock()["m"]);
+        assert_eq!(get(200).await.ok(), Some(true));
+        assert!(Arc::ptr_eq(&first, &cache.lock()["m"]));
         assert_eq!(get(503).await.ok(), Some(true));
         assert_eq!(get(SILENT).await.ok(), Some(true));
         assert_eq!(get(404).await.ok(), Some(false));

@@ -274,15 +274,15 @@ pub(super) fn capabilities(security: &SecurityContext) -> Vec<String> {
 }
 
 fn namespaces(input: &Input<'_>) -> Value {
-    let spec = input.pod.spec.clone().unwrap_or_default();
+    let spec = input.pod.spec.as_ref();
     let mut list = vec!["mount"];
-    if !spec.host_pid.unwrap_or(false) && input.pid_of.is_none() {
+    if spec.and_then(|spec| spec.host_pid) != Some(true) && input.pid_of.is_none() {
         list.push("pid");
     }
-    if !spec.host_ipc.unwrap_or(false) {
+    if !super::has_host_ipc(input.pod) {
         list.push("ipc");
     }
-    if !spec.host_network.unwrap_or(false) {
+    if !pod::host_network(input.pod) {
         list.push("network");
         list.push("uts");
     }

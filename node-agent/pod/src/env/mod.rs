@@ -1,9 +1,13 @@
 //! The environment and the command line of a container, in the order Kubernetes documents: the image's,
 //! service links, `envFrom`, `env`; `$(NAME)` is expanded in values, command and arguments.
 
+mod budget;
 mod file;
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVar, Pod, Secret};
 use skiff_pod_spec::{
@@ -12,12 +16,22 @@ use skiff_pod_spec::{
 };
 use skiff_volume::{BindError, Mounted};
 
+pub(crate) use self::budget::{Budget, PodBudget};
+
+/// The bytes that a variable counts besides its name and value, for the memory that holds it.
+const VARIABLE_OVERHEAD: usize = 128;
+
 /// The reason that a container's environment cannot be built. Missing objects and keys are reported in the
 /// kubelet's words.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("the environment is larger than {MAX_BYTES} bytes")]
+    #[error("the environment is larger than {MAX_BYTES} bytes, together with the command lines")]
     TooLarge,
+    #[error(
+        "the environments and command lines of the pod's containers are larger than {} bytes together",
+        budget::MAX_POD_BYTES
+    )]
+    PodTooLarge,
     #[error("configmap \"{0}\" not found")]
     ConfigMapNotFound(String),
     #[error("secret \"{0}\" not found")]
@@ -45,13 +59,14 @@ pub(crate) struct Input<'a> {
     /// Service links.
     pub services: &'a BTreeMap<String, String>,
     /// The referenced ConfigMaps that exist, by name.
-    pub config_maps: &'a BTreeMap<String, ConfigMap>,
+    pub config_maps: &'a BTreeMap<String, Arc<ConfigMap>>,
     /// The referenced Secrets that exist, by name.
-    pub secrets: &'a BTreeMap<String, Secret>,
+    pub secrets: &'a BTreeMap<String, Arc<Secret>>,
     /// The node's facts for the downward API.
     pub facts: &'a downward::Facts,
     /// Volumes, for variables from files.
     pub volumes: &'a Mounted,
+    pub budget: &'a Budget,
 }
 
 /// Returns the names of the ConfigMaps and Secrets that a container's environment refers to.
@@ -82,21 +97,23 @@ pub(crate) fn references(container: &Container) -> (Vec<String>, Vec<String>) {
 #[derive(Debug, Default)]
 struct Variables {
     list: Vec<(String, String)>,
+    /// The position of each name in the list.
+    positions: HashMap<String, usize>,
 }
 
 impl Variables {
     fn set(&mut self, name: &str, value: String) {
-        match self.list.iter_mut().find(|(known, _)| known == name) {
-            Some((_, old)) => *old = value,
-            None => self.list.push((name.to_owned(), value)),
+        match self.positions.get(name) {
+            Some(at) => self.list[*at].1 = value,
+            None => {
+                self.positions.insert(name.to_owned(), self.list.len());
+                self.list.push((name.to_owned(), value));
+            }
         }
     }
 
     fn get(&self, name: &str) -> Option<&str> {
-        self.list
-            .iter()
-            .find(|(known, _)| known == name)
-            .map(|(_, value)| value.as_str())
+        self.positions.get(name).map(|at| self.list[*at].1.as_str())
     }
 }
 
@@ -108,14 +125,10 @@ impl Variables {
 pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Error> {
     // Only the pod's variables take part in expansion, not the image's.
     let mut given = Variables::default();
-    let mut bytes = 0;
-    let mut add = |given: &mut Variables, name: &str, value: String| {
-        bytes += name.len() + value.len();
+    let add = |given: &mut Variables, name: &str, value: String| {
+        input.budget.take(VARIABLE_OVERHEAD + name.len() + value.len())?;
         given.set(name, value);
-        if bytes > MAX_BYTES {
-            return Err(Error::TooLarge);
-        }
-        Ok(())
+        Ok::<_, Error>(())
     };
 
     for from in input.container.env_from.iter().flatten() {
@@ -187,10 +200,9 @@ fn value_of(input: &Input<'_>, variable: &EnvVar, given: &Variables) -> Result<O
         let see = |name: &str| {
             given
                 .get(name)
-                .map(str::to_owned)
-                .or_else(|| input.services.get(name).cloned())
+                .or_else(|| input.services.get(name).map(String::as_str))
         };
-        return Ok(Some(expand(value, see)));
+        return expand_within(input.budget, value, see).map(Some);
     };
     if let Some(reference) = &source.field_ref {
         let value = downward::pod(input.pod, &reference.field_path, input.facts)?;
@@ -240,53 +252,97 @@ fn value_of(input: &Input<'_>, variable: &EnvVar, given: &Variables) -> Result<O
 }
 
 /// Returns argv: `command` replaces the image's entrypoint and its arguments, `args` only the arguments.
+///
+/// # Errors
+/// Fails if argv and the commands of the container's probes exceed the budget.
 pub(crate) fn arguments(
     container: &Container,
     entrypoint: &[String],
     cmd: &[String],
     given: &[(String, String)],
-) -> Vec<String> {
-    let expanded = expander(|name| {
-        let (_, value) = given.iter().find(|(known, _)| known == name)?;
-        Some(value.as_str())
-    });
+    budget: &Budget,
+) -> Result<Vec<String>, Error> {
+    // Probes expand their commands each time that they run.
+    let probes = [
+        &container.startup_probe,
+        &container.readiness_probe,
+        &container.liveness_probe,
+    ];
+    for exec in probes
+        .into_iter()
+        .flatten()
+        .filter_map(|probe| probe.exec.as_ref())
+    {
+        expand_all(
+            budget,
+            exec.command.as_deref().unwrap_or_default(),
+            &literals(container),
+        )?;
+    }
+    let values = given
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .collect();
+    let expanded = |words| expand_all(budget, words, &values);
     let command = container.command.as_deref().filter(|command| !command.is_empty());
     let args = container.args.as_deref().filter(|args| !args.is_empty());
     // `ENTRYPOINT [""]` resets the entrypoint of a base image, as in containerd and Docker.
     let entrypoint: &[String] = if entrypoint == [""] { &[] } else { entrypoint };
-    match (command, args) {
-        (Some(command), args) => [expanded(command), expanded(args.unwrap_or_default())].concat(),
-        (None, Some(args)) => [entrypoint.to_vec(), expanded(args)].concat(),
+    Ok(match (command, args) {
+        (Some(command), args) => [expanded(command)?, expanded(args.unwrap_or_default())?].concat(),
+        (None, Some(args)) => [entrypoint.to_vec(), expanded(args)?].concat(),
         (None, None) => [entrypoint, cmd].concat(),
-    }
+    })
 }
 
 /// Returns the command of an exec probe. As in the kubelet, `$(NAME)` becomes the literal `value` in `env`,
 /// which is empty for a variable with `valueFrom`. So no secret appears in a probe's command line or events.
-pub(crate) fn probe_command(container: &Container, command: &[String]) -> Vec<String> {
+pub(crate) fn probe_command(container: &Container, command: &[String]) -> Result<Vec<String>, Error> {
+    expand_all(&Budget::default(), command, &literals(container))
+}
+
+fn literals(container: &Container) -> HashMap<&str, &str> {
     let variables = container.env.iter().flatten();
-    let values: BTreeMap<&str, &str> = variables
+    variables
         .map(|variable| {
             (
                 variable.name.as_str(),
                 variable.value.as_deref().unwrap_or_default(),
             )
         })
-        .collect();
-    expander(|name| values.get(name).copied())(command)
+        .collect()
 }
 
-/// Returns a function that expands `$(NAME)` in the parts of one command line.
-fn expander<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> impl Fn(&[String]) -> Vec<String> {
+/// Expands `$(NAME)` in the words of a command line, and takes their size from the budget.
+fn expand_all(budget: &Budget, words: &[String], values: &HashMap<&str, &str>) -> Result<Vec<String>, Error> {
+    let word = |text: &String| {
+        let word = expand_within(budget, text, |name| values.get(name).copied())?;
+        budget.take(word.len())?;
+        Ok(word)
+    };
+    words.iter().map(word).collect()
+}
+
+/// Expands `$(NAME)`, and fails before it copies more than the budget has left. The caller takes the size of
+/// the result.
+fn expand_within<'a>(
+    budget: &Budget,
+    text: &str,
+    value_of: impl Fn(&str) -> Option<&'a str>,
+) -> Result<String, Error> {
     let bytes = std::cell::Cell::new(0);
-    move |words| {
-        let see = |name: &str| {
-            let value = value_of(name)?;
-            // Beyond the limit, the command line is too long to be executed anyway.
-            (bytes.replace(bytes.get() + value.len()) <= MAX_BYTES).then(|| value.to_owned())
-        };
-        words.iter().map(|text| expand(text, see)).collect()
+    let expanded = expand(text, |name| {
+        let value = value_of(name)?;
+        bytes.set(bytes.get() + value.len());
+        if bytes.get() > budget.left() {
+            return None;
+        }
+        Some(value.to_owned())
+    });
+    if bytes.get() > budget.left() {
+        budget.take(bytes.get())?;
     }
+    Ok(expanded)
 }
 
 #[cfg(test)]
@@ -306,7 +362,7 @@ mod tests {
         .expect("container");
         let command = ["-U$(A)", "$(B)", "$(S)", "$(date)", "$$(A)"].map(String::from);
         assert_eq!(
-            probe_command(&container, &command),
+            probe_command(&container, &command).expect("command"),
             ["-U2", "$(A)", "", "$(date)", "$(A)"]
         );
     }
@@ -342,10 +398,11 @@ mod tests {
             pod: &pod,
             container: &pod.spec.as_ref().expect("spec").containers[0],
             services: &[("S_PORT".to_owned(), "tcp://10.0.0.1:80".to_owned())].into(),
-            config_maps: &[("m".to_owned(), map)].into(),
-            secrets: &[("known".to_owned(), secret)].into(),
+            config_maps: &[("m".to_owned(), Arc::new(map))].into(),
+            secrets: &[("known".to_owned(), Arc::new(secret))].into(),
             facts: &facts(),
             volumes: &Mounted::default(),
+            budget: &Budget::default(),
         })
     }
 
@@ -430,7 +487,8 @@ mod tests {
         let entry = vec!["e".to_owned()];
         let cmd = vec!["c".to_owned()];
         let given = vec![("A".to_owned(), "1".to_owned())];
-        let run = |value| arguments(&container(value), &entry, &cmd, &given);
+        let run =
+            |value| arguments(&container(value), &entry, &cmd, &given, &Budget::default()).expect("argv");
         assert_eq!(run(json!({"name": "x"})), ["e", "c"]);
         assert_eq!(run(json!({"name": "x", "args": ["$(A)"]})), ["e", "1"]);
         assert_eq!(run(json!({"name": "x", "command": ["r"]})), ["r"]);
@@ -444,7 +502,14 @@ mod tests {
     fn an_entrypoint_of_one_empty_word_is_none() {
         let run = |value| {
             let container: Container = serde_json::from_value(value).expect("container");
-            arguments(&container, &[String::new()], &["c".to_owned()], &[])
+            arguments(
+                &container,
+                &[String::new()],
+                &["c".to_owned()],
+                &[],
+                &Budget::default(),
+            )
+            .expect("argv")
         };
         assert_eq!(run(json!({"name": "x"})), ["c"]);
         assert_eq!(run(json!({"name": "x", "args": ["a"]})), ["a"]);

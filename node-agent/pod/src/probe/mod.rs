@@ -203,7 +203,8 @@ async fn run(target: &Target, probe: &Probe, timeout: Duration) -> Result<(), Pr
     let _unpaused = target.activity.read().await;
     if let Some(exec) = &probe.exec {
         let id = model::instance_id(&target.container.name, target.attempt);
-        let command = env::probe_command(&target.container, exec.command.as_deref().unwrap_or_default());
+        let command = env::probe_command(&target.container, exec.command.as_deref().unwrap_or_default())
+            .map_err(|error| ProbeFailure::Errored(error.to_string()))?;
         let dirs = target.context.config.dirs.pod(&target.pod);
         let namespace = pod::namespace(&target.pod);
         let run = exec::run(

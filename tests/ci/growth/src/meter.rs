@@ -47,6 +47,7 @@ pub(crate) type Key = (&'static str, Counter);
 pub struct Meter {
     costs: BTreeMap<Key, i64>,
     pub(crate) limit: Option<String>,
+    pub(crate) refusal: Option<String>,
 }
 
 impl Meter {
@@ -69,6 +70,16 @@ impl Meter {
     /// as one that spans several objects. The cost up to the refusal still counts.
     pub fn stop_at_limit(&mut self, limit: impl fmt::Display) {
         self.limit = Some(limit.to_string());
+    }
+
+    /// Records that the server has refused the objects. Unless the message states a limit, the growth tests
+    /// nothing, and fails.
+    pub fn refuse(&mut self, message: &str) {
+        if crate::objects::states_limit(message) {
+            self.stop_at_limit(message);
+        } else {
+            self.refusal = Some(message.chars().take(300).collect());
+        }
     }
 
     pub(crate) fn get(&self, key: Key) -> i64 {

@@ -92,6 +92,9 @@ pub(crate) fn admit(sent: &Value) -> Result<Value, Refusal> {
         strategy.default(&mut object);
         strategy.prepare_create(&mut object);
         strategy.default(&mut object);
+        if let Some(limit) = resource.exceeded_limit(&object, None) {
+            return Err(Refusal::Limit(limit));
+        }
         let errors = strategy.validate(&object);
         let show = |error: &FieldError| {
             let message: String = error.message.chars().rev().take(160).collect();
@@ -114,8 +117,13 @@ pub(crate) fn admit(sent: &Value) -> Result<Value, Refusal> {
     Ok(object)
 }
 
-/// Whether an error states a limit. Kubernetes reports some limits as invalid values.
 fn is_limit(error: &FieldError) -> bool {
-    matches!(error.reason, "FieldValueTooMany" | "FieldValueTooLong")
-        || error.message.contains("must not have more than")
+    matches!(error.reason, "FieldValueTooMany" | "FieldValueTooLong") || states_limit(&error.message)
+}
+
+/// Whether the message of a refusal states a limit. Some limits are reported as invalid or forbidden values.
+pub(crate) fn states_limit(message: &str) -> bool {
+    ["must not have more than", "have at most"]
+        .iter()
+        .any(|words| message.contains(words))
 }

@@ -110,6 +110,17 @@ impl Scenario {
         self
     }
 
+    /// Also grows this list, without those within it.
+    #[must_use]
+    pub fn also(mut self, list: &str) -> Self {
+        assert!(
+            self.known.iter().any(|known| known.name == list),
+            "no list is named {list}"
+        );
+        self.selected.push(list.to_owned());
+        self
+    }
+
     /// Does not grow the lists within `prefix`.
     #[must_use]
     pub fn skip(mut self, prefix: &str) -> Self {
@@ -198,6 +209,43 @@ impl Scenario {
             .iter()
             .map(|names| names.iter().map(require).collect());
         required.chain(singles).chain(pairs).collect()
+    }
+
+    /// Yields the name of each growth of a selection, and its objects as a client sends them. Each list has
+    /// `size` items, or as many as the limits allow.
+    ///
+    /// # Panics
+    /// If admission refuses a growth for another reason than a limit.
+    pub fn generate(&self, selection: &str, size: usize) -> impl Iterator<Item = (String, Vec<Value>)> {
+        let growths = self.growths(selection).into_iter();
+        let possible =
+            growths.filter(|lists| !matches!(lists[..], [first, second] if first.excludes(second)));
+        possible.map(move |lists| {
+            let names = Vec::from_iter(lists.iter().map(|list| list.name.as_str())).join(",");
+            match self.build_near(&lists, size) {
+                Ok((_, objects)) => (names, objects.sent),
+                Err(refusal) => panic!("{names}: {refusal:?}"),
+            }
+        })
+    }
+
+    /// Returns the objects with each list at `size`, or within a third of what the limits allow, and the sizes.
+    pub(crate) fn build_near(&self, lists: &[&List], size: usize) -> Result<(Vec<usize>, Objects), Refusal> {
+        let mut sizes = vec![size; lists.len()];
+        loop {
+            match self.build(&Vec::from_iter(lists.iter().copied().zip(sizes.iter().copied()))) {
+                Err(Refusal::Limit(_)) if sizes.iter().any(|size| *size > 1) => {}
+                result => return result.map(|objects| (sizes, objects)),
+            }
+            let is_refused_alone =
+                |at: &usize| sizes[*at] > 1 && self.build(&[(lists[*at], sizes[*at])]).is_err();
+            let culprit = (0..lists.len()).find(is_refused_alone);
+            for (at, size) in sizes.iter_mut().enumerate() {
+                if culprit.is_none_or(|culprit| culprit == at) {
+                    *size = size.div_ceil(3);
+                }
+            }
+        }
     }
 
     /// Returns the admitted objects, with each list grown by its size.

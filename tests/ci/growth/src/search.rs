@@ -4,8 +4,8 @@ use crate::{Meter, Objects, Report, Scenario, lists::List, meter::Key, objects::
 
 /// The size at which a pair is tested for any effect of one list on the other's cost.
 const SCREENING_SIZE: usize = 5;
-/// The larger of the two sizes that are compared.
-const LARGE_SIZE: usize = 300;
+/// The larger of the two sizes that are compared. A pod can have that many containers and volumes.
+const LARGE_SIZE: usize = 250;
 /// Ten times the size may cost this many times as much. Sorting, and a buffer that has just doubled, stay
 /// below it, and a product approaches 100.
 const MAX_RATIO: i64 = 25;
@@ -66,9 +66,16 @@ impl<'a> Search<'a> {
         }
         let sizes: Vec<_> = lists.iter().copied().zip(sizes.iter().copied()).collect();
         let objects = self.scenario.build(&sizes)?;
+        self.drive(&objects)
+    }
+
+    fn drive(&mut self, objects: &Objects) -> Result<Meter, Refusal> {
         let mut meter = Meter::default();
-        (self.driver)(&objects, &mut meter);
-        Ok(meter)
+        (self.driver)(objects, &mut meter);
+        match meter.refusal {
+            Some(message) => Err(Refusal::Invalid(message)),
+            None => Ok(meter),
+        }
     }
 
     /// Like `run`, but returns `None` if the sizes exceed a limit of admission.
@@ -85,7 +92,8 @@ impl<'a> Search<'a> {
         if lists.len() == 2 && self.are_independent(lists, &base)? {
             return Ok(Verdict::Proportional);
         }
-        let (sizes, large) = self.run_large(lists)?;
+        let (sizes, objects) = self.scenario.build_near(lists, LARGE_SIZE)?;
+        let large = self.drive(&objects)?;
         if large.keys().all(|key| large.get(key) == base.get(key)) {
             return Ok(Verdict::Unread);
         }
@@ -124,23 +132,6 @@ impl<'a> Search<'a> {
             let excess = both.get(key) - first.get(key) - second.get(key) + base.get(key);
             excess.abs() < product / 2
         }))
-    }
-
-    /// Runs the driver at [`LARGE_SIZE`], or as close to it as the limits allow.
-    fn run_large(&mut self, lists: &[&List]) -> Result<(Vec<usize>, Meter), Refusal> {
-        let mut sizes = vec![LARGE_SIZE; lists.len()];
-        loop {
-            if let Some(meter) = self.run_within_limits(lists, &sizes)? {
-                return Ok((sizes, meter));
-            }
-            let is_refused_alone = |at: usize| self.scenario.build(&[(lists[at], sizes[at])]).is_err();
-            let culprit = (0..lists.len()).find(|at| is_refused_alone(*at));
-            for (at, size) in sizes.iter_mut().enumerate() {
-                if culprit.is_none_or(|culprit| culprit == at) {
-                    *size = size.div_ceil(3);
-                }
-            }
-        }
     }
 
     /// Triples the sizes, together and then each alone, until a limit refuses them or a cost exceeds its
