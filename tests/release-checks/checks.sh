@@ -12,8 +12,8 @@ background_builds=(old_releases build_arm64 rustdoc cargo_install)
 # These checks judge real time, so they wait until those builds have ended.
 timed_checks=(latencies)
 # The other checks run one at a time. The short ones come first.
-checks=("${background_builds[@]}" site build_tests simulation allocations root_repeats latencies fuzz guest_images virtualbox
-    build_amd64 doc_commands volumes runc_suite nfs nested containers resources kernels programs differential conformance quickstart readme
+checks=("${background_builds[@]}" site build_tests simulation allocations growth root_repeats latencies fuzz guest_images virtualbox
+    build_amd64 doc_commands volumes growth_on_node runc_suite nfs nested containers resources kernels programs differential conformance quickstart readme
     vagrant_default vagrant_lifecycle vagrant_servers scenario packages image upgrades arm64)
 
 # ./test has the same default. A plain `cargo build` has the other, and would compile skiff's crates again.
@@ -27,8 +27,8 @@ product_commit=$(tests/lib/product-commit)
 prerequisites() {
     case $1 in
         build_* | old_releases | guest_images | site | rustdoc | cargo_install | virtualbox | fuzz) ;;
-        simulation | root_repeats | latencies | allocations | quickstart | readme) echo build_tests ;;
-        programs | differential | kernels) echo build_tests build_amd64 ;;
+        simulation | root_repeats | latencies | allocations | growth | quickstart | readme) echo build_tests ;;
+        programs | differential | kernels | growth_on_node) echo build_tests build_amd64 ;;
         upgrades) echo build_tests build_amd64 old_releases ;;
         packages | arm64) echo build_amd64 build_arm64 ;;
         *) echo build_amd64 ;;
@@ -75,6 +75,12 @@ check_guest_images() {
 check_site() { packaging/site; }
 check_rustdoc() { CARGO_INCREMENTAL=0 RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --quiet --target-dir "$target/rustdoc"; }
 check_simulation() { with_ci_build -u SKIFF_BIN SKIFF_SIM_SEEDS=3000 ./test simulation::; }
+# The first command shows that the counters of basic blocks work.
+check_growth() {
+    local -x RUSTC_WORKSPACE_WRAPPER=$PWD/tests/ci/growth/count-blocks
+    cargo test --locked --package skiff --package skiff-growth --lib
+    SKIFF_GROWTH=all cargo test --locked --workspace --no-fail-fast --lib --test growth growth:: -- --nocapture
+}
 check_root_repeats() { with_ci_build -u SKIFF_BIN CI=true ./test --repeats; }
 check_latencies() { with_ci_build -u SKIFF_BIN tests/bench/latencies; }
 check_fuzz() {
@@ -112,6 +118,7 @@ check_image() {
 check_conformance() { tests/release-checks/conformance/run --out "$out/conformance"; }
 check_upgrades() { with_ci_build tests/release-checks/upgrade; }
 check_programs() { with_ci_build tests/release-checks/operators; }
+check_growth_on_node() { tests/release-checks/growth; }
 check_volumes() { tests/release-checks/volumes/run --skiff "$SKIFF_BIN" --logs "$out/volumes"; }
 # With the seed of docs/internals/comparison.md, so that the result depends on the commit alone.
 check_differential() {

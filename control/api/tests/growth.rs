@@ -15,8 +15,8 @@ mod growth {
 
     use crate::support::{Cluster, eventually};
 
-    /// The folders whose drivers run the code that reads each kind after admission. A kind without any is read
-    /// only by the API server, and by the controllers that follow the metadata of every object.
+    /// The folders whose drivers run the code that reads each kind after admission. A kind without any is
+    /// read only by the API server, and by the controllers that follow the metadata of every object.
     const READERS: &[(&str, &[&str])] = &[
         (
             "ConfigMap",
@@ -99,7 +99,10 @@ mod growth {
                 Some(path) => Scenario::new(sample_size)
                     .grow(object)
                     .skip_pairs_within(&format!("{kind}.{path}")),
-                None if kind == "Pod" => Scenario::new(10 * sample_size).grow(object),
+                // Only a RuntimeClass gives a pod its overhead.
+                None if kind == "Pod" => Scenario::new(10 * sample_size)
+                    .grow(object)
+                    .skip("Pod.spec.overhead"),
                 None => Scenario::new(sample_size).grow(object),
             }
         })

@@ -1,5 +1,5 @@
-//! skiff's own limits on pods, pod templates and selectors. A quota counts objects, but the work of a node or a
-//! controller is a product of these counts and others, such as the number of pods.
+//! skiff's own limits on pods, pod templates and selectors. A quota counts objects, but the work of a node or
+//! a controller is a product of these counts and others, such as the number of pods.
 
 use serde_json::Value;
 
@@ -25,8 +25,8 @@ const POD_RULES: [&str; 3] = [
 ];
 
 impl Resource {
-    /// Returns the reason to refuse an object that exceeds a limit. A stored object above a limit can still be
-    /// updated, if that count does not grow.
+    /// Returns the reason to refuse an object that exceeds a limit. A stored object above a limit can still
+    /// be updated, if that count does not grow.
     pub fn exceeded_limit(&self, new: &Value, old: Option<&Value>) -> Option<String> {
         let counts = self.counts(new)?;
         let stored = old.and_then(|old| self.counts(old));

@@ -155,8 +155,8 @@ pub(super) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Returns the sources of a volume. `credential` serves a projected source that is no object, and gets its
-    /// index.
+    /// Returns the sources of a volume. `credential` serves a projected source that is no object, and gets
+    /// its index.
     pub async fn parts<'v, F: Future<Output = Result<Part<'v>, Error>>>(
         &self,
         volume: &'v Volume,

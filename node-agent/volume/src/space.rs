@@ -17,8 +17,8 @@ pub(crate) fn of_file(path: &str, len: usize) -> usize {
     (path.len() + len).next_multiple_of(BLOCK_BYTES) + directories * BLOCK_BYTES
 }
 
-/// The space of each volume, by the pod's UID and the volume's name. A volume that cannot be updated keeps its
-/// files, and so its space.
+/// The space of each volume, by the pod's UID and the volume's name. A volume that cannot be updated keeps
+/// its files, and so its space.
 #[derive(Debug, Default)]
 pub(crate) struct Space(Mutex<HashMap<String, HashMap<String, usize>>>);
 

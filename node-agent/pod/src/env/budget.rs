@@ -16,8 +16,8 @@ pub(super) const MAX_POD_BYTES: usize = 16 << 20;
 pub(crate) struct PodBudget(Mutex<BTreeMap<String, usize>>);
 
 impl PodBudget {
-    /// Calls `work` with what the pod's other containers have left. A failed attempt counts too, so that a pod
-    /// above the limit does not repeat the work for each container.
+    /// Calls `work` with what the pod's other containers have left. A failed attempt counts too, so that a
+    /// pod above the limit does not repeat the work for each container.
     pub fn spend<T>(&self, container: &str, work: impl FnOnce(&Budget) -> T) -> T {
         let mut spent = self.0.lock();
         spent.remove(container);

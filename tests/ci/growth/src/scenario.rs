@@ -77,7 +77,8 @@ impl Scenario {
     }
 
     /// Also grows the number of objects of a kind that `grow` or `grow_only` has added. The copies are of the
-    /// object before its growth. Each gets the [`name`] of its index and a UID, and then `distinguish` edits it.
+    /// object before its growth. Each gets the [`name`] of its index and a UID, and then `distinguish` edits
+    /// it.
     #[must_use]
     pub fn copies(mut self, kind: &str, distinguish: impl Fn(usize, &mut Value) + 'static) -> Self {
         self.copies.push((kind.to_owned(), Box::new(distinguish)));
@@ -229,7 +230,8 @@ impl Scenario {
         })
     }
 
-    /// Returns the objects with each list at `size`, or within a third of what the limits allow, and the sizes.
+    /// Returns the objects with each list at `size`, or within a third of what the limits allow, and the
+    /// sizes.
     pub(crate) fn build_near(&self, lists: &[&List], size: usize) -> Result<(Vec<usize>, Objects), Refusal> {
         let mut sizes = vec![size; lists.len()];
         loop {

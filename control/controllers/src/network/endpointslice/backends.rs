@@ -1,6 +1,9 @@
 //! The endpoints of a service, from its pods.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+};
 
 use k8s_openapi::{
     api::core::v1::{ObjectReference, Pod, Service, ServicePort},
@@ -13,6 +16,15 @@ use crate::{
     machinery::{Object, pods},
 };
 
+/// Most endpoints in one slice.
+pub const MAX_ENDPOINTS: usize = 100;
+/// The most ports in all slices of a Service. Each slice repeats the ports, and each pod that resolves a
+/// named port differently needs a slice of its own.
+const MAX_LISTED_PORTS: usize = 50_000;
+
+/// The numbers that a pod gives to named ports, by name and protocol.
+type Numbers<'a> = BTreeMap<(&'a str, &'a str), i32>;
+
 /// One pod behind a service.
 #[derive(Clone, Debug)]
 pub struct Backend {
@@ -21,8 +33,8 @@ pub struct Backend {
     pub family: &'static str,
     /// The pod's address of that family.
     pub address: String,
-    /// Ports, with named ones resolved in this pod.
-    pub ports: Vec<Port>,
+    /// Ports, with named ones resolved in this pod. Pods that resolve them alike share the list.
+    pub ports: Arc<[Port]>,
     /// The pod is ready.
     pub serving: bool,
     /// The pod is being deleted.
@@ -58,27 +70,45 @@ pub struct Port {
     pub app_protocol: Option<String>,
 }
 
-/// Returns the backends of `service` in a stable order. `zone` returns the zone of a node.
+/// Returns the backends of `service` in a stable order. `zone` returns the zone of a node. Pods
+/// whose slices would exceed [`MAX_LISTED_PORTS`] are left out.
 pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<String>) -> Vec<Backend> {
     let spec = service.spec.clone().unwrap_or_default();
     let publish_all = spec.publish_not_ready_addresses == Some(true);
+    let service_ports = spec.ports.as_deref().unwrap_or_default();
+    let names: HashSet<_> = service_ports.iter().filter_map(target_name).collect();
     let mut backends = Vec::new();
+    let mut listed_ports = 0;
+    let mut left_out = 0;
     for family in families(service) {
+        // Each list of ports, and the number of its backends.
+        let mut lists: HashMap<Numbers<'_>, (Arc<[Port]>, usize)> = HashMap::new();
         for pod in pods.iter().filter(|p| !pods::is_terminal(p)) {
             let Some(address) = address(pod, family) else {
                 continue;
             };
+            let numbers = numbers(pod, &names);
+            if lists
+                .get(&numbers)
+                .is_none_or(|(_, count)| count % MAX_ENDPOINTS == 0)
+            {
+                if listed_ports + service_ports.len() > MAX_LISTED_PORTS.max(service_ports.len()) {
+                    left_out += 1;
+                    continue;
+                }
+                listed_ports += service_ports.len();
+            }
+            let (ports, count) = lists.entry(numbers).or_insert_with_key(|numbers| {
+                let ports = service_ports.iter().filter_map(|port| resolve(port, numbers));
+                (ports.collect(), 0)
+            });
+            *count += 1;
             let serving = pods::is_ready(pod);
             let terminating = pod.is_terminating();
             let node = Some(pods::node_name(pod).to_owned()).filter(|n| !n.is_empty());
             backends.push(Backend {
                 family,
-                ports: spec
-                    .ports
-                    .iter()
-                    .flatten()
-                    .filter_map(|p| resolve(p, pod))
-                    .collect(),
+                ports: Arc::clone(ports),
                 serving,
                 terminating,
                 ready: publish_all || (serving && !terminating),
@@ -90,7 +120,37 @@ pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<St
             });
         }
     }
+    if left_out > 0 {
+        tracing::warn!(
+            namespace = service.namespace(),
+            service = service.name(),
+            left_out,
+            "a Service has too many ports for all of its pods to be endpoints"
+        );
+    }
     backends
+}
+
+/// Groups backends by their family and ports, and keeps their order. A shared list is compared only once.
+pub fn by_ports<'a>(
+    backends: impl IntoIterator<Item = &'a Backend>,
+) -> BTreeMap<(&'static str, Vec<Port>), Vec<&'a Backend>> {
+    let mut positions = BTreeMap::new();
+    let mut of_shared = HashMap::new();
+    let mut groups: Vec<Vec<&Backend>> = Vec::new();
+    for backend in backends {
+        let shared = (backend.family, Arc::as_ptr(&backend.ports));
+        let position = *of_shared.entry(shared).or_insert_with(|| {
+            let key = (backend.family, backend.ports.to_vec());
+            *positions.entry(key).or_insert(groups.len())
+        });
+        if position == groups.len() {
+            groups.push(Vec::new());
+        }
+        groups[position].push(backend);
+    }
+    let group = |(key, position): (_, usize)| (key, std::mem::take(&mut groups[position]));
+    positions.into_iter().map(group).collect()
 }
 
 pub fn families(service: &Service) -> Vec<&'static str> {
@@ -133,17 +193,34 @@ fn hostname(service: &Service, pod: &Pod) -> Option<String> {
         .flatten()
 }
 
-fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
+/// Returns the name and protocol of a named `targetPort`.
+fn target_name(port: &ServicePort) -> Option<(&str, &str)> {
+    match &port.target_port {
+        Some(IntOrString::String(name)) => Some((name, port.protocol.as_deref().unwrap_or("TCP"))),
+        _ => None,
+    }
+}
+
+/// Returns the numbers of those of a pod's ports that are in `names`. The first of a name counts.
+fn numbers<'a>(pod: &'a Pod, names: &HashSet<(&'a str, &'a str)>) -> Numbers<'a> {
+    let mut numbers = Numbers::new();
+    for port in pod.spec.iter().flat_map(pods::ports) {
+        if let Some(name) = port.name.as_deref()
+            && let key = (name, port.protocol.as_deref().unwrap_or("TCP"))
+            && names.contains(&key)
+        {
+            numbers.entry(key).or_insert(port.container_port);
+        }
+    }
+    numbers
+}
+
+fn resolve<'a>(port: &'a ServicePort, numbers: &Numbers<'a>) -> Option<Port> {
     let protocol = port.protocol.as_deref().unwrap_or("TCP");
     let number = match &port.target_port {
         None | Some(IntOrString::Int(0)) => port.port,
         Some(IntOrString::Int(number)) => *number,
-        Some(IntOrString::String(name)) => {
-            let named = |p: &&k8s_openapi::api::core::v1::ContainerPort| {
-                p.name.as_deref() == Some(name.as_str()) && p.protocol.as_deref().unwrap_or("TCP") == protocol
-            };
-            pods::ports(pod.spec.as_ref()?).find(named)?.container_port
-        }
+        Some(IntOrString::String(name)) => *numbers.get(&(name.as_str(), protocol))?,
     };
     Some(Port {
         name: port.name.clone().unwrap_or_default(),
@@ -151,4 +228,32 @@ fn resolve(port: &ServicePort, pod: &Pod) -> Option<Port> {
         port: number,
         app_protocol: name_if_valid(&port.app_protocol, names::qualified_name),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pods_share_their_ports_and_a_service_lists_only_so_many() {
+        let port = |number| json!({"name": format!("p{number}"), "port": number, "targetPort": "http"});
+        let service = json!({"spec": {"ports": Vec::from_iter((1..=1000).map(port))}});
+        let service: Service = serde_json::from_value(service).unwrap();
+        let backends = |number: fn(i32) -> i32| {
+            let pod = |index| {
+                let container =
+                    json!({"name": "a", "ports": [{"name": "http", "containerPort": number(index)}]});
+                let pod = json!({"spec": {"containers": [container]}, "status": {"podIP": "10.0.0.1"}});
+                Arc::new(serde_json::from_value(pod).unwrap())
+            };
+            of(&service, &Vec::from_iter((1..=60).map(pod)), &|_| None)
+        };
+        let alike = backends(|_| 80);
+        assert!(alike.iter().all(|one| Arc::ptr_eq(&one.ports, &alike[0].ports)));
+        assert_eq!((alike.len(), by_ports(&alike).len()), (60, 1));
+        let distinct = backends(|index| index);
+        assert_eq!((distinct.len(), by_ports(&distinct).len()), (50, 50));
+    }
 }

@@ -1,9 +1,6 @@
 //! Endpoints: the predecessor of EndpointSlices, one object per Service.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    sync::Arc,
-};
+use std::{collections::HashSet, sync::Arc};
 
 use k8s_openapi::{
     api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service},
@@ -153,19 +150,16 @@ fn plan(service: &Service, backends: &[Backend], existing: Option<&Endpoints>) -
     let truncated = by_address.len() > MAX_ADDRESSES;
     by_address.truncate(MAX_ADDRESSES);
 
-    let mut groups: BTreeMap<Vec<Port>, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
-    for backend in by_address {
-        let (ready, not_ready) = groups.entry(backend.ports.clone()).or_default();
-        let addresses = if backend.ready { ready } else { not_ready };
-        addresses.push(address(backend));
-    }
-    let some = |list: Vec<EndpointAddress>| Some(list).filter(|l| !l.is_empty());
-    let subset = |(ports, (ready, not_ready)): (Vec<Port>, _)| EndpointSubset {
-        addresses: some(ready),
-        not_ready_addresses: some(not_ready),
+    let some = |members: &[&Backend], is_ready: bool| {
+        let members = members.iter().filter(|backend| backend.ready == is_ready);
+        Some(members.map(|backend| address(backend)).collect::<Vec<_>>()).filter(|list| !list.is_empty())
+    };
+    let subset = |((_, ports), members): ((_, Vec<Port>), Vec<&Backend>)| EndpointSubset {
+        addresses: some(&members, true),
+        not_ready_addresses: some(&members, false),
         ports: Some(ports.iter().map(port).collect::<Vec<_>>()).filter(|p| !p.is_empty()),
     };
-    let subsets: Vec<EndpointSubset> = groups.into_iter().map(subset).collect();
+    let subsets: Vec<EndpointSubset> = backends::by_ports(by_address).into_iter().map(subset).collect();
 
     let mut labels = service.labels().clone();
     labels.insert(MANAGED_BY.into(), MANAGER.into());

@@ -17,6 +17,7 @@ use k8s_openapi::{
 use skiff_protocol::names::endpoint_slice::SERVICE_NAME;
 pub use skiff_protocol::names::service::HEADLESS;
 
+pub use super::backends::MAX_ENDPOINTS;
 use super::backends::{self, Backend, Port};
 use crate::machinery::{Object, selector::Labels};
 
@@ -24,8 +25,6 @@ use crate::machinery::{Object, selector::Labels};
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 /// This controller's value of [`MANAGED_BY`].
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
-/// Most endpoints in one slice.
-pub const MAX_ENDPOINTS: usize = 100;
 
 /// The slices to write and delete.
 #[derive(Debug, Default)]
@@ -42,11 +41,14 @@ pub type Group = (&'static str, Vec<Port>);
 /// that watchers see "none".
 pub fn plan(service: &Service, backends: &[Backend], existing: Vec<Arc<EndpointSlice>>) -> Plan {
     let mut groups: BTreeMap<Group, Vec<Endpoint>> = BTreeMap::new();
-    for backend in backends {
-        groups
-            .entry((backend.family, backend.ports.clone()))
-            .or_default()
-            .push(endpoint(service, backend));
+    for (group, members) in backends::by_ports(backends) {
+        groups.insert(
+            group,
+            members
+                .into_iter()
+                .map(|backend| endpoint(service, backend))
+                .collect(),
+        );
     }
     for family in backends::families(service) {
         if !groups.keys().any(|(f, _)| *f == family) {
