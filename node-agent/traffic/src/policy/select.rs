@@ -60,18 +60,10 @@ impl PodFacts {
 
     /// Returns the facts of a pod with `addresses`, which the API may not have yet.
     pub fn at(pod: &Pod, addresses: impl IntoIterator<Item = IpAddr>) -> Self {
-        let spec = pod.spec.iter();
-        let containers = spec.flat_map(|spec| {
-            spec.containers
-                .iter()
-                .chain(spec.init_containers.iter().flatten())
+        let ports = skiff_pod_spec::pod::ports(pod).filter_map(|port| {
+            let number = u16::try_from(port.container_port).ok()?;
+            Some((port.name.clone()?, protocol(port.protocol.as_deref())?, number))
         });
-        let ports = containers
-            .flat_map(|container| container.ports.iter().flatten())
-            .filter_map(|port| {
-                let number = u16::try_from(port.container_port).ok()?;
-                Some((port.name.clone()?, protocol(port.protocol.as_deref())?, number))
-            });
         let mut ports = Vec::from_iter(ports);
         ports.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
         Self {
@@ -453,6 +445,19 @@ fn block_without(block: &IPBlock, left_out: &[IpNet]) -> Vec<AddressRange> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_main_containers_and_sidecars_have_named_ports() {
+        let port = |name: &str, number: u16| serde_json::json!([{"name": name, "containerPort": number}]);
+        let pod = serde_json::json!({"spec": {
+            "initContainers": [
+                {"name": "once", "ports": port("setup", 1)},
+                {"name": "sidecar", "restartPolicy": "Always", "ports": port("mesh", 2)}],
+            "containers": [{"name": "main", "ports": port("http", 3)}]}});
+        let facts = PodFacts::at(&serde_json::from_value(pod).unwrap(), []);
+        let numbers = ["setup", "mesh", "http"].map(|name| facts.named_port(name, libc::IPPROTO_TCP as u8));
+        assert_eq!(numbers, [None, Some(2), Some(3)]);
+    }
 
     #[test]
     fn a_block_with_an_exception_that_does_not_parse_admits_nobody() {
