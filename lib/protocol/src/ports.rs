@@ -5,6 +5,10 @@ use std::ops::RangeInclusive;
 /// The node ports of a cluster. The API gives each number to one Service, on all nodes.
 pub const NODE_PORTS: RangeInclusive<u16> = 30000..=32767;
 
+/// The most `hostIP`s with which a pod may ask for one host port. A node compares the claims on one port with
+/// each other.
+pub const MAX_HOST_IPS: usize = 16;
+
 /// Returns the containers that run for the life of a pod: its regular ones, and then its sidecars. Only their
 /// ports count, as host ports or as targets of Services. Each init container comes with its `restartPolicy`.
 ///

@@ -25,6 +25,7 @@ pub mod job;
 pub(crate) mod lease;
 pub(crate) mod limit_range;
 pub(crate) mod namespace;
+mod network_limits;
 pub(crate) mod network_policy;
 pub(crate) mod node;
 pub mod persistent_volume;

@@ -50,42 +50,14 @@ impl Strategy for NetworkPolicy {
     }
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
-        metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
-        let path = Path::root("spec");
-        labels::selector(
-            errors,
-            &path.field("podSelector"),
-            get(object, "spec.podSelector"),
-        );
-        let empty = json!({});
-        let spec = get(object, "spec").unwrap_or(&empty);
-        for (rules, peers, _) in DIRECTIONS {
-            let rules_path = path.field(rules);
-            for (i, rule) in list(spec, rules).iter().enumerate() {
-                let rule_path = rules_path.index(i);
-                let ports_path = rule_path.field("ports");
-                for (i, port) in list(rule, "ports").iter().enumerate() {
-                    policy_port(errors, &ports_path.index(i), port);
-                }
-                let peers_path = rule_path.field(peers);
-                for (i, peer) in list(rule, peers).iter().enumerate() {
-                    policy_peer(errors, &peers_path.index(i), peer);
-                }
-            }
-        }
-        let types = list(spec, "policyTypes");
-        let types_path = path.field("policyTypes");
-        if types.len() > DIRECTIONS.len() {
-            errors.invalid(
-                &types_path,
-                types.to_vec(),
-                "may not specify more than two policyTypes",
-            );
-            return;
-        }
-        for (i, kind) in types.iter().enumerate() {
-            errors.enumerated(&types_path.index(i), Some(kind), &["Ingress", "Egress"]);
-        }
+        super::network_limits::policy(errors, object, None);
+        policy(errors, object);
+    }
+
+    fn check_update(&self, errors: &mut Errors, _part: Part, new: &Value, old: &Value) {
+        metadata::update(errors, new, old);
+        super::network_limits::policy(errors, new, Some(old));
+        policy(errors, new);
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
@@ -118,6 +90,45 @@ impl Strategy for NetworkPolicy {
             print::label_selector(get(object, "spec.podSelector")).into(),
             print::age(object, now),
         ]
+    }
+}
+
+fn policy(errors: &mut Errors, object: &Value) {
+    metadata::object(errors, object, Scope::Namespaced, names::dns1123_subdomain);
+    let path = Path::root("spec");
+    labels::selector(
+        errors,
+        &path.field("podSelector"),
+        get(object, "spec.podSelector"),
+    );
+    let empty = json!({});
+    let spec = get(object, "spec").unwrap_or(&empty);
+    for (rules, peers, _) in DIRECTIONS {
+        let rules_path = path.field(rules);
+        for (i, rule) in list(spec, rules).iter().enumerate() {
+            let rule_path = rules_path.index(i);
+            let ports_path = rule_path.field("ports");
+            for (i, port) in list(rule, "ports").iter().enumerate() {
+                policy_port(errors, &ports_path.index(i), port);
+            }
+            let peers_path = rule_path.field(peers);
+            for (i, peer) in list(rule, peers).iter().enumerate() {
+                policy_peer(errors, &peers_path.index(i), peer);
+            }
+        }
+    }
+    let types = list(spec, "policyTypes");
+    let types_path = path.field("policyTypes");
+    if types.len() > DIRECTIONS.len() {
+        errors.invalid(
+            &types_path,
+            types.to_vec(),
+            "may not specify more than two policyTypes",
+        );
+        return;
+    }
+    for (i, kind) in types.iter().enumerate() {
+        errors.enumerated(&types_path.index(i), Some(kind), &["Ingress", "Egress"]);
     }
 }
 

@@ -102,6 +102,7 @@ impl Strategy for Pod {
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
         validate::create(errors, object);
+        super::network_limits::host_ports(errors, object);
     }
 
     fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {

@@ -56,10 +56,12 @@ impl Strategy for Service {
     }
 
     fn check_create(&self, errors: &mut Errors, object: &Value) {
+        super::network_limits::service(errors, object, None);
         validate::service(errors, object);
     }
 
     fn check_update(&self, errors: &mut Errors, part: Part, new: &Value, old: &Value) {
+        super::network_limits::service(errors, new, Some(old));
         validate::update(errors, part, new, old);
     }
 
