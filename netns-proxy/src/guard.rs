@@ -4,7 +4,7 @@
 use std::{
     collections::HashMap,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     time::{Duration, Instant},
 };
 
@@ -46,6 +46,10 @@ pub enum Ruling {
 pub trait PortGuard: Send + Sync + 'static {
     /// Rules on one listener of the service or server with this name. An unspecified address stands for all.
     fn rule(&self, name: &str, protocol: Protocol, address: SocketAddr) -> Ruling;
+
+    /// Removes the addresses at which every listener of the service with this name would be omitted, so that
+    /// they are not visited for each of its ports.
+    fn sift(&self, _name: &str, _addresses: &mut Vec<IpAddr>) {}
 }
 
 /// The times at which TCP listeners on the host have closed. A connection outlives its listener, so a client

@@ -10,10 +10,10 @@
 //! the kernel reaches and that have not failed lately. A backend that refuses, stays silent or resets is
 //! reported back and loses its turns at once, and the connection is retried. It regains them once the proxy
 //! has connected to it, or for UDP after a pause. Services that need a decision per connection (client
-//! affinity) stay with the proxy.
+//! affinity) stay with the proxy, and so do the ports of a namespace beyond its share of the kernel's table.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, hash_map::Entry},
     io,
     net::{IpAddr, SocketAddr, SocketAddrV4},
     sync::Arc,
@@ -22,6 +22,7 @@ use std::{
 
 use async_trait::async_trait;
 use ipnet::IpNet;
+use skiff_tasks::shares::{Allowance, Charge};
 use tokio::sync::{
     Mutex,
     mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
@@ -29,7 +30,13 @@ use tokio::sync::{
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{debug, warn};
 
-use crate::{Protocol, metrics::add, port::Shared};
+use crate::{Protocol, change::namespace_of, metrics::add, port::Shared};
+
+/// The budget of chains in the kernel's table. The kernel checks the whole table in every transaction, so
+/// the chains of one namespace slow the changes of all.
+pub(crate) const MAX_CHAINS: usize = 32_768;
+/// The chains of a front, besides one for each backend.
+const CHAINS_PER_FRONT: usize = 3;
 
 /// The most connections between two resets by a backend with which the resets still count as consecutive.
 const BETWEEN_RESETS: u64 = 3;
@@ -109,12 +116,11 @@ pub trait Translator: Send + Sync + 'static {
     /// Whether it can send packets to a backend.
     fn reaches(&self, protocol: Protocol, backend: IpAddr) -> bool;
 
-    /// Distributes new connections to `front` over backends in turns. Without backends, translation stops.
-    /// Established TCP connections continue.
+    /// Distributes new connections to each front over backends in turns. Without backends, translation stops.
+    /// Established TCP connections continue. No front may be listed twice.
     ///
-    /// # Errors
-    /// The kernel refused the change; the previous setting stays in force.
-    async fn set(&self, front: Front, turns: &Turns) -> io::Result<()>;
+    /// Returns the outcome of each change. Where the kernel refused it, the previous setting stays in force.
+    async fn set(&self, changes: &[(Front, Turns)]) -> Vec<io::Result<()>>;
 
     /// Waits for the next failure.
     ///
@@ -138,12 +144,12 @@ pub trait Translator: Send + Sync + 'static {
     /// The kernel refused the request.
     async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>>;
 
-    /// Records when the connections to a TCP front end, except those of `excluded` clients. `None` stops
-    /// that.
+    /// Records when the connections to these TCP fronts end, except those of `excluded` clients. `None` stops
+    /// that. The fronts of one address share the list that was given last.
     ///
     /// # Errors
     /// The kernel refused the change.
-    async fn watch(&self, front: Front, excluded: Option<Vec<IpNet>>) -> io::Result<()>;
+    async fn watch(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) -> io::Result<()>;
 
     /// Returns the watched fronts that have no connection, not even a SYN under way, with the time since
     /// their last.
@@ -162,6 +168,38 @@ struct FrontState {
     /// The connection count at the last check.
     connections: u64,
     in_flight: HashMap<SocketAddrV4, u64>,
+    /// The number of chains that the front is charged for, and the charge.
+    charge: Option<(usize, Charge)>,
+}
+
+impl FrontState {
+    fn new(port: &Arc<Shared>) -> Self {
+        Self {
+            port: Arc::clone(port),
+            turns: Turns::default(),
+            is_stale: false,
+            connections: 0,
+            in_flight: HashMap::new(),
+            charge: None,
+        }
+    }
+
+    /// Charges the port's namespace for the chains of `turns`, and returns whether it has room for them.
+    fn charge(&mut self, chains: &Allowance, turns: &Turns) -> bool {
+        if turns.backends.is_empty() {
+            self.charge = None;
+            return true;
+        }
+        // The turns of one backend are adjacent.
+        let needed = CHAINS_PER_FRONT + turns.backends.chunk_by(|one, other| one == other).count();
+        if self.charge.as_ref().is_none_or(|(charged, _)| *charged != needed) {
+            // The old charge is returned first, because it counts against the new one.
+            self.charge = None;
+            let charge = chains.take(namespace_of(&self.port.service), needed);
+            self.charge = charge.map(|charge| (needed, charge));
+        }
+        self.charge.is_some()
+    }
 }
 
 /// Bounds of the interval between rebalancing checks, which give more turns to backends with fewer
@@ -174,6 +212,7 @@ pub(crate) struct Carrier {
     translator: Arc<dyn Translator>,
     /// The programmed fronts. The lock is held during kernel updates, so that the last update is the newest.
     fronts: Mutex<HashMap<Front, FrontState>>,
+    chains: Allowance,
     changed: UnboundedSender<Arc<Shared>>,
 }
 
@@ -184,6 +223,7 @@ impl Carrier {
         let carrier = Arc::new(Self {
             translator,
             fronts: Mutex::default(),
+            chains: Allowance::new(MAX_CHAINS),
             changed,
         });
         let task = tokio::spawn(Arc::clone(&carrier).follow(changes));
@@ -195,25 +235,39 @@ impl Carrier {
         self.changed.clone()
     }
 
-    /// Has the kernel forward a port on exactly these fronts.
-    pub async fn carry(&self, port: &Arc<Shared>, wanted: Vec<Front>) {
+    /// Has the kernel forward each of these ports, which are of one service, on exactly its fronts.
+    pub async fn carry(&self, ports: &[(Arc<Shared>, Vec<Front>)]) {
         let mut fronts = self.fronts.lock().await;
-        let before = std::mem::replace(&mut *port.fronts.lock(), wanted.clone());
-        for front in before.into_iter().filter(|front| !wanted.contains(front)) {
-            if let Some(carried) = fronts.remove(&front) {
-                self.set_turns(front, &carried.turns, &Turns::default()).await;
-                self.watch(front, None).await;
+        let mut ended = Vec::new();
+        let mut emptied = Vec::new();
+        for (port, wanted) in ports {
+            let before = std::mem::replace(&mut *port.fronts.lock(), wanted.clone());
+            for front in before.into_iter().filter(|front| !wanted.contains(front)) {
+                // Another service may have got the address meanwhile.
+                if let Entry::Occupied(entry) = fronts.entry(front)
+                    && Arc::ptr_eq(&entry.get().port, port)
+                {
+                    ended.push(front);
+                    if entry.remove().turns != Turns::default() {
+                        emptied.push((front, Turns::default()));
+                    }
+                }
             }
         }
-        for front in wanted.iter().filter(|front| front.protocol == Protocol::Tcp) {
-            self.watch(*front, port.gate.excluded()).await;
+        self.set_turns(&emptied).await;
+        self.watch(&ended, None).await;
+        let wanted = ports.iter().flat_map(|(_, wanted)| wanted).copied();
+        let streams = Vec::from_iter(wanted.filter(|front| front.protocol == Protocol::Tcp));
+        if let Some((port, _)) = ports.first() {
+            self.watch(&streams, port.gate.excluded()).await;
         }
-        self.renew(&mut fronts, port, &wanted).await;
+        self.renew(&mut fronts, ports).await;
     }
 
-    async fn watch(&self, front: Front, excluded: Option<Vec<IpNet>>) {
-        if let Err(error) = self.translator.watch(front, excluded).await {
-            warn!(front = %front.address, %error, "failed to watch a Service's kernel-forwarded connections");
+    async fn watch(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) {
+        let Some(first) = fronts.first() else { return };
+        if let Err(error) = self.translator.watch(fronts, excluded).await {
+            warn!(front = %first.address, %error, "failed to watch a Service's kernel-forwarded connections");
         }
     }
 
@@ -242,37 +296,48 @@ impl Carrier {
         services
     }
 
-    async fn renew(&self, fronts: &mut HashMap<Front, FrontState>, port: &Arc<Shared>, wanted: &[Front]) {
-        if wanted.is_empty() {
-            return;
-        }
-        let mut ends = None;
-        for front in wanted {
-            let carried = fronts.entry(*front).or_insert_with(|| FrontState {
-                port: Arc::clone(port),
-                turns: Turns::default(),
-                is_stale: false,
-                connections: 0,
-                in_flight: HashMap::new(),
-            });
-            carried.port = Arc::clone(port);
-            let reaches = |backend| self.translator.reaches(front.protocol, backend);
-            let (mut turns, until) =
-                port.balancer
-                    .lock()
-                    .turns(front.protocol, Instant::now(), reaches, &carried.in_flight);
-            ends = until;
-            // A refused client is sent to the listener, to be held.
-            turns.is_alone &= !port.holds();
-            carried.is_stale = !self.set_turns(*front, &carried.turns, &turns).await;
-            if !carried.is_stale {
-                carried.turns = turns;
+    /// Gives the listed fronts of each port the turns that its balancer has now.
+    async fn renew(&self, fronts: &mut HashMap<Front, FrontState>, ports: &[(Arc<Shared>, Vec<Front>)]) {
+        let mut changes = Vec::new();
+        for (port, wanted) in ports {
+            for front in wanted {
+                let carried = fronts.entry(*front).or_insert_with(|| FrontState::new(port));
+                carried.port = Arc::clone(port);
+                let turns = self.plan(*front, carried);
+                carried.is_stale = false;
+                if turns != carried.turns {
+                    changes.push((*front, turns));
+                }
             }
         }
+        let accepted = self.set_turns(&changes).await;
+        for ((front, turns), is_accepted) in changes.into_iter().zip(accepted) {
+            if let Some(carried) = fronts.get_mut(&front) {
+                carried.is_stale = !is_accepted;
+                if is_accepted {
+                    carried.turns = turns;
+                }
+            }
+        }
+    }
+
+    /// Returns the turns that a front is to have, and starts the timer for their next change.
+    fn plan(&self, front: Front, carried: &mut FrontState) -> Turns {
+        let port = Arc::clone(&carried.port);
+        let now = Instant::now();
+        let reaches = |backend| self.translator.reaches(front.protocol, backend);
+        let mut balancer = port.balancer.lock();
+        let (mut turns, mut ends) = balancer.turns(front.protocol, now, reaches, &carried.in_flight);
+        if !carried.charge(&self.chains, &turns) {
+            (turns, ends) = balancer.turns(front.protocol, now, |_| false, &carried.in_flight);
+        }
+        drop(balancer);
+        // A refused client is sent to the listener, to be held.
+        turns.is_alone &= !port.holds();
         // Assigning the new timer cancels the previous one.
         *port.pause.lock() = ends.map(|until| {
             let changed = self.changed.clone();
-            let port = Arc::downgrade(port);
+            let port = Arc::downgrade(&port);
             AbortOnDropHandle::new(tokio::spawn(async move {
                 tokio::time::sleep_until(until.into()).await;
                 if let Some(port) = port.upgrade() {
@@ -280,18 +345,20 @@ impl Carrier {
                 }
             }))
         });
+        turns
     }
 
-    /// Updates the kernel, and returns whether it has these turns.
-    async fn set_turns(&self, front: Front, known: &Turns, turns: &Turns) -> bool {
-        if known == turns {
-            return true;
+    /// Updates the kernel, and returns whether it has accepted each change.
+    async fn set_turns(&self, changes: &[(Front, Turns)]) -> Vec<bool> {
+        if changes.is_empty() {
+            return Vec::new();
         }
-        let told = self.translator.set(front, turns).await;
-        if let Err(error) = &told {
+        let outcomes = self.translator.set(changes).await;
+        let mut refused = changes.iter().zip(&outcomes);
+        if let Some(((front, _), Err(error))) = refused.find(|(_, outcome)| outcome.is_err()) {
             warn!(front = %front.address, error = error as &dyn std::error::Error, "failed to update a Service's kernel forwarding rules");
         }
-        told.is_ok()
+        outcomes.iter().map(Result::is_ok).collect()
     }
 
     /// Rebalances the services that have several backends with turns. Returns whether there were new
@@ -311,12 +378,10 @@ impl Carrier {
             if carried.connections != counts.connections || carried.in_flight != counts.in_flight {
                 carried.connections = counts.connections;
                 carried.in_flight = counts.in_flight;
-                changed.push((front, Arc::clone(&carried.port)));
+                changed.push((Arc::clone(&carried.port), vec![front]));
             }
         }
-        for (front, port) in &changed {
-            self.renew(&mut fronts, port, std::slice::from_ref(front)).await;
-        }
+        self.renew(&mut fronts, &changed).await;
         !changed.is_empty()
     }
 
@@ -360,7 +425,7 @@ impl Carrier {
     async fn refresh(&self, port: &Arc<Shared>) {
         let mut fronts = self.fronts.lock().await;
         let wanted = port.fronts.lock().clone();
-        self.renew(&mut fronts, port, &wanted).await;
+        self.renew(&mut fronts, &[(Arc::clone(port), wanted)]).await;
     }
 
     async fn failed(&self, failure: Failure) {
@@ -459,14 +524,14 @@ mod tests {
         fn reaches(&self, _: Protocol, _: IpAddr) -> bool {
             true
         }
-        async fn set(&self, _: Front, _: &Turns) -> io::Result<()> {
-            Ok(())
+        async fn set(&self, changes: &[(Front, Turns)]) -> Vec<io::Result<()>> {
+            changes.iter().map(|_| Ok(())).collect()
         }
         async fn failure(&self) -> io::Result<Failure> {
             pending().await
         }
         async fn again(&self, _: Failure) {}
-        async fn watch(&self, _: Front, _: Option<Vec<IpNet>>) -> io::Result<()> {
+        async fn watch(&self, _: &[Front], _: Option<Vec<IpNet>>) -> io::Result<()> {
             Ok(())
         }
         async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>> {
@@ -516,7 +581,7 @@ mod tests {
             protocol: Protocol::Tcp,
             address: "10.43.0.10:80".parse().unwrap(),
         };
-        carrier.carry(&port, vec![front]).await;
+        carrier.carry(&[(Arc::clone(&port), vec![front])]).await;
         let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
         let before = tasks();
         for address in addresses.iter().cycle().take(100) {

@@ -5,8 +5,8 @@
 //! A socket keeps the namespace it was created in: [`netns::Namespace`] is a thread that entered a namespace
 //! once and hands out sockets created there; epoll and splice then work on them from any thread.
 //!
-//! The main path starts at [`Proxy::set`] in `lib.rs`: `port` opens the listeners, a `worker` accepts, asks
-//! `balance` for backends until one accepts, and moves the bytes with `pump`. `udp` does the same for
+//! The main path starts at [`Proxy::set`] in `change.rs`: `port` opens the listeners, a `worker` accepts,
+//! asks `balance` for backends until one accepts, and moves the bytes with `pump`. `udp` does the same for
 //! datagrams. Connections that the kernel can forward by itself bypass the proxy (`kernel`). For pods, the
 //! backend is dialled before the listener accepts (`predial`). Clients of a Service that sleeps wait in
 //! [`hold`].
@@ -24,6 +24,7 @@
 pub mod accept;
 mod balance;
 mod batch;
+mod change;
 pub mod dns;
 pub mod exposition;
 mod fetch;
@@ -49,7 +50,7 @@ mod withheld;
 mod worker;
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashMap},
     io,
     net::{IpAddr, SocketAddr},
     ops::RangeInclusive,
@@ -70,6 +71,10 @@ use parking_lot::RwLock;
 use port::{Environment, RunningPort, Shared};
 pub use predial::{Predial, Predialer};
 use rustix::net::sockopt::set_socket_reuseport;
+use skiff_tasks::{
+    Locks,
+    shares::{Limiter, Limits},
+};
 use tokio_util::task::AbortOnDropHandle;
 pub use weights::WeightedGroup;
 pub use withheld::Withheld;
@@ -124,8 +129,8 @@ pub struct Service {
     /// Addresses from outside the cluster (of a load balancer, external IPs) that the host listens on, with
     /// the service's ports. They need not be the host's yet.
     pub external: Vec<IpAddr>,
-    /// Inclusive address ranges that clients must be in; `None` allows all.
-    pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
+    /// Inclusive address ranges that clients must be in; `None` allows all. All ports share the list.
+    pub clients: Option<Arc<[RangeInclusive<IpAddr>]>>,
 }
 
 /// Decides how a backend is dialled: from which namespace, with which source address, and whether policies
@@ -189,7 +194,11 @@ type PortKey = (Protocol, u16, String);
 /// The proxy of one node. Needs a running tokio runtime.
 pub struct Proxy {
     environment: Arc<Environment>,
-    /// Held while listeners change, so that changes of one service never mix.
+    /// Held for a whole change of the service with that name, so that its changes never mix.
+    changing: Locks<String>,
+    /// Lets namespaces take turns with the slices of their changes.
+    slices: Limiter,
+    /// Held while listeners change.
     services: tokio::sync::Mutex<HashMap<String, HashMap<PortKey, RunningPort>>>,
     /// The ports to report on, by service.
     ports: RwLock<BTreeMap<String, Vec<Arc<Shared>>>>,
@@ -219,6 +228,8 @@ impl Proxy {
         };
         let proxy = Self {
             environment: Arc::new(environment),
+            changing: Locks::new(),
+            slices: Limiter::new(Limits::new(1)),
             services: tokio::sync::Mutex::default(),
             ports: RwLock::default(),
             _carrier: task,
@@ -243,63 +254,6 @@ impl Proxy {
         for port in services.values_mut().flat_map(HashMap::values_mut) {
             port.close_revoked(&self.environment).await;
         }
-    }
-
-    /// Adds or replaces a service. When this returns, the service's listeners are open (or gone, for ports
-    /// without ready backends that [hold] no clients). Established connections stay unless their backend is
-    /// gone from the list and the protocol is UDP.
-    ///
-    /// # Errors
-    /// Names the port that could not be listened on; the other ports work. Setting the service again retries.
-    pub async fn set(&self, service: Service) -> Result<(), PortError> {
-        self.set_weighted(service, &[]).await
-    }
-
-    /// Sets a service like [`Self::set`], but splits the new UDP flows on the host's addresses among
-    /// `groups`.
-    ///
-    /// # Errors
-    /// As [`Self::set`].
-    pub async fn set_weighted(&self, service: Service, groups: &[WeightedGroup]) -> Result<(), PortError> {
-        let mut services = self.services.lock().await;
-        let running = services.entry(service.name.clone()).or_default();
-        let key = |port: &Port| (port.protocol, port.port, port.name.clone());
-        let wanted: HashSet<PortKey> = service.ports.iter().map(key).collect();
-        let unwanted: Vec<PortKey> = running
-            .keys()
-            .filter(|known| !wanted.contains(known))
-            .cloned()
-            .collect();
-        for known in unwanted {
-            if let Some(port) = running.remove(&known) {
-                port.close(&self.environment).await;
-            }
-        }
-        // Obsolete listeners are closed before any is opened: a port may move from one name or address to
-        // another.
-        for port in &service.ports {
-            let entry = running
-                .entry(key(port))
-                .or_insert_with(|| RunningPort::new(&self.environment, &service.name, port));
-            entry.shared().balancer.lock().groups = groups.to_vec();
-            entry.retain(&self.environment, &service, port).await;
-        }
-        let shared = running.values().map(RunningPort::shared).collect();
-        self.ports.write().insert(service.name.clone(), shared);
-        let mut outcome = Ok(());
-        for port in &service.ports {
-            let Some(entry) = running.get_mut(&key(port)) else {
-                continue;
-            };
-            if let Err((address, source)) = entry.open(&self.environment, &service, port).await {
-                outcome = outcome.and(Err(PortError {
-                    service: service.name.clone(),
-                    address,
-                    source,
-                }));
-            }
-        }
-        outcome
     }
 
     /// Checks that one of the services `names` listens on an address of the host, or that the kernel would
@@ -387,15 +341,6 @@ impl Proxy {
             set_socket_reuseport(socket, false)?;
         }
         listener
-    }
-
-    /// Removes a service and its listeners. Established TCP connections stay.
-    pub async fn remove(&self, name: &str) {
-        let mut services = self.services.lock().await;
-        self.ports.write().remove(name);
-        for (_, port) in services.remove(name).into_iter().flatten() {
-            port.close(&self.environment).await;
-        }
     }
 
     /// Closes the previous proxy's listeners that no service has taken over. Call it once all services are

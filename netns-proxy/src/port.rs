@@ -1,7 +1,7 @@
 //! One port of one service: its balancer and its listeners.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4},
     sync::{Arc, OnceLock, Weak, atomic::Ordering::Relaxed},
@@ -14,7 +14,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    Backend, ClosedListeners, Dialer, Port, PortGuard, Protocol, Ruling, Service, Withheld,
+    Backend, ClosedListeners, Dialer, Port, PortGuard, Protocol, Ruling, Service, WeightedGroup, Withheld,
     balance::{Balancer, Load},
     handover::Listeners,
     hold::{Gate, Gates, Via, Visit},
@@ -305,6 +305,26 @@ impl Listener {
     }
 }
 
+/// The external addresses of a service, sifted once for all its ports.
+pub(crate) struct ExternalAddresses {
+    all: HashSet<IpAddr>,
+    /// Those at which the guard may grant or refuse a listener.
+    ruled: Vec<IpAddr>,
+}
+
+impl ExternalAddresses {
+    pub fn of(environment: &Environment, service: &Service) -> Self {
+        let mut ruled = service.external.clone();
+        if let Some(guard) = environment.guard.get() {
+            guard.sift(&service.name, &mut ruled);
+        }
+        Self {
+            all: service.external.iter().copied().collect(),
+            ruled,
+        }
+    }
+}
+
 /// A port with its open listeners.
 pub(crate) struct RunningPort {
     shared: Arc<Shared>,
@@ -334,13 +354,18 @@ impl RunningPort {
         }
     }
 
-    /// Applies the new backends and closes obsolete listeners.
-    pub async fn retain(&mut self, environment: &Environment, service: &Service, port: &Port) {
-        self.set_backends(&port.backends, service);
-        if let Some(carrier) = &environment.carrier {
-            carrier.carry(&self.shared, fronts(service, port)).await;
-        }
-        let wanted = self.wanted_listeners(service, port);
+    /// Closes the listeners that the port no longer wants.
+    pub async fn close_obsolete(
+        &mut self,
+        environment: &Environment,
+        service: &Service,
+        external: &ExternalAddresses,
+        port: &Port,
+    ) {
+        let wanted: HashSet<_> = self
+            .wanted_listeners(service, external, port)
+            .into_iter()
+            .collect();
         let unwanted: Vec<_> = self
             .listeners
             .keys()
@@ -352,9 +377,14 @@ impl RunningPort {
         }
     }
 
-    fn wanted_listeners(&self, service: &Service, port: &Port) -> Vec<(ListenerScope, SocketAddr)> {
+    fn wanted_listeners(
+        &self,
+        service: &Service,
+        external: &ExternalAddresses,
+        port: &Port,
+    ) -> Vec<(ListenerScope, SocketAddr)> {
         let is_deferred = self.shared.gate.fetch().is_some_and(|fetch| !fetch.has_arrived());
-        let mut wanted = wanted_listeners(service, port, is_deferred || self.shared.holds());
+        let mut wanted = wanted_listeners(service, external, port, is_deferred || self.shared.holds());
         // External addresses wait for the endpoints: only the backends tell whether a host-network pod needs
         // that port.
         wanted.retain(|(place, _)| !is_deferred || *place != ListenerScope::External);
@@ -408,17 +438,20 @@ impl RunningPort {
         }
     }
 
-    fn set_backends(&self, backends: &[Backend], service: &Service) {
+    /// Gives the balancer its new backends, and ends the UDP flows to those that have gone.
+    pub fn set_backends(&self, backends: &[Backend], service: &Service, groups: &[WeightedGroup]) {
         let is_waking = self.shared.holds() && self.shared.gate.has_held_clients();
         let mut balancer = self.shared.balancer.lock();
         balancer.is_waking = is_waking;
         balancer.set(backends, service.affinity);
         balancer.clients.clone_from(&service.clients);
+        balancer.groups = groups.to_vec();
         drop(balancer);
         self.shared.gate.backends_changed();
         for (listener, _) in self.listeners.values() {
             if let Listener::Udp { flows, .. } = listener {
-                flows.retain(|backend| backends.iter().any(|known| known.address == backend));
+                let kept: HashSet<_> = backends.iter().map(|backend| backend.address).collect();
+                flows.retain(|backend| kept.contains(&backend));
             }
         }
     }
@@ -428,10 +461,11 @@ impl RunningPort {
         &mut self,
         environment: &Environment,
         service: &Service,
+        external: &ExternalAddresses,
         port: &Port,
     ) -> Result<(), (SocketAddr, io::Error)> {
         let mut outcome = Ok(());
-        for (place, address) in self.wanted_listeners(service, port) {
+        for (place, address) in self.wanted_listeners(service, external, port) {
             if self.listeners.contains_key(&(place, address)) {
                 continue;
             }
@@ -510,14 +544,6 @@ impl RunningPort {
         Arc::clone(&self.shared)
     }
 
-    /// Closes the listeners; established TCP connections stay.
-    pub async fn close(mut self, environment: &Environment) {
-        if let Some(carrier) = &environment.carrier {
-            carrier.carry(&self.shared, Vec::new()).await;
-        }
-        self.close_listeners(environment).await;
-    }
-
     /// Closes the listeners, and leaves the kernel's translation as it is.
     pub async fn close_listeners(&mut self, environment: &Environment) {
         for key in self.listeners.keys().copied().collect::<Vec<_>>() {
@@ -537,7 +563,7 @@ fn no_ipv6(error: &io::Error, address: SocketAddr) -> bool {
 }
 
 /// The cluster addresses of a port that the kernel may translate.
-fn fronts(service: &Service, port: &Port) -> Vec<Front> {
+pub(crate) fn fronts(service: &Service, port: &Port) -> Vec<Front> {
     let addresses = service.addresses.iter().filter_map(|ip| match ip {
         IpAddr::V4(ip) => Some(SocketAddrV4::new(*ip, port.port)),
         IpAddr::V6(_) => None,
@@ -551,7 +577,12 @@ fn fronts(service: &Service, port: &Port) -> Vec<Front> {
 
 /// Returns a port's listeners. Without backends there are none, so a connection is refused at once, unless
 /// the port `holds` clients.
-fn wanted_listeners(service: &Service, port: &Port, holds: bool) -> Vec<(ListenerScope, SocketAddr)> {
+fn wanted_listeners(
+    service: &Service,
+    external: &ExternalAddresses,
+    port: &Port,
+    holds: bool,
+) -> Vec<(ListenerScope, SocketAddr)> {
     if port.backends.is_empty() && !holds {
         return Vec::new();
     }
@@ -577,10 +608,10 @@ fn wanted_listeners(service: &Service, port: &Port, holds: bool) -> Vec<(Listene
     }
     // Host-network pods may bind the port themselves, and the next one may be scheduled on any node.
     let is_host = |backend: &Backend| {
-        backend.address.port() == port.port && service.external.contains(&backend.address.ip())
+        backend.address.port() == port.port && external.all.contains(&backend.address.ip())
     };
     if !port.backends.iter().any(is_host) {
-        let external = service.external.iter();
+        let external = external.ruled.iter();
         wanted.extend(external.map(|&ip| (ListenerScope::External, SocketAddr::new(ip, port.port))));
     }
     wanted
@@ -632,7 +663,11 @@ mod tests {
                 external: external.clone(),
                 clients: None,
             };
-            wanted_listeners(&service, &port, false).len()
+            let external = ExternalAddresses {
+                all: external.iter().copied().collect(),
+                ruled: external.clone(),
+            };
+            wanted_listeners(&service, &external, &port, false).len()
         };
         assert_eq!(listened("10.42.0.2:80"), 3);
         assert_eq!(listened("192.0.2.1:8080"), 3, "another port");

@@ -7,7 +7,7 @@ mod tests;
 mod turns;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     net::{IpAddr, SocketAddr},
     ops::RangeInclusive,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -76,7 +76,7 @@ pub(crate) struct Requester {
 #[derive(Debug, Default)]
 pub(crate) struct Balancer {
     /// The allowed client ranges; `None` allows all.
-    pub clients: Option<Vec<RangeInclusive<IpAddr>>>,
+    pub clients: Option<Arc<[RangeInclusive<IpAddr>]>>,
     /// The groups among which UDP flows are split; empty if all backends are alike.
     pub groups: Vec<crate::WeightedGroup>,
     /// Whether new backends get turns only after they have accepted a connection: they may not listen yet.
@@ -96,7 +96,7 @@ impl Balancer {
         let old = std::mem::take(&mut self.candidates);
         let mut old: HashMap<SocketAddr, Candidate> =
             old.into_iter().map(|one| (one.load.address, one)).collect();
-        let mut seen = std::collections::HashSet::with_capacity(backends.len());
+        let mut seen = HashSet::with_capacity(backends.len());
         self.candidates.reserve_exact(backends.len());
         for backend in backends {
             if !seen.insert(backend.address) {
@@ -115,12 +115,12 @@ impl Balancer {
         if affinity.is_none() {
             self.preferences = HashMap::new();
         }
-        let candidates = &self.candidates;
-        self.preferences.retain(|_, preference| {
-            candidates
-                .iter()
-                .any(|known| known.load.address == preference.backend && !known.terminating)
-        });
+        if !self.preferences.is_empty() {
+            let ready = self.candidates.iter().filter(|known| !known.terminating);
+            let ready: HashSet<_> = ready.map(|known| known.load.address).collect();
+            self.preferences
+                .retain(|_, preference| ready.contains(&preference.backend));
+        }
     }
 
     /// Whether there is a backend with this address, terminating or not.

@@ -74,9 +74,9 @@ fn a_client_that_is_not_meant_gets_no_backend() {
     let mut random = StdRng::seed_from_u64(9);
     let mut balancer = balancer(2, None);
     let range = |first: [u8; 4], last: [u8; 4]| IpAddr::from(first)..=IpAddr::from(last);
-    balancer.clients = Some(vec![range([10, 42, 2, 0], [10, 42, 2, 255])]);
+    balancer.clients = Some([range([10, 42, 2, 0], [10, 42, 2, 255])].into());
     assert_eq!(picked(&mut balancer, Instant::now(), &mut random), None);
-    balancer.clients = Some(vec![range([10, 42, 1, 0], [10, 42, 1, 1])]);
+    balancer.clients = Some([range([10, 42, 1, 0], [10, 42, 1, 1])].into());
     assert!(picked(&mut balancer, Instant::now(), &mut random).is_some());
 }
 

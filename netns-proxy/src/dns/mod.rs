@@ -10,7 +10,7 @@ mod upstream;
 mod zone;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -63,15 +63,18 @@ pub struct Endpoint {
     pub host: Option<String>,
     /// Address.
     pub address: IpAddr,
-    /// Its own ports: a port of the service may have another number for each pod.
-    pub ports: Vec<NamedPort>,
+    /// Its own ports: a port of the service may have another number for each pod. Many endpoints share each
+    /// list.
+    pub ports: Vec<Arc<[NamedPort]>>,
 }
 
 impl ServiceRecord {
     /// Returns all ports, possibly with duplicates.
     fn all_ports(&self) -> impl Iterator<Item = &NamedPort> {
-        let of_endpoints = self.endpoints.iter().flat_map(|endpoint| &endpoint.ports);
-        self.ports.iter().chain(of_endpoints)
+        let mut seen = HashSet::new();
+        let lists = self.endpoints.iter().flat_map(|endpoint| &endpoint.ports);
+        let distinct = lists.filter(move |list| seen.insert(list.as_ptr()));
+        self.ports.iter().chain(distinct.flat_map(|list| list.iter()))
     }
 
     /// Whether the service's name resolves.

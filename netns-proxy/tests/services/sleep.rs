@@ -148,7 +148,7 @@ async fn denied_and_excluded_clients_do_not_count() -> Result<()> {
     let web = Sleeper::new(proxy_with(dialer.clone())?).await?;
     let since = Instant::now();
     let restricted = Service {
-        clients: Some(vec![CLIENT..=CLIENT]),
+        clients: Some([CLIENT..=CLIENT].into()),
         ..service(web.to, Protocol::Tcp, Vec::new())
     };
     web.proxy.set(restricted).await?;

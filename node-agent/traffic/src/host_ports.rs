@@ -1,7 +1,7 @@
 //! The host ports of pods, which the Service proxy serves.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use skiff_netns_proxy::{Proxy, Service};
 use skiff_pod_network::PodAddress;
 use skiff_pod_spec::pod::{self, uid};
+use skiff_protocol::ports::MAX_HOST_IPS;
 use skiff_support::Backoff;
 use skiff_support::chain;
 use tokio::task::AbortHandle;
@@ -20,16 +21,22 @@ use tokio::task::AbortHandle;
 use crate::{
     context::Context,
     events::{Finder, Problem},
-    ports::{Claim, Role},
+    ports::{Claim, Ports, Role},
 };
 
 /// The interval at which the host ports that pods held under the previous agent are checked against the
 /// node's pods.
 const REMEMBERED_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The limit on the events about a pod's spec, and on those about its failures to listen.
+const MAX_PROBLEMS: usize = 10;
+
 /// Listens on the host ports of a pod, if it has any. The task ends when it listens on all of them.
 pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Option<AbortHandle> {
-    let invalid = invalid_host_ips(pod).map(|message| Problem::of(&**pod, "FailedHostPort", message));
+    let invalid = invalid_host_ips(pod)
+        .chain(excess_host_ips(pod))
+        .take(MAX_PROBLEMS);
+    let invalid = invalid.map(|message| Problem::of(&**pod, "FailedHostPort", message));
     context
         .problems
         .set::<Pod>(&spec_source(pod), Finder::Node, invalid);
@@ -37,19 +44,23 @@ pub(crate) fn open(context: &Arc<Context>, pod: &Arc<Pod>, ip: PodAddress) -> Op
     if services.is_empty() {
         return None;
     }
-    for service in &services {
-        context
-            .ports
-            .claim(&service.name, Claim::of_host_ports(Role::HostPort, service));
-    }
+    claim(&context.ports, &services);
     let context = Arc::clone(context);
     let pod = Arc::clone(pod);
     let task = tokio::spawn(async move {
         let Some(proxy) = context.proxy() else { return };
-        context.ports.commit(proxy).await;
-        listen(proxy, services, |failures| report(&context, &pod, failures)).await;
+        listen(&context.ports, proxy, services, |failures| {
+            report(&context, &pod, failures)
+        })
+        .await;
     });
     Some(task.abort_handle())
+}
+
+pub(crate) fn claim<'a>(ports: &Ports, services: impl IntoIterator<Item = &'a Service>) {
+    for service in services {
+        ports.claim(&service.name, Claim::of_host_ports(Role::HostPort, service));
+    }
 }
 
 /// Returns the source under which the faults in a pod's spec are kept, apart from its failures to listen.
@@ -66,19 +77,40 @@ fn invalid_host_ips(pod: &Pod) -> impl Iterator<Item = String> {
     })
 }
 
+/// Describes the host ports that stay closed at some addresses, because a pod that an earlier release has
+/// admitted names too many.
+fn excess_host_ips(pod: &Pod) -> impl Iterator<Item = String> {
+    let mut addresses: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for port in pod::ports(pod) {
+        if let Some(number @ 1..) = port.host_port {
+            let protocol = port.protocol.as_deref().unwrap_or("TCP");
+            addresses
+                .entry((number, protocol))
+                .or_default()
+                .insert(&port.host_ip);
+        }
+    }
+    let excess = addresses.into_iter().filter(|(_, all)| all.len() > MAX_HOST_IPS);
+    excess.map(|((number, _), _)| {
+        format!("port {number} listens only at its first {MAX_HOST_IPS} hostIPs; leave the hostIP out to listen at all addresses")
+    })
+}
+
 /// Replaces the messages about the host ports that a pod lacks.
 fn report(context: &Context, pod: &Pod, failures: Vec<String>) {
     let problems = failures
         .into_iter()
+        .take(MAX_PROBLEMS)
         .map(|message| Problem::of(pod, "FailedHostPort", message));
     context.problems.set::<Pod>(uid(pod), Finder::Node, problems);
 }
 
 /// Adds the services to the proxy. Retries a port that is in use until it is free, and reports the failures
 /// of each attempt.
-async fn listen(proxy: &Proxy, mut services: Vec<Service>, report: impl Fn(Vec<String>)) {
+async fn listen(ports: &Ports, proxy: &Proxy, mut services: Vec<Service>, report: impl Fn(Vec<String>)) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
     loop {
+        ports.commit(proxy).await;
         let mut left = Vec::new();
         let mut failures = Vec::new();
         for service in services {
@@ -94,6 +126,13 @@ async fn listen(proxy: &Proxy, mut services: Vec<Service>, report: impl Fn(Vec<S
         }
         services = left;
         tokio::time::sleep(backoff.next_delay()).await;
+        // The namespace may have got room for a claim meanwhile.
+        claim(
+            ports,
+            services
+                .iter()
+                .filter(|service| ports.excess(&service.name).is_some()),
+        );
     }
 }
 
@@ -136,9 +175,10 @@ pub fn lowest_unprivileged_port() -> u16 {
 /// Converts a pod's host ports to services with one backend and no cluster IP. `skiff services` shows the pod
 /// and port from each service's name. The rest of the name tells it apart from the services of a terminating
 /// pod of the same name. A port without a `hostIP` listens at `default_address`, or else on all addresses.
-fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<Service> {
+pub(crate) fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<Service> {
     // Validation lets a sidecar repeat the host port of another container. The first mention counts.
     let mut names = BTreeSet::new();
+    let mut counts: BTreeMap<_, usize> = BTreeMap::new();
     pod::ports(pod)
         .filter_map(|port| {
             let number = u16::try_from(port.container_port).ok()?;
@@ -181,6 +221,12 @@ fn host_ports(pod: &Pod, ip: Ipv4Addr, default_address: Option<IpAddr>) -> Vec<S
             })
         })
         .filter(|service| names.insert(service.name.clone()))
+        .filter(|service| {
+            let port = &service.ports[0];
+            let count = counts.entry((port.protocol, port.node_port)).or_default();
+            *count += 1;
+            *count <= MAX_HOST_IPS
+        })
         .collect()
 }
 
@@ -235,6 +281,7 @@ mod tests {
     use skiff_netns_proxy::{Dialer, netns::Namespace};
 
     use super::*;
+    use crate::ports::Policy;
 
     #[test]
     fn host_ports_become_services_of_the_host() {
@@ -262,6 +309,15 @@ mod tests {
         let services = host_ports(&pod, [10, 1, 0, 5].into(), None);
         assert_eq!(services.len(), 2);
         assert_ne!(services[0].name, services[1].name);
+    }
+
+    #[test]
+    fn a_stored_pod_with_too_many_addresses_for_a_port_gets_the_first_ones() {
+        let port = |last: u8| serde_json::json!({"containerPort": 80, "hostPort": 8080, "hostIP": format!("192.0.2.{last}")});
+        let pod = serde_json::json!({"spec": {"containers": [{"name": "a", "ports": Vec::from_iter((1..100).map(port))}]}});
+        let pod: Pod = serde_json::from_value(pod).expect("pod");
+        assert_eq!(host_ports(&pod, Ipv4Addr::LOCALHOST, None).len(), MAX_HOST_IPS);
+        assert_eq!(excess_host_ips(&pod).count(), 1);
     }
 
     #[test]
@@ -311,7 +367,15 @@ mod tests {
         .expect("pod");
         let taken = parking_lot::Mutex::new(Some(taken));
         let failed = |_| drop(taken.lock().take());
-        listen(&proxy, host_ports(&pod, [127, 0, 0, 1].into(), None), failed).await;
+        let dir = tempfile::tempdir().expect("a folder");
+        let ports = Ports::open(dir.path().join("ports"), Policy::default(), Vec::new());
+        listen(
+            &ports,
+            &proxy,
+            host_ports(&pod, [127, 0, 0, 1].into(), None),
+            failed,
+        )
+        .await;
         assert!(taken.lock().is_none(), "it was taken at first");
         std::net::TcpStream::connect(address).expect("somebody listens");
     }

@@ -4,7 +4,7 @@
 //! (<https://github.com/kubernetes/dns/blob/master/docs/specification.md>).
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::Arc,
 };
@@ -25,6 +25,10 @@ const TTL: u32 = 5;
 
 /// Seconds that clients may cache a negative answer (the SOA's minimum).
 const NEGATIVE_TTL: u32 = 5;
+
+/// The limit on the SRV records of an answer, which is more than a message can hold. A headless service has
+/// one for each port of each endpoint.
+const MAX_SRV_RECORDS: usize = 4096;
 
 /// The zone's answer to a query.
 #[derive(Debug, PartialEq)]
@@ -77,7 +81,9 @@ impl Zone {
         self.is_set = true;
         if let Some(old) = self.services.remove(service) {
             self.deferred -= usize::from(old.fetch.is_some());
-            for (address, _) in self.names_of_addresses(service, &old) {
+            let of_endpoints = old.endpoints.iter().map(|endpoint| endpoint.address);
+            let addresses: HashSet<_> = old.addresses.iter().copied().chain(of_endpoints).collect();
+            for address in addresses {
                 if let Some(names) = self.reverse.get_mut(&address) {
                     names.retain(|(owner, _)| owner != service);
                     if names.is_empty() {
@@ -322,27 +328,45 @@ impl Zone {
         let of_service = found
             .addresses
             .iter()
-            .map(|&address| (base.clone(), address, &found.ports));
+            .map(|&address| (base.clone(), address, vec![&found.ports[..]]));
         let of_endpoints = found
             .endpoints
             .iter()
             .filter(|_| found.addresses.is_empty())
-            .filter_map(|endpoint| Some((name_below(&base, endpoint)?, endpoint.address, &endpoint.ports)));
+            .filter_map(|endpoint| {
+                let lists = Vec::from_iter(endpoint.ports.iter().map(|list| &**list));
+                Some((name_below(&base, endpoint)?, endpoint.address, lists))
+            });
         let is_asked = |(port, protocol, _): &&NamedPort| {
             only.is_none_or(|(name, label)| port == name && label_of(*protocol) == label)
         };
         let mut answers = Vec::new();
         let mut additionals = Vec::new();
-        for (target, address, ports) in of_service.chain(of_endpoints) {
-            let mut ports = ports.iter().filter(is_asked).peekable();
-            if ports.peek().is_some() {
-                additionals.push(address_record(&target, address));
+        // Endpoints share their lists of ports and may share a name, so each list is sifted only once, and is
+        // read only once for each name.
+        let mut asked: HashMap<*const NamedPort, Vec<u16>> = HashMap::new();
+        let mut read: HashMap<Name, (HashSet<*const NamedPort>, HashSet<u16>)> = HashMap::new();
+        for (target, address, lists) in of_service.chain(of_endpoints) {
+            if answers.len() == MAX_SRV_RECORDS {
+                break;
             }
-            for (_, _, port) in ports {
-                let srv = record(name, RData::SRV(SRV::new(0, 100, *port, target.clone())));
-                if !answers.contains(&srv) {
-                    answers.push(srv);
+            let (read_lists, answered) = read.entry(target.clone()).or_default();
+            let mut has_port = false;
+            for list in lists {
+                let numbers = asked.entry(list.as_ptr()).or_insert_with(|| {
+                    let mut seen = HashSet::new();
+                    let numbers = list.iter().filter(is_asked).map(|(_, _, number)| *number);
+                    numbers.filter(|number| seen.insert(*number)).collect()
+                });
+                has_port |= !numbers.is_empty();
+                if read_lists.insert(list.as_ptr()) {
+                    let new = numbers.iter().filter(|number| answered.insert(**number));
+                    let srv = |port: &u16| record(name, RData::SRV(SRV::new(0, 100, *port, target.clone())));
+                    answers.extend(new.take(MAX_SRV_RECORDS - answers.len()).map(srv));
                 }
+            }
+            if has_port {
+                additionals.push(address_record(&target, address));
             }
         }
         if answers.is_empty() {

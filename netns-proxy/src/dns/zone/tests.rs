@@ -18,14 +18,17 @@ fn zone() -> Zone {
                 Endpoint {
                     host: Some("db-0".into()),
                     address: "10.42.0.5".parse().unwrap(),
-                    ports: vec![("sql".into(), Protocol::Tcp, 5432)],
+                    ports: vec![[("sql".into(), Protocol::Tcp, 5432)].into()],
                 },
                 Endpoint {
                     host: None,
                     address: "10.42.0.6".parse().unwrap(),
                     ports: vec![
-                        ("sql".into(), Protocol::Tcp, 5433),
-                        ("admin".into(), Protocol::Tcp, 80),
+                        [
+                            ("sql".into(), Protocol::Tcp, 5433),
+                            ("admin".into(), Protocol::Tcp, 80),
+                        ]
+                        .into(),
                     ],
                 },
             ],
@@ -150,4 +153,27 @@ fn nothing_is_said_of_names_before_there_were_services() {
     assert_eq!(ask(&zone, "example.org.", RecordType::A), "Elsewhere");
     zone.replace(BTreeMap::new());
     assert_eq!(ask(&zone, web, RecordType::A), "NoName");
+}
+
+#[test]
+fn an_srv_answer_is_bounded_however_many_ports_and_endpoints_there_are() {
+    let ports = (1..=5000).map(|number| (format!("p{number}"), Protocol::Tcp, number));
+    let ports: Arc<[NamedPort]> = ports.collect();
+    let endpoint = |number: u32| Endpoint {
+        host: None,
+        address: Ipv4Addr::from(0x0a2a_0000 + number).into(),
+        ports: vec![Arc::clone(&ports)],
+    };
+    let mut zone = Zone::new("cluster.local").unwrap();
+    let record = ServiceRecord {
+        endpoints: (0..1000).map(endpoint).collect(),
+        ..ServiceRecord::default()
+    };
+    zone.set("red/wide", Some(record));
+    let count = |name: &str| match zone.answer(&Name::from_ascii(name).unwrap(), RecordType::SRV) {
+        Answer::Records { answers, .. } => answers.len(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(count("wide.red.svc.cluster.local."), MAX_SRV_RECORDS);
+    assert_eq!(count("_p5000._tcp.wide.red.svc.cluster.local."), 1000);
 }

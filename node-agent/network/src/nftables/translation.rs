@@ -535,6 +535,11 @@ impl<'a> Changes<'a> {
         )
     }
 
+    /// Returns about how many bytes the changes take in their message to the kernel.
+    pub fn size(&self) -> usize {
+        self.requests.iter().map(|request| request.body.len()).sum()
+    }
+
     /// Applies the changes in the calling thread's namespace.
     pub fn commit(self) -> Result<(), Refused> {
         transact(self.requests)
@@ -560,10 +565,14 @@ pub(crate) fn counters(table: &str, chain: Option<&str>) -> io::Result<Vec<Count
         which = which.text(2, chain);
     }
     let request = dump_request("list nftables rules", GETRULE, which);
-    let rules = Netlink::netfilter()?.query(&request)?;
     let is_rule = (SUBSYSTEM << 8) | NEWRULE;
-    let rules = rules.iter().filter(|rule| rule.kind == is_rule);
-    Ok(rules.filter_map(|rule| counter(rule.body.get(4..)?)).collect())
+    let mut counters = Vec::new();
+    Netlink::netfilter()?.query_each(&request, |rule| {
+        if rule.kind == is_rule {
+            counters.extend(rule.body.get(4..).and_then(counter));
+        }
+    })?;
+    Ok(counters)
 }
 
 fn counter(rule: &[u8]) -> Option<Counter> {

@@ -4,13 +4,21 @@
 //! while a front is watched:
 //!
 //! ```text
-//! forward (after policies)   FIN or RST: mark of the connection ─map watched─► ends-F
-//! ends-F                     excluded client: accept     a refusal: drop     else: note the time for F in the set `ended`
+//! forward (after policies)   FIN or RST: mark of the connection ─map watched─► ends-A
+//! ends-A                     excluded client: accept     a refusal: drop     else: note the time for F in the set `ended`
 //! ```
+//! The fronts `F` of one address `A` share a chain.
+//!
 //! This table is independent of the turns, so it also sees connections that outlast their endpoints or an
 //! agent.
 
-use std::{collections::HashMap, io, net::IpAddr, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    net::{IpAddr, Ipv4Addr},
+    sync::atomic::Ordering::Relaxed,
+    time::Duration,
+};
 
 use ipnet::IpNet;
 use rustix::thread::{MembarrierCommand, membarrier};
@@ -27,8 +35,31 @@ pub(super) const TABLE: &str = "skiff-activity";
 const WATCHED: &str = "watched";
 const ENDED: &str = "ended";
 
-/// The watched fronts by their numbers, each with its excluded clients.
-pub(super) type WatchedFronts = HashMap<u32, (Front, Vec<IpNet>)>;
+/// The watched fronts.
+#[derive(Clone, Default)]
+pub(super) struct WatchedFronts {
+    by_number: HashMap<u32, Front>,
+    by_address: HashMap<Ipv4Addr, WatchedAddress>,
+}
+
+/// The state that the watched fronts of one address share.
+#[derive(Clone, Default)]
+struct WatchedAddress {
+    /// The number of those fronts.
+    fronts: usize,
+    /// The clients whose connections do not count.
+    excluded: Vec<IpNet>,
+}
+
+impl WatchedFronts {
+    pub fn front(&self, number: u32) -> Option<Front> {
+        self.by_number.get(&number).copied()
+    }
+}
+
+fn chain_name(address: Ipv4Addr) -> String {
+    format!("ends-{address}")
+}
 
 fn new_table() -> Changes<'static> {
     let ends = Rule::new()
@@ -57,50 +88,107 @@ fn rules(excluded: &[IpNet]) -> Vec<Rule> {
 }
 
 impl Translation {
-    pub(super) async fn set_watched(&self, front: Front, excluded: Option<Vec<IpNet>>) -> io::Result<()> {
+    pub(super) async fn set_watched(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) -> io::Result<()> {
         let mut watched = self.watched.lock().await;
-        let number = number(front);
-        let name = format!("ends-{number:08x}");
-        let key = Key::Mark(number);
-        let table = if watched.is_empty() {
-            new_table
+        for fronts in fronts.chunk_by(|one, other| one.address.ip() == other.address.ip()) {
+            let address = *fronts[0].address.ip();
+            let fronts = fronts.iter().map(|front| (number(*front), *front)).collect();
+            match &excluded {
+                Some(excluded) => {
+                    self.start_watching(&mut watched, address, fronts, excluded)
+                        .await?
+                }
+                None => self.stop_watching(&mut watched, address, fronts).await?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Watches fronts of one address, in one transaction.
+    async fn start_watching(
+        &self,
+        watched: &mut WatchedFronts,
+        address: Ipv4Addr,
+        mut fronts: HashMap<u32, Front>,
+        excluded: &[IpNet],
+    ) -> io::Result<()> {
+        // After a hash collision the second front stays unknown, and so never idle.
+        fronts.retain(|number, _| !watched.by_number.contains_key(number));
+        let known = watched.by_address.get(&address);
+        if fronts.is_empty() && known.is_none_or(|known| known.excluded == excluded) {
+            return Ok(());
+        }
+        let name = chain_name(address);
+        let mut changes = if watched.by_number.is_empty() {
+            new_table()
         } else {
-            || Changes::of(TABLE)
+            Changes::of(TABLE)
         };
-        let changes = match (watched.get(&number), &excluded) {
-            (None, None) => return Ok(()),
-            // After a hash collision the second front stays unknown, and so never idle.
-            (Some((known, before)), after) if *known != front || Some(before) == after.as_ref() => {
-                return Ok(());
-            }
-            (None, Some(excluded)) => {
-                let chain = Chain {
-                    name,
-                    hook: None,
-                    rules: rules(excluded),
-                };
-                Some(table().chain(&chain).put(WATCHED, key, &chain.name))
-            }
-            (Some(_), Some(excluded)) => Some(table().flush(&name).rules(&name, &rules(excluded))),
-            // The whole table is removed with its last front.
-            (Some(_), None) if watched.len() == 1 => None,
-            (Some(_), None) => Some(table().take(WATCHED, key).remove_chain(&name).discard(ENDED, key)),
+        changes = match known {
+            None => changes.chain(&Chain {
+                name: name.clone(),
+                hook: None,
+                rules: rules(excluded),
+            }),
+            Some(known) if known.excluded != excluded => changes.flush(&name).rules(&name, &rules(excluded)),
+            Some(_) => changes,
         };
-        let commit = || match changes {
-            Some(changes) => changes.commit(),
-            None => nftables::remove(TABLE, Family::V4),
+        for number in fronts.keys() {
+            changes = changes.put(WATCHED, Key::Mark(*number), &name);
+        }
+        let committed = self.node.run(|| changes.commit()).await?;
+        committed.map_err(|refused| refused.source)?;
+        let known = watched.by_address.entry(address).or_default();
+        known.fronts += fronts.len();
+        known.excluded = excluded.to_vec();
+        watched.by_number.extend(fronts);
+        Ok(())
+    }
+
+    /// Stops watching fronts of one address, in one transaction.
+    async fn stop_watching(
+        &self,
+        watched: &mut WatchedFronts,
+        address: Ipv4Addr,
+        mut fronts: HashMap<u32, Front>,
+    ) -> io::Result<()> {
+        fronts.retain(|number, front| watched.by_number.get(number) == Some(front));
+        let Some(known) = watched.by_address.get_mut(&address) else {
+            return Ok(());
+        };
+        if fronts.is_empty() {
+            return Ok(());
+        }
+        let mut changes = Changes::of(TABLE);
+        for key in fronts.keys().map(|number| Key::Mark(*number)) {
+            changes = changes.take(WATCHED, key).discard(ENDED, key);
+        }
+        if known.fronts == fronts.len() {
+            changes = changes.remove_chain(&chain_name(address));
+        }
+        // The whole table is removed with its last front.
+        let is_last = watched.by_number.len() == fronts.len();
+        let commit = move || match is_last {
+            true => nftables::remove(TABLE, Family::V4),
+            false => changes.commit(),
         };
         self.node.run(commit).await?.map_err(|refused| refused.source)?;
-        match excluded {
-            Some(excluded) => watched.insert(number, (front, excluded)),
-            None => watched.remove(&number),
-        };
+        known.fronts -= fronts.len();
+        if known.fronts == 0 {
+            watched.by_address.remove(&address);
+        }
+        for number in fronts.keys() {
+            watched.by_number.remove(number);
+        }
         Ok(())
     }
 
     pub(super) async fn idle_fronts(&self) -> io::Result<HashMap<Front, Duration>> {
-        let mut idle = self.watched.lock().await.clone();
-        let withdrawn: Vec<u32> = {
+        let WatchedFronts {
+            by_number: mut idle,
+            by_address,
+        } = self.watched.lock().await.clone();
+        let withdrawn: HashSet<u32> = {
             let fronts = self.fronts.lock().await;
             if self.is_earlier.load(Relaxed) {
                 return Ok(HashMap::new());
@@ -122,7 +210,7 @@ impl Translation {
                 if entry.is_alive()
                     && idle
                         .get(&entry.mark)
-                        .is_some_and(|(_, excluded)| !excluded.iter().any(excludes))
+                        .is_some_and(|front| !by_address[front.address.ip()].excluded.iter().any(excludes))
                 {
                     idle.remove(&entry.mark);
                 }
@@ -136,7 +224,7 @@ impl Translation {
             let age = |number| ages.get(&number).copied().unwrap_or(Duration::MAX);
             Ok(idle
                 .into_iter()
-                .map(|(number, (front, _))| (front, age(number)))
+                .map(|(number, front)| (front, age(number)))
                 .collect())
         })
         .await

@@ -24,6 +24,7 @@
 //! ([`Translation::complete`]).
 
 mod activity;
+mod batch;
 mod conntrack;
 mod denials;
 mod packet;
@@ -57,7 +58,7 @@ use crate::{
 };
 use denials::Denials;
 pub(crate) use table::set_up;
-use table::{ChainCounters, TCP_HEADERS, UDP_HEADERS, changes, group, number, without};
+use table::{ChainCounters, TCP_HEADERS, UDP_HEADERS, group};
 
 /// The number of bytes copied from each logged packet, enough for its headers and those that an ICMP error
 /// quotes.
@@ -178,8 +179,9 @@ impl Translation {
         let emptied = self.in_node(move || set_up(pods).map_err(|refused| refused.source));
         let mut outcome = emptied.await;
         // The proxy forwards each Service until its translation is installed.
-        for (front, translated) in all.into_values() {
-            outcome = outcome.and(self.change(&mut fronts, front, &translated.turns).await);
+        let changes = all.into_values().map(|(front, known)| (front, known.turns));
+        for changed in self.change(&mut fronts, &Vec::from_iter(changes)).await {
+            outcome = outcome.and(changed);
         }
         // A UDP flow never ends by itself, so it must not stay pinned to a backend that is no longer
         // translated to.
@@ -219,7 +221,7 @@ impl Translation {
             Some(front) => front,
             // An earlier refusal has taken the front's last turn, so only the watched fronts can still have
             // it.
-            None => self.watched.lock().await.get(&seen.mark)?.0,
+            None => self.watched.lock().await.front(seen.mark)?,
         };
         if front.protocol == Protocol::Udp {
             // The client got the error, and its next packet must reach another backend.
@@ -232,55 +234,6 @@ impl Translation {
             waits,
             packet: seen.bytes,
         })
-    }
-
-    async fn change(&self, fronts: &mut Fronts, front: Front, turns: &Turns) -> io::Result<()> {
-        let number = number(front);
-        self.charge_denials(fronts);
-        let before = match fronts.get(&number) {
-            // Two fronts have the same hash, which happens for one in four billion pairs.
-            Some((known, _)) if *known != front => {
-                return Err(io::Error::other("another service has the same number"));
-            }
-            Some((_, translated)) => translated.clone(),
-            None => FrontState::default(),
-        };
-        let gone = without(&before.turns.backends, &turns.backends);
-        let changes = changes(number, front, &before.turns, turns);
-        let is_udp = front.protocol == Protocol::Udp;
-        let made = self.in_node(move || {
-            // The counters of removed backends are read first, because they disappear with the backends'
-            // chains.
-            let counts = gone.iter().map(|backend| table::given(number, *backend));
-            let given = counts.sum::<io::Result<u64>>()?;
-            changes.commit().map_err(|refused| {
-                debug!(what = refused.what, "the kernel refused");
-                refused.source
-            })?;
-            if is_udp && !gone.is_empty() {
-                // A UDP flow never ends by itself, so the flows to removed backends are deleted.
-                conntrack::forget(|entry| entry.mark == number && gone.contains(&entry.backend))?;
-            }
-            Ok(given)
-        });
-        let given = if self.is_earlier.load(Relaxed) {
-            // `complete` installs this front later, with all others.
-            0
-        } else {
-            made.await?
-        };
-        if turns.backends.is_empty() {
-            fronts.remove(&number);
-        } else {
-            let mut after = before;
-            after.turns = turns.clone();
-            after.earlier += given;
-            after
-                .denied_by_backend
-                .retain(|backend, _| turns.backends.contains(backend));
-            fronts.insert(number, (front, after));
-        }
-        Ok(())
     }
 
     async fn forget(&self, front: Front, client: SocketAddrV4) {
@@ -316,12 +269,12 @@ impl Translator for Translation {
         }
     }
 
-    async fn set(&self, front: Front, turns: &Turns) -> io::Result<()> {
-        self.change(&mut *self.fronts.lock().await, front, turns).await
+    async fn set(&self, changes: &[(Front, Turns)]) -> Vec<io::Result<()>> {
+        self.change(&mut *self.fronts.lock().await, changes).await
     }
 
-    async fn watch(&self, front: Front, excluded: Option<Vec<IpNet>>) -> io::Result<()> {
-        self.set_watched(front, excluded).await
+    async fn watch(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) -> io::Result<()> {
+        self.set_watched(fronts, excluded).await
     }
 
     async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>> {

@@ -86,8 +86,8 @@ pub(super) fn protocol_number(protocol: Protocol) -> u8 {
 
 /// Each of `all` that is not among `those`, once.
 pub(super) fn without(all: &[SocketAddrV4], those: &[SocketAddrV4]) -> Vec<SocketAddrV4> {
-    let others = all.iter().filter(|one| !those.contains(one)).copied();
-    others.collect::<BTreeSet<_>>().into_iter().collect()
+    let [all, those] = [all, those].map(|list| BTreeSet::from_iter(list.iter().copied()));
+    all.difference(&those).copied().collect()
 }
 
 fn turns_chain(number: u32) -> String {
@@ -173,8 +173,10 @@ fn try_out() -> Result<(), Refused> {
             address: NOWHERE,
         };
         let number = number(front);
-        changes(number, front, &none, &turns).chain(&refused).commit()?;
-        changes(number, front, &turns, &none)
+        add_change(Changes::of(TABLE), number, front, &none, &turns)
+            .chain(&refused)
+            .commit()?;
+        add_change(Changes::of(TABLE), number, front, &turns, &none)
             .remove_chain(&refused.name)
             .commit()?;
     }
@@ -221,12 +223,17 @@ fn first_packets(is_alone: bool) -> Vec<Rule> {
     rules
 }
 
-/// Returns the changes that take a front from `before` to `after`.
-pub(super) fn changes(number: u32, front: Front, before: &Turns, after: &Turns) -> Changes<'static> {
+/// Adds the changes that take a front from `before` to `after`.
+pub(super) fn add_change(
+    mut changes: Changes<'static>,
+    number: u32,
+    front: Front,
+    before: &Turns,
+    after: &Turns,
+) -> Changes<'static> {
     let [turns, first, counts] = [turns_chain(number), first_chain(number), count_chain(number)];
     let protocol = protocol_number(front.protocol);
     let destination = Key::Destination(protocol, front.address);
-    let mut changes = Changes::of(TABLE);
     for backend in without(&after.backends, &before.backends) {
         changes = changes.chain(&to_backend(number, protocol, backend));
     }

@@ -5,7 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use skiff_ingress::{BackendGroup, Proxy};
+use skiff_ingress::Proxy;
+use skiff_netns_proxy::Protocol;
 use skiff_protocol::gateway::{Route, Rule};
 use tokio::sync::watch;
 
@@ -99,6 +100,7 @@ impl Backends {
 
     fn apply(&mut self) {
         let services = self.services.borrow_and_update();
+        let mut groups = HashMap::new();
         for key @ (name, port) in self.uses.counts.keys() {
             if let Some(service) = services.get(name)
                 && self
@@ -106,8 +108,10 @@ impl Backends {
                     .get(key)
                     .is_none_or(|known| !Arc::ptr_eq(known, service))
             {
+                let groups = groups.entry(name).or_insert_with(|| service.groups());
+                let group = groups.get(&((*port).into(), Protocol::Tcp)).copied().cloned();
                 self.proxy
-                    .set_backends(&group_name(name, *port), group(service, *port, "TCP"));
+                    .set_backends(&group_name(name, *port), group.unwrap_or_default());
                 self.applied.insert(key.clone(), Arc::clone(service));
             }
         }
@@ -118,18 +122,13 @@ impl Backends {
     /// Returns the endpoints of a UDP port.
     pub fn udp(&self, service: &str, port: u16) -> Vec<skiff_netns_proxy::Backend> {
         let known = self.applied.get(&(service.to_owned(), port));
-        known
-            .map(|service| group(service, port, "UDP").backends)
-            .unwrap_or_default()
+        let Some(ResolvedService::Ports(ports)) = known.map(Arc::as_ref) else {
+            return Vec::new();
+        };
+        let mut datagram_ports = ports
+            .iter()
+            .filter(|(known, _)| known.protocol.as_deref() == Some("UDP"));
+        let found = datagram_ports.find(|(known, _)| known.port == i32::from(port));
+        found.map(|(_, group)| group.backends.clone()).unwrap_or_default()
     }
-}
-
-fn group(service: &ResolvedService, number: u16, protocol: &str) -> BackendGroup {
-    let ResolvedService::Ports(ports) = service else {
-        return BackendGroup::default();
-    };
-    let found = ports.iter().find(|(port, _)| {
-        port.port == i32::from(number) && port.protocol.as_deref().unwrap_or("TCP") == protocol
-    });
-    found.map_or_else(BackendGroup::default, |(_, group)| group.clone())
 }

@@ -4,11 +4,11 @@
 //! An Ingress is charged from its text alone, before anything is compiled or copied.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     sync::{Arc, OnceLock},
 };
 
-use k8s_openapi::api::networking::v1::IngressSpec;
+use k8s_openapi::api::networking::v1::{IngressRule, IngressSpec};
 use skiff_ingress::Pattern;
 use skiff_protocol::ingress::{nginx, traefik};
 
@@ -25,6 +25,8 @@ const INGRESS_BYTES: usize = 2048;
 /// The cost of a route without its texts: its rule, its place in the indexes, its counters and its backend
 /// group.
 const ROUTE_BYTES: usize = 3072;
+/// The cost of offering a Secret to a host, without the host's name.
+const OFFER_BYTES: usize = 128;
 /// The number of copies that a node holds of a path or a host: as written, in the route, in each reading, and
 /// in labels.
 const TEXT_COPIES: usize = 8;
@@ -76,10 +78,16 @@ impl Cost {
             .iter()
             .flatten()
             .flat_map(|tls| tls.hosts.iter().flatten());
+        let ruled: HashSet<_> = rules.iter().filter_map(|rule| rule.host.as_ref()).collect();
         for name in names {
-            let has_rule = rules.iter().any(|rule| rule.host.as_ref() == Some(name));
+            let has_rule = ruled.contains(name);
             cost.plain += TEXT_COPIES * name.len() + if has_rule { 0 } else { ROUTE_BYTES };
         }
+        // A `tls` entry without hosts offers its Secret to the host of every rule.
+        let entries = spec.tls.iter().flatten();
+        let without_hosts = entries.filter(|tls| tls.hosts.as_ref().is_none_or(Vec::is_empty));
+        let offer = |rule: &IngressRule| OFFER_BYTES + rule.host.as_ref().map_or(0, String::len);
+        cost.plain += without_hosts.count() * rules.iter().map(offer).sum::<usize>();
         cost
     }
 }

@@ -1,12 +1,12 @@
 //! Keeps the proxy's backend groups equal to the endpoints of their Services.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
 };
 
-use k8s_openapi::api::core::v1::ServicePort;
 use skiff_ingress::{BackendGroup, Proxy};
+use skiff_netns_proxy::Protocol;
 
 use super::translate::{GroupSource, Plan};
 use crate::services::subscription::{ResolvedService, Services};
@@ -54,27 +54,27 @@ impl Groups {
 
     /// Gives the proxy the groups of the Services that have changed.
     pub fn apply(&mut self, proxy: &Proxy) {
+        for (name, group) in self.take_due() {
+            proxy.set_backends(name, group);
+        }
+    }
+
+    /// Returns the groups of the Services that have changed since the last call, by their names.
+    pub fn take_due(&mut self) -> Vec<(&str, BackendGroup)> {
         let due = std::mem::take(&mut self.due);
-        if due.is_empty() {
-            return;
-        }
         // A Service that is no longer followed keeps its endpoints until its routes are gone.
-        let is_due = |service: &String| due.contains(service) && self.services.contains_key(service);
-        for (name, source) in self.sources.iter().filter(|(_, source)| is_due(&source.service)) {
-            proxy.set_backends(name, self.group(source));
+        let followed = due
+            .iter()
+            .filter_map(|name| Some((name, self.services.get(name)?.groups())));
+        let followed: HashMap<_, _> = followed.collect();
+        if followed.is_empty() {
+            return Vec::new();
         }
-    }
-
-    pub fn group(&self, source: &GroupSource) -> BackendGroup {
-        self.port(source)
-            .map_or_else(BackendGroup::default, |(_, group)| group.clone())
-    }
-
-    fn port(&self, source: &GroupSource) -> Option<&(ServicePort, BackendGroup)> {
-        match &**self.services.get(&source.service)? {
-            ResolvedService::Ports(ports) => ports.iter().find(|(port, _)| port.port == source.port),
-            _ => None,
-        }
+        let groups = self.sources.iter().filter_map(|(name, source)| {
+            let group = followed.get(&source.service)?.get(&(source.port, Protocol::Tcp));
+            Some((name.as_str(), group.copied().cloned().unwrap_or_default()))
+        });
+        groups.collect()
     }
 }
 

@@ -6,6 +6,8 @@ mod agreement_tests;
 mod cache;
 #[cfg(test)]
 mod dns_tests;
+#[cfg(test)]
+mod growth;
 mod proxy;
 #[cfg(test)]
 mod proxy_tests;

@@ -9,7 +9,7 @@ use skiff_netns_proxy::{self as proxy, Protocol};
 const ALL: IpAddr = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
 
 /// The use that skiff has for a port of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Purpose {
     /// An API server.
     Api,
@@ -26,7 +26,7 @@ pub enum Purpose {
 }
 
 /// The protocol that the clients of an Ingress or Gateway port start with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Greeting {
     /// Plain HTTP.
@@ -38,7 +38,7 @@ pub enum Greeting {
 }
 
 /// The kind of listener that a claim is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Role {
     /// A listener of skiff itself.
@@ -96,7 +96,7 @@ impl Role {
 }
 
 /// A wish to listen on the host.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Claim {
     /// The kind of listener.
     pub role: Role,

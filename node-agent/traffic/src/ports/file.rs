@@ -92,9 +92,7 @@ impl Saved {
     }
 
     pub fn write(&self, path: &Path) -> io::Result<()> {
-        let mut value = serde_json::to_value(self)?;
-        value["version"] = FORMAT.version.into();
-        AtomicFile::new(path).private().write(serde_json::to_vec(&value)?)
+        AtomicFile::new(path).private().write(FORMAT.encode(self))
     }
 
     /// Whether the file lists all holders.

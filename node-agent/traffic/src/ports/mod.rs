@@ -35,7 +35,6 @@ use skiff_support::chain;
 use tokio::sync::Notify;
 use tracing::warn;
 
-pub(crate) use self::registries::check_registry;
 pub use self::{
     claim::{Claim, Greeting, Purpose, Role},
     file::FILE,
@@ -44,6 +43,7 @@ pub use self::{
     rules::{Policy, RegistryServices},
 };
 use self::{file::Saved, registries::Trust, table::Table};
+pub(crate) use self::{registries::check_registry, rules::MAX_CLAIMS};
 use crate::{config::Config, earlier_releases::EarlierPorts, services};
 
 /// The owner of the claims that do not change while the process runs.
@@ -150,6 +150,21 @@ impl Ports {
     /// Whether `owner` has the address and port that `claim` asks for.
     pub fn holds(&self, owner: &str, claim: &Claim) -> bool {
         self.state.lock().table.holds(owner, claim)
+    }
+
+    /// Returns the refusal that `owner` would get for some of `count` claims, if its namespace has no room
+    /// for that many.
+    pub(crate) fn ask_for_room(&self, owner: &str, count: usize) -> Result<(), Reserved> {
+        if count > self.state.lock().table.room(owner) {
+            return Err(rules::Refusal::OverBudget.explain(owner));
+        }
+        Ok(())
+    }
+
+    /// Returns the refusal of the claims that the namespace of `owner` had no room for, if there are any. The
+    /// owner must claim them again to get them.
+    pub fn excess(&self, owner: &str) -> Option<Reserved> {
+        self.state.lock().table.excess(owner)
     }
 
     /// Returns the addresses at which `owner` has claims.
@@ -311,5 +326,12 @@ impl PortGuard for Ports {
             .lock()
             .table
             .rule(services::owner_of(name), protocol, address)
+    }
+
+    fn sift(&self, name: &str, addresses: &mut Vec<IpAddr>) {
+        if !addresses.is_empty() {
+            let claimed = self.claimed_addresses(services::owner_of(name));
+            addresses.retain(|ip| claimed.contains(&ip.to_canonical()));
+        }
     }
 }

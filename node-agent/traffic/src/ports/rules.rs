@@ -12,6 +12,9 @@ use skiff_protocol::ports::NODE_PORTS;
 
 use super::claim::{Claim, Purpose, Role, object_of};
 
+/// The budget of claims of one namespace, whether they are granted or not.
+pub(crate) const MAX_CLAIMS: usize = 8192;
+
 /// A claim, with the facts about its owner that the decision needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Request {
@@ -66,6 +69,8 @@ impl RegistryServices {
 pub(super) enum Refusal {
     /// The address is not one of loopback, and the cluster is closed to the network.
     LocalOnly,
+    /// The claimant's namespace has used up its budget of claims.
+    OverBudget,
     /// A conflicting claim was granted.
     Taken { owner: Arc<str>, role: Role },
 }
@@ -211,6 +216,12 @@ impl Refusal {
                 let owner =
                     "other programs, because the cluster stays on loopback unless it is started with --lan"
                         .to_owned();
+                return Reserved { owner };
+            }
+            Self::OverBudget => {
+                let owner = format!(
+                    "other namespaces, because a namespace may claim at most {MAX_CLAIMS} addresses and ports of a node"
+                );
                 return Reserved { owner };
             }
             Self::Taken { owner, role } => (owner, *role),

@@ -1,7 +1,7 @@
 //! The claims on a node, each with its verdict. No I/O.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
     net::SocketAddr,
     sync::Arc,
 };
@@ -9,8 +9,8 @@ use std::{
 use skiff_netns_proxy::{Protocol, Reserved, Ruling};
 
 use super::{
-    claim::{Claim, Role},
-    rules::{Policy, Request, Verdict, decide},
+    claim::{Claim, Role, object_of},
+    rules::{MAX_CLAIMS, Policy, Refusal, Request, Verdict, decide},
 };
 
 type Port = (Protocol, u16);
@@ -48,6 +48,10 @@ pub(super) struct Table {
     pub policy: Policy,
     ports: HashMap<Port, Vec<Entry>>,
     owners: HashMap<Arc<str>, Vec<Claim>>,
+    /// The number of claims of each namespace that has any.
+    counts: HashMap<String, usize>,
+    /// The owners that lack claims which they need, because their namespaces have no room for them.
+    over_budget: HashSet<Arc<str>>,
     /// The owners whose claims are an earlier process's, and have not been made again.
     remembered: BTreeSet<Arc<str>>,
     pub changes: Changes,
@@ -61,6 +65,8 @@ impl Table {
             policy,
             ports: HashMap::new(),
             owners: HashMap::new(),
+            counts: HashMap::new(),
+            over_budget: HashSet::new(),
             remembered: BTreeSet::new(),
             changes: Changes::default(),
             revision: 0,
@@ -77,8 +83,11 @@ impl Table {
     /// or is forgotten.
     pub fn remember(&mut self, owner: &str, claims: Vec<Claim>) {
         if !claims.is_empty() && !self.owners.contains_key(owner) {
-            self.remembered.insert(owner.into());
             self.replace(owner, claims, true);
+            self.over_budget.remove(owner);
+            if self.owners.contains_key(owner) {
+                self.remembered.insert(owner.into());
+            }
         }
     }
 
@@ -97,9 +106,48 @@ impl Table {
         self.remembered.iter().filter_map(with_role)
     }
 
-    fn replace(&mut self, owner: &str, claims: Vec<Claim>, is_assumed_held: bool) {
+    /// Returns how many claims `owner` may have beside the other owners of its namespace.
+    pub fn room(&self, owner: &str) -> usize {
+        let Some((namespace, _)) = object_of(owner) else {
+            return usize::MAX;
+        };
+        let used = self.counts.get(namespace).copied().unwrap_or(0);
+        MAX_CLAIMS - (used - self.claims_of(owner).len())
+    }
+
+    /// Returns the refusal of the claims that `owner` had no room for, if there are any.
+    pub fn excess(&self, owner: &str) -> Option<Reserved> {
+        let is_over = self.over_budget.contains(owner);
+        is_over.then(|| Refusal::OverBudget.explain(owner))
+    }
+
+    /// Drops the claims that exceed the budget of the owner's namespace. The claims that the owner has
+    /// already come first, and among the new ones the spare ones come last.
+    fn fit(&mut self, owner: &str, claims: &mut Vec<Claim>) {
+        self.over_budget.remove(owner);
+        let room = self.room(owner);
+        if claims.len() <= room {
+            return;
+        }
+        let known: HashSet<_> = self.claims_of(owner).iter().collect();
+        claims.sort_by_key(|claim| (!known.contains(claim), claim.role == Role::Spare));
+        if claims.drain(room..).any(|claim| claim.role != Role::Spare) {
+            self.over_budget.insert(owner.into());
+        }
+        claims.shrink_to_fit();
+    }
+
+    fn replace(&mut self, owner: &str, mut claims: Vec<Claim>, is_assumed_held: bool) {
+        self.fit(owner, &mut claims);
         if self.claims_of(owner) == claims {
             return;
+        }
+        if let Some((namespace, _)) = object_of(owner) {
+            let others = MAX_CLAIMS - self.room(owner);
+            match others + claims.len() {
+                0 => self.counts.remove(namespace),
+                count => self.counts.insert(namespace.to_owned(), count),
+            };
         }
         let owner: Arc<str> = owner.into();
         let mut by_port: HashMap<Port, Vec<Claim>> = HashMap::new();
@@ -110,7 +158,10 @@ impl Table {
             by_port.entry(port_of(claim)).or_default().push(*claim);
         }
         for (port, wanted) in by_port {
-            let entries = self.ports.entry(port).or_default();
+            let entries = self
+                .ports
+                .entry(port)
+                .or_insert_with(|| Vec::with_capacity(wanted.len()));
             let is_dropped =
                 |entry: &mut Entry| entry.request.owner == owner && !wanted.contains(&entry.request.claim);
             let mut dropped: Vec<_> = entries.extract_if(.., is_dropped).collect();
@@ -224,6 +275,9 @@ impl Table {
         let known = requests
             .iter()
             .position(|known| *known.owner == *owner && known.claim == claim);
+        if known.is_none() && self.room(owner) <= self.claims_of(owner).len() && !self.holds(owner, &claim) {
+            return Err(Refusal::OverBudget.explain(owner));
+        }
         let index = known.unwrap_or_else(|| {
             requests.push(Request {
                 owner: owner.into(),
@@ -239,7 +293,7 @@ impl Table {
     /// Rules on a listener of `owner`. One that nothing claims stays closed, and so does a spare one that is
     /// refused.
     pub fn rule(&self, owner: &str, protocol: Protocol, address: SocketAddr) -> Ruling {
-        let mut ruling = Ruling::Omitted;
+        let mut ruling = None;
         for Entry { request, verdict } in self.entries((protocol, address.port())) {
             if *request.owner != *owner || !request.claim.covers(address.ip()) {
                 continue;
@@ -247,12 +301,13 @@ impl Table {
             match verdict {
                 Some(Ok(())) => return Ruling::Granted,
                 Some(Err(refusal)) if request.claim.role != Role::Spare => {
-                    ruling = Ruling::Refused(refusal.explain(owner))
+                    ruling = Some(Ruling::Refused(refusal.explain(owner)))
                 }
-                _ => {}
+                _ => ruling = ruling.or(Some(Ruling::Omitted)),
             }
         }
-        ruling
+        // The listener's claim may be one of those that the namespace had no room for.
+        ruling.unwrap_or_else(|| self.excess(owner).map_or(Ruling::Omitted, Ruling::Refused))
     }
 
     /// Returns the granted claims on a TCP port.
@@ -269,5 +324,80 @@ impl Table {
         entries
             .filter(|entry| entry.is_granted())
             .map(|entry| &entry.request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn claims(role: Role, last: u8, ports: std::ops::Range<usize>) -> Vec<Claim> {
+        let ip = Some([192, 0, 2, last].into());
+        let claim = |port: usize| Claim::new(role, Protocol::Tcp, ip, port.try_into().unwrap());
+        ports.map(claim).collect()
+    }
+
+    fn ruling(table: &Table, owner: &str, last: u8, port: usize) -> Ruling {
+        let address = SocketAddr::from(([192, 0, 2, last], port.try_into().unwrap()));
+        table.rule(owner, Protocol::Tcp, address)
+    }
+
+    #[test]
+    fn claims_beyond_the_budget_are_refused_and_displace_nobody() {
+        let mut table = Table::new(Policy::default());
+        table.set("blue/web", claims(Role::ExternalIp, 1, 20_000..20_001));
+        table.set("red/old", claims(Role::ExternalIp, 1, 1..101));
+        // A granted claim with this role would take the port from blue.
+        let wide = claims(Role::Assigned, 1, 101..30_000);
+        table.set("red/wide", wide.clone());
+        assert_eq!(table.holdings().count(), 1 + MAX_CLAIMS);
+        for (owner, port) in [("blue/web", 20_000), ("red/old", 1), ("red/wide", MAX_CLAIMS)] {
+            assert_eq!(ruling(&table, owner, 1, port), Ruling::Granted);
+        }
+        let refusal = table.excess("red/wide").unwrap();
+        assert_eq!(
+            ruling(&table, "red/wide", 1, 20_000),
+            Ruling::Refused(refusal.clone())
+        );
+        let next = claims(Role::HostPort, 2, 80..81);
+        assert_eq!(table.ask("red/pod:hostport", next[0]), Err(refusal));
+        assert_eq!(table.ask("blue/pod:hostport", next[0]), Ok(()));
+
+        // A repeated or reordered wish keeps what the owner holds.
+        let revision = table.revision;
+        table.set("red/wide", wide.clone());
+        assert_eq!(table.revision, revision);
+        table.set("red/wide", wide.into_iter().rev().collect());
+        assert_eq!(ruling(&table, "red/wide", 1, 101), Ruling::Granted);
+
+        table.set("red/wide", Vec::new());
+        assert_eq!(table.ask("red/pod:hostport", next[0]), Ok(()));
+        for owner in ["red/old", "blue/web"] {
+            table.set(owner, Vec::new());
+        }
+        assert!(table.counts.is_empty() && table.over_budget.is_empty() && table.ports.is_empty());
+    }
+
+    #[test]
+    fn spare_claims_give_way_first_and_are_no_fault() {
+        let mut table = Table::new(Policy::default());
+        let spare = claims(Role::Spare, 2, 1..MAX_CLAIMS);
+        table.set(
+            "red/wide",
+            [spare, claims(Role::Balancer, 1, 1..MAX_CLAIMS)].concat(),
+        );
+        assert_eq!(ruling(&table, "red/wide", 1, MAX_CLAIMS - 1), Ruling::Granted);
+        assert_eq!(ruling(&table, "red/wide", 2, MAX_CLAIMS - 1), Ruling::Omitted);
+        assert_eq!(table.excess("red/wide"), None);
+    }
+
+    #[test]
+    fn an_earlier_agents_holdings_are_remembered_only_within_the_budget() {
+        let mut table = Table::new(Policy::default());
+        table.remember("red/wide", claims(Role::Balancer, 1, 1..47_000));
+        table.remember("red/next", claims(Role::HostPort, 2, 1..2));
+        assert_eq!(table.holdings().count(), MAX_CLAIMS);
+        table.forget(|_, _| true);
+        assert!(table.remembered.is_empty() && table.counts.is_empty());
     }
 }

@@ -233,7 +233,7 @@ impl Node {
         while !names.is_empty() {
             let outcomes = claims::update(&self.cache, std::mem::take(&mut names), &self.ports, &Idle).await;
             for outcome in outcomes {
-                let obstacle = outcome.obstacle(&self.cache, &self.ports, &Idle).await;
+                let obstacle = outcome.obstacle(&self.cache.location, &self.ports, &Idle).await;
                 let Some(service) = self.cache.services.get_mut(&outcome.name) else {
                     continue;
                 };

@@ -1,13 +1,18 @@
 //! Applies changed Services: their claims to the table of ports, and then their listeners, names and events.
+//!
+//! ```text
+//! plan (claims, names) ─► listen (a task for each namespace) ─► finish (events, load balancers)
+//! ```
+//! Only `listen` waits for the proxy, so the Service loop goes on while a wide Service is applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
-use skiff_netns_proxy::{PortGuard as _, Protocol, Ruling};
+use skiff_netns_proxy::{PortGuard as _, Protocol, Proxy, Ruling};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -20,13 +25,52 @@ use super::{
     convert::{self, NodeLocation},
     failures::{self, ListenFailure},
     health::{self, HealthPorts},
+    queue::namespace_of,
 };
 use crate::{
     annotation,
     context::Context,
     events::{Finder, Problem},
-    ports::notice::{self, Notice},
+    ports::{
+        Ports,
+        notice::{self, Notice},
+    },
 };
+
+/// One version of a Service on its way to the proxy.
+pub(super) struct Change {
+    pub outcome: Outcome,
+    /// The slices that the version was made from.
+    pub slices: Vec<Arc<EndpointSlice>>,
+    /// The names of the proxy's services that the Service no longer has.
+    removed: Vec<String>,
+    /// The ports that could not be bound.
+    failures: Vec<ListenFailure>,
+    /// The reason why a LoadBalancer cannot have this node's address.
+    obstacle: Option<ListenFailure>,
+}
+
+impl Change {
+    /// Gives the version to the proxy, and notes the ports that could not be bound.
+    pub async fn listen(&mut self, ports: &Ports, proxy: &Proxy, location: &NodeLocation) {
+        // Removed services are closed first, because an address may move from one to another.
+        for part in &self.removed {
+            proxy.remove(part).await;
+        }
+        for part in &self.outcome.proxied.services {
+            if let Err(error) = ports.listen(proxy, part.clone()).await {
+                let failure = ListenFailure::new(&error.to_string(), error.address, &error.source);
+                self.failures.push(failure);
+            }
+        }
+        self.obstacle = self.outcome.obstacle(location, ports, proxy).await;
+        if self.failures.is_empty() {
+            let excess = ports.excess(&self.outcome.name);
+            self.failures
+                .extend(excess.as_ref().map(ListenFailure::of_excess));
+        }
+    }
+}
 
 /// The state that has been applied for Services.
 pub(super) struct AppliedState {
@@ -72,15 +116,15 @@ impl AppliedState {
         self.notice.send_if_modified(|known| known.replace(new) != *known);
     }
 
-    /// Applies the current state of the Services `names`. Returns each name, and whether all its ports could
-    /// be bound.
-    pub async fn apply(
+    /// Makes the claims and the names of the Services `names` follow their current state. Each change must
+    /// then [listen](Change::listen), in this order within a namespace, and be [finished](Self::finish).
+    pub async fn plan(
         &mut self,
         context: &Context,
         cache: &ServiceCache,
         names: BTreeSet<String>,
         outputs: &Outputs,
-    ) -> Vec<(String, bool)> {
+    ) -> Vec<Change> {
         let ports = &context.ports;
         let proxy = &*outputs.proxy;
         ports.note_servers(
@@ -90,22 +134,8 @@ impl AppliedState {
         let outcomes = claims::update(cache, names, ports, proxy).await;
         ports.commit(proxy).await;
         self.withhold(context, cache, &outcomes, outputs);
-        let mut applied = Vec::new();
-        for outcome in outcomes {
-            let name = &outcome.name;
-            let failures = self.apply_one(context, cache, &outcome, outputs).await;
-            report(
-                context,
-                name,
-                cache.services.get(name).map(Arc::as_ref),
-                &failures,
-            );
-            applied.push((outcome.name, failures.is_empty()));
-        }
-        // The spare addresses that turned out to be other programs' have been released.
-        ports.commit(proxy).await;
-        self.balancers.publish(context, &cache.location.machine);
-        applied
+        let plan = |outcome| self.plan_one(cache, outcome, outputs);
+        outcomes.into_iter().map(plan).collect()
     }
 
     /// Keeps the clients of a load balancer from the listener that has its port on all addresses.
@@ -120,58 +150,74 @@ impl AppliedState {
         }
         if has_changed {
             let entries = self.lacking.iter().flat_map(|(name, sockets)| {
-                let namespace = name.split('/').next().unwrap_or_default();
+                let namespace = namespace_of(name);
                 sockets.iter().map(move |socket| (*socket, namespace.to_owned()))
             });
             outputs.proxy.withheld().set(entries.collect());
         }
     }
 
-    /// Applies a Service to the proxy and to DNS. Returns the ports that could not be bound.
-    async fn apply_one(
-        &mut self,
-        context: &Context,
-        cache: &ServiceCache,
-        outcome: &Outcome,
-        outputs: &Outputs,
-    ) -> Vec<ListenFailure> {
+    fn plan_one(&mut self, cache: &ServiceCache, outcome: Outcome, outputs: &Outputs) -> Change {
         let name = outcome.name.as_str();
-        let proxied = &outcome.proxied;
-        let service = cache.services.get(name);
+        let service = outcome.service.as_ref();
         outputs.dns.set(name, cache.record(name));
         let announced = service.and_then(|service| {
             let address = convert::announced(service, &cache.slices_of(name), &cache.location)?;
             Some((address, Arc::clone(service)))
         });
         self.announcer.set(name, announced);
-        // Removed services are closed first, because an address may move from one to another.
+        let mut removed = Vec::new();
         for part in convert::names(name) {
-            let stays = proxied.services.iter().any(|service| service.name == part);
-            if !stays && self.proxied.remove(&part) {
-                outputs.proxy.remove(&part).await;
+            if outcome
+                .proxied
+                .services
+                .iter()
+                .any(|service| service.name == part)
+            {
+                self.proxied.insert(part);
+            } else if self.proxied.remove(&part) {
+                removed.push(part);
             }
         }
-        let mut failures = Vec::new();
-        for part in &proxied.services {
-            self.proxied.insert(part.name.clone());
-            if let Err(error) = context.ports.listen(&outputs.proxy, part.clone()).await {
-                failures.push(ListenFailure::new(
-                    &error.to_string(),
-                    error.address,
-                    &error.source,
-                ));
-            }
+        Change {
+            slices: cache.shared_slices_of(name),
+            outcome,
+            removed,
+            failures: Vec::new(),
+            obstacle: None,
         }
-        let obstacle = outcome.obstacle(cache, &context.ports, &*outputs.proxy).await;
+    }
+
+    /// Records and reports the result of a change that has listened. Returns whether all its ports could be
+    /// bound.
+    pub async fn finish(&mut self, context: &Context, location: &NodeLocation, change: Change) -> bool {
+        let Change {
+            outcome,
+            mut failures,
+            obstacle,
+            ..
+        } = change;
+        let name = outcome.name.as_str();
+        let service = outcome.service.as_deref();
         let served = service.filter(|service| convert::wants_node_addresses(service) && obstacle.is_none());
         self.balancers.set(name, served.and_then(|service| service.uid()));
         self.balancers
-            .check_pool_address(context, name, service.map(Arc::as_ref), &cache.location)
+            .check_pool_address(context, name, service, location)
             .await;
-        self.balancers.note_external_ips(name, service.map(Arc::as_ref));
+        self.balancers.note_external_ips(name, service);
         failures.extend(obstacle);
-        failures.extend(self.answer_health_checks(context, name, proxied.health).await);
-        failures
+        failures.extend(
+            self.answer_health_checks(context, name, outcome.proxied.health)
+                .await,
+        );
+        report(context, &outcome, &failures);
+        failures.is_empty()
+    }
+
+    /// Tells the controller which load balancers this node serves. Call it only once every Service has been
+    /// finished, because the others would lose the node's address.
+    pub fn publish_balancers(&self, context: &Context, location: &NodeLocation) {
+        self.balancers.publish(context, &location.machine);
     }
 
     /// Opens or closes a Service's health-check port. Returns the failure if it cannot be opened.
@@ -199,8 +245,10 @@ impl AppliedState {
     }
 }
 
-/// Replaces the faults of the Service `name`, which need not exist any more.
-fn report(context: &Context, name: &str, service: Option<&Service>, failures: &[ListenFailure]) {
+/// Replaces the faults of a Service, which need not exist any more.
+fn report(context: &Context, outcome: &Outcome, failures: &[ListenFailure]) {
+    let name = outcome.name.as_str();
+    let service = outcome.service.as_deref();
     for failure in failures {
         warn!(
             service = name,
@@ -223,4 +271,11 @@ fn report(context: &Context, name: &str, service: Option<&Service>, failures: &[
     context
         .problems
         .set::<Service>(&format!("{name} protocols"), failures::SHARED, unsupported);
+    let shared = service.zip(outcome.proxied.endpoint_share).map(|(service, _)| {
+        let message = "the Service has too many ports and endpoints, so each port uses only some of the endpoints; split it into Services with fewer ports";
+        Problem::of(service, "TooManyEndpoints", message.to_owned())
+    });
+    context
+        .problems
+        .set::<Service>(&format!("{name} endpoints"), failures::SHARED, shared);
 }

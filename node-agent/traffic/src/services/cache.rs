@@ -37,6 +37,28 @@ impl ServiceCache {
         }
     }
 
+    /// Returns the slices of [`Self::slices_of`] in a form that outlasts changes of the cache.
+    pub fn shared_slices_of(&self, service: &str) -> Vec<Arc<EndpointSlice>> {
+        match self.slices.get(service) {
+            Some(slices) if !self.deferred.contains_key(service) => slices.values().cloned().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Returns the number of a Service's ports and endpoints, which measures the work of applying it.
+    pub fn size_of(&self, service: &str) -> usize {
+        let spec = self
+            .services
+            .get(service)
+            .and_then(|service| service.spec.as_ref());
+        let ports = spec.and_then(|spec| spec.ports.as_ref()).map_or(0, Vec::len);
+        let slices = self.known_slices_of(service).into_iter();
+        ports
+            + slices
+                .map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len))
+                .sum::<usize>()
+    }
+
     /// Returns the slices of a Service like [`Self::slices_of`], but also those of a deferred Service that
     /// came for this node or for an address.
     pub fn known_slices_of(&self, service: &str) -> Vec<&EndpointSlice> {

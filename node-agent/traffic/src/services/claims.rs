@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
-    sync::OnceLock,
+    sync::{Arc, OnceLock},
 };
 
 use k8s_openapi::api::core::v1::{Service, ServicePort};
@@ -16,9 +16,13 @@ use super::{
     failures::ListenFailure,
 };
 use crate::{
-    ports::{Claim, Ports, Role, notice::KnownNode},
+    ports::{Claim, MAX_CLAIMS, Ports, Role, notice::KnownNode},
     sleep,
 };
+
+/// The number of ports that the kernel is asked about together. Each wait for its thread delays the Service
+/// loop.
+const PROBES_AT_ONCE: usize = 64;
 
 /// Asks the kernel about ports that the table does not know to be in use.
 #[async_trait::async_trait]
@@ -39,6 +43,8 @@ pub(crate) type Sockets = BTreeSet<(Protocol, SocketAddr)>;
 /// A changed Service whose claims have been made.
 pub(crate) struct Outcome {
     pub name: String,
+    /// The version that the claims are for; `None` for a deleted Service.
+    pub service: Option<Arc<Service>>,
     pub proxied: ProxiedService,
     /// The reason why a LoadBalancer has not claimed all its ports at the node's address.
     refusal: Option<ListenFailure>,
@@ -83,6 +89,7 @@ pub(crate) async fn update(
             ports.claim(&name, Vec::new());
         }
         outcomes.push(Outcome {
+            service: cache.services.get(&name).cloned(),
             name,
             proxied,
             refusal,
@@ -110,7 +117,7 @@ impl Outcome {
     /// status nor on whether there are endpoints, so the controller's reaction to it does not change it.
     pub async fn obstacle(
         &self,
-        cache: &ServiceCache,
+        location: &NodeLocation,
         ports: &Ports,
         probe: &impl Probe,
     ) -> Option<ListenFailure> {
@@ -119,9 +126,9 @@ impl Outcome {
         }
         let claimant = Claimant {
             name: &self.name,
-            service: cache.services.get(&self.name)?,
+            service: self.service.as_deref()?,
             proxied: &self.proxied,
-            location: &cache.location,
+            location,
         };
         claimant.first_obstacle(&claimant.balancer(), ports, probe).await
     }
@@ -162,16 +169,21 @@ fn node_ports(service: &Service, location: &NodeLocation) -> Vec<Claim> {
         .collect()
 }
 
-/// Returns a claim for each of a Service's ports at each of `addresses`.
+/// Returns a claim for each of a Service's ports at each of `addresses`. Ends with the first address whose
+/// claims exceed the budget of a namespace.
 fn at(role: Role, service: &Service, addresses: impl IntoIterator<Item = IpAddr>) -> Vec<Claim> {
     // A controller may write any address into the status, and an unspecified one would claim all.
     let addresses = convert::without_repeats(addresses.into_iter().map(|ip| ip.to_canonical()));
     let addresses = addresses.into_iter().filter(|ip| !ip.is_unspecified());
-    let claims = |ip| {
-        numbered(service, |port| Some(port.port))
-            .map(move |(protocol, port)| Claim::new(role, protocol, Some(ip), port))
-    };
-    addresses.flat_map(claims).collect()
+    let mut claims = Vec::new();
+    for ip in addresses {
+        let ports = numbered(service, |port| Some(port.port));
+        claims.extend(ports.map(|(protocol, port)| Claim::new(role, protocol, Some(ip), port)));
+        if claims.len() > MAX_CLAIMS {
+            break;
+        }
+    }
+    claims
 }
 
 /// Returns the claims at the addresses that a controller has given to a Service. On an address of the pool,
@@ -286,7 +298,14 @@ impl Claimant<'_> {
             .copied()
             .filter(|claim| !ports.holds(self.name, claim))
             .collect();
-        let obstacle = self.first_obstacle(&new, ports, probe).await;
+        let mut claims = node_ports(self.service, self.location);
+        let obstacle = match (
+            new.first(),
+            ports.ask_for_room(self.name, claims.len() + balancer.len()),
+        ) {
+            (Some(claim), Err(reserved)) => Some(self.failure(claim.address, &reserved.into())),
+            _ => self.first_obstacle(&new, ports, probe).await,
+        };
         if !balancer.is_empty() {
             let spare = self
                 .location
@@ -305,7 +324,6 @@ impl Claimant<'_> {
         if obstacle.is_some() {
             balancer.retain(|claim| ports.holds(self.name, claim));
         }
-        let mut claims = node_ports(self.service, self.location);
         claims.extend(balancer);
         claims.extend(assigned(self.service));
         claims.extend(self.external_ips(ports));
@@ -326,25 +344,35 @@ impl Claimant<'_> {
         let on_host = self.ports_with_backend(|backend, port| {
             backend.address.port() == port && self.location.host_ips.contains(&backend.address.ip())
         });
-        for claim in claims {
-            let address = claim.address;
-            let port = claim.address.port();
-            if on_host.contains(&(claim.protocol, port)) {
-                continue;
+        for claims in claims.chunks(PROBES_AT_ONCE) {
+            let mut checks = Vec::new();
+            for claim in claims {
+                if !on_host.contains(&(claim.protocol, claim.address.port())) {
+                    checks.push(self.check(*claim, ports, probe));
+                }
             }
-            let error = match ports.ask(self.name, *claim) {
-                Err(reserved) => io::Error::from(reserved),
-                Ok(()) => match probe.can_listen(self.name, claim.protocol, address).await {
-                    Ok(()) => continue,
-                    Err(error) => error,
-                },
-            };
-            let node = &self.location.node;
-            let attempt =
-                format!("the load balancer does not get the address of node {node}: listen on {address}");
-            return Some(ListenFailure::new(&attempt, address, &error));
+            let outcomes = futures::future::join_all(checks).await;
+            if let Some(failure) = outcomes.into_iter().find_map(Result::err) {
+                return Some(failure);
+            }
         }
         None
+    }
+
+    /// Checks that the table and the kernel would both let the Service listen as `claim` asks.
+    async fn check(&self, claim: Claim, ports: &Ports, probe: &impl Probe) -> Result<(), ListenFailure> {
+        let outcome = match ports.ask(self.name, claim) {
+            Ok(()) => probe.can_listen(self.name, claim.protocol, claim.address).await,
+            Err(reserved) => Err(reserved.into()),
+        };
+        outcome.map_err(|error| self.failure(claim.address, &error))
+    }
+
+    fn failure(&self, address: SocketAddr, error: &io::Error) -> ListenFailure {
+        let node = &self.location.node;
+        let attempt =
+            format!("the load balancer does not get the address of node {node}: listen on {address}");
+        ListenFailure::new(&attempt, address, error)
     }
 }
 

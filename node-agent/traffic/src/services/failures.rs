@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
+use skiff_netns_proxy::Reserved;
 
 use crate::{
     events::{Finder, Problem},
@@ -42,6 +43,15 @@ impl ListenFailure {
             ),
         }
     }
+
+    /// Describes the claims that a Service's namespace has no room for.
+    pub fn of_excess(refusal: &Reserved) -> Self {
+        let message = format!("listen on some ports of the Service: {refusal}");
+        Self {
+            shared_message: message.clone(),
+            message,
+        }
+    }
 }
 
 /// Returns the faults to report for a Service in a cluster of `nodes` nodes, and their finder.
@@ -66,8 +76,6 @@ pub(super) fn problems(
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-
-    use skiff_netns_proxy::Reserved;
 
     use super::*;
 

@@ -8,10 +8,13 @@ pub(crate) mod cache;
 pub(crate) mod claims;
 pub(crate) mod convert;
 mod failures;
+#[cfg(test)]
+mod growth;
 mod health;
 pub(crate) mod host_network;
 mod links;
 pub(crate) mod machine;
+mod queue;
 mod retry;
 mod selection;
 mod sleepers;
@@ -33,7 +36,7 @@ use kube::{
 use parking_lot::RwLock;
 use serde_json::json;
 use skiff_netns_proxy::{
-    PortReport, Proxy,
+    Fetch, PortReport, Proxy,
     dns::Dns,
     succession::{self, Loading},
 };
@@ -44,13 +47,22 @@ use skiff_protocol::names::{
     load_balancer::{EXCLUDED, SERVED},
     topology::ZONE,
 };
-use tokio::sync::{oneshot, watch};
+use tokio::{
+    sync::{oneshot, watch},
+    task::JoinSet,
+};
 use tracing::warn;
 
 pub use self::convert::owner_of;
 use self::{
-    announce::Announcer, apply::AppliedState, cache::ServiceCache, convert::NodeLocation, machine::Machine,
-    retry::Retries, selection::Selection,
+    announce::Announcer,
+    apply::{AppliedState, Change},
+    cache::ServiceCache,
+    convert::NodeLocation,
+    machine::Machine,
+    queue::{Queue, namespace_of},
+    retry::Retries,
+    selection::Selection,
 };
 use crate::{
     context::Context,
@@ -166,6 +178,14 @@ pub(crate) fn start(
     announcing
 }
 
+/// The changes of one namespace that are applied together.
+#[derive(Default)]
+struct Batch {
+    changes: Vec<Change>,
+    /// The requests whose clients wait for these changes.
+    arrived: Vec<Arc<Fetch>>,
+}
+
 /// The state of the loop that applies Services.
 struct ServiceLoop {
     context: Arc<Context>,
@@ -177,10 +197,15 @@ struct ServiceLoop {
     retries: Retries,
     /// The Services of a list that is not complete yet.
     listing: BTreeMap<String, Arc<Service>>,
-    /// The Services to apply in the next pass.
+    /// The Services that have changed since the last pass.
     dirty: BTreeSet<String>,
-    /// Whether the first pass is still to be finished.
-    is_first: bool,
+    queue: Queue,
+    /// The tasks that give batches to the proxy. Each returns its namespace and its batch.
+    listening: JoinSet<(String, Batch)>,
+    /// The namespaces whose first batches are under way; `None` before the first pass.
+    starting: Option<BTreeSet<String>>,
+    /// Lasts until every Service has been applied once.
+    loading: Option<Loading>,
 }
 
 async fn run(
@@ -192,7 +217,6 @@ async fn run(
     loading: Loading,
     first_list: Obstacle,
 ) {
-    let mut loading = Some(loading);
     let mut first_list = Some(first_list);
     let services: Api<Service> = Api::all(context.node.client.clone());
     let mut services = skiff_node_client::retry::watch_needed(
@@ -226,13 +250,23 @@ async fn run(
         retries: Retries::default(),
         listing: BTreeMap::new(),
         dirty: BTreeSet::new(),
-        is_first: true,
+        queue: Queue::default(),
+        listening: JoinSet::new(),
+        starting: None,
+        loading: Some(loading),
     };
     state.relocate(state.cache.location.clone());
     let mut waiting = true;
     loop {
         let due = state.retries.next();
+        let mut finished = None;
         tokio::select! {
+            Some(ended) = state.listening.join_next() => match ended {
+                Ok(batch) => finished = Some(batch),
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                // Only the end of the runtime cancels a task.
+                Err(_) => {}
+            },
             Some(event) = services.next() => state.observe_service(event),
             update = state.selection.next() => {
                 if let Some(update) = update {
@@ -244,7 +278,7 @@ async fn run(
                 state.observe_node(&node);
             }
             () = tokio::time::sleep_until(due.unwrap_or_else(tokio::time::Instant::now)), if due.is_some() => {
-                state.dirty.extend(state.retries.due(tokio::time::Instant::now()));
+                state.dirty.extend(state.retries.take_due(tokio::time::Instant::now()));
             }
             Some(()) = OptionFuture::from(addresses.as_ref().map(AddressChanges::changed)) => state.relocate(state.cache.location.clone()),
             () = ports.changed.notified() => {
@@ -268,8 +302,12 @@ async fn run(
         let Some(outputs) = outputs.borrow_and_update().clone().filter(|_| ready) else {
             continue;
         };
-        state.apply_dirty(&outputs).await;
-        drop(loading.take());
+        let has_changed = finished.is_some();
+        if let Some((namespace, batch)) = finished {
+            state.finish_batch(&outputs, &namespace, batch).await;
+        }
+        state.start_batches(&outputs).await;
+        state.publish(&outputs, has_changed).await;
     }
 }
 
@@ -364,49 +402,109 @@ impl ServiceLoop {
         true
     }
 
-    /// Runs one pass, which applies the dirty Services to the proxy, to DNS and to the subscribers.
-    async fn apply_dirty(&mut self, outputs: &Outputs) {
+    /// Queues the dirty Services, and starts a batch for each namespace that has none under way. A batch is
+    /// applied to DNS and to the subscribers at once, and to the proxy by a task.
+    async fn start_batches(&mut self, outputs: &Outputs) {
         let context = &self.context;
         let table = &self.table;
-        for name in &self.dirty {
-            self.selection.prepare(&mut self.cache, &outputs.proxy, name);
+        let is_first = self.starting.is_none();
+        let dirty = std::mem::take(&mut self.dirty);
+        for name in &dirty {
+            self.queue.push(name);
+        }
+        // The first pass takes all Services, because their order decides who gets a port.
+        let names = if is_first {
+            self.queue.start_all()
+        } else {
+            self.queue.start(|name| self.cache.size_of(name))
+        };
+        let mut batches: BTreeMap<String, Batch> = BTreeMap::new();
+        for name in &names {
+            let arrived = self.selection.prepare(&mut self.cache, &outputs.proxy, name);
+            let batch = batches.entry(namespace_of(name).to_owned()).or_default();
+            batch.arrived.extend(arrived);
             let service = self.cache.services.get(name).map(Arc::as_ref);
             table
                 .sleepers
                 .prepare(&outputs.proxy, name, service, &self.cache.slices_of(name));
         }
-        table
-            .subscription
-            .publish(&self.cache, &self.dirty, &outputs.proxy);
+        table.subscription.publish(&self.cache, &names, &outputs.proxy);
         table
             .gateway_subscription
-            .publish(&self.cache, &self.dirty, &outputs.proxy);
-        if self.is_first {
+            .publish(&self.cache, &names, &outputs.proxy);
+        if is_first {
             // All records are replaced at once, because a name that is briefly missing would be reported as
             // nonexistent.
             outputs.dns.replace(self.cache.records());
             outputs.dns.set_address_fetcher(self.selection.address_fetcher());
+            self.starting = Some(batches.keys().cloned().collect());
         }
-        let changed = self.is_first || !self.dirty.is_empty();
-        if let Some(network) = context.network_now().filter(|_| changed) {
-            let mut addresses = self.cache.balancer_addresses();
-            context.service_addresses.send_replace(Some(addresses.clone()));
-            addresses.extend(self.cache.location.machine.addresses());
-            network
-                .set_host_addresses(HostAddresses::Services, addresses)
-                .await;
+        // DNS does not wait for a Service's turn, because its reverse lookups span all namespaces.
+        for name in dirty.difference(&names) {
+            outputs.dns.set(name, self.cache.record(name));
         }
-        if changed {
-            let dirty = std::mem::take(&mut self.dirty);
-            for (name, is_listening) in self.applied.apply(context, &self.cache, dirty, outputs).await {
-                table.sleepers.note_applied(&name, &self.cache.slices_of(&name));
-                self.retries
-                    .record(&name, is_listening, tokio::time::Instant::now());
+        if is_first || !names.is_empty() {
+            if let Some(network) = context.network_now() {
+                let mut addresses = self.cache.balancer_addresses();
+                context.service_addresses.send_replace(Some(addresses.clone()));
+                addresses.extend(self.cache.location.machine.addresses());
+                network
+                    .set_host_addresses(HostAddresses::Services, addresses)
+                    .await;
+            }
+            for change in self.applied.plan(context, &self.cache, names, outputs).await {
+                let namespace = namespace_of(&change.outcome.name).to_owned();
+                batches.entry(namespace).or_default().changes.push(change);
             }
         }
+        self.selection.release_addresses(&self.cache);
+        for (namespace, mut batch) in batches {
+            let ports = Arc::clone(&context.ports);
+            let proxy = Arc::clone(&outputs.proxy);
+            let location = self.cache.location.clone();
+            self.listening.spawn(async move {
+                for change in &mut batch.changes {
+                    change.listen(&ports, &proxy, &location).await;
+                }
+                (namespace, batch)
+            });
+        }
+    }
+
+    /// Records that the proxy has the batch of a namespace.
+    async fn finish_batch(&mut self, outputs: &Outputs, namespace: &str, batch: Batch) {
+        for change in batch.changes {
+            let name = change.outcome.name.clone();
+            let slices = Vec::from_iter(change.slices.iter().map(Arc::as_ref));
+            self.table.sleepers.note_applied(&name, &slices);
+            let is_listening = self
+                .applied
+                .finish(&self.context, &self.cache.location, change)
+                .await;
+            self.retries
+                .record(&name, is_listening, tokio::time::Instant::now());
+        }
+        // The spare addresses that turned out to be other programs' have been released.
+        self.context.ports.commit(&outputs.proxy).await;
+        self.selection.release(batch.arrived);
+        self.queue.finish(namespace);
+        if let Some(starting) = &mut self.starting {
+            starting.remove(namespace);
+        }
+    }
+
+    /// Publishes the facts that follow from all Services together, once each has been applied. `has_changed`
+    /// says whether a batch has been finished since the last call.
+    async fn publish(&mut self, outputs: &Outputs, has_changed: bool) {
+        if !self.starting.as_ref().is_some_and(BTreeSet::is_empty) {
+            return;
+        }
+        let context = &self.context;
+        let table = &self.table;
+        let changed = has_changed || self.loading.is_some();
         self.applied.publish_notice(context, &self.cache.location);
-        self.selection.release(&self.cache);
         if changed {
+            self.applied.publish_balancers(context, &self.cache.location);
             let (namespace, name) = skiff_protocol::gateway::MARKER_SERVICE;
             let has_gateways = self.cache.services.contains_key(&format!("{namespace}/{name}"));
             table
@@ -417,12 +515,13 @@ impl ServiceLoop {
         self.names
             .update(context, &table.host_pods, &outputs.dns, changed, records)
             .await;
-        if std::mem::take(&mut self.is_first) {
+        if let Some(loading) = self.loading.take() {
             let proxy = Arc::clone(&outputs.proxy);
             context.tasks.spawn(async move { proxy.close_unwanted().await });
             if let Some(translation) = context.network_now().and_then(|network| network.translation()) {
                 translation.complete().await;
             }
+            drop(loading);
         }
     }
 }

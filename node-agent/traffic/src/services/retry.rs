@@ -13,8 +13,8 @@ const MAX_DELAY: Duration = Duration::from_secs(30);
 /// The Services that wait for a retry.
 #[derive(Debug, Default)]
 pub(super) struct Retries {
-    /// The time of each Service's retry, and the delay that led to it.
-    waiting: BTreeMap<String, (Instant, Duration)>,
+    /// The time of each Service's retry, or `None` while it is under way, and the delay that led to it.
+    waiting: BTreeMap<String, (Option<Instant>, Duration)>,
 }
 
 impl Retries {
@@ -27,21 +27,28 @@ impl Retries {
         }
         let delay = match self.waiting.get(name) {
             None => FIRST_DELAY,
-            Some((at, delay)) if *at <= now => skiff_support::backoff::doubled(*delay, MAX_DELAY),
+            Some((at, delay)) if at.is_none_or(|at| at <= now) => {
+                skiff_support::backoff::doubled(*delay, MAX_DELAY)
+            }
             Some((_, delay)) => *delay,
         };
-        self.waiting.insert(name.to_owned(), (now + delay, delay));
+        self.waiting.insert(name.to_owned(), (Some(now + delay), delay));
     }
 
     /// Returns when the next retry is due.
     pub fn next(&self) -> Option<Instant> {
-        self.waiting.values().map(|(at, _)| *at).min()
+        self.waiting.values().filter_map(|(at, _)| *at).min()
     }
 
-    /// Returns the Services whose retry is due.
-    pub fn due(&self, now: Instant) -> Vec<String> {
-        let due = self.waiting.iter().filter(|(_, (at, _))| *at <= now);
-        due.map(|(name, _)| name.clone()).collect()
+    /// Returns the Services whose retry is due, each only once before its result is recorded.
+    pub fn take_due(&mut self, now: Instant) -> Vec<String> {
+        let mut due = Vec::new();
+        for (name, (at, _)) in &mut self.waiting {
+            if at.take_if(|at| *at <= now).is_some() {
+                due.push(name.clone());
+            }
+        }
+        due
     }
 }
 
@@ -59,9 +66,10 @@ mod tests {
             retries.record("n/s", false, now);
             let next = retries.next().expect("a time");
             pauses.push((next - now).as_secs());
-            assert!(retries.due(now).is_empty());
+            assert!(retries.take_due(now).is_empty());
             now = next;
-            assert_eq!(retries.due(now), ["n/s"]);
+            assert_eq!(retries.take_due(now), ["n/s"]);
+            assert_eq!(retries.next(), None);
         }
         assert_eq!(pauses, [1, 2, 4, 8, 16, 30, 30]);
         retries.record("n/s", true, now);

@@ -2,7 +2,7 @@
 //! watch of their own.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     sync::{
         Arc,
@@ -28,6 +28,19 @@ pub(crate) enum ResolvedService {
     Restricted(String),
     /// The ports with their usable endpoints.
     Ports(Vec<(ServicePort, BackendGroup)>),
+}
+
+impl ResolvedService {
+    /// Returns the backends of each port by its number and protocol.
+    pub fn groups(&self) -> HashMap<(i32, Protocol), &BackendGroup> {
+        let Self::Ports(ports) = self else {
+            return HashMap::new();
+        };
+        let groups = ports.iter().filter_map(|(port, group)| {
+            Some(((port.port, convert::protocol(port.protocol.as_deref())?), group))
+        });
+        groups.collect()
+    }
 }
 
 /// The requested Services by `namespace/name`. One that is absent has not been resolved yet.
@@ -108,7 +121,7 @@ impl Subscription {
     }
 }
 
-fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> ResolvedService {
+pub(super) fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> ResolvedService {
     let Some(spec) = cache.services.get(name).and_then(|service| service.spec.as_ref()) else {
         return ResolvedService::Missing;
     };
@@ -124,20 +137,25 @@ fn resolve(cache: &ServiceCache, name: &str, has_udp: bool, proxy: &Proxy) -> Re
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     let slices = convert::of_family(&cache.known_slices_of(name), family);
-    let ports = spec.ports.iter().flatten();
-    let ports = ports.filter(|port| {
+    let ports = spec.ports.as_deref().unwrap_or_default();
+    let endpoints = convert::Endpoints::new(ports.len(), &slices, convert::Reach::Routes(&cache.location));
+    let ports = ports.iter().enumerate().filter(|(_, port)| {
         convert::protocol(port.protocol.as_deref())
             .is_some_and(|protocol| has_udp || protocol == Protocol::Tcp)
     });
     let monitors = crate::sleep::settings(&cache.services[name]).map(|settings| Arc::new(settings.monitors));
-    let group = |port: &ServicePort| BackendGroup {
-        protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
-        backends: convert::backends(port, &slices, convert::Reach::Routes(&cache.location)),
-        service: u16::try_from(port.port).ok().map(|port| GroupService {
-            gate: proxy.gate(name),
-            port,
-            monitors: monitors.clone(),
-        }),
-    };
-    ResolvedService::Ports(ports.map(|port| (port.clone(), group(port))).collect())
+    let gate = proxy.gate(name);
+    let with_group = ports.map(|(position, port)| {
+        let group = BackendGroup {
+            protocol: BackendProtocol::from_app_protocol(port.app_protocol.as_deref()),
+            backends: endpoints.backends(position, port),
+            service: u16::try_from(port.port).ok().map(|port| GroupService {
+                gate: Arc::clone(&gate),
+                port,
+                monitors: monitors.clone(),
+            }),
+        };
+        (port.clone(), group)
+    });
+    ResolvedService::Ports(with_group.collect())
 }

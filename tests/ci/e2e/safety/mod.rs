@@ -8,3 +8,4 @@ mod ingress;
 mod memory;
 mod ports;
 mod proxy;
+mod wide_services;

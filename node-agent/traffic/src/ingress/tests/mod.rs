@@ -5,6 +5,7 @@ mod annotations;
 mod budget;
 mod claims;
 mod compiler;
+mod growth;
 mod isolation;
 mod middlewares;
 mod shards;
@@ -178,7 +179,9 @@ fn ports_resolve_by_name_or_number_and_a_default_backend_covers_the_hosts_of_its
     );
     let mut groups = Groups::default();
     groups.observe(services());
-    let rpc = groups.group(&plan.groups["a/web:81"]);
+    groups.replace([&plan].into_iter());
+    let due = groups.take_due();
+    let (_, rpc) = due.iter().find(|(name, _)| *name == "a/web:81").unwrap();
     assert_eq!(
         (rpc.protocol, rpc.backends[0].address.port()),
         (BackendProtocol::H2c, 9090)

@@ -1,6 +1,6 @@
 //! Resolves references to Services.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::HashMap};
 
 use k8s_openapi::{
     api::{
@@ -27,6 +27,26 @@ pub(in crate::ingress) struct GroupSource {
     /// `namespace/name`.
     pub service: String,
     pub port: i32,
+}
+
+/// The ports of a Service by name and by number. Thousands of routes may look among thousands of ports.
+#[derive(Default)]
+pub(super) struct PortIndex<'a> {
+    by_name: HashMap<&'a str, &'a ServicePort>,
+    by_number: HashMap<i32, &'a ServicePort>,
+}
+
+impl<'a> PortIndex<'a> {
+    fn of(ports: impl Iterator<Item = &'a ServicePort>) -> Self {
+        let mut index = Self::default();
+        for port in ports {
+            index.by_number.entry(port.port).or_insert(port);
+            if let Some(name) = &port.name {
+                index.by_name.entry(name).or_insert(port);
+            }
+        }
+        index
+    }
 }
 
 /// The reason why a reference has no group.
@@ -118,16 +138,17 @@ impl<'a> Translator<'a> {
     ) -> Result<Cow<'a, ServicePort>, ResolveFailure> {
         let name = local_name(ingress, key).unwrap_or(key);
         let wanted_name = wanted.name.as_ref().filter(|name| !name.is_empty());
-        let is_wanted = |port: &&ServicePort| match wanted_name {
-            Some(_) => port.name.as_ref() == wanted_name,
-            None => Some(port.port) == wanted.number,
+        let find = |index: &PortIndex<'a>| match wanted_name {
+            Some(name) => index.by_name.get(name.as_str()).copied(),
+            None => index.by_number.get(&wanted.number?).copied(),
         };
-        let found = match &**self.inputs.services.get(key).ok_or(ResolveFailure::Unavailable)? {
-            ResolvedService::Ports(ports) => ports
-                .iter()
-                .map(|(port, _)| port)
-                .find(is_wanted)
-                .map(Cow::Borrowed),
+        let services = self.inputs.services;
+        let (key, service) = services.get_key_value(key).ok_or(ResolveFailure::Unavailable)?;
+        let found = match &**service {
+            ResolvedService::Ports(ports) => {
+                let index = || PortIndex::of(ports.iter().map(|(port, _)| port));
+                find(self.ports.entry(key).or_insert_with(index)).map(Cow::Borrowed)
+            }
             ResolvedService::ExternalName(_, ports) => {
                 // As in ingress-nginx, the Service need not list a port that the Ingress gives by number.
                 let unlisted = |port| {
@@ -136,7 +157,8 @@ impl<'a> Translator<'a> {
                         ..ServicePort::default()
                     })
                 };
-                let listed = ports.iter().find(is_wanted).map(Cow::Borrowed);
+                let index = || PortIndex::of(ports.iter());
+                let listed = find(self.ports.entry(key).or_insert_with(index)).map(Cow::Borrowed);
                 listed.or(wanted.number.filter(|_| wanted_name.is_none()).map(unlisted))
             }
             ResolvedService::Missing => {

@@ -30,7 +30,7 @@ use std::{
 use skiff_ingress::{Certificate, Host, RouteTable};
 
 pub(super) use self::backends::GroupSource;
-use self::{hosts::Hosts, owners::Owners, rule::Shared};
+use self::{backends::PortIndex, hosts::Hosts, owners::Owners, rule::Shared};
 use super::{
     class::{self, Classes},
     external::ExternalName,
@@ -110,6 +110,7 @@ pub(super) fn translate<'a>(ingresses: &[&'a Source], inputs: Inputs<'a>) -> Pla
         owners: Owners::new(ingresses),
         hosts: Hosts::new(ingresses),
         shared: HashMap::new(),
+        ports: HashMap::new(),
         plan: Plan::default(),
         problem_counts: HashMap::new(),
     };
@@ -176,6 +177,8 @@ struct Translator<'a> {
     hosts: Hosts<'a>,
     /// The settings that the routes of an Ingress share, by its uid.
     shared: HashMap<&'a str, Arc<Shared>>,
+    /// The ports of the Services that routes have named so far.
+    ports: HashMap<&'a str, PortIndex<'a>>,
     plan: Plan,
     /// The number of problems so far, by the uid of the Ingress and the reason.
     problem_counts: HashMap<(String, &'static str), usize>,

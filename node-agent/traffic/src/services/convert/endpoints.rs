@@ -1,7 +1,7 @@
 //! Selects the endpoints that a node's clients may use, by family, conditions, traffic policy and hints.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::{IpAddr, SocketAddr},
 };
 
@@ -14,6 +14,10 @@ use skiff_netns_proxy::{Backend, Protocol};
 use skiff_protocol::names::service::is_unproxied;
 
 use super::{NodeLocation, spec::protocol};
+
+/// A Service may have this many backends, summed over its ports, for each of its ports and endpoints. So
+/// one with at most this many ports, or this many endpoints, always has all.
+const BACKENDS_PER_ITEM: usize = 32;
 
 fn is_of_family(slice: &EndpointSlice, address: IpAddr) -> bool {
     slice.address_type == if address.is_ipv4() { "IPv4" } else { "IPv6" }
@@ -56,38 +60,114 @@ struct Candidate<'a> {
     endpoint: &'a Endpoint,
 }
 
-/// Returns the backends of a Service port. A slice has the target port under the port's name.
-pub(crate) fn backends(port: &ServicePort, slices: &[&EndpointSlice], reach: Reach<'_>) -> Vec<Backend> {
-    let wanted = port.name.as_deref().unwrap_or_default();
+/// An address of an endpoint.
+type Member<'a> = (IpAddr, &'a Endpoint);
+
+/// The slices of a Service, read once for all its ports.
+///
+/// The proxy keeps state for each pair of a port and an endpoint. If a Service has very many of both, each
+/// port gets only a share of the endpoints, and the next port gets the next share.
+pub(crate) struct Endpoints<'a> {
+    /// The addresses of each slice.
+    members: Vec<Vec<Member<'a>>>,
+    /// For each port's name and protocol, the positions of the slices that have it, with its number there.
+    targets: HashMap<(&'a str, &'a str), Vec<(usize, u16)>>,
+    reach: Reach<'a>,
+    /// The most backends of one port, if that is fewer than there are endpoints.
+    pub share: Option<usize>,
+}
+
+fn port_key<'a>(name: &'a Option<String>, protocol: &'a Option<String>) -> (&'a str, &'a str) {
+    (
+        name.as_deref().unwrap_or_default(),
+        protocol.as_deref().unwrap_or("TCP"),
+    )
+}
+
+fn members<'a>(slice: &'a EndpointSlice, reach: Reach<'_>) -> Vec<Member<'a>> {
     let addresses_each = if matches!(reach, Reach::Routes(_)) {
         usize::MAX
     } else {
         1
     };
-    let mut by_address: BTreeMap<SocketAddr, &Endpoint> = BTreeMap::new();
-    for slice in slices {
-        let number = slice.ports.iter().flatten().find(|candidate| {
-            candidate.name.as_deref().unwrap_or_default() == wanted
-                && candidate.protocol.as_deref().unwrap_or("TCP") == port.protocol.as_deref().unwrap_or("TCP")
-        });
-        let Some(number) = number
-            .and_then(|port| port.port)
-            .and_then(|port| u16::try_from(port).ok())
-            .filter(|port| *port != 0)
-        else {
-            continue;
-        };
-        for endpoint in slice.endpoints.iter().flatten() {
-            let addresses = endpoint.addresses.iter().take(addresses_each);
-            let addresses = addresses.filter_map(|address| address.parse::<IpAddr>().ok());
-            for ip in addresses.filter(|ip| !is_own_host(*ip)) {
-                let known = by_address.entry(SocketAddr::new(ip, number)).or_insert(endpoint);
+    let mut members = Vec::new();
+    for endpoint in slice.endpoints.iter().flatten() {
+        let addresses = endpoint.addresses.iter().take(addresses_each);
+        let addresses = addresses.filter_map(|address| address.parse::<IpAddr>().ok());
+        members.extend(addresses.filter(|ip| !is_own_host(*ip)).map(|ip| (ip, endpoint)));
+    }
+    members
+}
+
+/// Keeps the members of a slice that are the best to connect to, so that no port's share has only others.
+fn keep_best(members: &mut Vec<Member<'_>>, reach: Reach<'_>) {
+    if let Reach::Node(location) = reach {
+        members.retain(|(_, endpoint)| is_on(endpoint, location));
+    }
+    let has_ready = members
+        .iter()
+        .any(|(_, endpoint)| usable(endpoint) == Some(false));
+    members.retain(|(_, endpoint)| usable(endpoint) == Some(!has_ready));
+}
+
+impl<'a> Endpoints<'a> {
+    /// Reads the slices of a Service that has this many ports.
+    pub fn new(ports: usize, slices: &[&'a EndpointSlice], reach: Reach<'a>) -> Self {
+        let mut members = Vec::from_iter(slices.iter().map(|slice| members(slice, reach)));
+        let count: usize = members.iter().map(Vec::len).sum();
+        let share = BACKENDS_PER_ITEM * (ports + count) / ports.max(1);
+        let share = (share < count).then_some(share);
+        if share.is_some() {
+            members.iter_mut().for_each(|members| keep_best(members, reach));
+        }
+        let mut targets: HashMap<_, Vec<(usize, u16)>> = HashMap::new();
+        for (position, slice) in slices.iter().enumerate() {
+            for port in slice.ports.iter().flatten() {
+                if let Some(number @ 1..) = port.port.and_then(|number| u16::try_from(number).ok()) {
+                    let known = targets.entry(port_key(&port.name, &port.protocol)).or_default();
+                    if known.last().is_none_or(|(last, _)| *last != position) {
+                        known.push((position, number));
+                    }
+                }
+            }
+        }
+        Self {
+            members,
+            targets,
+            reach,
+            share,
+        }
+    }
+
+    /// Returns the backends of the Service's port at `position`. A slice has the target port under the
+    /// port's name.
+    pub fn backends(&self, position: usize, port: &'a ServicePort) -> Vec<Backend> {
+        let targets = self.targets.get(&port_key(&port.name, &port.protocol));
+        let lists = targets.into_iter().flatten();
+        let lists = lists.map(|(slice, number)| (&self.members[*slice], *number));
+        let count: usize = lists.clone().map(|(members, _)| members.len()).sum();
+        let mut left = self.share.map_or(count, |share| share.min(count));
+        let mut skipped = (position * left).checked_rem(count).unwrap_or(0);
+        let mut by_address: BTreeMap<SocketAddr, &Endpoint> = BTreeMap::new();
+        // A share that reaches the end goes on at the start.
+        for (members, number) in lists.clone().chain(lists) {
+            let start = skipped.min(members.len());
+            let end = members.len().min(start + left);
+            skipped -= start;
+            left -= end - start;
+            for (ip, endpoint) in &members[start..end] {
+                let known = by_address.entry(SocketAddr::new(*ip, number)).or_insert(endpoint);
                 if precedence(endpoint) > precedence(known) {
                     *known = endpoint;
                 }
             }
         }
+        select(by_address, port, self.reach)
     }
+}
+
+/// Returns the backends that this node's clients may use, among the endpoints of a port.
+fn select(by_address: BTreeMap<SocketAddr, &Endpoint>, port: &ServicePort, reach: Reach<'_>) -> Vec<Backend> {
     let candidates = by_address.into_iter().filter_map(|(address, endpoint)| {
         let terminating = usable(endpoint)?;
         let backend = Backend { address, terminating };

@@ -16,13 +16,16 @@ mod spec;
 #[cfg(test)]
 mod tests;
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::{
+    collections::HashSet,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::{self as proxy, Backend, Port, Protocol};
 
 pub(crate) use self::{
-    endpoints::{Reach, backends, of_family},
+    endpoints::{Endpoints, Reach, of_family},
     location::NodeLocation,
     record::record,
     spec::{
@@ -45,6 +48,8 @@ pub(crate) struct ProxiedService {
     pub services: Vec<proxy::Service>,
     /// The health-check node port, and the number of local endpoints.
     pub health: Option<(u16, usize)>,
+    /// The number of endpoints that each port gets, if the Service has too many of both for it to get all.
+    pub endpoint_share: Option<usize>,
 }
 
 /// Whether a proxy service listens on the Service's node ports.
@@ -128,11 +133,15 @@ pub(crate) fn service(
             proxied_slices(slices, family)
         }
     };
-    let ports = |family: IpAddr, reach: Reach<'_>, node_ports: NodePorts| -> Vec<Port> {
-        let slices = slices_for(family);
-        let ports = spec.ports.iter().flatten();
+    let mut endpoint_share = None;
+    let mut ports = |family: IpAddr, reach: Reach<'_>, node_ports: NodePorts| -> Vec<Port> {
+        let ports = spec.ports.as_deref().unwrap_or_default();
+        let endpoints = Endpoints::new(ports.len(), &slices_for(family), reach);
+        endpoint_share = endpoint_share.or(endpoints.share);
         ports
-            .filter_map(|port| {
+            .iter()
+            .enumerate()
+            .filter_map(|(position, port)| {
                 Some(Port {
                     name: port.name.clone().unwrap_or_default(),
                     protocol: protocol(port.protocol.as_deref())?,
@@ -146,7 +155,7 @@ pub(crate) fn service(
                             address,
                             terminating: false,
                         }],
-                        None => backends(port, &slices, reach),
+                        None => endpoints.backends(position, port),
                     },
                 })
             })
@@ -162,7 +171,8 @@ pub(crate) fn service(
     } else {
         Vec::new()
     };
-    external.retain(|address| !balanced.contains(address));
+    let restricted: HashSet<_> = balanced.iter().collect();
+    external.retain(|address| !restricted.contains(address));
     // A Service that may sleep only prefers local endpoints: its pod may wake on any node, and a held client
     // cannot move there.
     let prefers_local = outside_local && sleep::settings(service).is_some();
@@ -275,7 +285,11 @@ pub(crate) fn service(
             let count = local_endpoints(&slices, location);
             (port, count.max(prefers_local.into()))
         });
-    ProxiedService { services, health }
+    ProxiedService {
+        services,
+        health,
+        endpoint_share,
+    }
 }
 
 /// Whether a pod on this host's network has bound the port itself.

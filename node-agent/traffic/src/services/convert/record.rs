@@ -1,5 +1,7 @@
 //! Converts a Service to its DNS record.
 
+use std::{collections::HashMap, net::IpAddr, sync::Arc};
+
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use skiff_netns_proxy::dns::{self, NamedPort, ServiceRecord};
 
@@ -7,10 +9,12 @@ use super::spec::{cluster_ips, protocol};
 
 /// Returns the DNS record of a Service.
 pub(crate) fn record(service: &Service, slices: &[&EndpointSlice]) -> ServiceRecord {
-    let spec = service.spec.clone().unwrap_or_default();
+    let Some(spec) = &service.spec else {
+        return ServiceRecord::default();
+    };
     if spec.type_.as_deref() == Some("ExternalName") {
         return ServiceRecord {
-            external_name: spec.external_name,
+            external_name: spec.external_name.clone(),
             ..ServiceRecord::default()
         };
     }
@@ -28,9 +32,10 @@ pub(crate) fn record(service: &Service, slices: &[&EndpointSlice]) -> ServiceRec
     let mut endpoints: Vec<dns::Endpoint> = Vec::new();
     let mut ports = Vec::new();
     if headless {
+        let mut positions: HashMap<(IpAddr, Option<&str>), usize> = HashMap::new();
         for slice in slices {
             let of_slice = slice.ports.iter().flatten();
-            let of_slice: Vec<NamedPort> = of_slice
+            let of_slice: Arc<[NamedPort]> = of_slice
                 .filter_map(|port| named(&port.name, &port.protocol, port.port?))
                 .collect();
             for endpoint in slice.endpoints.iter().flatten() {
@@ -42,21 +47,21 @@ pub(crate) fn record(service: &Service, slices: &[&EndpointSlice]) -> ServiceRec
                 if !ready && !unready {
                     continue;
                 }
-                let host = endpoint.hostname.clone().filter(|name| !name.is_empty());
+                let host = endpoint.hostname.as_deref().filter(|name| !name.is_empty());
                 for address in endpoint.addresses.iter().filter_map(|text| text.parse().ok()) {
-                    let is_same = |known: &&mut dns::Endpoint| known.address == address && known.host == host;
-                    // An endpoint may be in two slices, each with some of its ports.
-                    if let Some(known) = endpoints.iter_mut().find(is_same) {
-                        let new = of_slice.iter().filter(|port| !known.ports.contains(port));
-                        let new: Vec<_> = new.cloned().collect();
-                        known.ports.extend(new);
-                        continue;
-                    }
-                    endpoints.push(dns::Endpoint {
-                        host: host.clone(),
-                        address,
-                        ports: of_slice.clone(),
+                    let position = *positions.entry((address, host)).or_insert_with(|| {
+                        endpoints.push(dns::Endpoint {
+                            host: host.map(str::to_owned),
+                            address,
+                            ports: Vec::new(),
+                        });
+                        endpoints.len() - 1
                     });
+                    // An endpoint may be in two slices, each with some of its ports.
+                    let lists = &mut endpoints[position].ports;
+                    if lists.last().is_none_or(|last| !Arc::ptr_eq(last, &of_slice)) {
+                        lists.push(Arc::clone(&of_slice));
+                    }
                 }
             }
         }

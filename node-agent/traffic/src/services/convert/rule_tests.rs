@@ -161,7 +161,7 @@ fn entrances(proxied: &ProxiedService) -> String {
             .iter()
             .chain(&service.external)
             .map(ToString::to_string);
-        let clients = service.clients.iter().flatten();
+        let clients = service.clients.iter().flat_map(|ranges| ranges.iter());
         let clients = Vec::from_iter(clients.map(|range| format!(" from {}", range.start()))).concat();
         let entrances = addresses.chain(port.node_port.map(|port| format!(":{port}")));
         all.extend(entrances.map(|entrance| format!("{entrance}={}{clients}", targets(service))));
@@ -260,7 +260,12 @@ fn dns_and_routes_still_serve_a_service_for_another_proxy() {
     );
     let port = &service.spec.as_ref().unwrap().ports.as_ref().unwrap()[0];
     let slices = of_family(&[&slice], Ipv4Addr::UNSPECIFIED.into());
-    assert_eq!(backends(port, &slices, Reach::Routes(&here())).len(), 2);
+    assert_eq!(
+        Endpoints::new(1, &slices, Reach::Routes(&here()))
+            .backends(0, port)
+            .len(),
+        2
+    );
 }
 
 #[test]
@@ -273,4 +278,35 @@ fn the_api_servers_may_be_of_the_other_family() {
         &here(),
     );
     assert_eq!(targets(&proxied.services[0]), "[fd00::1]");
+}
+
+#[test]
+fn each_port_of_a_service_with_very_many_ports_and_endpoints_gets_a_share_of_the_ready_ones() {
+    let convert = |ports: u16, endpoints: u16| {
+        let ports = Vec::from_iter((1..=ports).map(|port| json!({"name": format!("p{port}"), "port": port})));
+        let endpoint = |number: u16| {
+            let address = format!("10.1.{}.{}", number / 256, number % 256);
+            json!({"addresses": [address], "conditions": {"ready": number.is_multiple_of(2)}})
+        };
+        let endpoints = Vec::from_iter((0..endpoints).map(endpoint));
+        let slices = endpoints.chunks(100).map(|endpoints| {
+            from_value(json!({"addressType": "IPv4", "ports": ports, "endpoints": endpoints})).unwrap()
+        });
+        let slices: Vec<EndpointSlice> = slices.collect();
+        let object = from_value(json!({"spec": {"clusterIP": "10.96.0.5", "ports": ports}})).unwrap();
+        service("n/s", &object, &Vec::from_iter(&slices), &here())
+    };
+    for (ports, endpoints) in [(32, 1000), (1000, 32)] {
+        let proxied = convert(ports, endpoints);
+        assert_eq!(proxied.endpoint_share, None);
+        let has_all = |port: &Port| port.backends.len() == usize::from(endpoints / 2);
+        assert!(proxied.services[0].ports.iter().all(has_all));
+    }
+    let proxied = convert(500, 500);
+    assert_eq!(proxied.endpoint_share, Some(64));
+    let ports = &proxied.services[0].ports;
+    assert!(ports.iter().all(|port| port.backends.len() == 64));
+    let used = ports.iter().flat_map(|port| &port.backends);
+    let used: HashSet<_> = used.map(|backend| backend.address.ip()).collect();
+    assert_eq!(used.len(), 250, "every ready endpoint serves some port");
 }

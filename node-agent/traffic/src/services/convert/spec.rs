@@ -1,6 +1,6 @@
 //! Reads the addresses and protocols of a Service.
 
-use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServiceSpec};
@@ -32,7 +32,7 @@ fn written_ranges(service: &Service) -> Vec<&str> {
 pub(super) fn source_ranges(
     service: &Service,
     location: &NodeLocation,
-) -> Option<Vec<RangeInclusive<IpAddr>>> {
+) -> Option<Arc<[RangeInclusive<IpAddr>]>> {
     let ranges = written_ranges(service);
     let parsed = ranges.iter().filter_map(|range| range.trim().parse().ok());
     let mut clients = Vec::from_iter(parsed.map(|range: IpNet| range.network()..=range.broadcast()));
@@ -41,13 +41,14 @@ pub(super) fn source_ranges(
         .address()
         .is_some_and(|node| clients.iter().any(|range| range.contains(&node)))
     {
-        let may_be_here = |ip: &IpAddr| is_from_pool(service) || location.machine.has(*ip);
+        let is_from_pool = is_from_pool(service);
+        let may_be_here = |ip: &IpAddr| is_from_pool || location.machine.has(*ip);
         let own = balancer_listeners(service, location)
             .into_iter()
             .filter(may_be_here);
         clients.extend(own.map(|ip| ip..=ip));
     }
-    (!ranges.is_empty()).then_some(clients)
+    (!ranges.is_empty()).then_some(clients.into())
 }
 
 /// Returns the entries of `externalIPs`.

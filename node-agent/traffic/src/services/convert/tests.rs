@@ -209,7 +209,7 @@ fn ranges_of_a_load_balancer_restrict_its_addresses_and_nothing_else() {
     let address = |last: u8| IpAddr::from([192, 0, 2, last]);
     assert_eq!((&open.clients, &open.external[..]), (&None, &[address(7)][..]));
     assert_eq!(open.ports[0].node_port, Some(30080));
-    assert_eq!(restricted.clients, Some(vec![address(128)..=address(255)]));
+    assert_eq!(restricted.clients, Some([address(128)..=address(255)].into()));
     assert_eq!(restricted.external, [address(1)]);
     assert_eq!(restricted.ports[0].node_port, None);
     assert_eq!(backends_of(restricted), backends_of(open));
@@ -348,7 +348,7 @@ fn a_headless_service_is_only_in_dns() {
     let record = record(&object, &[&slice(), &other]);
     let hosts: Vec<_> = record.endpoints.iter().map(|one| one.host.as_deref()).collect();
     assert_eq!(hosts, [None, Some("web-0"), None]);
-    let numbers = |one: &dns::Endpoint| one.ports.iter().map(|port| port.2).collect();
+    let numbers = |one: &dns::Endpoint| one.ports.concat().iter().map(|port| port.2).collect();
     let ports: Vec<Vec<u16>> = record.endpoints.iter().map(numbers).collect();
     assert_eq!(ports, [vec![8080, 9090], vec![8080], vec![9090]]);
 }

@@ -44,8 +44,6 @@ pub(super) struct Selection {
     has_predecessor: bool,
     requests: Arc<ClientRequests>,
     was_asked: bool,
-    /// The requests whose endpoints are being applied.
-    arrived: Vec<Arc<Fetch>>,
 }
 
 impl Selection {
@@ -71,7 +69,6 @@ impl Selection {
                 .unwrap_or(true),
             requests: Arc::default(),
             was_asked: false,
-            arrived: Vec::new(),
         }
     }
 
@@ -177,12 +174,13 @@ impl Selection {
         keys
     }
 
-    /// Defers a Service, or ends its deferral. Call it before any proxy gets the Service's slices.
-    pub fn prepare(&mut self, cache: &mut ServiceCache, proxy: &Proxy, name: &str) {
+    /// Defers a Service, or ends its deferral. Call it before any proxy gets the Service's slices. Returns
+    /// the request whose endpoints have arrived, for [`Self::release`].
+    pub fn prepare(&self, cache: &mut ServiceCache, proxy: &Proxy, name: &str) -> Option<Arc<Fetch>> {
         if !cache.services.contains_key(name) || cache.covers(name) && self.selected.borrow().has(name) {
             if let Some((fetch, _)) = cache.deferred.remove(name) {
                 fetch.arrive();
-                self.arrived.push(fetch);
+                return Some(fetch);
             }
         } else if !cache.deferred.contains_key(name) {
             let fetch = self.requests.service(name.to_owned());
@@ -190,18 +188,22 @@ impl Selection {
             gate.defer(Arc::clone(&fetch));
             cache.deferred.insert(name.to_owned(), (fetch, gate));
         }
+        None
     }
 
-    /// Releases waiting clients. Call it once the Service proxy and DNS have the cache's state, and the
-    /// subscriptions have published it.
-    pub fn release(&mut self, cache: &ServiceCache) {
+    /// Releases the clients that wait for the names of addresses. Call it once DNS has the cache's state.
+    pub fn release_addresses(&self, cache: &ServiceCache) {
         for (key, fetch) in &*self.requests.addresses.lock() {
             if !fetch.is_released() && cache.covers(key) {
                 fetch.release();
             }
         }
-        if !self.arrived.is_empty() {
-            let arrived = std::mem::take(&mut self.arrived);
+    }
+
+    /// Releases the clients of Services. Call it once the Service proxy and DNS have the endpoints that have
+    /// `arrived`, and the subscriptions have published them.
+    pub fn release(&self, arrived: Vec<Arc<Fetch>>) {
+        if !arrived.is_empty() {
             let table = Arc::clone(&self.table);
             // The wait runs in a task, because the controllers of routes may be waiting for the Service loop.
             tokio::spawn(async move {

@@ -1,0 +1,273 @@
+//! Adds, replaces and removes services. A change is applied in slices of a bounded size, with which
+//! namespaces take turns, so a service with thousands of ports delays no other namespace's change.
+
+use std::collections::{HashMap, HashSet};
+
+use skiff_tasks::shares::Permit;
+use tokio::sync::MutexGuard;
+
+use crate::{
+    Port, PortError, PortKey, Proxy, Service, WeightedGroup,
+    port::{ExternalAddresses, RunningPort, fronts},
+};
+
+/// The number of ports and backends at which a slice ends.
+const SLICE_SIZE: usize = 256;
+
+type Services = HashMap<String, HashMap<PortKey, RunningPort>>;
+
+fn key(port: &Port) -> PortKey {
+    (port.protocol, port.port, port.name.clone())
+}
+
+/// Splits ports into slices. A port with many backends is a slice by itself.
+fn slices(ports: &[Port]) -> Vec<&[Port]> {
+    let mut size = 0;
+    let ends_slice = |port: &Port| {
+        size += 1 + port.backends.len();
+        let is_full = size >= SLICE_SIZE;
+        if is_full {
+            size = 0;
+        }
+        is_full
+    };
+    ports.split_inclusive(ends_slice).collect()
+}
+
+/// Returns the namespace in the name of a service.
+pub(crate) fn namespace_of(service: &str) -> &str {
+    service.split_once('/').map_or("", |(namespace, _)| namespace)
+}
+
+impl Proxy {
+    /// Adds or replaces a service. When this returns, the service's listeners are open (or gone, for ports
+    /// without ready backends that [hold](crate::hold) no clients). Established connections stay unless their
+    /// backend is gone from the list and the protocol is UDP.
+    ///
+    /// # Errors
+    /// Names the port that could not be listened on; the other ports work. Setting the service again retries.
+    pub async fn set(&self, service: Service) -> Result<(), PortError> {
+        self.set_weighted(service, &[]).await
+    }
+
+    /// Sets a service like [`Self::set`], but splits the new UDP flows on the host's addresses among
+    /// `groups`.
+    ///
+    /// # Errors
+    /// As [`Self::set`].
+    pub async fn set_weighted(&self, service: Service, groups: &[WeightedGroup]) -> Result<(), PortError> {
+        let name = &service.name;
+        let _changing = self.changing.lock(name.clone()).await;
+        self.close_ports_except(name, &service.ports.iter().map(key).collect())
+            .await;
+        let external = ExternalAddresses::of(&self.environment, &service);
+        // Obsolete listeners are closed before any is opened: a port may move from one name or address to
+        // another.
+        let mut shared = Vec::new();
+        for ports in slices(&service.ports) {
+            let (_turn, mut services) = self.take_turn(name).await;
+            let running = services.entry(name.clone()).or_default();
+            let mut carried = Vec::new();
+            for port in ports {
+                let entry = running
+                    .entry(key(port))
+                    .or_insert_with(|| RunningPort::new(&self.environment, name, port));
+                entry.set_backends(&port.backends, &service, groups);
+                carried.push((entry.shared(), fronts(&service, port)));
+            }
+            if let Some(carrier) = &self.environment.carrier {
+                carrier.carry(&carried).await;
+            }
+            for port in ports {
+                if let Some(entry) = running.get_mut(&key(port)) {
+                    entry
+                        .close_obsolete(&self.environment, &service, &external, port)
+                        .await;
+                }
+            }
+            shared.extend(carried.into_iter().map(|(port, _)| port));
+        }
+        self.ports.write().insert(name.clone(), shared);
+        let mut outcome = Ok(());
+        for ports in slices(&service.ports) {
+            let (_turn, mut services) = self.take_turn(name).await;
+            let running = services.entry(name.clone()).or_default();
+            for port in ports {
+                if let Some(entry) = running.get_mut(&key(port)) {
+                    let opened = entry.open(&self.environment, &service, &external, port).await;
+                    outcome = outcome.and(opened);
+                }
+            }
+        }
+        outcome.map_err(|(address, source)| PortError {
+            service: name.clone(),
+            address,
+            source,
+        })
+    }
+
+    /// Removes a service and its listeners. Established TCP connections stay.
+    pub async fn remove(&self, name: &str) {
+        let _changing = self.changing.lock(name.to_owned()).await;
+        self.ports.write().remove(name);
+        self.close_ports_except(name, &HashSet::new()).await;
+        self.services.lock().await.remove(name);
+    }
+
+    /// Closes the ports of a service that are not `wanted`.
+    async fn close_ports_except(&self, name: &str, wanted: &HashSet<PortKey>) {
+        let unwanted: Vec<PortKey> = {
+            let services = self.services.lock().await;
+            let known = services.get(name).into_iter().flat_map(HashMap::keys);
+            known.filter(|key| !wanted.contains(key)).cloned().collect()
+        };
+        for keys in unwanted.chunks(SLICE_SIZE / 2) {
+            let (_turn, mut services) = self.take_turn(name).await;
+            let running = services.entry(name.to_owned()).or_default();
+            let ports = Vec::from_iter(keys.iter().filter_map(|key| running.remove(key)));
+            if let Some(carrier) = &self.environment.carrier {
+                let without_fronts = ports.iter().map(|port| (port.shared(), Vec::new()));
+                carrier.carry(&Vec::from_iter(without_fronts)).await;
+            }
+            for mut port in ports {
+                port.close_listeners(&self.environment).await;
+            }
+        }
+    }
+
+    /// Waits until the namespace of the service `name` may apply one slice.
+    async fn take_turn(&self, name: &str) -> (Permit, MutexGuard<'_, Services>) {
+        let turn = self.slices.acquire(namespace_of(name)).await;
+        let services = self.services.lock().await;
+        (turn, services)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        future::pending,
+        io,
+        net::{IpAddr, SocketAddr},
+        sync::Arc,
+        time::Duration,
+    };
+
+    use ipnet::IpNet;
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::{
+        Backend, Config, Counts, Dialer, Failure, Front, Handover, Protocol, Translator, Turns,
+        kernel::MAX_CHAINS, netns::Namespace,
+    };
+
+    /// A kernel that records its transactions.
+    #[derive(Default)]
+    struct Recorder(Mutex<Vec<Vec<(Front, Turns)>>>);
+
+    #[async_trait::async_trait]
+    impl Translator for Recorder {
+        fn reaches(&self, _: Protocol, _: IpAddr) -> bool {
+            true
+        }
+        async fn set(&self, changes: &[(Front, Turns)]) -> Vec<io::Result<()>> {
+            self.0.lock().push(changes.to_vec());
+            tokio::task::yield_now().await;
+            changes.iter().map(|_| Ok(())).collect()
+        }
+        async fn failure(&self) -> io::Result<Failure> {
+            pending().await
+        }
+        async fn again(&self, _: Failure) {}
+        async fn watch(&self, _: &[Front], _: Option<Vec<IpNet>>) -> io::Result<()> {
+            Ok(())
+        }
+        async fn idle_times(&self) -> io::Result<HashMap<Front, Duration>> {
+            Ok(HashMap::new())
+        }
+        async fn counts(&self) -> io::Result<HashMap<Front, Counts>> {
+            Ok(HashMap::new())
+        }
+        async fn connect_times(&self) -> io::Result<Vec<(Front, Duration)>> {
+            Ok(Vec::new())
+        }
+    }
+
+    struct Nowhere;
+
+    impl Dialer for Nowhere {
+        fn namespace(&self, _: IpAddr) -> Arc<Namespace> {
+            unreachable!("nothing is dialled")
+        }
+    }
+
+    fn start(kernel: &Arc<Recorder>) -> Proxy {
+        let here = Namespace::current("here").unwrap();
+        let config = Config {
+            node: Arc::clone(&here),
+            host: here,
+            dialer: Arc::new(Nowhere),
+            translator: Some(Arc::clone(kernel) as Arc<dyn Translator>),
+            handover: Handover::default(),
+        };
+        Proxy::start(config).unwrap()
+    }
+
+    /// Returns a service at a loopback address. Its UDP ports have `backends` backends each.
+    fn service(name: &str, last: u8, ports: u16, backends: u16) -> Service {
+        let backend = |number| Backend {
+            address: SocketAddr::from(([127, 103, 1, 1], 1 + number)),
+            terminating: false,
+        };
+        let port = |number| Port {
+            name: String::new(),
+            protocol: Protocol::Udp,
+            port: 20_000 + number,
+            node_port: None,
+            backends: (0..backends).map(backend).collect(),
+        };
+        Service {
+            name: name.to_owned(),
+            addresses: vec![[127, 103, 0, last].into()],
+            ports: (0..ports).map(port).collect(),
+            affinity: None,
+            host_addresses: Vec::new(),
+            external: Vec::new(),
+            clients: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_wide_service_takes_few_transactions_and_lets_another_namespace_pass() {
+        let kernel = Arc::default();
+        let proxy = start(&kernel);
+        let (wide, narrow) = tokio::join!(
+            proxy.set(service("red/wide", 1, 128, 15)),
+            proxy.set(service("blue/web", 2, 1, 1))
+        );
+        assert!(wide.is_ok() && narrow.is_ok());
+        let sizes = Vec::from_iter(kernel.0.lock().iter().map(Vec::len));
+        // Blue waits for one slice to read its old ports, and for another to get its turn.
+        assert_eq!(sizes, [16, 16, 1, 16, 16, 16, 16, 16, 16]);
+    }
+
+    #[tokio::test]
+    async fn a_namespace_gets_only_its_share_of_the_kernels_table() {
+        let kernel = Arc::default();
+        let proxy = start(&kernel);
+        proxy.set(service("red/wide", 3, 100, 500)).await.unwrap();
+        let chains = |changes: &[Vec<(Front, Turns)>]| -> usize {
+            let all = changes.iter().flatten();
+            all.map(|(_, turns)| turns.backends.len()).sum()
+        };
+        let of_red = chains(&std::mem::take(&mut *kernel.0.lock()));
+        // A lone namespace gets half of the budget, to within one port.
+        assert!(of_red.abs_diff(MAX_CHAINS / 2) < 500, "{of_red}");
+        proxy.set(service("blue/web", 4, 1, 500)).await.unwrap();
+        assert_eq!(chains(&std::mem::take(&mut *kernel.0.lock())), 500);
+        proxy.remove("red/wide").await;
+        proxy.set(service("red/next", 5, 10, 500)).await.unwrap();
+        assert_eq!(chains(&kernel.0.lock()), 5000);
+    }
+}

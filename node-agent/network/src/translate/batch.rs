@@ -1,0 +1,152 @@
+//! Changes the turns of many fronts in few transactions. The kernel checks the whole table in each one, so a
+//! transaction for each front would cost the square of their number.
+
+use std::{
+    collections::{HashMap, HashSet},
+    io,
+    net::SocketAddrV4,
+    sync::atomic::Ordering::Relaxed,
+};
+
+use skiff_netns_proxy::{Front, Protocol, Turns};
+use tracing::{debug, warn};
+
+use super::{
+    Fronts, Translation, conntrack,
+    table::{self, TABLE, add_change, number, without},
+};
+use crate::nftables::Changes;
+
+/// The size at which a transaction takes no further front. An ordinary user may send 416 KiB by default.
+const TRANSACTION_BYTES: usize = 128 << 10;
+
+/// The change of one front.
+struct Change {
+    number: u32,
+    front: Front,
+    before: Turns,
+    after: Turns,
+}
+
+impl Change {
+    fn removed_backends(&self) -> Vec<SocketAddrV4> {
+        without(&self.before.backends, &self.after.backends)
+    }
+
+    /// Reads how many connections the removed backends were given. Call it before the change, because their
+    /// counters disappear with their chains.
+    fn read_given(&self) -> io::Result<u64> {
+        let removed = self.removed_backends().into_iter();
+        removed.map(|backend| table::given(self.number, backend)).sum()
+    }
+
+    fn add_to(&self, transaction: Changes<'static>) -> Changes<'static> {
+        add_change(transaction, self.number, self.front, &self.before, &self.after)
+    }
+
+    /// Applies the change alone, and returns the result of [`Self::read_given`].
+    fn commit(&self) -> io::Result<u64> {
+        let given = self.read_given()?;
+        self.add_to(Changes::of(TABLE)).commit().map_err(|refused| {
+            debug!(what = refused.what, "the kernel refused");
+            refused.source
+        })?;
+        Ok(given)
+    }
+}
+
+/// Applies `changes` in the calling thread's namespace. Returns the result of [`Change::read_given`] for each
+/// one that the kernel has accepted.
+fn commit_all(changes: &[Change]) -> Vec<io::Result<u64>> {
+    let mut outcomes = Vec::new();
+    while outcomes.len() < changes.len() {
+        let left = &changes[outcomes.len()..];
+        let mut transaction = Changes::of(TABLE);
+        let mut count = 0;
+        while count < left.len() && transaction.size() < TRANSACTION_BYTES {
+            transaction = left[count].add_to(transaction);
+            count += 1;
+        }
+        let batch = &left[..count];
+        let given: io::Result<Vec<u64>> = batch.iter().map(Change::read_given).collect();
+        if let Ok(given) = given
+            && transaction.commit().is_ok()
+        {
+            outcomes.extend(given.into_iter().map(Ok));
+        } else {
+            // A front that the kernel refuses must not keep the others from their turns.
+            outcomes.extend(batch.iter().map(Change::commit));
+        }
+    }
+    // A UDP flow never ends by itself, so the flows to removed backends are deleted.
+    let mut removed = HashSet::new();
+    for (change, outcome) in changes.iter().zip(&outcomes) {
+        if change.front.protocol == Protocol::Udp && outcome.is_ok() {
+            let backends = change.removed_backends().into_iter();
+            removed.extend(backends.map(|backend| (change.number, backend)));
+        }
+    }
+    if !removed.is_empty()
+        && let Err(error) = conntrack::forget(|flow| removed.contains(&(flow.mark, flow.backend)))
+    {
+        warn!(%error, "failed to end the UDP flows to removed backends");
+    }
+    outcomes
+}
+
+impl Translation {
+    /// Gives each front its turns, in the kernel and in `fronts`. Returns the outcome for each.
+    pub(super) async fn change(&self, fronts: &mut Fronts, wanted: &[(Front, Turns)]) -> Vec<io::Result<()>> {
+        self.charge_denials(fronts);
+        let mut owners = HashMap::new();
+        let mut changes = Vec::new();
+        for (front, after) in wanted {
+            let number = number(*front);
+            let known = fronts.get(&number);
+            let owner = owners
+                .entry(number)
+                .or_insert(known.map_or(*front, |(owner, _)| *owner));
+            if owner == front {
+                changes.push(Change {
+                    number,
+                    front: *front,
+                    before: known.map(|(_, known)| known.turns.clone()).unwrap_or_default(),
+                    after: after.clone(),
+                });
+            }
+        }
+        let committed = if self.is_earlier.load(Relaxed) {
+            // `complete` installs these fronts later, with all others.
+            Ok(changes.iter().map(|_| Ok(0)).collect())
+        } else {
+            self.node.run(move || commit_all(&changes)).await
+        };
+        let mut committed = match committed {
+            Ok(outcomes) => outcomes.into_iter(),
+            Err(error) => {
+                let failure = || Err(io::Error::new(error.kind(), error.to_string()));
+                return std::iter::repeat_with(failure).take(wanted.len()).collect();
+            }
+        };
+        let record = |(front, turns): &(Front, Turns)| {
+            let number = number(*front);
+            // Two fronts have the same hash, which happens for one in four billion pairs.
+            if owners[&number] != *front {
+                return Err(io::Error::other("another service has the same number"));
+            }
+            let given = committed.next().expect("each change has an outcome")?;
+            if turns.backends.is_empty() {
+                fronts.remove(&number);
+                return Ok(());
+            }
+            let (_, known) = fronts.entry(number).or_insert((*front, Default::default()));
+            known.turns = turns.clone();
+            known.earlier += given;
+            known
+                .denied_by_backend
+                .retain(|backend, _| turns.backends.contains(backend));
+            Ok(())
+        };
+        wanted.iter().map(record).collect()
+    }
+}
