@@ -1,13 +1,13 @@
 //! Notices a store that was copied into place, which may be an older state just as a restored one is.
 //!
-//! The store's `FORMAT` file is written once, and no copy keeps a file's change time. A false alarm only
-//! retains volumes.
+//! The store's `FORMAT` file is written once, and no copy keeps a file's change time. A false alarm
+//! deletes nothing.
 
 use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::Result;
 use serde::{Deserialize, Serialize};
-use skiff_support::versioned::{Format, FormatError};
+use skiff_support::versioned::Format;
 
 use crate::paths::Paths;
 use crate::paths::names;
@@ -44,10 +44,9 @@ pub fn has_changed(paths: &Paths) -> bool {
         current(paths),
     ) {
         (Ok(Some(recorded)), Some(current)) => recorded != current,
-        // A record that cannot be read may name another store, and a false alarm only retains volumes.
-        (Err(FormatError::Read { .. }), Some(_)) => true,
-        // The record is a hint, so one that is corrupt or newer is ignored like a missing one.
-        _ => false,
+        // A record that is unreadable, corrupt or newer may name another store.
+        (Err(_), Some(_)) => true,
+        (Ok(None), _) | (_, None) => false,
     }
 }
 
@@ -99,6 +98,18 @@ mod tests {
         std::fs::write(paths.data.join("store/FORMAT"), "").unwrap();
         assert!(!has_changed(&paths));
         let record = paths.data.join(names::STORE_ORIGIN);
+        for content in [
+            "",
+            "{",
+            r#"{"version": 1}"#,
+            r#"{"version": 2, "changed": [1, 0]}"#,
+        ] {
+            std::fs::write(&record, content).unwrap();
+            assert!(has_changed(&paths) && is_copy(&paths), "{content}");
+            super::record(&paths).unwrap();
+            assert!(!has_changed(&paths));
+        }
+        std::fs::remove_file(&record).unwrap();
         std::os::unix::fs::symlink(&record, &record).unwrap();
         assert!(has_changed(&paths));
     }

@@ -12,6 +12,7 @@ mod controllers;
 mod earlier_releases;
 mod gateways;
 mod join;
+mod later_policies;
 pub mod member;
 pub mod members;
 pub mod peers;

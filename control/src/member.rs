@@ -19,6 +19,7 @@ use crate::{
     certificate_names::CertificateNames,
     controllers::ControllerApi,
     join::Signer,
+    later_policies::LaterPolicies,
     members::{Membership, identity::Identity, record, version::Version, virtual_ip},
     peers::Peers,
     pki::{MinTls, Pki, ServingCertificate, Tls},
@@ -78,6 +79,8 @@ pub struct Config {
     pub identity: Identity,
     /// Whether the store was restored or copied, so that the cluster that it came from may still be in use.
     pub is_copy: bool,
+    /// If a command has just restored the store, the directory that has the states of earlier resets.
+    pub replaced_states: Option<PathBuf>,
     /// The member's host name.
     pub host: String,
     /// Finds the node on this machine, which gets the control-plane role.
@@ -118,7 +121,7 @@ pub async fn start(mut config: Config) -> Result<Member> {
     peers.learn(&config.identity.members);
 
     let store = open_store(&config.data_dir, &config.identity, &peers).await?;
-    finish_recovery(&store, &config.data_dir, &mut config.identity, config.is_copy).await?;
+    finish_recovery(&store, &mut config).await?;
     let membership = Membership::new(store.clone(), peers.clone(), pki.clone(), fixed_settings(&config));
     let mut names = CertificateNames::take_from(&mut config);
     let (serving, tls) =
@@ -208,25 +211,25 @@ async fn open_store(data_dir: &Path, identity: &Identity, peers: &Arc<Peers>) ->
 
 /// Cleans up after a recovery, if there was one. Then saves in the identity that the store exists and needs
 /// no clean-up.
-async fn finish_recovery(
-    store: &Store,
-    data_dir: &Path,
-    identity: &mut Identity,
-    is_copy: bool,
-) -> Result<()> {
+async fn finish_recovery(store: &Store, config: &mut Config) -> Result<()> {
+    let identity = &mut config.identity;
     if identity.recovered && store.members().borrow().is_only(identity.id) {
         record::forget_others(store, identity.id)
             .await
             .context("delete the records of members dropped by recovery")?;
         record::note_restore(store).await.context("record the restore")?;
-        crate::restored::retain_volumes(store, is_copy)
+        let later = match config.replaced_states.clone() {
+            Some(dir) => Some(tokio::task::spawn_blocking(move || LaterPolicies::read(&dir)).await?),
+            None => None,
+        };
+        crate::restored::retain_volumes(store, config.is_copy, later.as_ref())
             .await
             .context("retain the volumes whose deletion was pending in the restored state")?;
     }
     if identity.recovered || !identity.stored {
         identity.recovered = false;
         identity.stored = true;
-        identity.save(data_dir)?;
+        identity.save(&config.data_dir)?;
     }
     Ok(())
 }
@@ -543,6 +546,7 @@ mod tests {
             exposes_registry: false,
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),
             is_copy: false,
+            replaced_states: None,
             host: "here".into(),
             local_node: Box::new(|| None),
             pki: Arc::new(Pki::open(&data.join("pki"))?),

@@ -12,14 +12,22 @@ use skiff_backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
 use skiff_controllers::{
     RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, pause_retention, record_restore, withdraw_volume_orders,
 };
+use skiff_protocol::names::node::SERVER;
 use skiff_protocol::volume::{BACKUP_KEEP, Gap, INVENTORY, INVENTORY_PENDING, RESTORES, UNCONFIRMED_RESTORE};
 use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, Txn, key};
+
+use crate::later_policies::LaterPolicies;
 
 /// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and
 /// requests. No pod mounts a volume until the nodes have said which copies they have now. Safe to repeat.
 ///
-/// A copy, whose original may still be in use, then awaits its [`skiff_api::confirmation`].
-pub(crate) async fn retain_volumes(store: &Store, is_copy: bool) -> Result<(), Error> {
+/// A copy, whose original may still be in use, then awaits its [`skiff_api::confirmation`]. With `later`,
+/// volumes that a user may have retained since that state are retained too.
+pub(crate) async fn retain_volumes(
+    store: &Store,
+    is_copy: bool,
+    later: Option<&LaterPolicies>,
+) -> Result<(), Error> {
     let all = Range {
         prefix: "/registry/".into(),
         ..Range::default()
@@ -35,6 +43,13 @@ pub(crate) async fn retain_volumes(store: &Store, is_copy: bool) -> Result<(), E
     let repositories = key::object("", "secrets", SECRET_NAMESPACE, SECRET_PREFIX);
     let has_repository = entries.iter().any(|entry| entry.key.starts_with(&repositories));
     record_gap(store, &entries, is_copy).await?;
+    let revision = entries.iter().map(|entry| entry.mod_revision).fold(0, u64::max);
+    let nodes = key::prefix("", "nodes", None);
+    let nodes = Vec::from_iter(entries.iter().filter(|entry| entry.key.starts_with(&nodes)));
+    let is_one_machine = match nodes[..] {
+        [node] => parse(node).is_some_and(|node| !node["metadata"]["annotations"][SERVER].is_null()),
+        _ => false,
+    };
     let volumes = key::prefix("", "persistentvolumes", None);
     for entry in entries.iter().filter(|entry| entry.key.starts_with(&volumes)) {
         let Some(old) = parse(entry) else { continue };
@@ -44,6 +59,14 @@ pub(crate) async fn retain_volumes(store: &Store, is_copy: bool) -> Result<(), E
             tracing::warn!(
                 volume = text(&volume["metadata"]["name"]),
                 "a deletion was pending in the restored state; the volume's reclaim policy is now Retain"
+            );
+            retain(&mut volume);
+        } else if let Some(later) = later
+            && later.may_retain(&volume, entry.mod_revision, revision, is_one_machine)
+        {
+            tracing::warn!(
+                volume = text(&volume["metadata"]["name"]),
+                "the volume may have been retained since the restored state; its reclaim policy is now Retain"
             );
             retain(&mut volume);
         }
@@ -59,8 +82,7 @@ pub(crate) async fn retain_volumes(store: &Store, is_copy: bool) -> Result<(), E
     }
     // Nodes must report their copies even if the state has no claim, because one may have been created since
     // the backup.
-    let nodes = key::prefix("", "nodes", None);
-    for entry in entries.iter().filter(|entry| entry.key.starts_with(&nodes)) {
+    for entry in nodes {
         if let Some(mut node) = parse(entry) {
             node["metadata"]["annotations"][INVENTORY] = INVENTORY_PENDING.into();
             put(store, entry, "Node", node).await?;

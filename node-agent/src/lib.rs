@@ -29,7 +29,10 @@ mod stats;
 
 /// The volumes that a node stores for the built-in provisioner.
 pub mod volumes {
-    pub use skiff_volume::local::{CopyKind, Info, Owner, Restored, Store, StoreError, Usage, Volume};
+    pub use skiff_volume::{
+        is_discarded,
+        local::{CopyKind, END_MARKER, Info, Owner, Restored, Store, StoreError, Usage, Volume},
+    };
 }
 
 use std::path::PathBuf;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use skiff_control::snapshot;
 use skiff_protocol::{
     names::local_volume::{CREATED, NODE_LABEL},
-    volume::{Status, Task, UNCONFIRMED_RESTORE},
+    volume::{Status, Task, json_awaits_confirmation},
 };
 use skiff_resources::local_volume::is_local;
 use skiff_volume_plan::summary::failures;
@@ -79,14 +79,8 @@ impl Coverage {
     /// Judges the PersistentVolumes of a snapshot.
     pub fn in_snapshot(file: &Path) -> Result<Vec<Self>> {
         let namespaces = snapshot::values(file, SYSTEM_NAMESPACE_KEY)?;
-        let awaits_confirmation = match namespaces.get(SYSTEM_NAMESPACE_KEY.as_bytes()) {
-            Some(value) => {
-                let namespace: Value =
-                    serde_json::from_slice(value).context("parse the namespace kube-system")?;
-                !namespace["metadata"]["annotations"][UNCONFIRMED_RESTORE].is_null()
-            }
-            None => false,
-        };
+        let namespace = namespaces.get(SYSTEM_NAMESPACE_KEY.as_bytes());
+        let awaits_confirmation = namespace.is_some_and(|value| json_awaits_confirmation(value));
         let now = Timestamp::now();
         let mut all = Vec::new();
         for (key, value) in snapshot::values(file, STORE_PREFIX)? {
@@ -107,7 +101,7 @@ mod tests {
     use serde_json::json;
     use skiff_protocol::{
         names::local_volume::PROVISIONER,
-        volume::{PLACEMENT, REPORT_PREFIX},
+        volume::{PLACEMENT, REPORT_PREFIX, UNCONFIRMED_RESTORE},
     };
 
     use super::*;
@@ -165,7 +159,7 @@ mod tests {
             Op::Put(key::object("", resource, "", name), value)
         };
         for is_pending in [false, true] {
-            let annotations = json!({UNCONFIRMED_RESTORE: is_pending.then_some("true")});
+            let annotations = is_pending.then(|| json!({UNCONFIRMED_RESTORE: "true"}));
             let txn = Txn {
                 compare: Vec::new(),
                 ops: vec![

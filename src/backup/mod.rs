@@ -101,7 +101,7 @@ fn block_on<T>(future: impl Future<Output = T>) -> io::Result<T> {
 /// An archive that is being written.
 pub type Builder<'a> = tar::Builder<&'a mut dyn Write>;
 
-/// Writes a backup. `snapshot` must write exactly `bytes` bytes, and `volumes` must [append](parts::append)
+/// Writes a backup. `snapshot` must write exactly `bytes` bytes, and `volumes` must [append](parts::Writer)
 /// each volume of the manifest.
 pub fn write_archive(
     mut out: impl Write,
@@ -220,7 +220,11 @@ mod tests {
         let manifest = Manifest::encode(&paths, FixedSettings::default(), &pki, &volumes).unwrap();
         let append = |archive: &mut Builder<'_>| {
             let mut all = volumes.iter().zip(&exports);
-            all.try_for_each(|(volume, export)| parts::append(archive, &volume.name, &export[..]))
+            all.try_for_each(|(volume, export)| {
+                let mut out = parts::Writer::new(archive, &volume.name);
+                out.write_all(export)?;
+                out.finish()
+            })
         };
         let mut file = Vec::new();
         write_archive(&mut file, None, &manifest, 1, |out| out.write_all(b"s"), append).unwrap();

@@ -2,7 +2,7 @@
 //! needs the size of its entry, and that of a whole export is known only at its end. An empty part ends the
 //! run.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -19,20 +19,57 @@ fn path(volume: &str, number: u64, data: &[u8]) -> String {
 }
 
 /// Appends the export of a volume, with one part in memory at a time.
-pub fn append(archive: &mut Builder<'_>, volume: &str, mut export: impl Read) -> io::Result<()> {
-    let mut data = Vec::new();
-    for number in 0.. {
-        data.clear();
-        export.by_ref().take(PART_BYTES).read_to_end(&mut data)?;
-        let mut header = tar::Header::new_gnu();
-        header.set_size(data.len() as u64);
-        header.set_mode(0o600);
-        archive.append_data(&mut header, path(volume, number, &data), &data[..])?;
-        if data.is_empty() {
-            break;
+pub struct Writer<'a, 'b> {
+    archive: &'a mut Builder<'b>,
+    volume: &'a str,
+    /// The number of the next part.
+    number: u64,
+    data: Vec<u8>,
+}
+
+impl<'a, 'b> Writer<'a, 'b> {
+    pub fn new(archive: &'a mut Builder<'b>, volume: &'a str) -> Self {
+        Self {
+            archive,
+            volume,
+            number: 0,
+            data: Vec::new(),
         }
     }
-    Ok(())
+
+    /// Ends the run. One without data stands for a volume that was deleted during the backup.
+    pub fn finish(mut self) -> io::Result<()> {
+        self.flush()?;
+        self.append_part()
+    }
+
+    fn append_part(&mut self) -> io::Result<()> {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(self.data.len() as u64);
+        header.set_mode(0o600);
+        let path = path(self.volume, self.number, &self.data);
+        self.archive.append_data(&mut header, path, &self.data[..])?;
+        self.number += 1;
+        self.data.clear();
+        Ok(())
+    }
+}
+
+impl Write for Writer<'_, '_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.data.len() == PART_BYTES as usize {
+            self.append_part()?;
+        }
+        let room = PART_BYTES as usize - self.data.len();
+        self.data.write(&bytes[..bytes.len().min(room)])
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.data.is_empty() {
+            return Ok(());
+        }
+        self.append_part()
+    }
 }
 
 /// A verified piece of an export.

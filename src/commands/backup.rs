@@ -4,7 +4,7 @@ use std::{fs::File, io};
 
 use anyhow::{Context as _, Result};
 
-use super::{backup_volumes as volumes, snapshot as snapshots};
+use super::{backup_sources::Sources, backup_volumes as volumes, snapshot as snapshots};
 use crate::{
     args::BackupArgs,
     backup::{Builder, Manifest, SNAPSHOT, coverage::Coverage, encryption, rotation, write_archive},
@@ -24,10 +24,11 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     let scratch = scratch(paths)?;
     let snapshot = scratch.path().join(SNAPSHOT);
     let summary = snapshots::take(paths, &snapshot)?;
+    let sources = Sources::new(paths);
     let (coverage, saved) = match Coverage::in_snapshot(&snapshot) {
         Ok(coverage) if args.objects_only => (coverage, Vec::new()),
         Ok(coverage) => {
-            let saved = volumes::select(paths, &coverage)?;
+            let saved = sources.select(&coverage)?;
             (coverage, saved)
         }
         // The volumes would only be named, and a damaged object must not prevent every backup.
@@ -36,20 +37,24 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     };
     let manifest = Manifest::encode(paths, cluster, &rotation::latest_keys(paths)?, &saved)?;
     let is_encrypted = encryptor.is_some();
+    let mut included = Vec::new();
     output::save_unnamed(&target, |file| {
         let mut snapshot = File::open(&snapshot)?;
         let bytes = snapshot.metadata()?.len();
         let copy = |out: &mut dyn io::Write| io::copy(&mut snapshot, out).map(drop);
         let append = |archive: &mut Builder<'_>| {
-            let mut saved = saved.iter();
-            let appended = saved.try_for_each(|volume| volumes::append(paths, archive, volume));
-            appended.map_err(io::Error::other)
+            for volume in &saved {
+                if sources.append(archive, volume).map_err(io::Error::other)? {
+                    included.push(volume.clone());
+                }
+            }
+            Ok(())
         };
         write_archive(file, encryptor, &manifest, bytes, copy, append)
             .with_context(|| format!("write {target:?}"))
     })?;
     snapshots::print(&summary);
-    volumes::report_saved(&coverage, &saved);
+    volumes::report_saved(&coverage, &included);
     say!("saved {}", args.file.display());
     if !is_encrypted {
         say!("It is not encrypted and contains the cluster's keys and Secrets: keep it private.");

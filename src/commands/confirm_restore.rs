@@ -7,7 +7,7 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use serde_json::json;
-use skiff_protocol::volume::UNCONFIRMED_RESTORE;
+use skiff_protocol::volume::{UNCONFIRMED_RESTORE, awaits_confirmation};
 use skiff_support::remedy;
 
 use crate::{
@@ -33,7 +33,7 @@ pub fn advice() -> String {
 pub async fn is_pending(client: &Client) -> Result<bool> {
     let namespace = Api::<Namespace>::all(client.clone()).get(NAMESPACE).await;
     let namespace = namespace.with_context(|| format!("read namespace {NAMESPACE}"))?;
-    Ok(namespace.annotations().contains_key(UNCONFIRMED_RESTORE))
+    Ok(awaits_confirmation(namespace.annotations()))
 }
 
 pub fn run(paths: &Paths, yes: bool) -> Result<()> {

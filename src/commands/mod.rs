@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod backup;
+mod backup_sources;
 pub mod backup_volumes;
 mod census;
 pub mod check;

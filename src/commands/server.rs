@@ -25,7 +25,10 @@ use crate::{
     join::NodeCredentials,
     kubeconfig, logging, manifests, members,
     monitor::notify,
-    paths::{Paths, names::UNCONFIRMED_AUDIT_LOG},
+    paths::{
+        Paths,
+        names::{RESET, UNCONFIRMED_AUDIT_LOG},
+    },
     process, server_address, server_url,
     settings::{FixedSettings, GivenSettings, ServerArgs, Start, TlsVersion},
     store_origin,
@@ -88,7 +91,8 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         _ if crate::paths::exists(&paths.data.join("store"))? => Identity::first().alone(),
         _ => Identity::first(),
     };
-    let mut is_copy = identity.recovered;
+    let is_restored = identity.recovered;
+    let mut is_copy = is_restored;
     // Only a sole member counts as restored. A member of a larger cluster catches up with the others instead.
     if store_origin::has_changed(paths) && identity.members.iter().all(|member| member.id == identity.id) {
         tracing::warn!("the store was copied or replaced since the last start; treating it as restored");
@@ -145,6 +149,7 @@ pub fn run(paths: &Paths, command: &ServerCommand, given: &GivenSettings) -> Res
         exposes_registry: args.expose_registry,
         identity,
         is_copy,
+        replaced_states: is_restored.then(|| paths.data.join(RESET)),
         host: host::host_name()?,
         local_node: Box::new(local_node),
         pki: pki.clone(),

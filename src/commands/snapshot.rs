@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Tells the user of a restore what becomes of pending deletions.
-pub const RETAINED: &str = "Volumes that this state was about to delete get the reclaim policy Retain, and a VolumeRetained event.\n\
+pub const RETAINED: &str = "Volumes that this state was about to delete, or that may have been retained since, get the reclaim policy Retain, and a VolumeRetained event.\n\
      No volume backup expires until you confirm its claim's retention; `skiff volume status -A` shows how.";
 
 pub fn run(paths: &Paths, args: &SnapshotArgs) -> Result<()> {

@@ -8,8 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_json::Value;
-use skiff_protocol::volume::UNCONFIRMED_RESTORE;
+use skiff_protocol::volume::json_awaits_confirmation;
 use skiff_store::{Store, key};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -20,13 +19,8 @@ fn record_key() -> Bytes {
 
 /// Whether the cluster awaits its confirmation. It does if the record cannot be read.
 pub fn is_pending(store: &Store) -> bool {
-    let Some(entry) = store.get(&record_key()) else {
-        return false;
-    };
-    match serde_json::from_slice::<Value>(&entry.value) {
-        Ok(namespace) => !namespace["metadata"]["annotations"][UNCONFIRMED_RESTORE].is_null(),
-        Err(_) => true,
-    }
+    let namespace = store.get(&record_key());
+    namespace.is_some_and(|entry| json_awaits_confirmation(&entry.value))
 }
 
 /// Returns once the cluster awaits no confirmation.
@@ -51,12 +45,13 @@ pub async fn wait(store: &Store) {
 pub(crate) mod tests {
     use futures::FutureExt as _;
     use serde_json::json;
+    use skiff_protocol::volume::UNCONFIRMED_RESTORE;
     use skiff_store::{Op, Txn};
 
     use super::*;
 
     pub(crate) async fn set_pending(store: &Store, is_pending: bool) {
-        let annotations = json!({UNCONFIRMED_RESTORE: is_pending.then_some("true")});
+        let annotations = is_pending.then(|| json!({UNCONFIRMED_RESTORE: "true"}));
         let value = skiff_store::Value {
             bytes: json!({"metadata": {"annotations": annotations}})
                 .to_string()

@@ -90,6 +90,9 @@ async fn plain(app: &Arc<App>, call: Call) -> Result<Response<Body>, Status> {
             _ => Status::no_such_path(),
         });
     }
+    if let Some(rest) = path.strip_prefix(skiff_protocol::volume::export::SERVER_PREFIX) {
+        return stream::export::answer(app, &call.user.name, rest).await;
+    }
     let headers = call.request.headers();
     let json = |bytes: bytes::Bytes| -> Result<Response<Body>, Status> {
         let accepted = accept::negotiate(headers, accept::PLAIN)?;

@@ -10,37 +10,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
-use skiff_protocol::volume::{ADOPTED_BACKUPS, Id};
+use skiff_protocol::volume::Id;
+pub use skiff_protocol::volume::{Adoption, UNRECORDED};
 
 use crate::catalog::Backup;
-
-/// Stands for the UID in the backups of releases up to 0.5.0, which record none.
-pub const UNRECORDED: &str = "unrecorded";
-
-/// The record in the annotation [`ADOPTED_BACKUPS`].
-#[derive(Default, Serialize, Deserialize)]
-pub struct Adoption {
-    /// The UID of the adopting namespace. A copy of its manifest therefore adopts nothing.
-    pub uid: String,
-    /// The UIDs of the other namespaces, or [`UNRECORDED`].
-    pub from: BTreeSet<String>,
-}
-
-impl Adoption {
-    /// Reads a Namespace. An invalid record, or that of another namespace, adopts nothing.
-    pub fn of_namespace(namespace: &Value) -> Self {
-        let metadata = &namespace["metadata"];
-        let uid = metadata["uid"].as_str().unwrap_or_default();
-        let text = metadata["annotations"][ADOPTED_BACKUPS].as_str();
-        match text.map(serde_json::from_str::<Self>) {
-            Some(Ok(record)) if record.uid == uid => record,
-            _ => Self {
-                uid: uid.into(),
-                from: BTreeSet::new(),
-            },
-        }
-    }
-}
 
 /// A namespace, as far as it decides which backups under its name are its own.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -107,7 +80,7 @@ pub struct ForeignBackups {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use skiff_protocol::volume::Succession;
+    use skiff_protocol::volume::{ADOPTED_BACKUPS, Succession};
 
     use super::*;
 

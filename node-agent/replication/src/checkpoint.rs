@@ -8,12 +8,17 @@ use std::{
 };
 
 use jiff::Timestamp;
-use skiff_mirror::{Pass, Replica};
+use parking_lot::Mutex;
+use skiff_mirror::{Control, Pass, Replica};
 use skiff_protocol::volume::{Placement, Seal, encode};
 use skiff_volume::local::{Label, VolumePin};
 use tokio::time::timeout;
 
-use crate::{context::unblock, error::Error, jobs::Attempt};
+use crate::{
+    context::{Context, unblock},
+    error::Error,
+    findings::Results,
+};
 
 /// Decides how many passes run before the writers stop: until one is short, or no longer much shorter than
 /// the last.
@@ -47,9 +52,18 @@ impl Convergence {
 pub(crate) enum Capture {
     Checkpoint,
     Clone,
+    Export,
 }
 
-impl Attempt {
+/// Makes one copy.
+pub(crate) struct Capturer<'a> {
+    pub context: &'a Context,
+    pub control: &'a Arc<Control>,
+    /// Gets the length of the pause and the mount point that was left out, also if the copy fails.
+    pub results: &'a Mutex<Results>,
+}
+
+impl Capturer<'_> {
     /// Copies the volume `pinned` to the replica in `dir`, and seals it. A clone gets no lineage, because it
     /// is another volume.
     pub async fn capture(
@@ -105,7 +119,9 @@ impl Attempt {
         let pinned = Arc::clone(pinned);
         let lineage = match capture {
             Capture::Clone => None,
-            Capture::Checkpoint => Some(unblock(move || store.fork(&pinned.volume)).await?),
+            // A new generation would make an unused volume diverge from a copy that continues it.
+            Capture::Export if writers.is_empty() => unblock(move || pinned.volume.lineage()).await?,
+            Capture::Checkpoint | Capture::Export => Some(unblock(move || store.fork(&pinned.volume)).await?),
         };
         drop(holds);
         let label = Label { seal, lineage };
@@ -128,7 +144,7 @@ impl Attempt {
         pass: Pass,
     ) -> Result<Replica, Error> {
         let pinned = Arc::clone(pinned);
-        let control = Arc::clone(&self.control);
+        let control = Arc::clone(self.control);
         let copied = unblock(move || {
             replica
                 .copy_from(&pinned.volume.path(), pass, &control)

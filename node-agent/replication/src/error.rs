@@ -44,6 +44,10 @@ pub(crate) enum Error {
     SourceRebound,
     #[error("this node has no complete copy of the volume")]
     NoCopy,
+    #[error("the cluster has not assigned the volume to this node since its agent started")]
+    Unassigned,
+    #[error("the reader of the export has left")]
+    Abandoned,
     #[error("the offer is invalid")]
     InvalidOffer,
     #[error(transparent)]

@@ -14,7 +14,7 @@ use skiff_volume_plan::node::Job;
 use tracing::info;
 
 use crate::{
-    checkpoint::{Capture, Convergence},
+    checkpoint::{Capture, Capturer, Convergence},
     context::{self, CancelOnDrop, Context, unblock},
     disk::{checkpoint_dir, log_failed_removal},
     error::Error,
@@ -93,6 +93,14 @@ impl Attempt {
         Ok(())
     }
 
+    fn capturer(&self) -> Capturer<'_> {
+        Capturer {
+            context: &self.context,
+            control: &self.control,
+            results: &self.results,
+        }
+    }
+
     fn offer(&self, label: Option<Label>) -> Offer {
         Offer {
             volume: self.object.name_any(),
@@ -137,6 +145,7 @@ impl Attempt {
         let dir = checkpoint_dir(&pinned.volume);
         let placement = &self.status.placement;
         let captured = self
+            .capturer()
             .capture(&pinned, placement, dir.clone(), Capture::Checkpoint)
             .await;
         if matches!(&captured, Err(Error::Mirror(error)) if error.is_out_of_space()) {
@@ -293,7 +302,10 @@ impl Attempt {
         placement.settings.max_pause_millis = own.max_pause_millis.or(placement.settings.max_pause_millis);
         let pinned = self.pin(&object).await?;
         let dir = staging.dir.clone();
-        let (_, label) = self.capture(&pinned, &placement, dir, Capture::Clone).await?;
+        let (_, label) = self
+            .capturer()
+            .capture(&pinned, &placement, dir, Capture::Clone)
+            .await?;
         Ok(label.seal)
     }
 }

@@ -3,6 +3,7 @@
 //! `skiff-volume-plan` decides, and this crate acts. The main path is in `worker.rs`, which runs one task for
 //! each volume of which this node is a member. A worker changes the disk (`disk.rs`), runs the owner's jobs
 //! (`jobs.rs`) and writes the node's report. Data leaves through `send.rs` and arrives through `receive.rs`.
+//! `export/` sends a volume's archive to a command.
 //! `inspection.rs` asks the repositories for backups, and `inventory.rs` finds the volumes about which the
 //! node has something to report without being a member. The crate's terms:
 //! - A *member* is a node that a volume's placement names, and the *owner* is the member that stores the
@@ -17,6 +18,7 @@ mod context;
 mod disk;
 mod earlier_releases;
 mod error;
+mod export;
 mod findings;
 mod inspection;
 mod inventory;
@@ -39,7 +41,10 @@ use kube::{
 pub use skiff_mirror::Floor;
 use skiff_node_client::NodeContext;
 use skiff_pod::Pods;
-use skiff_protocol::volume::MEMBER_PREFIX;
+use skiff_protocol::volume::{
+    MEMBER_PREFIX,
+    export::{SOCKET, SUBJECT},
+};
 use skiff_streaming::transfer::Handler;
 use skiff_tasks::Tasks;
 use skiff_volume::Volumes;
@@ -47,8 +52,8 @@ use tokio::sync::watch;
 
 use self::context::Context;
 
-/// Serves other nodes' offers, and watches this node's volumes once one of them is moved or copied. Copies
-/// leave more free space than `floor` returns.
+/// Serves other nodes' offers and the requests for exports, and watches this node's volumes once one of them
+/// is moved or copied. Copies leave more free space than `floor` returns.
 pub fn start(
     node: Arc<NodeContext>,
     volumes: Volumes,
@@ -56,15 +61,19 @@ pub fn start(
     floor: impl Fn() -> Floor + Send + Sync + 'static,
     tasks: &Tasks,
 ) {
+    let socket = pods.config().dirs.run.join(SOCKET);
     let context = Arc::new(Context::new(node, volumes, pods, Box::new(floor)));
     let receiver: Arc<dyn Handler> = Arc::new(receive::Receiver(Arc::clone(&context)));
     context
         .node
         .transfers
         .register(offer::SUBJECT, Arc::downgrade(&receiver));
+    let exports: Arc<dyn Handler> = Arc::new(export::serve::Exports(Arc::clone(&context)));
+    context.node.transfers.register(SUBJECT, Arc::downgrade(&exports));
+    tasks.spawn_until_stop(export::serve::listen(Arc::clone(&context), socket));
     tasks.spawn_essential("volume inventory", inventory::maintain(Arc::clone(&context)));
     tasks.spawn_essential("replication", async move {
-        let _receiver = receiver;
+        let _handlers = (receiver, exports);
         context.volumes.has_placement().cancelled().await;
         follow(context).await;
     });

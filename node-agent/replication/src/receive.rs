@@ -1,4 +1,4 @@
-//! The receiving end of a transfer. No request reads a volume: owners only send, to the nodes that the
+//! The receiving end of a transfer. No node can read a volume: owners only send, to the nodes that the
 //! placement names.
 
 use std::sync::Arc;

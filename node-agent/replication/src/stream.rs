@@ -48,7 +48,8 @@ impl Pacer {
         (granted, free_at.saturating_duration_since(now + BURST))
     }
 
-    fn wait(&self, wanted: usize) -> usize {
+    /// Blocks until some of `wanted` bytes may pass, and returns how many.
+    pub fn wait(&self, wanted: usize) -> usize {
         let (granted, delay) = self.reserve(wanted, Instant::now());
         std::thread::sleep(delay);
         granted

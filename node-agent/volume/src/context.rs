@@ -1,7 +1,11 @@
 //! The settings and caches that all volumes of a node share.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
+use k8s_openapi::api::core::v1::PersistentVolume;
 use parking_lot::Mutex;
 use skiff_host_paths::HostPaths;
 use skiff_image_pull::Puller;
@@ -51,6 +55,8 @@ pub(crate) struct Context {
     pub mirrors: std::sync::Once,
     /// The latest usage of provisioned and CSI volumes.
     pub stats: Stats,
+    /// The latest version of each PersistentVolume of this node, by UID. Dropping a sender ends its task.
+    pub followed: Mutex<BTreeMap<Option<String>, watch::Sender<PersistentVolume>>>,
     /// Cancelled when a volume of this node first has a placement.
     pub has_placement: CancellationToken,
     /// The latest inspection of each volume's repositories, by the volume's name.

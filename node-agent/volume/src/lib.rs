@@ -93,6 +93,7 @@ impl Volumes {
             certificates: Default::default(),
             exposed: Default::default(),
             mirrors: std::sync::Once::new(),
+            followed: Default::default(),
             has_placement: CancellationToken::new(),
             inspections: Default::default(),
             inventory_wanted: Default::default(),
@@ -161,6 +162,14 @@ impl Volumes {
             return Err(Error::NodeAffinity(kube::ResourceExt::name_any(volume)));
         }
         provisioned::admit::await_verdict(&self.0, volume).await
+    }
+
+    /// Returns a PersistentVolume of this node as the watch has last shown it, also while no server answers.
+    pub fn last_seen(&self, name: &str) -> Option<PersistentVolume> {
+        let followed = self.0.followed.lock();
+        let mut volumes = followed.values().map(|sender| sender.borrow());
+        let found = volumes.find(|volume| volume.metadata.name.as_deref() == Some(name))?;
+        Some(found.clone())
     }
 
     /// Returns the latest inspection of a volume's repositories.

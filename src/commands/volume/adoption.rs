@@ -1,15 +1,21 @@
-//! `skiff volume adopt-backups` hands a namespace the backups that another namespace has left under its name.
+//! `skiff volume adopt-backups` hands a namespace the backups and the volume directories that another
+//! namespace has left under its name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
 use http::Method;
-use serde_json::json;
+use serde_json::{Value, json};
 use skiff_backup_repository::{Adoption, ForeignBackups, catalog::Listing};
-use skiff_protocol::volume::{ADOPTED_BACKUPS, encode};
+use skiff_protocol::volume::{ADOPTED_BACKUPS, INVENTORY, Ownership, RESTORES, Stray, UNRECORDED, encode};
 use skiff_support::remedy;
+use skiff_volume_plan::gaps::Restores;
 
-use super::{backups, connection::Connection};
+use super::{
+    backups,
+    connection::{Connection, code},
+    restore::items,
+};
 use crate::{
     args::AdoptBackupsArgs,
     output::{confirm_change, printable, say},
@@ -21,7 +27,10 @@ pub async fn run(api: &Connection, args: &AdoptBackupsArgs) -> Result<()> {
     let namespace = api.get(&path).await;
     let namespace = namespace.with_context(|| format!("read namespace {name}"))?;
     let listing = backups::find(api, "", name, "").await?;
-    let found = BTreeSet::from_iter(listing.foreign.iter().map(|foreign| foreign.owner.clone()));
+    let backups = listing.foreign.iter();
+    let mut foreign = Vec::from_iter(backups.map(|foreign| (foreign.owner.clone(), describe(foreign))));
+    foreign.extend(foreign_directories(api, name, &namespace).await?);
+    let found = BTreeSet::from_iter(foreign.iter().map(|(owner, _)| owner.clone()));
     let mut adoption = Adoption::of_namespace(&namespace);
     let mut wanted = BTreeSet::from_iter(args.from.iter().cloned());
     if wanted.is_empty() {
@@ -29,7 +38,7 @@ pub async fn run(api: &Connection, args: &AdoptBackupsArgs) -> Result<()> {
         ensure!(
             found.len() <= 1,
             "several namespaces have left backups under the name {name}; choose among them with --from: {}",
-            Vec::from_iter(listing.foreign.iter().map(describe)).join("; ")
+            Vec::from_iter(foreign.iter().map(|(_, text)| text.as_str())).join("; ")
         );
         wanted.clone_from(&found);
     }
@@ -45,11 +54,11 @@ pub async fn run(api: &Connection, args: &AdoptBackupsArgs) -> Result<()> {
         say!("namespace {name} has all the backups under its name; nothing changes");
         return Ok(());
     }
-    for foreign in listing.foreign.iter().filter(|it| wanted.contains(&it.owner)) {
-        say!("{}", describe(foreign));
+    for (_, text) in foreign.iter().filter(|(owner, _)| wanted.contains(owner)) {
+        say!("{text}");
     }
     if !args.yes {
-        confirm_change(&format!("Let the users of namespace {name} read these backups?"))?;
+        confirm_change(&format!("Let the users of namespace {name} read this data?"))?;
     }
     adoption.from.extend(wanted);
     let record = encode(&adoption);
@@ -64,6 +73,54 @@ pub async fn run(api: &Connection, args: &AdoptBackupsArgs) -> Result<()> {
     );
     say!("handed the backups over to namespace {name}");
     Ok(())
+}
+
+/// Describes the directories that nodes have of other namespaces of this name, by their UID.
+async fn foreign_directories(
+    api: &Connection,
+    name: &str,
+    namespace: &Value,
+) -> Result<Vec<(String, String)>> {
+    let nodes = match api.get("/api/v1/nodes").await {
+        // Such a user is no administrator, and is told so if there are backups to hand over.
+        Err(error) if code(&error) == Some(403) => return Ok(Vec::new()),
+        listed => listed.context("list the nodes")?,
+    };
+    let system = api.get("/api/v1/namespaces/kube-system").await;
+    let system = system.context("read namespace kube-system")?;
+    let restores: Restores = match system["metadata"]["annotations"][RESTORES].as_str() {
+        Some(text) => {
+            serde_json::from_str(text).with_context(|| format!("parse the annotation {RESTORES}"))?
+        }
+        None => Restores::default(),
+    };
+    let ownership = Ownership::of_namespace(namespace);
+    let mut claims = BTreeMap::<_, BTreeSet<_>>::new();
+    for node in items(&nodes["items"]) {
+        let inventory = node["metadata"]["annotations"][INVENTORY].as_str();
+        for stray in inventory.unwrap_or_default().split(' ').filter_map(Stray::parse) {
+            // Only a directory from a period that a restore has undone can become a claim's volume.
+            let gaps = restores.gaps_of(&stray.claim);
+            let revision = stray.namesake.succession.map(|succession| succession.revision);
+            if let Some((namespace, claim)) = stray.claim.split_once('/')
+                && namespace == name
+                && revision.is_some_and(|revision| gaps.iter().any(|gap| gap.contains(revision)))
+                && !ownership.owns(&stray, &gaps)
+            {
+                let owner = stray.namespace_uid.as_deref().unwrap_or(UNRECORDED);
+                claims
+                    .entry(owner.to_owned())
+                    .or_default()
+                    .insert(claim.to_owned());
+            }
+        }
+    }
+    let describe = |(owner, claims): (String, BTreeSet<String>)| {
+        let claims = Vec::from_iter(claims).join(", ");
+        let text = format!("volume directories of namespace {name} (UID {owner}), for {claims}");
+        (owner, printable(&text))
+    };
+    Ok(claims.into_iter().map(describe).collect())
 }
 
 fn describe(foreign: &ForeignBackups) -> String {

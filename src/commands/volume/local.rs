@@ -1,4 +1,5 @@
 //! The commands for the volumes of this node. They work on the files, so neither server nor agent has to run.
+//! Only the export of a volume in use goes through the agent, which pauses its pods.
 
 use std::{
     fs::File,
@@ -14,6 +15,7 @@ use skiff_node_agent::volumes::{CopyKind, Owner, Store, StoreError, Volume};
 use skiff_protocol::volume::Seal;
 use skiff_support::remedy;
 
+use super::download::{LocalAgent, Outcome};
 use crate::{
     args::{Format, LocalVolumeCommand},
     node::volumes::{describe, store, visible},
@@ -49,7 +51,7 @@ pub fn run(paths: &Paths, command: &LocalVolumeCommand) -> Result<()> {
     let store = store(paths);
     match command {
         LocalVolumeCommand::List(format) => list(&store, format.output),
-        LocalVolumeCommand::Export { volume, file } => export(&store, volume, file),
+        LocalVolumeCommand::Export { volume, file } => export(paths, &store, volume, file),
         LocalVolumeCommand::Import {
             volume,
             file,
@@ -220,12 +222,8 @@ fn open_copy(copy: &Volume) -> Result<Replica> {
     Ok(replica)
 }
 
-/// Writes the archive of a volume or copy, and prints the warnings.
+/// Writes the archive of a volume or copy that no pod uses from the disk, and prints the warnings.
 pub fn export_to(store: &Store, volume: &Volume, out: impl Write) -> Result<()> {
-    let name = &volume.name;
-    if store.is_in_use(name) {
-        eprintln!("skiff: warning: a pod uses {name}, so the archive may be inconsistent");
-    }
     // Without the pin, a move that ended meanwhile would delete the files, and the archive would silently
     // lack them. A volume that cannot be pinned, as on a filesystem without locks, must still be exported.
     let _pinned = or_warn(volume.pin());
@@ -239,10 +237,26 @@ pub fn export_to(store: &Store, volume: &Volume, out: impl Write) -> Result<()> 
     Ok(())
 }
 
-fn export(store: &Store, given: &str, file: &Path) -> Result<()> {
+fn export(paths: &Paths, store: &Store, given: &str, file: &Path) -> Result<()> {
     let volume = find(store, given, Access::Read)?;
     let name = &volume.name;
-    let write = |out: &mut dyn Write| export_to(store, &volume, out);
+    let write = |mut out: &mut dyn Write| {
+        let agent = if store.is_in_use(name) {
+            LocalAgent::connect(paths)?
+        } else {
+            None
+        };
+        let Some(agent) = agent else {
+            return export_to(store, &volume, out);
+        };
+        match agent.download(name, &mut out)? {
+            Outcome::Complete => Ok(()),
+            Outcome::Missing => Err(StoreError::Missing(name.clone()).into()),
+            Outcome::Inconsistent(reason) => {
+                bail!("cannot export {name} as it is at one instant: {reason}. Stop its pods, and try again")
+            }
+        }
+    };
     if file == "-" {
         ensure!(
             !io::stdout().is_terminal(),

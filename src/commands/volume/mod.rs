@@ -6,6 +6,7 @@ mod claim;
 mod class;
 mod connection;
 mod copy;
+pub mod download;
 mod fill;
 mod handover;
 mod inheritance;

@@ -188,6 +188,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/placement-notes",
             "skiff.dev/succession",
             "skiff.dev/gaps",
+            "skiff.dev/namespace",
             "skiff.dev/volume-copies",
             "skiff.dev/volume-survey",
             "skiff.dev/drain",

@@ -13,6 +13,7 @@ mod port_forward;
 pub(crate) mod resolve;
 mod shares;
 mod tls;
+mod transfer;
 
 use std::sync::{Arc, Weak};
 
@@ -31,6 +32,7 @@ pub(crate) use resolve::Backend;
 pub(crate) use shares::Holder;
 use shares::Shares;
 pub(crate) use tls::Trust;
+pub(crate) use transfer::open_transfer;
 
 use crate::{
     Members,

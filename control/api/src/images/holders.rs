@@ -2,21 +2,19 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use http::{Method, Request, Response, StatusCode, header};
+use http::{Method, Request, Response};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use skiff_http::connection::{self, SendRequest};
+use skiff_http::connection::SendRequest;
 use skiff_protocol::image::TENANT_HEADER;
-use skiff_protocol::names::peer::TRANSFER_PROTOCOL;
 use skiff_store::key;
 use tokio::time::{Instant, timeout};
 
 use super::{ImageService, catalog, push::sha256};
 use crate::{
-    dialer::{Holder, unreachable},
+    dialer::{Holder, open_transfer, unreachable},
     earlier_releases::lacks_cluster_images,
     response::Body,
     status::Status,
@@ -129,7 +127,7 @@ impl<'a> Link<'a> {
                 .dialer
                 .node_for(node, &Holder::Transfers(user.into()))
                 .await?;
-            upgrade(stream)
+            open_transfer(stream)
                 .await
                 .map_err(|error| failed(node, &error))?
                 .ok_or_else(|| failed(node, &"it runs an earlier release"))
@@ -243,25 +241,4 @@ async fn read_json<T: DeserializeOwned>(node: &str, response: Response<Incoming>
     let body = skiff_http::read_body(response.into_body(), MAX_RESPONSE_BYTES).await;
     let bytes = body.map_err(|error| failed(node, &error))?;
     serde_json::from_slice(&bytes).map_err(|error| failed(node, &error))
-}
-
-/// Turns a stream of a tunnel into a transfer stream; `None` if the agent refuses.
-async fn upgrade(stream: crate::members::BoxStream) -> hyper::Result<Option<SendRequest<Body>>> {
-    let mut sender = connection::open(stream).await?;
-    let mut request = Request::new(Body::empty());
-    *request.uri_mut() = http::Uri::from_static("/transfers");
-    for (name, value) in [
-        (header::CONNECTION, "Upgrade"),
-        (header::UPGRADE, TRANSFER_PROTOCOL),
-    ] {
-        request
-            .headers_mut()
-            .insert(name, http::HeaderValue::from_static(value));
-    }
-    let response = sender.send_request(request).await?;
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return Ok(None);
-    }
-    let upgraded = TokioIo::new(hyper::upgrade::on(response).await?);
-    connection::open(upgraded).await.map(Some)
 }

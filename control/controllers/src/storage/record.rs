@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use skiff_protocol::names::local_volume::{NODE_LABEL, PROVISIONER, VOLUME_DIR};
 use skiff_protocol::volume::{
-    Answer, BACKUP_KEEP, BackupOrder, INVENTORY, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, Origin,
-    PLACEMENT, Placement, QUIESCE, REPORT_PREFIX, REQUEST, RETENTION_PAUSED, Request, SUCCESSION, SURVEY,
-    Settings, Status, Succession, decode, encode,
+    Answer, BACKUP_KEEP, BackupOrder, INVENTORY, Id, InvalidSetting, MAX_PAUSE, MEMBER_PREFIX, OWNERSHIP,
+    Origin, Ownership, PLACEMENT, Placement, QUIESCE, REPORT_PREFIX, REQUEST, RETENTION_PAUSED, Request,
+    SUCCESSION, SURVEY, Settings, Status, Stray, Succession, decode, encode,
 };
 use skiff_resources::local_volume::DRAIN;
 use skiff_volume_plan::controller;
@@ -204,6 +204,32 @@ pub fn stamp_succession(volume: &mut PersistentVolume, caches: &Caches) {
             .annotations_mut()
             .insert(SUCCESSION.into(), succession.into());
     }
+}
+
+/// Records the namespace of a volume's claim, so that the volume's directories belong to that namespace and
+/// not to its name. A volume whose claim is gone keeps its record.
+pub fn stamp_ownership(volume: &mut PersistentVolume, caches: &Caches) {
+    let Some(reference) = matching::claim_ref(volume) else {
+        return;
+    };
+    let name = reference.namespace.as_deref().unwrap_or_default();
+    let claim = caches
+        .claims
+        .get(name, reference.name.as_deref().unwrap_or_default());
+    if claim.is_some_and(|claim| claim.metadata.uid == reference.uid)
+        && let Some(namespace) = caches.namespaces.get("", name)
+    {
+        let ownership = Ownership::of_namespace(&serde_json::json!({"metadata": namespace.metadata}));
+        volume
+            .annotations_mut()
+            .insert(OWNERSHIP.into(), encode(&ownership));
+    }
+}
+
+/// Whether a directory disputes a volume of its claim's name, which has the records `status`.
+pub fn is_disputed_by(volume: &PersistentVolume, status: &Status, stray: &Stray) -> bool {
+    let ownership = Ownership::of_volume(volume.annotations());
+    stray.disputes(status.succession, &status.gaps, ownership.as_ref())
 }
 
 /// Returns the names of the volumes in a node's inventory.

@@ -182,11 +182,13 @@ pub enum SourceKind {
 }
 
 /// A directory whose volume the cluster does not assign to its node, as a word of
-/// [`crate::volume::INVENTORY`] describes it: `VOLUME/NAMESPACE/CLAIM/SUCCESSION`.
+/// [`crate::volume::INVENTORY`] describes it: `VOLUME/NAMESPACE/CLAIM/SUCCESSION[/NAMESPACE_UID]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stray {
     /// The volume's last claim, as `NAMESPACE/NAME`.
     pub claim: String,
+    /// The UID of that claim's namespace. Releases up to 0.5.0 recorded none.
+    pub namespace_uid: Option<String>,
     /// The volume.
     pub namesake: Namesake,
 }
@@ -194,10 +196,13 @@ pub struct Stray {
 impl Stray {
     /// Parses a word of an inventory. Returns `None` for the other words, which are the names of volumes.
     pub fn parse(word: &str) -> Option<Self> {
-        let (volume, rest) = word.split_once('/')?;
-        let (claim, succession) = rest.rsplit_once('/')?;
+        let mut fields = word.split('/');
+        let volume = fields.next()?;
+        let claim = format!("{}/{}", fields.next()?, fields.next()?);
+        let succession = fields.next()?;
         Some(Self {
-            claim: claim.into(),
+            claim,
+            namespace_uid: fields.next().map(String::from),
             namesake: Namesake {
                 volume: volume.into(),
                 // The text is empty for a directory that records no succession.
@@ -210,7 +215,11 @@ impl Stray {
 impl fmt::Display for Stray {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let succession = self.namesake.succession.map(String::from).unwrap_or_default();
-        write!(out, "{}/{}/{succession}", self.namesake.volume, self.claim)
+        write!(out, "{}/{}/{succession}", self.namesake.volume, self.claim)?;
+        match &self.namespace_uid {
+            Some(uid) => write!(out, "/{uid}"),
+            None => Ok(()),
+        }
     }
 }
 
@@ -233,7 +242,11 @@ mod tests {
 
     #[test]
     fn the_words_of_an_inventory_do_not_change() {
-        for word in ["pvc-1/ns/data/000000000000000a:5", "pvc-1/ns/data/"] {
+        for word in [
+            "pvc-1/ns/data/000000000000000a:5",
+            "pvc-1/ns/data/",
+            "pvc-1/ns/data//uid",
+        ] {
             let stray = Stray::parse(word).unwrap();
             assert_eq!((&*stray.claim, &*stray.to_string()), ("ns/data", word));
         }

@@ -28,10 +28,13 @@
 //! - In a *survey*, as after a restore of the control plane, all nodes scan their disks and report their
 //!   copies again.
 
+mod confirmation;
 mod copy;
+pub mod export;
 mod id;
 mod lineage;
 pub mod mount_options;
+mod ownership;
 mod placement;
 mod report;
 mod request;
@@ -42,7 +45,10 @@ use std::collections::BTreeMap;
 
 use serde::{Serialize, de::DeserializeOwned};
 
-pub use self::{copy::*, id::*, lineage::*, placement::*, report::*, request::*, settings::*, status::*};
+pub use self::{
+    confirmation::*, copy::*, id::*, lineage::*, ownership::*, placement::*, report::*, request::*,
+    settings::*, status::*,
+};
 
 /// Annotation of a PersistentVolume: its [`Placement`].
 pub const PLACEMENT: &str = "skiff.dev/placement";
@@ -57,16 +63,14 @@ pub const SCAN: &str = "skiff.dev/volume-scan";
 pub const RETENTION_PAUSED: &str = "skiff.dev/backup-keep-paused";
 /// Annotation of a PersistentVolume: its [`Succession`].
 pub const SUCCESSION: &str = "skiff.dev/succession";
+/// Annotation of a PersistentVolume: its [`Ownership`].
+pub const OWNERSHIP: &str = "skiff.dev/namespace";
 /// Annotation of a PersistentVolume: the [`Gap`]s in which its claim's name may have had another volume.
 pub const GAPS: &str = "skiff.dev/gaps";
 /// Annotation of the namespace `kube-system`: the [`Gap`]s that restores have left in the cluster's history.
 pub const RESTORES: &str = "skiff.dev/restores";
-/// Annotation of the namespace `kube-system` in a restored cluster, until an administrator confirms that
-/// cluster as the successor of its original.
-pub const UNCONFIRMED_RESTORE: &str = "skiff.dev/unconfirmed-restore";
-/// The reason for which a cluster with [`UNCONFIRMED_RESTORE`] takes no backup, as a clause for messages.
-pub const AWAITS_CONFIRMATION: &str = "the restored cluster waits to be confirmed as the original's successor, with `skiff server confirm-restore`";
-/// Annotation of a Namespace: the other namespaces of its name whose backups an administrator has handed it.
+/// Annotation of a Namespace: the other namespaces of its name whose backups and directories an administrator
+/// has handed it.
 pub const ADOPTED_BACKUPS: &str = "skiff.dev/adopted-backups";
 /// Annotation of a new claim whose `dataSource` is a claim: with `true`, the new claim is filled at once, and
 /// is read-only.

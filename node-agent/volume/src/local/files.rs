@@ -119,6 +119,12 @@ pub enum StoreError {
     /// A pod on this node uses the volume.
     #[error("volume {0} is in use by a pod; stop the pod or run {down} first", down = remedy!("down"))]
     InUse(String),
+    /// A pod on this node uses the volume, and only the agent can pause it for an export.
+    #[error(
+        "a pod uses volume {0}, and no agent of this release runs that could pause it; start the agent, or run {down} first",
+        down = remedy!("down")
+    )]
+    Unpaused(String),
     /// The agent reads or updates the volume.
     #[error("volume {0} is being moved, copied or backed up; try again when that has ended")]
     Copying(String),

@@ -351,7 +351,7 @@ mod tests {
         let exported = lineage(&volume);
         let hold = Hold::new(&store.run_dir.join("pods/p"), NAME);
         hold.take().unwrap();
-        export(&store, &volume);
+        store.export_in_place(&volume);
         let later = lineage(&volume);
         fs::remove_dir(hold.path()).unwrap();
 

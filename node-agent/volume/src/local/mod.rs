@@ -21,6 +21,7 @@ mod tests;
 
 pub use self::{
     copies::{CopyKind, VolumePin},
+    export::{END_MARKER, Export},
     files::StoreError,
     lineage::{Label, Role},
     owner::Owner,

@@ -7,8 +7,10 @@ use jiff::Timestamp;
 use skiff_protocol::volume::{Content, Id, Lineage};
 
 use super::{
-    CopyKind, Info, Role, Staging, Store, StoreError, Volume, archive::Reader, files::sync_dir,
-    import::unpack, lineage,
+    CopyKind, Info, Role, Staging, Store, StoreError, Volume,
+    archive::{Reader, Warnings, unpack::unpack},
+    files::sync_dir,
+    lineage,
 };
 
 /// The outcome of [`Store::restore`].
@@ -26,6 +28,9 @@ impl Store {
     /// Restores the volume `name` from an export that was made at `time`, of a volume with the description
     /// `info`. Safe to repeat. After [`Restored::Kept`], most of the archive is unread.
     ///
+    /// The export may be from a node that can store owners, attributes or sizes which this one cannot. Each
+    /// such loss goes to `warn`, because one file must not keep a cluster from being restored.
+    ///
     /// # Errors
     /// Fails if the archive is damaged or unsafe, or if the volume may be on a disk that is not mounted. No
     /// volume is changed then.
@@ -35,6 +40,7 @@ impl Store {
         info: &Info,
         time: Timestamp,
         archive: impl Read,
+        warn: impl FnMut(String),
     ) -> Result<Restored, StoreError> {
         let mut archive = Reader::new(archive);
         let mut first = archive.next().map_err(StoreError::Archive)?;
@@ -56,10 +62,12 @@ impl Store {
         let id = Id(rand::random());
         let lineage = exported.map_or(Lineage::new(id), |lineage| lineage.with_tenure(id));
         let data = staging.data();
-        let result = unpack(first, archive, &data)
+        let mut losses = Warnings::default();
+        let result = unpack(first, archive, &data, Some(&mut losses))
             .and_then(|_| Ok(rustix::fs::syncfs(&staging.lock)?))
             .map_err(StoreError::Archive)
             .and_then(|()| self.place(name, info, &Content { lineage, time }, &data));
+        losses.into_lines().into_iter().for_each(warn);
         let removed = staging.remove();
         result.and_then(|restored| removed.map(|()| restored))
     }
@@ -112,6 +120,8 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
     use crate::local::tests::{NAME, filled};
 
@@ -126,7 +136,7 @@ mod tests {
             claim: "default/data".into(),
             ..Info::default()
         };
-        store.restore(NAME, &info, Timestamp::now(), archive)
+        store.restore(NAME, &info, Timestamp::now(), archive, |loss| panic!("{loss}"))
     }
 
     fn read(volume: &Volume) -> String {
@@ -171,6 +181,34 @@ mod tests {
         assert_eq!((read(&volume), read(&copy)), ("old".into(), "new".into()));
         assert!(matches!(restore(&store, &later), Ok(Restored::Kept)));
         assert_eq!(store.list().unwrap().len(), 2);
+    }
+
+    #[test]
+    fn an_owner_or_attribute_that_this_node_cannot_store_does_not_fail_a_restore() {
+        let (_dir, store, _) = filled();
+        let mut builder = tar::Builder::new(Vec::new());
+        let records = [
+            ("uid", &b"99999999999"[..]),
+            ("SCHILY.xattr.system.unknown", b"1"),
+        ];
+        builder.append_pax_extensions(records).unwrap();
+        let mut header = tar::Header::new_ustar();
+        header.set_mode(0o4750);
+        header.set_size(3);
+        builder.append_data(&mut header, "file", &b"new"[..]).unwrap();
+        let archive = builder.into_inner().unwrap();
+        store.import("pvc-2", &archive[..], true).unwrap_err();
+        let mut losses = Vec::new();
+        let warn = |loss| losses.push(loss);
+        store
+            .restore("pvc-2", &Info::default(), Timestamp::now(), &archive[..], warn)
+            .unwrap();
+        assert!(
+            matches!(&losses[..], [owner, attribute] if owner.contains("99999999999") && attribute.contains("system.unknown"))
+        );
+        let volume = store.find("pvc-2").unwrap().unwrap();
+        let mode = fs::metadata(volume.path().join("file")).unwrap().mode();
+        assert_eq!((read(&volume), mode & 0o7777), ("new".into(), 0o750));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 use skiff_protocol::volume::{
-    self as protocol, Gap, Id, Namesake, SourceKind, Stray, Succession, UnknownSource,
+    self as protocol, Gap, Id, Namesake, Ownership, SourceKind, Stray, UnknownSource,
 };
 use skiff_volume_plan::node::Disk;
 
@@ -23,6 +23,8 @@ pub struct Subject {
     pub info: Info,
     /// See [`protocol::Status::gaps`].
     pub gaps: Vec<Gap>,
+    /// The namespace of the claim.
+    pub ownership: Option<Ownership>,
     /// Whether the claim is gone. The volume then has no part in the later volumes of the claim's name.
     pub is_released: bool,
     /// See [`Volume::held`].
@@ -90,7 +92,7 @@ impl Store {
                     {
                         disk.sealed.insert(id, label.seal);
                     }
-                    if kind == CopyKind::Aside && is_of_other_namespace(&found, &subject.info.claim)? {
+                    if kind == CopyKind::Aside && is_of_other_namespace(&found, subject)? {
                         held.content = None;
                     }
                     held
@@ -137,7 +139,7 @@ impl Store {
             return Ok(None);
         };
         let is_later = stray.claim == subject.info.claim
-            && Succession::is_later(stray.namesake.succession, subject.info.succession, &subject.gaps);
+            && stray.disputes(subject.info.succession, &subject.gaps, subject.ownership.as_ref());
         Ok((is_later && self.is_own(found)?).then_some(stray.namesake))
     }
 
@@ -243,6 +245,7 @@ fn stray_of(found: &Volume) -> Result<Option<Stray>, StoreError> {
     };
     Ok(Some(Stray {
         claim: info.claim,
+        namespace_uid: info.namespace_uid,
         namesake: Namesake {
             volume: found.volume_name().into(),
             succession: info.succession,
@@ -258,10 +261,18 @@ fn unknown_source(dir: &Path, error: &StoreError) -> UnknownSource {
     }
 }
 
-/// Returns whether a copy was set aside while its volume belonged to another namespace than that of `claim`.
-fn is_of_other_namespace(copy: &Volume, claim: &str) -> Result<bool, StoreError> {
-    let earlier = copy.info()?.claim;
-    let namespaces = earlier.split_once('/').zip(claim.split_once('/'));
+/// Returns whether a copy was set aside while its volume belonged to another namespace than now.
+fn is_of_other_namespace(copy: &Volume, subject: &Subject) -> Result<bool, StoreError> {
+    let earlier = copy.info()?;
+    if let (Some(uid), Some(ownership)) = (&earlier.namespace_uid, &subject.ownership)
+        && !ownership.includes(uid)
+    {
+        return Ok(true);
+    }
+    let namespaces = earlier
+        .claim
+        .split_once('/')
+        .zip(subject.info.claim.split_once('/'));
     Ok(namespaces.is_some_and(|(earlier, current)| earlier.0 != current.0))
 }
 
@@ -273,6 +284,9 @@ fn id_of(found: &Volume) -> Id {
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::symlink};
+
+    use serde_json::json;
+    use skiff_protocol::volume::Succession;
 
     use super::*;
     use crate::local::tests::{NAME, filled};
@@ -289,6 +303,7 @@ mod tests {
                 ..Info::default()
             },
             gaps: Vec::new(),
+            ownership: None,
             is_released: false,
             role: Role::Owner,
             epoch: 0,
@@ -341,6 +356,25 @@ mod tests {
         assert_eq!(store.scan(&own).unwrap().others.len(), 2);
         own.is_released = true;
         assert!(store.scan(&own).unwrap().others.is_empty());
+    }
+
+    #[test]
+    fn the_directories_of_another_namespace_of_the_same_name_have_no_content_until_they_are_handed_over() {
+        let (_dir, store, _) = filled();
+        let mut own = subject("pvc-2", 5);
+        for mut earlier in [subject("pvc-later", 9), own.clone()] {
+            earlier.info.namespace_uid = Some("other".into());
+            let created = store.create(&earlier.name, &earlier.info).unwrap();
+            store.set_aside(&created).unwrap();
+        }
+        for (uid, from, expected) in [("own", "", 0), ("own", "other", 2), ("other", "", 2)] {
+            own.ownership = serde_json::from_value(json!({"uid": uid, "from": [from]})).unwrap();
+            let copies = store.scan(&own).unwrap().disk.copies;
+            assert_eq!(
+                copies.iter().filter(|copy| copy.content.is_some()).count(),
+                expected
+            );
+        }
     }
 
     #[test]

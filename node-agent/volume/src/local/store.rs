@@ -64,6 +64,9 @@ pub struct Info {
     /// The volume's place among those that have had its claim's name. Releases up to 0.4.0 wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub succession: Option<Succession>,
+    /// The UID of the namespace of the latest claim. Releases up to 0.5.0 wrote none.
+    #[serde(default, rename = "namespaceUid", skip_serializing_if = "Option::is_none")]
+    pub namespace_uid: Option<String>,
 }
 
 impl Info {

@@ -19,7 +19,7 @@ use kube::{
 use serde_json::json;
 use skiff_protocol::{
     names::local_volume::{CREATED, FINALIZER, NODE_LABEL},
-    volume::{Status, Succession},
+    volume::{Ownership, Status, Succession},
 };
 
 use crate::{
@@ -67,6 +67,7 @@ pub fn info(volume: &PersistentVolume) -> Info {
         claim: claim.unwrap_or_default(),
         capacity: capacity.unwrap_or_default(),
         succession: Succession::of_volume(volume.annotations()),
+        namespace_uid: Ownership::of_volume(volume.annotations()).map(|record| record.adoption.uid),
         ..Info::default()
     }
 }
@@ -78,6 +79,7 @@ pub fn subject(volume: &PersistentVolume, status: &Status, node: &str) -> Subjec
         name: volume.name_any(),
         info: info(volume),
         gaps: status.gaps.clone(),
+        ownership: Ownership::of_volume(volume.annotations()),
         is_released: phase == Some("Released"),
         role: if status.owner == node {
             Role::Owner

@@ -2,7 +2,7 @@
 //! reports its usage while it lives, and deletes the data when the reclaim policy says so.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -17,7 +17,7 @@ use serde_json::json;
 use skiff_pod_spec::quantity;
 use skiff_protocol::{
     events::Severity,
-    volume::{PLACEMENT, SUCCESSION},
+    volume::{OWNERSHIP, PLACEMENT, SUCCESSION},
 };
 use skiff_support::Backoff;
 use skiff_support::chain;
@@ -51,10 +51,9 @@ pub(crate) async fn run(context: Arc<Context>) {
     let api: Api<PersistentVolume> = Api::all(context.node.client.clone());
     let config = watcher::Config::default().labels(&format!("{NODE_LABEL}={}", context.node.name));
     let mut events = skiff_node_client::retry::watch(api, config);
-    // By UID. Dropping a sender ends its task.
-    let mut tasks: BTreeMap<Option<String>, watch::Sender<PersistentVolume>> = BTreeMap::new();
     let mut listed = BTreeSet::new();
     while let Some(event) = events.next().await {
+        let mut tasks = context.followed.lock();
         match event {
             Event::Init => listed.clear(),
             Event::InitDone => tasks.retain(|uid, _| listed.contains(uid)),
@@ -96,6 +95,7 @@ async fn finish_deletions(store: Store) {
 fn differs(old: &PersistentVolume, new: &PersistentVolume) -> bool {
     !new.annotations().contains_key(PLACEMENT)
         || old.annotations().get(SUCCESSION) != new.annotations().get(SUCCESSION)
+        || old.annotations().get(OWNERSHIP) != new.annotations().get(OWNERSHIP)
         || new.metadata.deletion_timestamp.is_some()
         || (&old.spec, &old.status, old.annotations().get(CREATED))
             != (&new.spec, &new.status, new.annotations().get(CREATED))
@@ -227,6 +227,8 @@ async fn record(context: &Context, volume: &PersistentVolume) -> Result<bool, Er
     if new.claim.is_empty() {
         new.claim = old.claim;
     }
+    // An object that was restored from a backup of an earlier release names no namespace at first.
+    new.namespace_uid = new.namespace_uid.or(old.namespace_uid);
     unblock(move || {
         let _lock = store.lock()?;
         new.owner = Some(store.signature()?);

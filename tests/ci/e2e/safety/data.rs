@@ -23,6 +23,7 @@ skiff_tests::cases! {
         commands_never_act_on_the_run_directory_of_another_cluster,
         files_of_the_user_in_a_data_directory_stay,
         a_retain_that_the_agent_has_not_seen_survives_a_later_purge,
+        a_retain_that_the_agent_has_not_seen_survives_a_restore,
         a_run_directory_of_a_stranger_is_refused,
         a_mounted_store_is_neither_reset_nor_purged,
         an_agent_of_another_cluster_leaves_a_servers_settings_alone;
@@ -241,6 +242,8 @@ fn a_restore_revives_no_deletion_and_undoes_no_retain(user: User) -> Result<()> 
     has(&cluster.skiff("server reset").fails(1)?, &["--yes"])?;
     cluster.skiff("server reset --yes").succeeds()?;
     has(&cluster.up("").fails(1)?, &["was reset"])?;
+    // Without the old store, only the node knows of the later policy.
+    skiff_sys::tree::remove(cluster.data_dir().join("server.old"))?;
     cluster.skiff(["restore", &backup]).succeeds()?;
     cluster.up("").succeeds()?;
     pending.wait_event(&cluster, &["VolumeRetained", "about to be deleted"])?;
@@ -398,6 +401,34 @@ fn a_retain_that_the_agent_has_not_seen_survives_a_later_purge(user: User) -> Re
     }
     has(&cluster.skiff("down --purge").succeeds()?, &["policy is Retain"])?;
     volume.is_intact()
+}
+
+fn a_retain_that_the_agent_has_not_seen_survives_a_restore(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let [server, node] = [lan.host(user)?, lan.host(user)?];
+    server.serve("")?;
+    node.join(&server, "")?;
+    let ns = server.namespace()?;
+    let [retained, plain] = volumes(&ns, &node, ["retained", "plain"])?;
+    let backup = server.home().join("backup").display().to_string();
+    server.skiff(["backup", &backup, "--objects-only"]).succeeds()?;
+    node.end("agent", Signal::TERM)?;
+    retained.set_policy(&server, "Retain")?;
+
+    // The store that is replaced has the later policies. Without it, any volume may have been retained.
+    for (has_old_store, expected) in [(true, "Retain Delete"), (false, "Retain Retain")] {
+        server.end("server", Signal::TERM)?;
+        server.skiff("server reset --yes").succeeds()?;
+        if !has_old_store {
+            skiff_sys::tree::remove(server.data_dir().join("server.old"))?;
+        }
+        server.skiff(["restore", &backup]).succeeds()?;
+        server.serve("")?;
+        let policies = "jsonpath={.items[*].spec.persistentVolumeReclaimPolicy}";
+        let found = server.kubectl(["get", "pv", &retained.name, &plain.name, "-o", policies]);
+        same(found.succeeds()?.as_str(), expected)?;
+    }
+    retained.wait_event(&server, &["VolumeRetained", "may have been retained"])
 }
 
 fn a_run_directory_of_a_stranger_is_refused(user: User) -> Result<()> {

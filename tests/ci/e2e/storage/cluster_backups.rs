@@ -3,8 +3,9 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use rustix::process::Signal;
 use serde_json::json;
-use skiff_tests::{Cluster, Lan, User};
+use skiff_tests::{Cluster, Host, Lan, User, eventually};
 
 use super::backups::{DESCRIBE, FILL, in_volume};
 use crate::{has, same};
@@ -12,17 +13,29 @@ use crate::{has, same};
 skiff_tests::cases! {
     ordinary:
         a_restore_keeps_newer_files_and_brings_lost_ones_back,
-        the_volume_of_a_local_node_comes_back_on_a_node_of_another_name;
+        the_volume_of_a_local_node_comes_back_on_a_node_of_another_name,
+        whatever_a_pod_puts_into_its_volume_comes_back,
+        the_volumes_of_workers_are_saved_and_reach_their_pods_again;
 }
 
-/// Creates the claim `db` on a node, and returns the description of its files.
-fn fill(cluster: &Cluster, node: &str) -> Result<String> {
+/// Defines the shell function `descend COUNT NAME`, which creates nested directories, and a file in the last
+/// that is linked as `bottom`. It works from the bottom up, because no path may exceed 4095 bytes.
+pub(super) const DESCEND: &str = r#"descend() { p=$2/$2/$2/$2/$2/$2/$2/$2/$2/$2; mkdir -p $p; echo bottom >$p/file; ln $p/file bottom
+    for i in $(seq $(($1 / 10 - 1))); do mv $2 up; mkdir -p $p; mv up $p/$2; done; }"#;
+
+fn create_claim(cluster: &Cluster, name: &str, node: &str) -> Result<()> {
     let annotations = json!({"volume.kubernetes.io/selected-node": node});
-    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "db", "annotations": annotations},
+    let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "annotations": annotations},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "8Mi"}}}});
     cluster
         .kubectl_with_input("create -f -", claim.to_string())
         .succeeds()?;
+    Ok(())
+}
+
+/// Creates the claim `db` on a node, and returns the description of its files.
+fn fill(cluster: &Cluster, node: &str) -> Result<String> {
+    create_claim(cluster, "db", node)?;
     let large = "head -c 3000000 /dev/urandom >large; md5sum large >sum";
     in_volume(cluster, "db", &format!("{large}; {FILL}; {DESCRIBE}"))
 }
@@ -86,4 +99,105 @@ fn the_volume_of_a_local_node_comes_back_on_a_node_of_another_name(user: User) -
         &["recovered default/db on new"],
     )?;
     same(describe(&host)?, files)
+}
+
+fn whatever_a_pod_puts_into_its_volume_comes_back(user: User) -> Result<()> {
+    const FILL: &str = r#"mkdir long deep; (cd long; descend 40 $(printf %0200d 0)); (cd deep; descend 1500 d)
+        echo odd >"$(printf 'a\n\377 ..')"; mkfifo fifo; truncate -s 1T sparse; echo end >>sparse
+        mkdir closed; echo secret >closed/file; chown -R 70:71 closed; chmod 0 closed/file closed ."#;
+    const DESCRIBE: &str =
+        "stat -c '%a %u %h %s %F' . closed/file fifo sparse a* */bottom | sed 's/[0-9]* directory//'
+        cat closed/file a*; tail -c 4 sparse; ls -A . long deep | md5sum";
+    let cluster = Cluster::start_with(user, "--node-name box")?;
+    create_claim(&cluster, "db", "box")?;
+    let files = in_volume(&cluster, "db", &format!("{DESCEND}; {FILL}; {DESCRIBE}"))?;
+    has(&files, &["644 0 2 7 regular file\n644 0 2 7 regular file"])?;
+    let [running, stopped] =
+        ["running", "stopped"].map(|name| cluster.home().join(name).display().to_string());
+    for state in [&running, &stopped] {
+        let output = cluster.skiff(["backup", state]);
+        same(output.stderr.as_str(), "")?;
+        output.succeeds()?;
+        ensure!(fs::metadata(state)?.len() < 16 << 20);
+        cluster.down().succeeds()?;
+    }
+    for state in [&running, &stopped] {
+        cluster.skiff("down --purge --yes").succeeds()?;
+        cluster.skiff(["restore", state]).succeeds()?;
+        cluster.up("--node-name box").succeeds()?;
+        same(&in_volume(&cluster, "db", DESCRIBE)?, &files)?;
+    }
+    Ok(())
+}
+
+fn the_volumes_of_workers_are_saved_and_reach_their_pods_again(user: User) -> Result<()> {
+    let lan = Lan::new()?;
+    let [server, kept, emptied, lost] = [lan.host(user)?, lan.host(user)?, lan.host(user)?, lan.host(user)?];
+    let workers = [&kept, &emptied, &lost];
+    server.serve("")?;
+    for host in [&server].into_iter().chain(workers) {
+        host.join(&server, "")?;
+    }
+    server.wait_nodes_ready(&[&server, &kept, &emptied, &lost])?;
+    // Each claim has the name of its node.
+    let run = |host: &Host, script: &str| in_volume(&server, host.name(), script);
+    for worker in workers {
+        create_claim(&server, worker.name(), worker.name())?;
+        run(worker, "echo saved >file; chown 70:71 file")?;
+    }
+    let state = server.home().join("state").display().to_string();
+    let included = workers.map(|worker| format!("included the files of default/{}", worker.name()));
+    has(
+        &server.skiff(["backup", &state]).succeeds()?,
+        &included.each_ref().map(String::as_str),
+    )?;
+    run(&kept, "echo later >file")?;
+
+    let volume = server
+        .kubectl(["get", "pvc", kept.name(), "-o", "jsonpath={.spec.volumeName}"])
+        .succeeds()?;
+    let path = format!("/skiff/v1/exports/{}/{volume}/archive", kept.name());
+    server
+        .kubectl("create clusterrolebinding tenant --clusterrole admin --user tenant")
+        .succeeds()?;
+    let node = format!("--as system:node:{} --as-group system:nodes", lost.name());
+    for other in ["--as tenant", &node] {
+        has(
+            &server.kubectl(format!("get --raw {path} {other}")).fails(1)?,
+            &["Forbidden"],
+        )?;
+    }
+
+    lost.end("agent", Signal::TERM)?;
+    let refusal = server.skiff(["backup", &state]).fails(1)?;
+    has(
+        &refusal,
+        &[&format!(
+            "default/{0}: cannot get its files from the node {0}",
+            lost.name()
+        )],
+    )?;
+    ensure!(!refusal.contains(kept.name()), "{refusal}");
+
+    skiff_sys::tree::remove(emptied.data_dir().join("agent/volumes"))?;
+    server.end("server", Signal::TERM)?;
+    server.skiff("server reset --yes").succeeds()?;
+    has(
+        &server.skiff(["restore", &state]).succeeds()?,
+        &["volume recover --all"],
+    )?;
+    server.serve("")?;
+    server.kubectl(["delete", "node", lost.name()]).succeeds()?;
+    eventually("the survey", || {
+        let status = server.skiff(["volume", "status", emptied.name()]).succeeds()?;
+        has(&status, &["takes the newest"])
+    })?;
+    server.skiff("volume recover --all --yes").succeeds()?;
+    for (worker, text) in workers.into_iter().zip(["later", "saved", "saved"]) {
+        same(
+            run(worker, "cat file; stat -c %u:%g file")?,
+            format!("{text}\n70:71\n"),
+        )?;
+    }
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! Pods pause for snapshots, and always run again.
+//! Pods pause for snapshots and exports, and always run again.
 
 use std::{
     fs,
@@ -11,13 +11,15 @@ use anyhow::{Context, Result, bail, ensure};
 use kube::ResourceExt as _;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use skiff_tests::{Cluster, Namespace, Output, Role, User, deadline, eventually, shell_pod};
+use skiff_tests::{Background, Cluster, Namespace, Output, Role, User, deadline, eventually, run, shell_pod};
 
+use super::cluster_backups::DESCEND;
 use crate::{has, same};
 
 skiff_tests::cases! {
     own: a_pod_is_still_for_a_snapshot_and_never_stays_paused;
-    ordinary: the_post_hook_runs_whatever_ends_the_pause;
+    ordinary: the_post_hook_runs_whatever_ends_the_pause,
+        a_cluster_backup_and_an_export_have_the_files_of_one_instant;
 }
 
 /// Appends to `first` and then to `last`. The large file between them keeps changing, so that a copy takes a
@@ -259,4 +261,99 @@ fn the_post_hook_runs_whatever_ends_the_pause(user: User) -> Result<()> {
         eventually("the post hook", || same(posts(), before + 1))?;
     }
     is_locked(false)
+}
+
+fn a_cluster_backup_and_an_export_have_the_files_of_one_instant(user: User) -> Result<()> {
+    let cluster = Cluster::start(user)?;
+    let db = Subject::start(&cluster, |_| {})?;
+    let exec = |script: &str| db.ns.exec("db", None, &["sh", "-ec", script]);
+    exec(&format!("({WRITER}) >/dev/null 2>&1 &"))?;
+    db.expect_writes()?;
+    let dir = db.data.parent().context("no parent")?;
+    let name = dir.file_name().context("no name")?.display();
+    let [state, archive] = ["state", "archive"].map(|name| cluster.home().join(name).display().to_string());
+    let backup = format!("backup {state}");
+    let export = format!("volume export {name} {archive}");
+    let copies = || -> Result<usize> {
+        let names = fs::read_dir(dir)?.flatten().map(|entry| entry.file_name());
+        Ok(names
+            .filter(|name| name.to_string_lossy().starts_with("export-"))
+            .count())
+    };
+    let check = || {
+        for (command, read) in [
+            (&backup, format!("tar -xOf {state} volumes/{name}")),
+            (&export, format!("cat {archive}")),
+        ] {
+            let output = cluster.skiff(command.as_str());
+            same(output.stderr.as_str(), "")?;
+            output.succeeds()?;
+            let size = |file: &str| -> Result<u64> {
+                let script = format!("{read} | tar -xO {file} | wc -c");
+                Ok(run(user.command("sh")?.args(["-c", &script]))?
+                    .succeeds()?
+                    .trim()
+                    .parse()?)
+            };
+            let [first, last] = [size("first")?, size("last")?];
+            ensure!(
+                last > 0 && (last..=last + 1).contains(&first),
+                "{command} has {first} and {last}"
+            );
+        }
+        same(copies()?, 0)
+    };
+    check()?;
+    // No copy can hold this path, so the volume itself is read during the pause.
+    exec(&format!("cd /a; {DESCEND}; descend 40 $(printf %0200d 0)"))?;
+    check()?;
+    exec("rm -rf /a/0*")?;
+
+    // A command that is killed during the pause leaves neither the pods paused nor a copy.
+    let annotate = |object: &str, annotation: &str| {
+        db.ns
+            .kubectl(["annotate", "--overwrite", object, annotation])
+            .succeeds()
+    };
+    let hook = |key: &str, script: &str| {
+        annotate(
+            "pod/db",
+            &format!("skiff.dev/quiesce-{key}={}", json!(["sh", "-c", script])),
+        )
+    };
+    let is_locked = |wanted| eventually("the lock", || same(db.data.join("locked").exists(), wanted));
+    annotate("pvc/a", "skiff.dev/max-pause=10m")?;
+    annotate("pvc/a", "skiff.dev/quiesce=hook")?;
+    hook("post", "rm -f /a/locked")?;
+    hook("pre", "[ -e /a/hangs ] || exit 3; touch /a/locked; sleep 1000")?;
+    eventually("the failing hook", || {
+        has(
+            &cluster.skiff(export.as_str()).fails(1)?,
+            &["at one instant", "exited with 3"],
+        )
+    })?;
+    // The tenant's hook does not keep the other volume from its backup.
+    let output = cluster.skiff(backup.as_str());
+    has(&output.stderr, &["/a may be inconsistent", "exited with 3"])?;
+    has(&output.succeeds()?, &["/a\n", "/b\n"])?;
+    exec("touch /a/hangs")?;
+    let command = Background::start(&mut cluster.skiff_command(export.as_str())?)?;
+    is_locked(true)?;
+    same(copies()?, 1)?;
+    command.kill()?;
+    is_locked(false)?;
+    eventually("the removal of the copy", || same(copies()?, 0))?;
+
+    // The next agent removes the copy of one that is killed. Meanwhile nobody can pause the pod.
+    let command = Background::start(&mut cluster.skiff_command(export.as_str())?)?;
+    is_locked(true)?;
+    db.signal(&[Role::Monitor], Signal::STOP);
+    db.signal(&[Role::Agent], Signal::KILL);
+    let ended = command.end();
+    let refused = cluster.skiff(backup.as_str()).fails(1);
+    db.signal(&[Role::Monitor], Signal::CONT);
+    same(ended?.0, 1)?;
+    has(&refused?, &["/a: a pod uses", "start the agent"])?;
+    is_locked(false)?;
+    eventually("the removal of the leftover", || same(copies()?, 0))
 }

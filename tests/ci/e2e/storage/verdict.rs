@@ -17,7 +17,8 @@ skiff_tests::cases! {
         a_claim_from_after_the_cluster_backup_waits_when_it_is_applied_again,
         the_advice_for_a_replaced_disk_works_on_a_single_node,
         a_claim_keeps_its_schedule_through_a_rollback_and_a_restore,
-        a_new_cluster_gets_the_backups_of_its_namespace_only_by_adoption;
+        a_new_cluster_gets_the_backups_of_its_namespace_only_by_adoption,
+        a_namespace_gets_the_directories_of_another_of_its_name_only_by_adoption;
 }
 
 /// Starts a cluster with the repository `nas`, and the claim `db` that is backed up to it.
@@ -318,5 +319,37 @@ fn a_new_cluster_gets_the_backups_of_its_namespace_only_by_adoption(user: User) 
 
     cluster.skiff("volume adopt-backups default --yes").succeeds()?;
     restore().succeeds()?;
+    same(in_volume(&cluster, "db", "cat file")?.as_str(), "private\n")
+}
+
+fn a_namespace_gets_the_directories_of_another_of_its_name_only_by_adoption(user: User) -> Result<()> {
+    let cluster = Cluster::start_with(user, "--node-name box")?;
+    let state = cluster.home().join("state").display().to_string();
+    cluster.skiff(["backup", &state]).succeeds()?;
+    let create = || {
+        cluster.kubectl("create namespace shop").succeeds()?;
+        cluster
+            .kubectl("config set-context --current --namespace shop")
+            .succeeds()?;
+        create_claim(
+            &cluster,
+            "db",
+            json!({"volume.kubernetes.io/selected-node": "box"}),
+        )
+    };
+    create()?;
+    in_volume(&cluster, "db", "echo private >file")?;
+    restore_cluster(&cluster, &state)?;
+
+    create()?;
+    wait_problems(&cluster, "shop/db", "healthy", &[])?;
+    let recover = || cluster.skiff("volume recover shop/db --yes").succeeds();
+    has(&recover()?, &["nothing changes", "an earlier volume"])?;
+    has(
+        &cluster.skiff("volume adopt-backups shop --yes").succeeds()?,
+        &["volume directories of namespace shop", "for db"],
+    )?;
+    wait_problems(&cluster, "shop/db", "lost", &["takes the newest"])?;
+    recover()?;
     same(in_volume(&cluster, "db", "cat file")?.as_str(), "private\n")
 }

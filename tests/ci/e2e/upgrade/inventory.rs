@@ -58,9 +58,9 @@ fn key(object: &Value) -> String {
     parts.map(|part| part.as_str().unwrap_or_default()).join("/")
 }
 
-/// Removes the records that a volume may gain, if it lacked them `before`: its place among the volumes of its
-/// claim's name, and a placement without orders, through which its node reports on a missing directory or
-/// after a restore. Also removes the cluster's record of a restore.
+/// Removes the records that a volume may gain, if it lacked them `before`: its namespace, its place among the
+/// volumes of its claim's name, and a placement without orders, through which its node reports on a missing
+/// directory or after a restore. Also removes the cluster's record of a restore.
 fn without_new_records(after: &Value, before: &Value) -> Value {
     let mut after = after.clone();
     if key(&after) == "Namespace//kube-system"
@@ -79,8 +79,10 @@ fn without_new_records(after: &Value, before: &Value) -> Value {
     let old = &before["metadata"]["annotations"];
     let new = &mut after["metadata"];
     let remove = |map: &mut Value, key: &str| map.as_object_mut().and_then(|map| map.remove(key));
-    if old["skiff.dev/succession"].is_null() {
-        remove(&mut new["annotations"], "skiff.dev/succession");
+    for record in ["skiff.dev/succession", "skiff.dev/namespace"] {
+        if old[record].is_null() {
+            remove(&mut new["annotations"], record);
+        }
     }
     let mut placement = new["annotations"]
         .get("skiff.dev/placement")

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use rustix::process::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use skiff_tests::{Cluster, Host, Lan, Role, User, eventually, run};
 
 use super::{Releases, golden, inventory::Inventory, volumes::Volumes, workload::Workload};
@@ -206,6 +206,18 @@ fn snapshot_restores(fresh: &Host, source: &Host, snapshot: &str, expected: &Inv
     fresh
         .kubectl("annotate pvc --all --all-namespaces skiff.dev/backup-keep-paused-")
         .succeeds()?;
+    // The new machine has no record of later reclaim policies, so the restore has retained the volumes.
+    let volumes: Value = serde_json::from_str(&fresh.get_raw("/api/v1/persistentvolumes")?)?;
+    let mark = "skiff.dev/retained-by-restore";
+    let undo = json!({"metadata": {"annotations": {mark: null}}, "spec": {"persistentVolumeReclaimPolicy": "Delete"}});
+    for volume in volumes["items"].as_array().into_iter().flatten() {
+        if !volume["metadata"]["annotations"][mark].is_null() {
+            let name = volume["metadata"]["name"].as_str().unwrap_or_default();
+            fresh
+                .kubectl(["patch", "pv", name, "-p", &undo.to_string()])
+                .succeeds()?;
+        }
+    }
     eventually("the confirmed retention", || {
         expected.survives_in(&Inventory::take(fresh)?)
     })

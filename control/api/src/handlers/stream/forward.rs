@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The timeout for a node's response head.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a client may take to close its connection after the node has closed its own.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(300);

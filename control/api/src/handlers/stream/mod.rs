@@ -2,6 +2,7 @@
 //! each agent keeps open (see [`crate::tunnels`]).
 
 pub(crate) mod aggregated;
+pub(crate) mod export;
 mod forward;
 pub(crate) mod leader;
 mod links;

@@ -14,11 +14,11 @@ mod tests;
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::{
-    core::v1::{Node, PersistentVolume, PersistentVolumeClaim},
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim},
     storage::v1::StorageClass,
 };
 use skiff_protocol::names::local_volume::{FINALIZER, NODE_LABEL, VOLUME_DIR};
-use skiff_protocol::volume::NODE_VERSION;
+use skiff_protocol::volume::{ADOPTED_BACKUPS, NODE_VERSION};
 use skiff_support::chain;
 
 use self::plan::{Reclaim, Refusal};
@@ -88,6 +88,16 @@ impl Controller {
             let ready = new.filter(|new| new.status.ready_to_use == Some(true));
             ready.map_or_else(Vec::new, |ready| snapshot::pending_restores(caches, ready))
         });
+        listen::related::<Namespace>(caches, &queue, |caches, old, new| {
+            let [before, after] = [old, new].map(|it| it.map(|it| it.annotations().get(ADOPTED_BACKUPS)));
+            match new {
+                Some(namespace) if before != after => {
+                    let claims = caches.claims.in_namespace(namespace.name());
+                    Vec::from_iter(claims.iter().map(|claim| Key::new("", plan::volume_of(claim))))
+                }
+                _ => Vec::new(),
+            }
+        });
         listen::related::<StorageClass>(caches, &queue, |caches, _, _| all_keys(caches));
         listen::related::<Node>(caches, &queue, |caches, old, new| {
             let [before, after] = [old, new].map(|node| {
@@ -119,6 +129,7 @@ impl Controller {
                 earlier_releases::with_real_owner(&volume, caches).unwrap_or_else(|| (*volume).clone());
             if !matching::is_released(&volume) {
                 record::stamp_succession(&mut repaired, caches);
+                record::stamp_ownership(&mut repaired, caches);
             }
             if repaired != *volume {
                 self.client.patch(&*volume, &repaired, "").await?;
@@ -155,6 +166,7 @@ impl Controller {
             let node = plan::node_name(claim, source.as_deref()).and_then(|name| caches.nodes.get("", name));
             let mut volume = plan::volume(claim, &class, source.as_deref(), node.as_deref())?;
             record::stamp_succession(&mut volume, caches);
+            record::stamp_ownership(&mut volume, caches);
             restores::guard(&mut volume, claim, caches, has_repository)
                 .map_err(|error| Refusal::Record(error.to_string()))?;
             Ok(volume)

@@ -168,6 +168,14 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", claim.uid())
 }
 
+/// Returns the name of the volume that a claim is bound to, or else of the one that it would be given.
+pub fn volume_of(claim: &PersistentVolumeClaim) -> String {
+    match matching::volume_name(claim) {
+        "" => volume_name(claim),
+        bound => bound.into(),
+    }
+}
+
 /// Builds the volume for a claim. `node` is the Node that [`node_name`] names, if it exists.
 pub fn volume(
     claim: &PersistentVolumeClaim,
@@ -338,9 +346,9 @@ pub fn restore_warning(volume: &PersistentVolume) -> Option<String> {
     let name = claim.name.as_deref()?;
     (claim.uid.as_ref() == Some(uid) && policy == "Retain").then(|| {
         format!(
-            "The volume of claim {namespace}/{name} was about to be deleted in the restored state, so its reclaim policy is now \
-             Retain. To use the data once that claim is gone, remove spec.claimRef and create a claim with this volumeName. To \
-             delete the data, set the policy to Delete"
+            "The volume of claim {namespace}/{name} was about to be deleted in the restored state, or may have been retained \
+             since, so its reclaim policy is now Retain. To use the data once that claim is gone, remove spec.claimRef and create a \
+             claim with this volumeName. To delete the data, set the policy to Delete"
         )
     })
 }

@@ -78,7 +78,7 @@ pub fn guard(
         status.gaps = restores.gaps_of(&name);
     }
     let is_relevant = |word: &str| match Stray::parse(word) {
-        Some(stray) => stray.claim == name && status.is_later_volume(stray.namesake.succession),
+        Some(stray) => stray.claim == name && record::is_disputed_by(volume, &status, &stray),
         None => word == volume.name() || word == INVENTORY_PENDING,
     };
     let may_have_copy = |node: &Arc<Node>| {

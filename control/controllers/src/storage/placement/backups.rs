@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use skiff_protocol::volume::{BACKUP_SCHEDULE, BackupOrder, Task, UNCONFIRMED_RESTORE, VERIFY_SCHEDULE};
+use skiff_protocol::volume::{BACKUP_SCHEDULE, BackupOrder, Task, VERIFY_SCHEDULE, awaits_confirmation};
 use skiff_resources::kinds::cron_job::Schedule;
 
 use super::{obstacle::Obstacle, pass::Pass};
@@ -56,7 +56,7 @@ impl Pass<'_> {
     /// Whether the cluster is a restored copy, which must not write to the repositories yet.
     pub fn is_unconfirmed(&self) -> bool {
         let namespace = self.caches.namespaces.get("", "kube-system");
-        namespace.is_some_and(|namespace| namespace.annotations().contains_key(UNCONFIRMED_RESTORE))
+        namespace.is_some_and(|namespace| awaits_confirmation(namespace.annotations()))
     }
 
     pub fn order_backup(&mut self, index: usize) {

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Namesake, Placement, Stray};
+use skiff_protocol::volume::{INVENTORY_PENDING, NODE_LINEAGE, Placement, Stray};
 use skiff_volume_plan::{
     controller,
     inventory::{Inventory, Remedy, Sight, State},
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     lifecycle::node::plan::ready,
     machinery::{Caches, Object, Severity},
-    storage::record::{inventory, new_id},
+    storage::record::{inventory, is_disputed_by, new_id},
 };
 
 /// How long pods wait after a restore for a node that is ready but does not report, for example because its
@@ -32,7 +32,7 @@ pub struct Inventories {
     holders: HashMap<String, Vec<String>>,
     /// The volumes of the namespace that nodes have although the cluster does not, with those nodes, by claim
     /// name.
-    strays: HashMap<String, Vec<(String, Namesake)>>,
+    strays: HashMap<String, Vec<(String, Stray)>>,
     /// Whether a ready node has yet to take its inventory after the restore.
     is_pending: bool,
     /// The other nodes that have yet to take it.
@@ -56,14 +56,15 @@ impl Inventories {
                         .or_default()
                         .push(node.name().into());
                 }
-                if let Some(Stray { claim, namesake }) = Stray::parse(name)
-                    && let Some(claim) = claim
+                if let Some(stray) = Stray::parse(name)
+                    && let Some(claim) = stray
+                        .claim
                         .strip_prefix(namespace)
                         .and_then(|rest| rest.strip_prefix('/'))
-                    && caches.volumes.get("", &namesake.volume).is_none()
+                    && caches.volumes.get("", &stray.namesake.volume).is_none()
                 {
                     let strays = all.strays.entry(claim.into()).or_default();
-                    strays.push((node.name().into(), namesake));
+                    strays.push((node.name().into(), stray));
                 }
             }
         }
@@ -72,7 +73,7 @@ impl Inventories {
 
     /// Returns the volumes of a claim's name that the cluster does not know, each with a node that has a
     /// directory of it.
-    pub fn strays(&self, claim: &str) -> &[(String, Namesake)] {
+    pub fn strays(&self, claim: &str) -> &[(String, Stray)] {
         self.strays.get(claim).map_or(&[], Vec::as_slice)
     }
 }
@@ -110,7 +111,7 @@ impl Pass<'_> {
             .into_iter()
             .flatten();
         let later = self.inventories.strays(volume.claim_name()).iter();
-        let later = later.filter(|(_, stray)| volume.status.is_later_volume(stray.succession));
+        let later = later.filter(|(_, stray)| is_disputed_by(&volume.stored, &volume.status, stray));
         for node in Vec::from_iter(holders.chain(later.map(|(node, _)| node))) {
             controller::add_holder(&mut volume.status, node, new_id());
         }

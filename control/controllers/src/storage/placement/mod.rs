@@ -42,7 +42,7 @@ use k8s_openapi::api::{
 };
 use parking_lot::Mutex;
 use skiff_protocol::volume::{
-    REQUEST, RETENTION_PAUSED, Relative, SCAN, SETTING_KEYS, STATUS, SURVEY, Stray, UNCONFIRMED_RESTORE,
+    REQUEST, RETENTION_PAUSED, Relative, SCAN, SETTING_KEYS, STATUS, SURVEY, Stray, awaits_confirmation,
     encode,
 };
 use skiff_resources::local_volume::{DRAIN_FINALIZER, NODE_LABEL};
@@ -204,7 +204,7 @@ impl Controller {
         });
         listen::related::<Namespace>(caches, &queue, |caches, old, new| {
             let is_unconfirmed = |namespace: &Namespace| {
-                namespace.name() == "kube-system" && namespace.annotations().contains_key(UNCONFIRMED_RESTORE)
+                namespace.name() == "kube-system" && awaits_confirmation(namespace.annotations())
             };
             if old.is_some_and(is_unconfirmed) && !new.is_some_and(is_unconfirmed) {
                 return all_keys(caches);

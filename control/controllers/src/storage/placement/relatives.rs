@@ -82,8 +82,8 @@ impl Pass<'_> {
         // The directories of a later volume are copies in the nodes' reports.
         let strays = self.inventories.strays(claim.name()).iter();
         let strays = strays
-            .filter(|(_, stray)| !volume.status.is_later_volume(stray.succession))
-            .map(|(node, stray)| (stray.volume.as_str(), node.as_str()));
+            .filter(|(_, stray)| !record::is_disputed_by(&volume.stored, &volume.status, stray))
+            .map(|(node, stray)| (stray.namesake.volume.as_str(), node.as_str()));
         let earlier = retained.chain(strays).map(|(name, node)| Relative::Volume {
             name: name.into(),
             node: node.into(),

@@ -1,9 +1,11 @@
 //! Reads the members of a volume's tar archive: the entries of [`skiff_image::tar_reader`], with the meaning
-//! that a volume gives to their pax records.
+//! that a volume gives to their pax records. [`writer`] and [`unpack`] convert between archives and trees.
 
 pub mod pax;
 #[cfg(test)]
 mod tests;
+pub mod unpack;
+pub mod writer;
 
 use std::{
     ffi::OsString,
@@ -22,6 +24,34 @@ use tar::EntryType;
 
 use crate::walk::at;
 
+/// The most warnings that are kept of one archive. A pod chooses how many files cause one.
+const MAX_WARNINGS: usize = 16;
+
+/// The warnings about the files of an archive.
+#[derive(Default)]
+pub struct Warnings {
+    first: Vec<String>,
+    others: u64,
+}
+
+impl Warnings {
+    fn add(&mut self, text: String) {
+        if self.first.len() < MAX_WARNINGS {
+            self.first.push(text);
+        } else {
+            self.others += 1;
+        }
+    }
+
+    pub fn into_lines(mut self) -> Vec<String> {
+        if self.others > 0 {
+            self.first
+                .push(format!("there are {} more warnings about files", self.others));
+        }
+        self.first
+    }
+}
+
 /// An entry, with its extension headers applied.
 pub struct Member {
     pub kind: EntryType,
@@ -29,6 +59,8 @@ pub struct Member {
     pub is_whiteout: bool,
     pub path: PathBuf,
     pub target: PathBuf,
+    /// The path that a directory is moved to once it is complete. See [`pax::PLACE`].
+    pub place: Option<PathBuf>,
     pub owner: (u64, u64),
     pub mode: u32,
     pub mtime: Timespec,
@@ -74,6 +106,7 @@ impl<R: Read> Reader<R> {
                 && entry.records.get("comment") == Some(pax::WHITEOUT),
             path,
             target: OsString::from_vec(entry.link).into(),
+            place: pax::place(&entry.records),
             owner: (entry.uid, entry.gid),
             mode: entry.mode,
             mtime: entry.mtime,

@@ -1,6 +1,6 @@
 //! The pax records of a volume's archive: skiff's comments, and GNU tar's keys for attributes and ACLs.
 
-use std::io;
+use std::{ffi::OsStr, io, os::unix::ffi::OsStrExt as _, path::PathBuf};
 
 use rustix::fs::Timespec;
 use skiff_image::tar_reader::Records;
@@ -18,6 +18,9 @@ pub const WHITEOUT: &[u8] = b"skiff.dev/whiteout";
 /// Starts the `comment` on the first entry of an export. The volume's name and its lineage follow, each after
 /// a space.
 pub const LINEAGE: &str = "skiff.dev/lineage";
+/// Starts the `comment` on a directory that is stored at the top of an export, because its path is too long.
+/// Its path in the archive follows, which may lead through an earlier such directory.
+pub const PLACE: &[u8] = b"skiff.dev/place ";
 const NANOS: i128 = 1_000_000_000;
 
 /// Returns the pax records for the metadata that a plain header cannot hold.
@@ -60,6 +63,11 @@ pub fn origin(records: &Records) -> Option<(String, Lineage)> {
         .strip_prefix(LINEAGE)?;
     let (name, lineage) = text.strip_prefix(' ')?.split_once(' ')?;
     Some((name.into(), lineage.parse().ok()?))
+}
+
+/// Returns the path in a [`PLACE`].
+pub fn place(records: &Records) -> Option<PathBuf> {
+    Some(OsStr::from_bytes(records.get("comment")?.strip_prefix(PLACE)?).into())
 }
 
 /// Returns the portable extended attributes and the ACLs.

@@ -1,17 +1,26 @@
 //! Tests that skiff and GNU tar read each other's archives.
 
 use std::{
-    fs::{self, File},
-    os::unix::fs::{FileExt as _, MetadataExt as _},
+    ffi::OsStr,
+    fs::{self, File, Permissions},
+    os::unix::{
+        ffi::OsStrExt as _,
+        fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, symlink},
+    },
     path::Path,
     process::Command,
 };
 
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
+use rustix::fs::{FileType, readlinkat};
 use skiff_support::chain;
 use tar::{Builder, Header};
 use tempfile::TempDir;
 
-use crate::local::{Info, Store, Volume};
+use crate::{
+    local::{Info, Store, Volume, tests::filled},
+    walk::{Entry, walk},
+};
 
 /// A script that prints the metadata and contents that every format keeps.
 const BASICS: &str =
@@ -150,6 +159,107 @@ fn a_terabyte_of_holes_is_never_expanded() {
     store.export(&volume, &mut bytes[..]).unwrap();
     let copy = store.import("pvc-2", &bytes[..], true).unwrap().path();
     assert_same(&volume, &copy, &["stat -c '%s %b' hole; tail -c 9 hole"]);
+}
+
+/// Describes every entry of a tree, however deep it is.
+fn describe(dir: &Path) -> Vec<String> {
+    let root = Entry::root(dir).unwrap();
+    let describe = |entry: Entry| {
+        let content = match entry.kind() {
+            FileType::RegularFile => fs::read(entry.pinned()).unwrap(),
+            FileType::Symlink => readlinkat(&entry.fd, "", Vec::new()).unwrap().into_bytes(),
+            _ => Vec::new(),
+        };
+        let stat = entry.stat;
+        let attributes = (stat.st_mode, stat.st_nlink, stat.st_mtime, stat.st_mtime_nsec);
+        format!("{} {:?} {attributes:?} {content:?}", entry.depth, entry.name())
+    };
+    let entries = [Entry::root(dir)].into_iter().chain(walk(&root).unwrap());
+    entries.map(|entry| describe(entry.unwrap())).collect()
+}
+
+/// Fills `root` with `depth` nested directories. They and the entries beside them have random names.
+fn grow(root: &Path, depth: usize, longest_name: usize, random: &mut StdRng) {
+    let first = root.join("first");
+    fs::write(&first, "linked").unwrap();
+    let mut dir = Entry::root(root).unwrap();
+    for _ in 0..depth {
+        let mut path = |last: u8| {
+            let length = random.random_range(0..longest_name);
+            let mut name =
+                Vec::from_iter((0..length).map(|_| b"..\n\xff\xc3 a\\"[random.random_range(0..8)]));
+            name.push(last);
+            dir.pinned().join(OsStr::from_bytes(&name))
+        };
+        let [child, file, link, soft] = b"dfls".map(&mut path);
+        fs::write(&file, file.file_name().unwrap().as_bytes()).unwrap();
+        fs::hard_link(&first, link).unwrap();
+        symlink(format!("{}x//", "./".repeat(random.random_range(0..100))), soft).unwrap();
+        fs::create_dir(&child).unwrap();
+        fs::set_permissions(
+            &child,
+            Permissions::from_mode(0o700 | random.random_range(0..0o100)),
+        )
+        .unwrap();
+        dir = Entry::root(&child).unwrap();
+    }
+    fs::write(dir.pinned().join("last"), "deep").unwrap();
+    fs::hard_link(dir.pinned().join("last"), root.join("zz")).unwrap();
+}
+
+#[test]
+fn trees_of_any_depth_and_names_come_back_exactly_from_an_archive_of_linear_size() {
+    for (seed, depth, longest_name) in [(1, 80, 255), (2, 150, 120), (3, 2100, 1)] {
+        let (dir, store, volume) = filled();
+        grow(
+            &volume.path(),
+            depth,
+            longest_name,
+            &mut StdRng::seed_from_u64(seed),
+        );
+        let mut bytes = Vec::new();
+        assert!(store.export(&volume, &mut bytes).unwrap().is_empty());
+        let copy = store.import("pvc-2", &bytes[..], true).unwrap();
+        let expected = describe(&volume.path());
+        assert_eq!(expected.len(), 4 * depth + 5);
+        assert!(describe(&copy.path()) == expected, "seed {seed}");
+        assert!(bytes.len() < expected.len() * 8192, "seed {seed}");
+        if seed == 1 {
+            fs::write(dir.path().join("a.tar"), &bytes).unwrap();
+            let found = shell(dir.path(), "mkdir out; tar -xf a.tar -C out; cat out/zz");
+            assert_eq!(found, b"deep");
+        }
+        skiff_sys::tree::remove(&store.data_dir).unwrap();
+    }
+}
+
+#[test]
+fn the_place_of_a_directory_leads_nowhere_outside_the_volume() {
+    let (dir, store, _) = filled();
+    for (place, expected) in [
+        ("../x", "contains `..`"),
+        ("link/x", "through a symlink"),
+        ("link", "exists"),
+    ] {
+        let mut builder = Builder::new(Vec::new());
+        let mut header = Header::new_gnu();
+        header.set_metadata(&store.data_dir.metadata().unwrap());
+        header.set_size(0);
+        header.set_entry_type(tar::EntryType::Symlink);
+        builder
+            .append_link(&mut header.clone(), "link", dir.path())
+            .unwrap();
+        let comment = [super::pax::PLACE, place.as_bytes()].concat();
+        builder
+            .append_pax_extensions([("comment", &comment[..])])
+            .unwrap();
+        header.set_entry_type(tar::EntryType::Directory);
+        builder.append_data(&mut header, "deep", &b""[..]).unwrap();
+        let bytes = builder.into_inner().unwrap();
+        let error = chain(&store.import("pvc-2", &bytes[..], true).unwrap_err());
+        assert!(error.contains(expected), "{place}: {error}");
+        assert!(!dir.path().join("x").exists());
+    }
 }
 
 #[test]

@@ -27,11 +27,6 @@ fn a_restore_undoes_no_move_and_an_older_import_replaces_nothing(user: User) -> 
             .succeeds()?;
         in_writer(ns, "echo early >/v/data/mark")?;
         first.skiff(["volume", "export", &name, &archive]).succeeds()?;
-        has(
-            &server.skiff(["backup", &state]).fails(1)?,
-            &[&claim, "host-1", "--objects-only"],
-        )?;
-        same(fs::exists(&state)?, false)?;
         server.skiff(["backup", &state, "--objects-only"]).succeeds()?;
         volume(ns, "move data --to host-2").succeeds()?;
         wait_writer(ns, "host-2")?;
