@@ -54,8 +54,8 @@ impl LaterPolicies {
     /// Whether a bound volume with the policy `Delete` may have had another one later. The volume was last
     /// written at the revision `modified`, and the restored state ends at `revision`.
     ///
-    /// If the cluster `is_one_machine`, its agent runs whenever its server does, so the node's record stands
-    /// in for a store that is gone.
+    /// If the cluster `is_one_machine`, its agent starts and stops with its server, so the node's record
+    /// stands in for a store that is gone.
     pub fn may_retain(&self, volume: &Value, modified: u64, revision: u64, is_one_machine: bool) -> bool {
         if text(volume, "spec.persistentVolumeReclaimPolicy") != "Delete"
             || text(volume, "spec.claimRef.uid").is_empty()

@@ -12,7 +12,7 @@ use skiff_backup_repository::{SECRET_NAMESPACE, SECRET_PREFIX};
 use skiff_controllers::{
     RETAINED_BY_RESTORE, SNAPSHOT_CONTENT, pause_retention, record_restore, withdraw_volume_orders,
 };
-use skiff_protocol::names::node::SERVER;
+use skiff_protocol::names::node::CONTROL_PLANE;
 use skiff_protocol::volume::{BACKUP_KEEP, Gap, INVENTORY, INVENTORY_PENDING, RESTORES, UNCONFIRMED_RESTORE};
 use skiff_store::{Entry, Error, Op, Range, Store, StoredEntry, Txn, key};
 
@@ -47,7 +47,7 @@ pub(crate) async fn retain_volumes(
     let nodes = key::prefix("", "nodes", None);
     let nodes = Vec::from_iter(entries.iter().filter(|entry| entry.key.starts_with(&nodes)));
     let is_one_machine = match nodes[..] {
-        [node] => parse(node).is_some_and(|node| !node["metadata"]["annotations"][SERVER].is_null()),
+        [node] => parse(node).is_some_and(|node| !node["metadata"]["labels"][CONTROL_PLANE].is_null()),
         _ => false,
     };
     let volumes = key::prefix("", "persistentvolumes", None);

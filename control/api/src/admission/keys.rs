@@ -208,6 +208,7 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/kind",
             "skiff.dev/whiteout",
             "skiff.dev/lineage",
+            "skiff.dev/place",
             "skiff.dev/unreadable",
             "skiff.dev/PortInUse",
             "skiff/oci",

@@ -103,7 +103,7 @@ fn the_volume_of_a_local_node_comes_back_on_a_node_of_another_name(user: User) -
 
 fn whatever_a_pod_puts_into_its_volume_comes_back(user: User) -> Result<()> {
     const FILL: &str = r#"mkdir long deep; (cd long; descend 40 $(printf %0200d 0)); (cd deep; descend 1500 d)
-        echo odd >"$(printf 'a\n\377 ..')"; mkfifo fifo; truncate -s 1T sparse; echo end >>sparse
+        echo odd >"$(printf 'a\n\377 ..')"; mkfifo fifo; truncate -s 1024G sparse; echo end >>sparse
         mkdir closed; echo secret >closed/file; chown -R 70:71 closed; chmod 0 closed/file closed ."#;
     const DESCRIBE: &str =
         "stat -c '%a %u %h %s %F' . closed/file fifo sparse a* */bottom | sed 's/[0-9]* directory//'

@@ -307,7 +307,7 @@ fn a_cluster_backup_and_an_export_have_the_files_of_one_instant(user: User) -> R
     // No copy can hold this path, so the volume itself is read during the pause.
     exec(&format!("cd /a; {DESCEND}; descend 40 $(printf %0200d 0)"))?;
     check()?;
-    exec("rm -rf /a/0*")?;
+    skiff_sys::tree::remove(db.data.join("0".repeat(200)))?;
 
     // A command that is killed during the pause leaves neither the pods paused nor a copy.
     let annotate = |object: &str, annotation: &str| {
