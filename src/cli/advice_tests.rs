@@ -6,7 +6,7 @@ use std::{
 };
 
 use clap::{
-    CommandFactory as _,
+    Command, CommandFactory as _,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 use regex::Regex;
@@ -42,15 +42,16 @@ fn code(path: &Path) -> String {
 
 /// Parses an advised command, with a sample for each placeholder. A sentence may name a command without its
 /// operands, so those can be missing unless the command `is_complete`.
-fn parse(words: &str, is_complete: bool) -> Result<(), String> {
-    let filled = words
-        .replace("CIDR", "10.0.0.0/16")
-        .replace("--nodes N", "--nodes 2")
-        .replace("NODE", "2")
-        .replace("SECONDS", "2");
-    let filled = Regex::new(r"\{[^}]*\}").unwrap().replace_all(&filled, "2");
-    let Err(error) = Cli::command().try_get_matches_from(["skiff"].into_iter().chain(filled.split(' ')))
-    else {
+fn parse(parser: &mut Command, words: &str, is_complete: bool) -> Result<(), String> {
+    let sample = |word| match word {
+        "CIDR" => "10.0.0.0/16",
+        "{object}" => "deploy/web",
+        "N" | "NAME" | "NODE" | "SECONDS" => "2",
+        _ if str::starts_with(word, '{') => "2",
+        _ => word,
+    };
+    let line = ["skiff"].into_iter().chain(words.split(' ').map(sample));
+    let Err(error) = parser.try_get_matches_from_mut(line) else {
         return Ok(());
     };
     let lacks_operand = match error.kind() {
@@ -71,8 +72,9 @@ fn parse(words: &str, is_complete: bool) -> Result<(), String> {
 
 #[test]
 fn every_advised_command_parses() {
-    // These repeat the arguments of an earlier command.
-    const REPEATED: [&str; 2] = ["{}", "up {}"];
+    // These repeat the arguments of an earlier command, or take a command's name from the parser.
+    const COMPUTED: [&str; 3] = ["{}", "up {}", "{name}"];
+    let mut parser = Cli::command();
     let remedies = Regex::new(r#"remedy!\(\s*"([^"]*)""#).unwrap();
     let mentions = Regex::new(r"`skiff ([^`\n]*)`").unwrap();
     let mut count = 0;
@@ -82,8 +84,8 @@ fn every_advised_command_parses() {
         for (pattern, is_complete) in [(&remedies, true), (&mentions, false)] {
             for (_, [words]) in pattern.captures_iter(&code).map(|found| found.extract()) {
                 count += 1;
-                if !REPEATED.contains(&words)
-                    && let Err(error) = parse(words, is_complete)
+                if !COMPUTED.contains(&words)
+                    && let Err(error) = parse(&mut parser, words, is_complete)
                 {
                     faults.push(format!("{}: `skiff {words}`: {error}", path.display()));
                 }
@@ -96,6 +98,8 @@ fn every_advised_command_parses() {
 
 #[test]
 fn a_wrong_or_incomplete_command_is_found() {
+    let mut parser = Cli::command();
+    let mut parse = |words, is_complete| parse(&mut parser, words, is_complete);
     assert!(parse("node remove {id}", true).is_ok() && parse("node remove", false).is_ok());
     assert!(parse("node remove", true).is_err());
     for wrong in ["node erase", "down --all", "node remove first"] {
