@@ -183,10 +183,12 @@ impl Definition {
         let store = self.store()?;
         let is_new = match store.marker() {
             Err(Error::NoMarker(place)) if self.id.is_none() => {
+                // An attempt that was killed has left the marker's temporary file, which this one replaces.
+                let ignored = ["lost+found".to_owned(), format!("{MARKER}.tmp")];
                 if store
                     .list("", Depth::Shallow)?
                     .iter()
-                    .any(|(name, _)| name != "lost+found")
+                    .any(|(name, _)| !ignored.contains(name))
                 {
                     return Err(Error::NotEmpty(place));
                 }

@@ -96,7 +96,7 @@ fn only_the_repository_that_was_added_is_accepted() {
     fs::rename(dir.path().join(MARKER), dir.path().join("file")).unwrap();
     assert!(matches!(first.initialize(), Err(Error::NoMarker(_))));
     assert!(matches!(at(&[]).initialize(), Err(Error::NotEmpty(_))));
-    fs::remove_file(dir.path().join("file")).unwrap();
+    fs::rename(dir.path().join("file"), dir.path().join(format!("{MARKER}.tmp"))).unwrap();
     assert!(at(&[]).initialize().unwrap());
     assert!(matches!(first.initialize(), Err(Error::OtherRepository(_))));
 
