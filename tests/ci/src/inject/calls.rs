@@ -158,6 +158,7 @@ pub fn describe(call: &Call<'_>) -> Option<Operation> {
         Path(index) => opened(call, libc::AT_FDCWD)?.join(text(call, index)?),
         At(index) => opened(call, call.args[index] as i32)?.join(text(call, index + 1)?),
     };
+    let path = without_descriptor(call, &path).unwrap_or(path);
     let replaces = name.starts_with("rename") || open_flags.is_some_and(|flags| flags & ALWAYS_WRITES != 0);
     let is_futile = match effect {
         Creates => !replaces && path.symlink_metadata().is_ok(),
@@ -172,6 +173,13 @@ pub fn describe(call: &Call<'_>) -> Option<Operation> {
         effect,
         path: path.components().collect(),
     })
+}
+
+/// Resolves a path that starts at one of the caller's descriptors.
+fn without_descriptor(call: &Call<'_>, path: &std::path::Path) -> Option<PathBuf> {
+    let mut rest = path.strip_prefix("/proc/self/fd").ok()?.iter();
+    let descriptor = rest.next()?.to_str()?.parse().ok()?;
+    Some(opened(call, descriptor)?.join(rest.as_path()))
 }
 
 /// Returns the path of one of the caller's descriptors.

@@ -20,6 +20,8 @@ use super::table::{Row, Table};
 
 /// Where the host serves the files of its fixtures.
 const MIRROR: &str = "127.0.0.1:8099";
+/// The name is short, because the paths of sockets are below it.
+const RUNTIME_DIR: &str = "r";
 const NOTIFY_POLL: Duration = Duration::from_millis(20);
 
 /// What follows the interrupted command.
@@ -49,7 +51,7 @@ pub struct Bench<'a> {
     _mirror: Mutex<Background>,
     host: Host,
     table: &'a Table,
-    /// The directory that holds `state`, `home` and `fixtures`.
+    /// The directory that holds the fixtures and the watched directories.
     dir: PathBuf,
 }
 
@@ -58,8 +60,10 @@ impl<'a> Bench<'a> {
         let host = lan.host(user)?;
         let dir = host.home().parent().context("the host's directory")?.to_owned();
         let fixtures = dir.join("fixtures");
-        fs::create_dir(&fixtures)?;
-        user.own(&fixtures)?;
+        for made in [&fixtures, &dir.join(RUNTIME_DIR)] {
+            fs::create_dir(made)?;
+            user.own(made)?;
+        }
         fs::write(
             fixtures.join("image.sh"),
             include_str!("../../../../../examples/hello-image.sh"),
@@ -75,7 +79,8 @@ impl<'a> Bench<'a> {
         let skiff = bench.host.skiff_command("")?;
         let skiff = skiff.get_args().last().context("the path of skiff")?;
         let mut script = bench.shell(&Row::default(), &table.fixtures)?;
-        run(script.env("SKIFF", skiff))?.succeeds()?;
+        let output = run(script.env("SKIFF", skiff))?;
+        ensure!(output.code == 0, "make the fixtures: {}", output.stderr);
         bench.clear()?;
         Ok(bench)
     }
@@ -85,7 +90,7 @@ impl<'a> Bench<'a> {
         self.and_clear(|| {
             self.script(row, &row.setup).context("set up")?;
             let (output, trace) = inject(&self.watched(), None, || self.command(row))?;
-            output.succeeds()?;
+            ensure!(output.code == 0, "exit code {}\n{}", output.code, output.stderr);
             ensure!(!trace.operations.is_empty(), "the command has changed no file");
             let shapes = self.files().iter().map(|path| shape(path)).collect();
             self.script(row, &row.check).context("the result is wrong")?;
@@ -147,7 +152,7 @@ impl<'a> Bench<'a> {
         }
         if let Some(dir) = &row.unrecorded {
             let dir = self.host.home().join(dir);
-            surplus.retain(|path| path.parent() != Some(&dir) || !is_temporary(path));
+            surplus.retain(|path| path.parent() != Some(&dir));
         }
         ensure!(surplus.is_empty(), "the purge leaves {surplus:?}");
         Ok(())
@@ -179,6 +184,7 @@ impl<'a> Bench<'a> {
         // The purge of a named cluster leaves the empty directories above it.
         let above = [self.host.data_dir(), self.host.data_dir().join("clusters")];
         let mut files = walk(&self.dir.join("state"));
+        files.extend(walk(&self.dir.join(RUNTIME_DIR)));
         files.retain(|path| !above.contains(path));
         ensure!(files.is_empty(), "the purge leaves {files:?}");
         let left = self.host.left_after_down();
@@ -209,8 +215,12 @@ impl<'a> Bench<'a> {
         Ok(())
     }
 
-    fn watched(&self) -> [PathBuf; 2] {
-        [self.dir.join("state"), self.host.home()]
+    fn watched(&self) -> [PathBuf; 3] {
+        [
+            self.dir.join("state"),
+            self.dir.join(RUNTIME_DIR),
+            self.host.home(),
+        ]
     }
 
     fn files(&self) -> Vec<PathBuf> {
@@ -286,7 +296,7 @@ impl<'a> Bench<'a> {
             .env("IMAGE", self.host.image("v1")?)
             .env("KUBERNETES_MINOR", skiff_schema::KUBERNETES_MINOR)
             // The run directories of named clusters are then among the watched files.
-            .env("XDG_RUNTIME_DIR", self.dir.join("state"))
+            .env("XDG_RUNTIME_DIR", self.dir.join(RUNTIME_DIR))
             .env_remove("XDG_CONFIG_HOME");
         Ok(if row.systemd {
             as_if_under_systemd(&command)

@@ -80,7 +80,12 @@ fn every_command_can_be_interrupted_and_then_repeated_or_purged(user: User) -> R
         let bench = Bench::new(&lan, user, &table)?;
         let mut failures = Vec::new();
         while let Some((name, row)) = next() {
-            failures.extend(search(&bench, name, row, points, &seed));
+            let found = search(&bench, name, row, points, &seed);
+            // The whole search takes hours, so its log shows each row's failures at once.
+            if points == Points::All {
+                found.iter().for_each(|failure| println!("{failure}"));
+            }
+            failures.extend(found);
         }
         Ok(failures)
     };

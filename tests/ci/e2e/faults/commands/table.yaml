@@ -9,7 +9,7 @@
 #   purge       the script that removes the cluster (default: the function `purge`)
 #   done        a part of the error with which a retry may say that the work is done; `check` must still pass
 #   replaces    the file of the user that the command replaces
-#   unrecorded  the directory that the command marks before it records it; a purge may miss a temporary file there
+#   unrecorded  a directory of the user that the command marks before it records it, so that a purge cannot know it
 #   foreground  whether the command runs until it is stopped, which the test does once it is ready
 #   systemd     whether the machine seems to run systemd, whose programs are stand-ins
 #   slow        whether a trial starts clusters; CI runs only some of these rows
@@ -30,7 +30,7 @@ functions: |
       unmerged
   }
   unmerged() { if grep -rs skiff.dev/merged .kube; then false; fi; }
-  # A stopped cluster with a token, an image, the volume pvc-1, and the claim db with its volume.
+  # A stopped cluster with a Secret, an image, the volume pvc-1, and the claim db with its volume.
   stopped() { cp -a "$FIXTURES/data" "$data"; }
   # serve [--name NAME [FLAG...]]: starts a server without a node.
   serve() {
@@ -42,7 +42,7 @@ functions: |
   }
   has_objects() {
       skiff up
-      skiff token list | grep -q fixture
+      skiff kubectl get secret fixture
   }
   has_files() {
       skiff volume export "${2:-pvc-1}" | tar -xO --wildcards '*dir/file' | grep -qx "$1"
@@ -73,7 +73,7 @@ fixtures: |
       chmod +x "$1"
   }
   stand_in bin/systemctl 'printf "SubState=running\nJob=\n"
-      case $* in *restart*skiff-agent*) (skiff agent >/dev/null 2>&1 &) ;; esac'
+      case $* in *restart*skiff-agent*) (NOTIFY_SOCKET= skiff agent >/dev/null 2>&1 &) ;; esac'
   stand_in bin/loginctl true
   stand_in bin/podman 'cat >/dev/null'
   stand_in bin/docker 'if [ "$1" = save ]; then cat "$FIXTURES/image.tar"; else cat >/dev/null; fi'
@@ -88,7 +88,7 @@ fixtures: |
       tar -C $text --owner=0 --group=0 -cf $text.tar .
   done
   skiff up
-  skiff token create --description fixture
+  skiff kubectl create secret generic fixture --from-literal=key=value
   skiff image import image.tar
   skiff kubectl create -f - <<OBJECTS
   {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "db"},
@@ -283,7 +283,7 @@ rows:
     check: if has_image; then false; fi; skiff image import --local "$FIXTURES/image.tar"
     done: not found
   image-prune:
-    setup: stopped; skiff image pull --insecure-registry "$REGISTRY" "$IMAGE"
+    setup: skiff image import --local "$FIXTURES/image.tar"; skiff image pull --insecure-registry "$REGISTRY" "$IMAGE"
     run: skiff image prune --all --local
     check: has_image; if skiff image list --local | grep -F "$IMAGE"; then false; fi
   image-lend:
@@ -322,6 +322,7 @@ rows:
     setup: skiff up; mkdir backups; echo secret >password
     run: skiff volume repository add disk "$HOME/backups" --password-file password
     check: skiff volume repository init disk | grep -q 'found a'
+    unrecorded: backups
     slow: true
   repository-init:
     setup: |
@@ -331,6 +332,7 @@ rows:
           --from-literal=RESTIC_REPOSITORY="$HOME/backups" --from-literal=RESTIC_PASSWORD=secret
     run: skiff volume repository init disk
     check: skiff volume repository init disk | grep -q 'found a'
+    unrecorded: backups
     slow: true
   kind-create:
     setup: own_kubeconfig; two_nodes
