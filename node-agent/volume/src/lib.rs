@@ -21,8 +21,11 @@ mod earlier_releases;
 mod emptydir;
 mod error;
 mod exposed;
+mod files;
 mod fs;
 mod fsgroup;
+#[cfg(test)]
+mod growth;
 mod holds;
 mod hostpath;
 mod ids;
@@ -41,6 +44,7 @@ mod provisioned;
 mod record;
 mod remove;
 mod setup;
+mod space;
 mod subpath;
 mod token;
 mod trust_bundle;
@@ -89,10 +93,12 @@ impl Volumes {
             csi: Csi::start(&config.dirs.data, Arc::clone(&node), tasks),
             objects: Objects::start(node.client.clone(), tasks),
             stats: Stats::default(),
+            space: Default::default(),
             tokens: Default::default(),
             certificates: Default::default(),
             exposed: Default::default(),
             mirrors: std::sync::Once::new(),
+            followed: Default::default(),
             has_placement: CancellationToken::new(),
             inspections: Default::default(),
             inventory_wanted: Default::default(),
@@ -138,6 +144,7 @@ impl Volumes {
     pub fn forget(&self, pod_uid: &str) {
         self.0.tokens.lock().remove(pod_uid);
         self.0.certificates.forget(pod_uid);
+        self.0.space.forget(pod_uid);
         self.0.exposed.forget(pod_uid);
     }
 
@@ -161,6 +168,14 @@ impl Volumes {
             return Err(Error::NodeAffinity(kube::ResourceExt::name_any(volume)));
         }
         provisioned::admit::await_verdict(&self.0, volume).await
+    }
+
+    /// Returns a PersistentVolume of this node as the watch has last shown it, also while no server answers.
+    pub fn last_seen(&self, name: &str) -> Option<PersistentVolume> {
+        let followed = self.0.followed.lock();
+        let mut volumes = followed.values().map(|sender| sender.borrow());
+        let found = volumes.find(|volume| volume.metadata.name.as_deref() == Some(name))?;
+        Some(found.clone())
     }
 
     /// Returns the latest inspection of a volume's repositories.
