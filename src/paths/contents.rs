@@ -214,9 +214,7 @@ fn is_made_in(parent: &str, name: &str) -> bool {
 pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
     temporary::sweep(dir);
     let mut found: Vec<_> = list(dir)?.iter().map(fs::DirEntry::path).collect();
-    // Files are removed last, because they identify the directory as skiff's if another removal fails. The
-    // very last is the one without which `kind delete` could not be repeated.
-    found.sort_by_key(|path| (!path.is_dir(), path.ends_with(names::KIND)));
+    found.sort_by_key(|path| removal_order(path));
     for path in &found {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.starts_with(earlier_releases::OVERLAY_TRIAL) {
@@ -258,6 +256,24 @@ pub fn remove(dir: &Path, names: &[&str]) -> Result<()> {
         remove_if_empty(path)?;
     }
     remove_if_empty(dir)
+}
+
+/// Returns the key by which the entries of a directory are sorted for removal. The files that can [mark
+/// it](is_marked) go last, because a retry refuses a directory that has only the others. The very last is the
+/// one without which `kind delete` could not be repeated.
+fn removal_order(path: &Path) -> (bool, bool, bool) {
+    const MARKS: [&str; 8] = [
+        names::FIXED_SETTINGS,
+        names::KIND,
+        "member.json",
+        "node.kubeconfig",
+        run_dir::OWNER,
+        run_dir::RECORD,
+        names::SERVER_ADDRESS,
+        "server.lock",
+    ];
+    let is_mark = MARKS.iter().any(|name| path.ends_with(name));
+    (!path.is_dir(), is_mark, path.ends_with(names::KIND))
 }
 
 fn remove_if_empty(dir: &Path) -> Result<()> {
@@ -399,6 +415,23 @@ mod tests {
         put(&data, &left);
         remove(&data, IN_DATA).unwrap();
         assert!(!data.exists());
+    }
+
+    #[test]
+    fn a_removal_can_be_repeated_after_any_file_whatever_the_order_of_the_listing() {
+        for is_reversed in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut names = ["kubeconfig", "node.kubeconfig", names::RECORD];
+            put(dir.path(), &names);
+            if is_reversed {
+                names.reverse();
+            }
+            names.sort_by_key(|name| removal_order(&dir.path().join(name)));
+            for name in names {
+                fs::remove_file(dir.path().join(name)).unwrap();
+                check_own(dir.path(), IN_DATA).unwrap();
+            }
+        }
     }
 
     #[test]
