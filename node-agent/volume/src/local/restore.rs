@@ -51,7 +51,11 @@ impl Store {
             Some(volume) if volume.lineage()?.is_none() => {
                 Staging::open(&volume.dir.with_file_name(""), name)?
             }
-            Some(_) if self.has_writes(name, exported.as_ref())? => return Ok(Restored::Kept),
+            Some(volume) if self.has_writes(name, exported.as_ref())? => {
+                // This may be the retry of a restore that was killed before its last step.
+                Staging::remove_if_idle(&volume.dir.with_file_name(""), name);
+                return Ok(Restored::Kept);
+            }
             Some(_) => self.stage(name)?,
             None => match self.unavailable()?.pop() {
                 Some(error) => return Err(error),
