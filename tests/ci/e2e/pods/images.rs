@@ -264,7 +264,7 @@ fn an_image_of_an_earlier_release_is_verified_before_a_new_pod_runs_it(user: Use
     fs::write(docker.join("config.json"), login.to_string())?;
     cluster.skiff(["image", "pull", &image]).succeeds()?;
     // The index becomes that of 0.5.0, which has misread the image's environment.
-    let path = cluster.data_dir().join("images/index.json");
+    let path = cluster.data_dir().join("agent/images/index.json");
     let mut index: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
     for record in index["images"]
         .as_object_mut()
