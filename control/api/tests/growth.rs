@@ -27,10 +27,10 @@ mod growth {
         ("Deployment", &["control/controllers"]),
         ("Event", &[]),
         ("HorizontalPodAutoscaler", &["control/controllers"]),
-        ("Ingress", &["control/controllers"]),
+        ("Ingress", &["control/controllers", "node-agent/traffic"]),
         ("Job", &["control/controllers"]),
         ("Lease", &[]),
-        ("NetworkPolicy", &[]),
+        ("NetworkPolicy", &["node-agent/traffic"]),
         ("PersistentVolumeClaim", &["control/controllers"]),
         (
             "Pod",
@@ -47,7 +47,10 @@ mod growth {
             "Secret",
             &["control/controllers", "node-agent/pod", "node-agent/volume"],
         ),
-        ("Service", &["control/controllers", "control/gateway"]),
+        (
+            "Service",
+            &["control/controllers", "control/gateway", "node-agent/traffic"],
+        ),
         ("ServiceAccount", &["control/controllers"]),
         ("StatefulSet", &["control/controllers"]),
     ];
@@ -171,7 +174,10 @@ mod growth {
             .remove("managedFields");
         applied["metadata"]["labels"]["changed"] = "true".into();
         let apply = || skiff_schema::apply(Some(&old), &applied, ty, &writer("second"), true);
-        meter.measure("apply", apply).unwrap();
+        if let Err(error) = meter.measure("apply", apply) {
+            meter.refuse(&error.to_string());
+            return;
+        }
         let patch = || skiff_schema::strategic_merge_patch(&old, &applied, ty);
         let mut new = meter.measure("patch", patch).unwrap();
         meter.measure("track an update", || {
@@ -194,7 +200,7 @@ mod growth {
 
     #[test]
     fn each_step_of_a_write_costs_what_the_size_of_the_object_suggests() {
-        scenarios(2).for_each(|scenario| scenario.check(write));
+        scenarios(3).for_each(|scenario| scenario.check(write));
     }
 
     /// Starts a server whose namespace `tenant` has the objects that admission plugins consult.
@@ -242,7 +248,7 @@ mod growth {
             dry_run: true,
             ..RequestContext::default()
         };
-        for scenario in scenarios(1) {
+        for scenario in scenarios(3) {
             scenario.check(|objects, meter| {
                 let object = objects.sent()[0].clone();
                 let create = registry.create(&context, row(&object), "tenant", object);

@@ -30,7 +30,7 @@ fn a_resolution_costs_what_its_objects_suggest() {
     let expression = json!({"key": "$name", "operator": "DoesNotExist"});
     let expressions = "spec.listeners[].allowedRoutes.namespaces.selector.matchExpressions[]";
     let source = json!({"group": GROUP, "kind": "HTTPRoute", "namespace": "$name"});
-    Scenario::new(12)
+    Scenario::new(40)
         .with(namespace)
         .grow(object(
             "Gateway",

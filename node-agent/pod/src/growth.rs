@@ -30,7 +30,7 @@ fn the_plan_and_the_status_cost_what_the_pod_suggests() {
         node_name: "node",
     };
     let now = Timestamp::UNIX_EPOCH;
-    let scenario = Scenario::new(20).grow(sample("Pod"));
+    let scenario = Scenario::new(80).grow(sample("Pod"));
     scenario
         .always(&["Pod.spec.dnsConfig.options"])
         .check(|objects, meter| {
@@ -68,7 +68,7 @@ fn the_configuration_of_containers_costs_what_the_pod_and_its_objects_suggest() 
     container["envFrom"] = json!([{"configMapRef": {"name": "shared"}}, {"secretRef": {"name": "shared"}}]);
     let annotation = json!({"fieldRef": {"fieldPath": "metadata.annotations['shared']"}});
     container["env"] = json!([{"name": "NOTE", "valueFrom": annotation}]);
-    Scenario::new(10)
+    Scenario::new(40)
         .grow(pod)
         .grow_only(sample("ConfigMap"), &["data"])
         .grow_only(sample("Secret"), &["data"])

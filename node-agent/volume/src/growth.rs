@@ -81,7 +81,7 @@ fn files_cost_what_the_pod_and_its_objects_suggest() {
         {"name": "downward", "downwardAPI": labels},
         {"name": "projected", "projected": {"sources": [{"configMap": {"name": "shared"}}]}},
     ]);
-    Scenario::new(20)
+    Scenario::new(40)
         .grow_only(pod, &["metadata.labels", "metadata.annotations", "spec.volumes"])
         .grow_only(sample("ConfigMap"), &["data", "binaryData"])
         .grow_only(sample("Secret"), &["data"])

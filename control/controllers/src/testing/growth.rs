@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::api::{
+    core::v1::{Namespace, Pod},
+    discovery::v1::EndpointSlice,
+};
 use serde_json::{Value, json};
 use skiff_growth::{Meter, Objects, Scenario, sample};
 
@@ -48,6 +51,13 @@ fn reconcile(objects: &Objects, meter: &mut Meter) {
         cluster.beat("n1");
         cluster.beat("n2");
         meter.measure("run", || pause(2));
+    }
+    match objects.sent()[0]["kind"].as_str() {
+        Some("Service") => assert!(!cluster.api.all::<EndpointSlice>().is_empty()),
+        _ => assert!(
+            !cluster.api.all::<Pod>().is_empty(),
+            "no controller has created a pod"
+        ),
     }
 }
 

@@ -88,22 +88,22 @@ fn generate(existing: &Value, list: &List, indexes: std::ops::RangeInclusive<usi
     let copy = |(index, original): (usize, &Value)| {
         let mut item = original.clone();
         overlay(&mut item, fill(&varying, index));
-        if let Some(field) = renamed {
-            rename(&mut item, field, &name(index));
+        if let Some(fields) = renamed {
+            rename(&mut item, fields, &name(index));
         }
         item
     };
     indexes.zip(originals.iter().rev().cycle()).map(copy).collect()
 }
 
-fn rename(value: &mut Value, field: &str, suffix: &str) {
+fn rename(value: &mut Value, names: &[String], suffix: &str) {
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| rename(item, field, suffix)),
+        Value::Array(items) => items.iter_mut().for_each(|item| rename(item, names, suffix)),
         Value::Object(fields) => {
             for (key, value) in fields {
                 match value {
-                    Value::String(text) if key.to_lowercase().ends_with(field) => text.push_str(suffix),
-                    other => rename(other, field, suffix),
+                    Value::String(text) if names.contains(key) => text.push_str(suffix),
+                    other => rename(other, names, suffix),
                 }
             }
         }

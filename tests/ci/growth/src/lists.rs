@@ -106,7 +106,11 @@ pub(crate) fn template(steps: &[Step]) -> Value {
     match rules(steps).find_map(|rule| rule.item.as_ref()) {
         Some(item) => item.clone(),
         None if steps.last().is_some_and(|step| step.container == Container::Map) => json!({"$name": "v"}),
-        None => json!("$name"),
+        None => {
+            let of = steps.last().map_or("", |step| step.of);
+            assert!(of.is_empty(), "rules.json has no item for {of}");
+            json!("$name")
+        }
     }
 }
 

@@ -27,8 +27,8 @@ pub(crate) struct Rule {
     pub(crate) variant: Option<Value>,
     /// The list that the items refer to by name.
     pub(crate) refers: Option<Reference>,
-    /// A field that must differ at any depth between the copies of an item.
-    pub(crate) rename: Option<String>,
+    /// The fields that must differ at any depth between the copies of an item.
+    pub(crate) rename: Option<Vec<String>>,
     /// Whether this type has only one of its fields.
     pub(crate) exclusive: bool,
     /// Whether admission moves the items to another field.

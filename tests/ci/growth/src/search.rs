@@ -97,7 +97,9 @@ impl<'a> Search<'a> {
         if large.keys().all(|key| large.get(key) == base.get(key)) {
             return Ok(Verdict::Unread);
         }
-        let tenths: Vec<_> = sizes.iter().map(|size| size.div_ceil(10)).collect();
+        // Size 1 is the base, which has no growth to compare with.
+        let tenth = |size: &usize| size.div_ceil(10).max(2).min(*size);
+        let tenths: Vec<_> = sizes.iter().map(tenth).collect();
         let small = self.run(lists, &tenths)?;
         let growth = |meter: &Meter, key| meter.get(key) - base.get(key);
         let product = (sizes[0] * sizes[sizes.len() - 1]) as i64;
