@@ -140,9 +140,12 @@ fn adopt_newest(states: &[Paths], keys: &Path, scratch: &Path) -> Result<Option<
 
 /// Reads a copy of a directory of keys, because opening one creates the files that it lacks.
 fn read_keys(dir: &Path, scratch: &Path) -> Result<Keys> {
-    let copy = skiff_support::Temporary::dir(scratch)?;
-    copy_tree(dir, copy.path())?;
-    Ok(Pki::open(copy.path())?.keys()?)
+    let temporary = skiff_support::Temporary::dir(scratch)?;
+    // `Pki::open` locks its directory, so that cannot be the temporary one, which is locked already.
+    let copy = temporary.path().join("pki");
+    std::fs::create_dir(&copy)?;
+    copy_tree(dir, &copy)?;
+    Ok(Pki::open(&copy)?.keys()?)
 }
 
 /// The signs of keys that are later than the ones to restore. Each path is a source that shows the finding.
