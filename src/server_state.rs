@@ -1,7 +1,12 @@
-//! The marks of a reset or a restore that has not finished. No server starts while one exists, and only the
-//! command that has left it, or a purge, removes it.
+//! The guards of a server's state: its lock, and the marks of a reset or a restore that has not finished. No
+//! server starts while a mark exists.
 
-use std::{fs, path::Path};
+use std::{
+    fs::{self, File},
+    os::unix::fs::OpenOptionsExt as _,
+    path::Path,
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use skiff_control::members::identity::Identity;
@@ -10,7 +15,28 @@ use skiff_support::remedy;
 use crate::{
     output::{printable, shell_word},
     paths::{Paths, exists, if_present, list, names},
+    process,
 };
+
+/// Locks the data directory for one server, before its first write there: the store takes its own lock only
+/// after the kubeconfig is written.
+pub fn lock(paths: &Paths) -> Result<File> {
+    let path = paths.server_lock();
+    let file = File::options()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .mode(0o600)
+        .open(&path)
+        .with_context(|| format!("open {path:?}"))?;
+    let held = process::lock(file, Duration::from_secs(5)).with_context(|| format!("lock {path:?}"))?;
+    held.with_context(|| {
+        format!(
+            "{:?} is in use by another server: give this one another --data-dir",
+            paths.data
+        )
+    })
+}
 
 /// Fails while a reset or a restore is interrupted.
 pub fn check_finished(paths: &Paths) -> Result<()> {
@@ -86,7 +112,7 @@ pub fn finish_restore(paths: &Paths) -> Result<()> {
     fs::remove_file(&mark).with_context(|| format!("remove {mark:?}"))?;
     // The restore is complete even if this fails. A mark that returns after a power loss only asks for a
     // repetition, or is ignored once a server has run.
-    let _ = fs::File::open(&paths.data).and_then(|dir| dir.sync_all());
+    let _ = File::open(&paths.data).and_then(|dir| dir.sync_all());
     Ok(())
 }
 

@@ -8,7 +8,7 @@ use skiff_control::{
 };
 use skiff_support::remedy;
 
-use super::{backup::scratch, backup_volumes as volumes, server, snapshot as snapshots};
+use super::{backup::scratch, backup_volumes as volumes, snapshot as snapshots};
 use crate::{
     args::RestoreArgs,
     backup::{SNAPSHOT, coverage::Coverage, encryption, rotation, unpack},
@@ -34,7 +34,7 @@ pub fn run(paths: &Paths, args: &RestoreArgs) -> Result<()> {
     let input = open()?;
     let store = paths.data.join("store");
     paths.create()?;
-    let _lock = server::lock(paths)?;
+    let _lock = server_state::lock(paths)?;
     server_state::check_reset_finished(paths, remedy::program())?;
     ensure!(
         server_state::is_store_vacant(paths)?,

@@ -1,9 +1,7 @@
 //! `skiff server`: the control plane in the foreground.
 
 use std::{
-    fs::File,
     net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs as _},
-    os::unix::fs::OpenOptionsExt as _,
     sync::Arc,
     time::Duration,
 };
@@ -30,7 +28,7 @@ use crate::{
         Paths,
         names::{RESET, UNCONFIRMED_AUDIT_LOG},
     },
-    process, server_address, server_url,
+    process, server_address, server_state, server_url,
     settings::{FixedSettings, GivenSettings, ServerArgs, Start, TlsVersion},
     store_origin,
 };
@@ -81,8 +79,8 @@ fn serve(
         lan.enter()?;
     }
     let listener = listen(args)?;
-    let _lock = lock(paths)?;
-    crate::server_state::check_finished(paths)?;
+    let _lock = server_state::lock(paths)?;
+    server_state::check_finished(paths)?;
     process::register(&paths.run, "server")?;
     let address = listener.local_addr()?;
     let known = Identity::load(&paths.data)?;
@@ -257,26 +255,6 @@ fn publish_pending_confirmation(member: &member::Member, addresses: Arc<server_a
         addresses.confirm();
         is_pending.set(0);
     });
-}
-
-/// Locks the data directory for one server, before its first write there: the store takes its own lock only
-/// after the kubeconfig is written.
-pub fn lock(paths: &Paths) -> Result<File> {
-    let path = paths.server_lock();
-    let file = File::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .mode(0o600)
-        .open(&path)
-        .with_context(|| format!("open {path:?}"))?;
-    let held = process::lock(file, Duration::from_secs(5)).with_context(|| format!("lock {path:?}"))?;
-    held.with_context(|| {
-        format!(
-            "{:?} is in use by another server: give this one another --data-dir",
-            paths.data
-        )
-    })
 }
 
 /// Returns the address to advertise: the given one, else the listen address, else that of the route to the

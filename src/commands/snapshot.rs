@@ -56,7 +56,7 @@ fn restore(paths: &Paths, file: &Path) -> Result<()> {
     if !server_state::is_store_vacant(paths)? {
         return Err(OpenError::NotEmpty { dir: store }.into());
     }
-    let _lock = super::server::lock(paths)?;
+    let _lock = server_state::lock(paths)?;
     let settings = FixedSettings::read(&paths.data)?;
     let identity = Identity::load(&paths.data)?.unwrap_or_else(Identity::first);
     let snapshot = Snapshot::read(file)?;

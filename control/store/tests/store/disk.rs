@@ -510,7 +510,7 @@ async fn a_store_that_is_gone_is_no_new_one() {
         for _ in 0..2 {
             let refused = soon(Store::open(again.clone())).await.unwrap_err().to_string();
             assert!(
-                refused.contains(reason) && refused.contains("restore a snapshot"),
+                refused.contains(reason) && refused.contains("is corrupt"),
                 "{refused}"
             );
             assert_eq!(path.exists(), gone == "log", "something was made there");

@@ -45,8 +45,8 @@ const ONE_NODE: &[Row] = &[
         steps: &[1],
     },
     Row {
-        name: "the checkpoint is corrupt",
-        prepare: |host| stop(host).and_then(|()| corrupt_checkpoint(host, 1)),
+        name: "the store is gone",
+        prepare: |host| stop(host).and_then(|()| Ok(fs::rename(store(host, 1), host.home().join("store"))?)),
         command: "up",
         steps: &[2],
     },
