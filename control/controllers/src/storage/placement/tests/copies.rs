@@ -210,17 +210,30 @@ async fn a_new_claim_waits_for_the_node_that_has_its_name_from_a_gap() {
     api.change::<Namespace>("", "kube-system", |namespace| {
         namespace["metadata"]["annotations"] = json!({RESTORES: restores});
     });
-    let stray = |claim, revision| format!("pvc-{claim}/default/{claim}/{}", Succession { revision, ..own });
-    let strays = [stray("forgotten", 2), stray("deleted", 1), stray("snapshot", 2)];
+    let ownership = Ownership::of_volume(world.volume("a").unwrap().annotations());
+    let uid = ownership.unwrap().adoption.uid;
+    let stray = |claim: &str, revision: u64, uid: &str| {
+        format!(
+            "pvc-{claim}/default/{claim}/{}/{uid}",
+            Succession { revision, ..own }
+        )
+    };
+    let strays = [
+        stray("forgotten", 2, &uid),
+        stray("deleted", 1, &uid),
+        stray("snapshot", 2, &uid),
+        stray("foreign", 2, "other"),
+    ];
     world.annotate::<Node>("n2", INVENTORY, &strays.join(" "));
     world.run(1).await;
-    for claim in ["forgotten", "deleted"] {
+    for claim in ["forgotten", "deleted", "foreign"] {
         world.add_claim(claim, json!({SELECTED_NODE: "n1"}), None);
     }
     world.add_claim("snapshot", json!({SNAPSHOT: "true"}), Some("a"));
     world.run(1).await;
     assert_eq!(world.status("forgotten").placement.holders, ["n2"]);
     assert!(!record::is_placed(&world.volume("deleted").unwrap()));
+    assert!(!record::is_placed(&world.volume("foreign").unwrap()));
     assert!(world.status("snapshot").gaps.is_empty());
 
     // A repository that was added after the restore is searched too.
