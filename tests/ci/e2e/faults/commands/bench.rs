@@ -1,7 +1,6 @@
 //! A host on which the rows run, one trial after another. Each trial starts and ends without a cluster.
 
 use std::{
-    collections::BTreeSet,
     fs::{self, File},
     os::unix::{fs::PermissionsExt as _, net::UnixDatagram, process::ExitStatusExt as _},
     path::{Path, PathBuf},
@@ -161,18 +160,20 @@ impl<'a> Bench<'a> {
     /// Returns the files that the interrupted command has created, and of whose shape there are now more than
     /// after the reference run. Other files are those of servers and agents, which come and go.
     fn surplus(&self, reference: &Reference, trace: &Trace) -> Vec<PathBuf> {
-        let created = trace
-            .operations
-            .iter()
-            .filter(|one| one.effect == Effect::Creates);
-        let names: BTreeSet<_> = created.filter_map(|one| one.path.file_name()).collect();
+        let is_created = |path: &Path| {
+            let mut operations = trace.operations.iter();
+            // A temporary file has a name of its own, and may have been moved with its directory.
+            operations.any(|one| {
+                let is_moved = is_temporary(path) && one.path.file_name() == path.file_name();
+                one.effect == Effect::Creates && (one.path == path || is_moved)
+            })
+        };
         let mut files = self.files();
         let shapes: Vec<_> = files.iter().map(|path| shape(path)).collect();
         files.retain(|path| {
             let own = shape(path);
             let count = |shapes: &[String]| shapes.iter().filter(|other| **other == own).count();
-            path.file_name().is_some_and(|name| names.contains(name))
-                && count(&shapes) > count(&reference.shapes)
+            is_created(path) && count(&shapes) > count(&reference.shapes)
         });
         files
     }
