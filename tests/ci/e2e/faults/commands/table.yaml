@@ -48,6 +48,8 @@ functions: |
       skiff volume export "${2:-pvc-1}" | tar -xO --wildcards '*dir/file' | grep -qx "$1"
   }
   has_image() { skiff image list --local "$@" | grep -q hello:v1; }
+  import_image() { skiff image import --local "$FIXTURES/$1-image.tar"; }
+  images_are() { [ "$(skiff image list --local | grep -c '<local>')" = "$1" ]; }
   is_snapshot() { skiff snapshot inspect "$1" | grep -q secrets; }
   is_purged() { test ! -e "$data" && test ! -e "$SKIFF_RUN_DIR"; }
   own_kubeconfig() {
@@ -86,6 +88,11 @@ fixtures: |
       mkdir -p $text/dir
       echo $text >$text/dir/file
       tar -C $text --owner=0 --group=0 -cf $text.tar .
+      # No pod runs these images. One that does keeps its layers from removal in any cluster of the machine.
+      printf '{"os": "linux", "architecture": "%s", "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]}}' \
+          "${release##*/}" "$(sha256sum $text.tar | cut -d' ' -f1)" >config.json
+      printf '[{"Config": "config.json", "RepoTags": ["skiff.test/unused:v1"], "Layers": ["%s"]}]' $text.tar >manifest.json
+      tar -cf $text-image.tar manifest.json config.json $text.tar
   done
   skiff up
   skiff kubectl create secret generic fixture --from-literal=key=value
@@ -278,14 +285,14 @@ rows:
     run: skiff image pull --insecure-registry "$REGISTRY" "$IMAGE"
     check: skiff image list --local | grep -qF "$IMAGE"
   image-remove:
-    setup: stopped
-    run: skiff image remove --local 127.0.0.1:5000/hello:v1
-    check: if has_image; then false; fi; skiff image import --local "$FIXTURES/image.tar"
+    setup: import_image old
+    run: skiff image remove --local skiff.test/unused:v1
+    check: images_are 0; import_image old; images_are 1
     done: not found
   image-prune:
-    setup: skiff image import --local "$FIXTURES/image.tar"; skiff image pull --insecure-registry "$REGISTRY" "$IMAGE"
-    run: skiff image prune --all --local
-    check: has_image; if skiff image list --local | grep -F "$IMAGE"; then false; fi
+    setup: import_image old; import_image new; images_are 2
+    run: skiff image prune --local
+    check: images_are 1; skiff image list --local | grep -q unused:v1
   image-lend:
     setup: stopped
     run: skiff image login --lend "$REGISTRY"
