@@ -109,7 +109,6 @@ fn mounts_cost_what_their_number_suggests() {
     Scenario::new(10)
         .grow_only(pod, &["spec.containers.volumeMounts", "spec.containers.env"])
         .item(mounts, json!({"name": "shared", "mountPath": "/mnt/$name"}))
-        .skip("Pod.spec.containers.volumeMounts.bindMountOptions")
         .check(|objects, meter| {
             let spec = objects.one::<Pod>("Pod").spec.unwrap();
             let container = &spec.containers[0];

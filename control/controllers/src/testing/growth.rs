@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use k8s_openapi::api::{
+    batch::v1::Job,
     core::v1::{Namespace, Pod},
     discovery::v1::EndpointSlice,
 };
@@ -14,7 +15,7 @@ use crate::ResourceName;
 
 /// Creates the objects in a cluster of two nodes, and lets their pods start. The cost includes that of the
 /// in-memory API, which is proportional to the writes.
-fn reconcile(objects: &Objects, meter: &mut Meter) {
+fn reconcile(objects: &Objects, meter: &mut Meter) -> Cluster {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().unwrap();
     let _entered = runtime.enter();
@@ -52,12 +53,21 @@ fn reconcile(objects: &Objects, meter: &mut Meter) {
         cluster.beat("n2");
         meter.measure("run", || pause(2));
     }
-    match objects.sent()[0]["kind"].as_str() {
-        Some("Service") => assert!(!cluster.api.all::<EndpointSlice>().is_empty()),
-        _ => assert!(
-            !cluster.api.all::<Pod>().is_empty(),
-            "no controller has created a pod"
-        ),
+    cluster
+}
+
+/// Returns a driver which checks that the controllers act on the objects of its first run, before any growth.
+/// A growth may well prevent a pod, as a DaemonSet's node selector does.
+fn driver() -> impl FnMut(&Objects, &mut Meter) {
+    let mut has_acted = false;
+    move |objects, meter| {
+        let api = reconcile(objects, meter).api;
+        has_acted |= match objects.sent()[0]["kind"].as_str() {
+            Some("Service") => !api.all::<EndpointSlice>().is_empty(),
+            Some("CronJob") => !api.all::<Job>().is_empty(),
+            _ => !api.all::<Pod>().is_empty(),
+        };
+        assert!(has_acted, "the controllers have created nothing");
     }
 }
 
@@ -91,7 +101,7 @@ fn workloads_cost_what_their_size_suggests() {
         Scenario::new(1)
             .grow(workload)
             .skip_pairs_within(template)
-            .check(reconcile);
+            .check(driver());
     }
 }
 
@@ -101,7 +111,7 @@ fn a_pod_is_scheduled_and_counted_at_the_cost_that_its_size_suggests() {
     scenario
         .with(quota())
         .with(sample("PodDisruptionBudget"))
-        .check(reconcile);
+        .check(driver());
 }
 
 #[test]
@@ -114,7 +124,7 @@ fn endpoints_cost_what_a_service_and_its_pods_suggest() {
         .grow_only(sample("Pod"), &["metadata.labels", "spec.containers.ports"])
         .copies("Pod", run)
         .with(quota())
-        .check(reconcile);
+        .check(driver());
 }
 
 #[test]
@@ -123,7 +133,7 @@ fn a_budget_costs_what_its_selector_and_its_pods_suggest() {
         .grow(sample("PodDisruptionBudget"))
         .grow_only(sample("Pod"), &["metadata.labels"])
         .copies("Pod", run)
-        .check(reconcile);
+        .check(driver());
 }
 
 #[test]
@@ -140,6 +150,6 @@ fn other_objects_cost_what_their_size_suggests() {
             .grow(object)
             .with(sample("Deployment"))
             .with(quota())
-            .check(reconcile);
+            .check(driver());
     }
 }

@@ -100,11 +100,12 @@ pub(crate) fn admit(sent: &Value) -> Result<Value, Refusal> {
             let message: String = error.message.chars().rev().take(160).collect();
             format!("{}: {}", error.field, message.chars().rev().collect::<String>())
         };
-        if let Some(error) = errors.iter().find(|error| !is_limit(error)) {
-            return Err(Refusal::Invalid(show(error)));
+        // Other errors may follow from an exceeded limit. A real one shows again at a smaller size.
+        if let Some(error) = errors.iter().find(|error| is_limit(error)) {
+            return Err(Refusal::Limit(show(error)));
         }
         if let Some(error) = errors.first() {
-            return Err(Refusal::Limit(show(error)));
+            return Err(Refusal::Invalid(show(error)));
         }
         strategy.from_storage(&mut object);
         if let Some(status) = sent.get("status") {
