@@ -37,6 +37,8 @@ use crate::{Protocol, change::namespace_of, metrics::add, port::Shared};
 pub(crate) const MAX_CHAINS: usize = 32_768;
 /// The chains of a front, besides one for each backend.
 const CHAINS_PER_FRONT: usize = 3;
+/// The backends that a UDP front keeps if its namespace has no room for all.
+const FEWEST_UDP_BACKENDS: usize = 4;
 
 /// The most connections between two resets by a backend with which the resets still count as consecutive.
 const BETWEEN_RESETS: u64 = 3;
@@ -328,7 +330,15 @@ impl Carrier {
         let reaches = |backend| self.translator.reaches(front.protocol, backend);
         let mut balancer = port.balancer.lock();
         let (mut turns, mut ends) = balancer.turns(front.protocol, now, reaches, &carried.in_flight);
-        if !carried.charge(&self.chains, &turns) {
+        let mut has_room = carried.charge(&self.chains, &turns);
+        // The proxy cannot stand in for the kernel under another node's policy, so UDP keeps a few backends.
+        if !has_room && front.protocol == Protocol::Udp {
+            turns.backends.dedup();
+            turns.backends.truncate(FEWEST_UDP_BACKENDS);
+            turns.others = 0;
+            has_room = carried.charge(&self.chains, &turns);
+        }
+        if !has_room {
             (turns, ends) = balancer.turns(front.protocol, now, |_| false, &carried.in_flight);
         }
         drop(balancer);

@@ -147,6 +147,16 @@ impl Ports {
         self.state.lock().table.set(owner, claims);
     }
 
+    /// Releases the claims of `owner` that are not `is_kept`.
+    pub(crate) fn retain(&self, owner: &str, is_kept: impl Fn(&Claim) -> bool) {
+        let table = &mut self.state.lock().table;
+        let known = table.claims_of(owner);
+        if !known.iter().all(&is_kept) {
+            let kept = known.iter().copied().filter(is_kept).collect();
+            table.set(owner, kept);
+        }
+    }
+
     /// Whether `owner` has the address and port that `claim` asks for.
     pub fn holds(&self, owner: &str, claim: &Claim) -> bool {
         self.state.lock().table.holds(owner, claim)
@@ -266,6 +276,12 @@ impl Ports {
 
     /// Closes the listeners that have lost their ports, and saves the holders.
     pub async fn commit(&self, proxy: &Proxy) {
+        self.close_revoked(proxy).await;
+        self.save().await;
+    }
+
+    /// Closes the listeners of revoked claims, and wakes the owners whose verdicts have changed.
+    pub(crate) async fn close_revoked(&self, proxy: &Proxy) {
         let (has_revoked, has_affected) = {
             let changes = &mut self.state.lock().table.changes;
             (
@@ -279,7 +295,6 @@ impl Ports {
         if has_affected {
             self.changed.notify_one();
         }
-        self.save().await;
     }
 
     /// Writes the file if it is outdated. A failed write is repeated by the next call, and listeners open

@@ -122,10 +122,18 @@ impl Table {
     }
 
     /// Drops the claims that exceed the budget of the owner's namespace. The claims that the owner has
-    /// already come first, and among the new ones the spare ones come last.
+    /// already come first, and among the new ones the spare ones come last. Those never use the second half
+    /// of the budget.
     fn fit(&mut self, owner: &str, claims: &mut Vec<Claim>) {
         self.over_budget.remove(owner);
         let room = self.room(owner);
+        let is_spare = |claim: &mut Claim| claim.role == Role::Spare;
+        let needed = claims.iter().filter(|claim| claim.role != Role::Spare).count();
+        let spare_room = room.saturating_sub(MAX_CLAIMS / 2 + needed);
+        if claims.len() - needed > spare_room {
+            let spare = Vec::from_iter(claims.extract_if(.., is_spare));
+            claims.extend(&spare[..spare_room]);
+        }
         if claims.len() <= room {
             return;
         }
@@ -389,6 +397,14 @@ mod tests {
         assert_eq!(ruling(&table, "red/wide", 1, MAX_CLAIMS - 1), Ruling::Granted);
         assert_eq!(ruling(&table, "red/wide", 2, MAX_CLAIMS - 1), Ruling::Omitted);
         assert_eq!(table.excess("red/wide"), None);
+    }
+
+    #[test]
+    fn spare_claims_leave_room_for_the_namespaces_other_owners() {
+        let mut table = Table::new(Policy::default());
+        table.set("red/wide", claims(Role::Spare, 2, 1..20_000));
+        table.set("red/next", claims(Role::Balancer, 1, 1..MAX_CLAIMS / 2));
+        assert_eq!(table.excess("red/next"), None);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The claims that a Service makes on the host's ports, and the addresses at which other nodes serve it.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashSet},
     io,
     net::{IpAddr, SocketAddr},
     sync::{Arc, OnceLock},
@@ -167,6 +167,22 @@ fn node_ports(service: &Service, location: &NodeLocation) -> Vec<Claim> {
             Claim::at_each(Role::NodePort, protocol, &location.node_port_addresses, port)
         })
         .collect()
+}
+
+/// Releases the node ports and the assigned addresses that the Service `name` no longer has. The API may
+/// already have given them to another namespace, so this does not wait for the Service's turn.
+pub(super) fn release_returned(ports: &Ports, cache: &ServiceCache, name: &str) {
+    let Some(service) = cache.services.get(name) else {
+        ports.retain(name, |_| false);
+        return;
+    };
+    let allocated = node_ports(service, &cache.location)
+        .into_iter()
+        .chain(assigned(service));
+    let allocated: HashSet<_> = allocated.collect();
+    ports.retain(name, |claim| {
+        !matches!(claim.role, Role::NodePort | Role::Assigned) || allocated.contains(claim)
+    });
 }
 
 /// Returns a claim for each of a Service's ports at each of `addresses`. Ends with the first address whose

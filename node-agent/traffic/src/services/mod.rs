@@ -60,7 +60,7 @@ use self::{
     cache::ServiceCache,
     convert::NodeLocation,
     machine::Machine,
-    queue::{Queue, namespace_of},
+    queue::{ClusterIps, Queue, namespace_of},
     retry::Retries,
     selection::Selection,
 };
@@ -200,6 +200,7 @@ struct ServiceLoop {
     /// The Services that have changed since the last pass.
     dirty: BTreeSet<String>,
     queue: Queue,
+    cluster_ips: ClusterIps,
     /// The tasks that give batches to the proxy. Each returns its namespace and its batch.
     listening: JoinSet<(String, Batch)>,
     /// The namespaces whose first batches are under way; `None` before the first pass.
@@ -251,6 +252,7 @@ async fn run(
         listing: BTreeMap::new(),
         dirty: BTreeSet::new(),
         queue: Queue::default(),
+        cluster_ips: ClusterIps::default(),
         listening: JoinSet::new(),
         starting: None,
         loading: Some(loading),
@@ -411,6 +413,17 @@ impl ServiceLoop {
         let dirty = std::mem::take(&mut self.dirty);
         for name in &dirty {
             self.queue.push(name);
+            let service = self.cache.services.get(name);
+            self.cluster_ips.note(
+                name,
+                service.map_or(Vec::new(), |service| convert::cluster_ips(service)),
+            );
+        }
+        if !is_first && !dirty.is_empty() {
+            for name in &dirty {
+                claims::release_returned(&context.ports, &self.cache, name);
+            }
+            context.ports.close_revoked(&outputs.proxy).await;
         }
         // The first pass takes all Services, because their order decides who gets a port.
         let names = if is_first {
@@ -462,7 +475,11 @@ impl ServiceLoop {
             let ports = Arc::clone(&context.ports);
             let proxy = Arc::clone(&outputs.proxy);
             let location = self.cache.location.clone();
+            let stale = self.cluster_ips.take_stale(&namespace);
             self.listening.spawn(async move {
+                for part in stale.iter().flat_map(|name| convert::names(name)) {
+                    proxy.remove(&part).await;
+                }
                 for change in &mut batch.changes {
                     change.listen(&ports, &proxy, &location).await;
                 }
