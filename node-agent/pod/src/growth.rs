@@ -107,7 +107,9 @@ fn configure_containers(objects: &Objects, meter: &mut Meter) {
             Ok((args, env)) => {
                 drop(meter.measure("configuration", || configuration(&pod, container, args, env)))
             }
-            Err(limit @ (env::Error::TooLarge | env::Error::PodTooLarge)) => meter.stop_at_limit(limit),
+            Err(limit @ (env::Error::TooLarge | env::Error::PodTooLarge | env::Error::TooManyLinks)) => {
+                meter.stop_at_limit(limit)
+            }
             Err(error) => panic!("{error}"),
         }
     }

@@ -3,6 +3,11 @@
 /// The size limit of an expanded environment or command line. The kernel executes nothing above 6 MiB.
 pub const MAX_BYTES: usize = 8 << 20;
 
+/// Returns how much of [`MAX_BYTES`] a service link takes.
+pub fn link_bytes(name: &str, value: &str) -> usize {
+    32 + name.len() + value.len()
+}
+
 /// Replaces `$(NAME)`; `$$` is a dollar sign, an unknown name stays as it is.
 /// Source: Kubernetes, "Define Dependent Environment Variables".
 pub fn expand(text: &str, see: impl Fn(&str) -> Option<String>) -> String {

@@ -32,6 +32,10 @@ pub(crate) enum Error {
         budget::MAX_POD_BYTES
     )]
     PodTooLarge,
+    #[error(
+        "the variables for the namespace's Services make the environment too large; set enableServiceLinks: false"
+    )]
+    TooManyLinks,
     #[error("configmap \"{0}\" not found")]
     ConfigMapNotFound(String),
     #[error("secret \"{0}\" not found")]
@@ -164,6 +168,8 @@ pub(crate) fn environment(input: &Input<'_>) -> Result<Vec<(String, String)>, Er
     }
     for (name, value) in input.services {
         if given.get(name).is_none() {
+            let bytes = skiff_pod_spec::expand::link_bytes(name, value);
+            input.budget.take(bytes).map_err(|_| Error::TooManyLinks)?;
             given.set(name, value.clone());
         }
     }

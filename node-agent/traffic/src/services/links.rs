@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Service;
+use skiff_pod_spec::expand::{MAX_BYTES, link_bytes};
 
 /// Returns the variables for `default/kubernetes` and, if `all` is set, for the Services of the pod's
 /// namespace.
@@ -23,8 +24,19 @@ pub(crate) fn variables<'a>(
             own.push(service);
         }
     }
+    let mut bytes = 0;
     for service in own {
-        add(&mut variables, service);
+        // No container starts with more, so the rest would only take memory.
+        if bytes > MAX_BYTES {
+            break;
+        }
+        let mut links = BTreeMap::new();
+        add(&mut links, service);
+        bytes += links
+            .iter()
+            .map(|(name, value)| link_bytes(name, value))
+            .sum::<usize>();
+        variables.extend(links);
     }
     variables
 }
@@ -83,6 +95,14 @@ mod tests {
             "spec": {"clusterIP": ip, "ports": [{"port": 6379, "name": "db", "protocol": "TCP"}]}
         }))
         .expect("service")
+    }
+
+    #[test]
+    fn the_links_end_soon_after_the_limit_of_an_environment() {
+        let services = Vec::from_iter((0..30_000).map(|n| service("n", &format!("s{n}"), "10.96.0.9")));
+        let links = variables(services.iter(), "n", true);
+        let bytes: usize = links.iter().map(|(name, value)| link_bytes(name, value)).sum();
+        assert!((MAX_BYTES + 1..MAX_BYTES + 1000).contains(&bytes), "{bytes}");
     }
 
     #[test]
