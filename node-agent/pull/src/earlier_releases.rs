@@ -27,34 +27,41 @@ pub(crate) fn has_run_image(pod: &Pod, container: &Container, image: &Image) -> 
         .any(|status| image.id == status.image_id || image.digests.contains(&status.image_id))
 }
 
-/// Returns `image` as its source describes it, or unchanged if it has no source that answers.
+/// Returns `image` as its source describes it, or unchanged if it has no source that answers. Also returns
+/// whether the source has refused the pod.
 pub(crate) async fn verify(
     puller: &Puller,
     pod: &Pod,
-    container: &Container,
     full_name: &str,
     resolution: Option<&Resolution>,
     image: Image,
-) -> Image {
+) -> (Image, bool) {
     if puller.silent_sources.0.lock().contains(&image.id) {
-        return image;
+        return (image, false);
     }
-    let request = ask_source(puller, pod, container, full_name, resolution, &image);
+    let request = ask_source(puller, pod, full_name, resolution, &image);
     match timeout(REGISTRY_TIMEOUT, request).await {
-        Ok(Ok(Some(verified))) if verified.id == image.id => return verified,
+        Ok(Ok(Some(verified))) if verified.id == image.id => return (verified, false),
         Ok(Ok(_)) => {}
+        Ok(Err(error)) if is_refusal(&error) => return (image, true),
         Ok(Err(error)) => debug!(error = chain(&error), "an image was not verified"),
         Err(_) => {
             puller.silent_sources.0.lock().insert(image.id.clone());
         }
     }
-    image
+    (image, false)
+}
+
+fn is_refusal(error: &Error) -> bool {
+    match error {
+        Error::Mirror { source, .. } => is_refusal(source),
+        other => matches!(other, Error::Denied { .. }),
+    }
 }
 
 async fn ask_source(
     puller: &Puller,
     pod: &Pod,
-    container: &Container,
     full_name: &str,
     resolution: Option<&Resolution>,
     image: &Image,
@@ -68,7 +75,8 @@ async fn ask_source(
                 images.pull_from_cluster(full_name, digest, nodes.clone()).await?,
             ))
         }
-        (None, _) if container.image_pull_policy.as_deref() != Some("Never") => {
+        // The policy `Never` is no exception, because a pod could choose it to avoid a refusal.
+        (None, _) => {
             let digests = image.clone().under_name(full_name).digests;
             let Some(name) = digests.first() else {
                 return Ok(None);

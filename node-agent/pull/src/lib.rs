@@ -159,8 +159,8 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
             found.take_if(|image| !image.is_verified && !has_run_image(pod, container, image))
     {
         let resolution = resolution.as_ref().ok();
-        let image = earlier_releases::verify(puller, pod, container, &full_name, resolution, image).await;
-        let is_personal = puller.images.may_be_personal(&image.id).await;
+        let (image, has_refused) = earlier_releases::verify(puller, pod, &full_name, resolution, image).await;
+        let is_personal = puller.images.may_be_personal(&image.id, has_refused).await;
         if is_personal.map_err(|error| fail(&error, ""))? {
             local = Local::Withheld;
             chosen = plan(policy, local, resolution, false);
@@ -169,6 +169,7 @@ async fn ensure(puller: &Puller, pod: &Pod, container: &Container) -> Result<Sou
     }
     if chosen.runs_local_image()
         && let Some(image) = found.as_ref().filter(|image| image.is_restricted)
+        && !has_run_image(pod, container, image)
     {
         let claim = secrets::claim(&puller.node.client, pod, limit, is_restart).await;
         let store = puller.images.clone();

@@ -9,14 +9,15 @@ use crate::{
 
 impl ImageStore {
     /// Returns whether the image `id` is open to all pods only because an earlier release may have pulled it
-    /// with a login that the user has not lent.
-    pub async fn may_be_personal(&self, id: &str) -> Result<bool, Error> {
+    /// with a login that the user has not lent. If its registry `has_refused` a pod, that login need not
+    /// exist any more.
+    pub async fn may_be_personal(&self, id: &str, has_refused: bool) -> Result<bool, Error> {
         let index = self.on_disk(|store| Index::read(&store.inner.config.dir)).await?;
         let Some(record) = index.images.get(id).filter(|record| record.has_unknown_readers()) else {
             return Ok(false);
         };
         for name in record.open_names() {
-            if needs_loan(self, &crate::parse(name)?).await? {
+            if needs_loan(self, &crate::parse(name)?, has_refused).await? {
                 return Ok(true);
             }
         }
@@ -25,8 +26,8 @@ impl ImageStore {
 }
 
 /// Returns whether the user has a login or a client certificate for a source of this image that pods may not
-/// use.
-async fn needs_loan(store: &ImageStore, reference: &Reference) -> Result<bool, Error> {
+/// use. After a refusal, it is enough that pods may use none.
+async fn needs_loan(store: &ImageStore, reference: &Reference, has_refused: bool) -> Result<bool, Error> {
     let pull = Pull {
         store,
         reference,
@@ -41,11 +42,12 @@ async fn needs_loan(store: &ImageStore, reference: &Reference) -> Result<bool, E
         if has_unlent_login(store, &host, &scope).await {
             return Ok(true);
         }
-        let has_unlent_certificate = move |store: &ImageStore| {
+        let is_unlent = move |store: &ImageStore| {
+            let sharing = store.login_sharing(&host, &scope);
             let client = |sharing| TlsFiles::find(&store.inner.config, &host, sharing).client;
-            client(LoginSharing::All) != client(store.login_sharing(&host, &scope))
+            (has_refused && sharing == LoginSharing::Nothing) || client(LoginSharing::All) != client(sharing)
         };
-        if store.on_disk(has_unlent_certificate).await {
+        if store.on_disk(is_unlent).await {
             return Ok(true);
         }
     }
@@ -88,11 +90,18 @@ mod tests {
             Ok(record.layers.clone())
         };
         let layers = Index::update(&store.inner.config.dir, make_old).unwrap();
-        assert!(!store.may_be_personal(&pulled.id).await.unwrap());
+        assert!(!store.may_be_personal(&pulled.id, false).await.unwrap());
 
         store.withdraw_login(&scope).unwrap();
-        assert!(store.may_be_personal(&pulled.id).await.unwrap());
+        assert!(store.may_be_personal(&pulled.id, false).await.unwrap());
         assert!(pull(&Keyring::default()).await.is_err());
+        std::fs::write(&login, "").unwrap();
+        for has_refused in [false, true] {
+            assert_eq!(
+                store.may_be_personal(&pulled.id, has_refused).await.unwrap(),
+                has_refused
+            );
+        }
         // Another image cannot borrow the layers. Earlier releases wrote no receipts.
         skiff_sys::tree::remove(store.inner.config.dir.join(crate::provenance::RECEIPTS)).unwrap();
         let missing = store.missing_layers(&layers, &layers, &Provenance::ARCHIVE);
@@ -102,7 +111,7 @@ mod tests {
         let secret = SecretId::default();
         claim.keyring.add_secret(&secret, auths.as_bytes()).unwrap();
         assert_eq!(pull(&claim.keyring).await.unwrap().process, pulled.process);
-        assert!(!store.may_be_personal(&pulled.id).await.unwrap());
+        assert!(!store.may_be_personal(&pulled.id, false).await.unwrap());
         assert!(store.admits(&pulled.id, &name, &claim).unwrap());
         assert!(!store.admits(&pulled.id, &name, &Claim::default()).unwrap());
     }
