@@ -26,6 +26,8 @@ pub(crate) struct LaterPolicies {
 
 struct OldStore {
     revision: u64,
+    /// Whether the store was its cluster's only one. Any other may have missed the last writes.
+    is_sole: bool,
     /// Whether each PersistentVolume has the policy `Delete`, by UID.
     deletes: HashMap<String, bool>,
 }
@@ -66,7 +68,7 @@ impl LaterPolicies {
         for store in &self.stores {
             match store.deletes.get(text(volume, "metadata.uid")) {
                 Some(false) if store.revision > modified => return true,
-                Some(true) if store.revision >= revision => is_confirmed = true,
+                Some(true) if store.is_sole && store.revision >= revision => is_confirmed = true,
                 _ => {}
             }
         }
@@ -80,8 +82,9 @@ impl OldStore {
         if list(&dir).with_context(|| format!("list {dir:?}"))?.is_empty() {
             return Ok(None);
         }
-        let member = Identity::load(state)?.unwrap_or_else(Identity::first).id;
-        let store = Offline::open(&dir, member).with_context(|| format!("open {dir:?}"))?;
+        let identity = Identity::load(state)?.unwrap_or_else(Identity::first);
+        let is_sole = identity.members.iter().all(|member| member.id == identity.id);
+        let store = Offline::open(&dir, identity.id).with_context(|| format!("open {dir:?}"))?;
         ensure!(store.lost() == 0, "the end of the log in {dir:?} is corrupt");
         let mut deletes = HashMap::new();
         for value in store.values(PREFIX).values() {
@@ -91,7 +94,11 @@ impl OldStore {
             deletes.insert(text(&volume, "metadata.uid").to_owned(), policy == "Delete");
         }
         let revision = store.summary().revision;
-        Ok(Some(Self { revision, deletes }))
+        Ok(Some(Self {
+            revision,
+            is_sole,
+            deletes,
+        }))
     }
 }
 
@@ -122,6 +129,7 @@ mod tests {
         ] {
             let old = |&(revision, uid, deletes): &(u64, &str, bool)| OldStore {
                 revision,
+                is_sole: true,
                 deletes: [(uid.into(), deletes)].into(),
             };
             let later = LaterPolicies {
@@ -136,6 +144,20 @@ mod tests {
                 "{stores:?}"
             );
         }
+    }
+
+    #[test]
+    fn the_store_of_one_of_several_members_confirms_nothing() {
+        let store = OldStore {
+            revision: 20,
+            is_sole: false,
+            deletes: [("v".into(), true)].into(),
+        };
+        let later = LaterPolicies {
+            stores: vec![store],
+            has_unreadable: false,
+        };
+        assert!(later.may_retain(&volume("csi"), 5, 10, false));
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     if !is_encrypted {
         say!("It is not encrypted and contains the cluster's keys and Secrets: keep it private.");
     }
-    Ok(())
+    sources.check_consistent()
 }
 
 pub(super) fn scratch(paths: &Paths) -> Result<Temporary> {

@@ -4,7 +4,7 @@
 //! a node of this machine whose agent is stopped.
 
 use std::{
-    cell::OnceCell,
+    cell::{OnceCell, RefCell},
     collections::BTreeMap,
     io::{self, Write},
     process::Stdio,
@@ -12,6 +12,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use skiff_control::members::identity::Identity;
 use skiff_node_agent::volumes::{END_MARKER, Info, StoreError};
 use skiff_support::remedy;
 
@@ -37,6 +38,8 @@ const SLOW_FAILURE: Duration = Duration::from_secs(5);
 pub struct Sources<'a> {
     cluster: &'a Paths,
     remote: OnceCell<RemoteAgents>,
+    /// The claims whose pods may have written while their files were read, each with the reason.
+    inconsistent: RefCell<Vec<String>>,
 }
 
 impl<'a> Sources<'a> {
@@ -44,6 +47,7 @@ impl<'a> Sources<'a> {
         Self {
             cluster,
             remote: OnceCell::new(),
+            inconsistent: RefCell::default(),
         }
     }
 
@@ -60,10 +64,11 @@ impl<'a> Sources<'a> {
         let node = locate(self.cluster, name)?;
         let is_here = match NodeCredentials::load_unless_corrupt(&node)? {
             Some(own) => own.node == name,
-            // Between a restore and the first start, the files are here although no node is. Beside a server
-            // that runs without a node, they may be out of date.
+            // Between a restore and the first start, the files are here although no node is. Once a server
+            // has run without a node, they may be out of date.
             None => {
                 store(&node).may_have_volumes()
+                    && Identity::load(&self.cluster.data)?.is_some_and(|own| own.recovered)
                     && process::running(&self.cluster.run, "server").next().is_none()
                     && topology::serving_server(self.cluster)?.is_none()
             }
@@ -186,9 +191,8 @@ impl<'a> Sources<'a> {
                 Outcome::Complete => {}
                 // The volume's tenant can cause this, and must not keep the others from their backup.
                 Outcome::Inconsistent(reason) => {
-                    eprintln!(
-                        "skiff: warning: the files of {claim} may be inconsistent, because they were read while its pods ran: {reason}"
-                    );
+                    let line = format!("\n  {claim} may be inconsistent: {reason}");
+                    self.inconsistent.borrow_mut().push(line);
                     out.write_all(&END_MARKER)?;
                 }
             }
@@ -197,6 +201,16 @@ impl<'a> Sources<'a> {
         let found = found.with_context(|| format!("export the files of {claim}"))?;
         out.finish()?;
         Ok(found.is_some())
+    }
+
+    /// Fails, naming the claims, unless all appended files are those of one instant.
+    pub fn check_consistent(&self) -> Result<()> {
+        let claims = self.inconsistent.borrow().concat();
+        ensure!(
+            claims.is_empty(),
+            "the backup has everything, but the files of these claims were read while their pods ran:{claims}"
+        );
+        Ok(())
     }
 
     fn download(&self, node: &str, volume: &SavedVolume, out: &mut impl Write) -> Result<Outcome> {

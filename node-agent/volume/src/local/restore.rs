@@ -70,7 +70,15 @@ impl Store {
         let result = unpack(first, archive, &data, Some(&mut losses))
             .and_then(|_| Ok(rustix::fs::syncfs(&staging.lock)?))
             .map_err(StoreError::Archive)
-            .and_then(|()| self.place(name, info, &Content { lineage, time }, &data));
+            .and_then(|()| {
+                // Incomplete files continue no other copy.
+                let lineage = if losses.is_empty() {
+                    lineage
+                } else {
+                    Lineage::new(id)
+                };
+                self.place(name, info, &Content { lineage, time }, &data)
+            });
         losses.into_lines().into_iter().for_each(warn);
         let removed = staging.remove();
         result.and_then(|restored| removed.map(|()| restored))

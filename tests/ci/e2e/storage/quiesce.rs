@@ -335,7 +335,8 @@ fn a_cluster_backup_and_an_export_have_the_files_of_one_instant(user: User) -> R
     // The tenant's hook does not keep the other volume from its backup.
     let output = cluster.skiff(backup.as_str());
     has(&output.stderr, &["/a may be inconsistent", "exited with 3"])?;
-    has(&output.succeeds()?, &["/a\n", "/b\n"])?;
+    has(&output.stdout, &["/a\n", "/b\n", "saved "])?;
+    output.fails(1)?;
     exec("touch /a/hangs")?;
     let command = Background::start(&mut cluster.skiff_command(export.as_str())?)?;
     is_locked(true)?;

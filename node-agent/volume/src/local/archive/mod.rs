@@ -43,6 +43,10 @@ impl Warnings {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.first.is_empty()
+    }
+
     pub fn into_lines(mut self) -> Vec<String> {
         if self.others > 0 {
             self.first
