@@ -136,7 +136,8 @@ impl Command {
                     | Self::Check(_)
             );
             ensure!(
-                may_be_absent || paths.data.exists(),
+                // The lock creates an empty directory, also after a purge that it has waited for.
+                may_be_absent || !crate::paths::list(&paths.data)?.is_empty(),
                 "there is no cluster named {name}; see `skiff clusters`"
             );
         }
@@ -243,6 +244,12 @@ fn check_restorable(paths: &Paths, has_keys: bool) -> Result<()> {
     if !Layout::exists(&paths.data) {
         return Ok(());
     }
+    ensure!(
+        has_keys || paths.ca_key().exists(),
+        "a snapshot has no keys, and neither has this cluster's first server: run {}, so that it gets them from the others, or {}",
+        remedy!("up"),
+        remedy!("restore BACKUP")
+    );
     let mut servers = Layout::load(paths)?.server_nodes(paths);
     servers.retain(|node| node.paths.ca_key().exists() && (has_keys || node.id != NodeId::FIRST));
     let resets = servers

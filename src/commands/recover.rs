@@ -54,13 +54,21 @@ pub fn run_for_local_nodes(cluster: &Paths, skiff: &str, yes: bool) -> Result<()
         if exists(&node.paths.ca_key())? && exists(&dir.join("FORMAT"))? {
             match Offline::open(&dir, identity.id) {
                 Ok(offline) => readable.push((node, identity, offline)),
-                Err(error @ OpenError::Damaged { .. }) => failure = Some(error),
+                Err(error @ OpenError::Damaged { .. }) => {
+                    eprintln!(
+                        "skiff: warning: the store of {} is left out, and may be newer: {error}",
+                        node.id
+                    );
+                    failure = Some(error);
+                }
                 Err(error) => return Err(error).context("inspect the store"),
             }
         }
     }
+    // Of equal logs the first server's is kept, because its directory is the cluster's.
     let newest = readable
         .into_iter()
+        .rev()
         .max_by_key(|(_, _, offline)| offline.log_end());
     let Some((node, identity, offline)) = newest else {
         return Err(failure.map_or_else(|| anyhow!("no server has a store to recover"), Into::into));
@@ -72,7 +80,8 @@ pub fn run_for_local_nodes(cluster: &Paths, skiff: &str, yes: bool) -> Result<()
         // The others go first: after a kill, none of them may outvote the recovered server.
         for other in servers.iter().filter(|other| other.id != node.id) {
             if other.paths.data.exists() && !server_state::is_waiting(&other.paths) {
-                reset::set_aside(&other.paths)?;
+                let old = reset::set_aside(&other.paths)?;
+                say!("The old state of {} is in {}.", other.id, old.display());
             }
         }
         let recovering = Identity {

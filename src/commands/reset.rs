@@ -70,7 +70,12 @@ pub fn run(paths: &Paths, yes: bool) -> Result<()> {
     }
     check_movable(paths)?;
     let _lock = lock(paths)?;
-    if !unfinished.exists() && !yes && !has_other_members(paths) {
+    // A local server's list of members also has those that were reset before it.
+    let is_last_local = local.as_ref().is_some_and(|(id, cluster)| {
+        let mut nodes = topology::Node::all(cluster).into_iter();
+        !nodes.any(|node| node.id != *id && node.paths.ca_key().exists())
+    });
+    if !unfinished.exists() && !yes && (is_last_local || !has_other_members(paths)) {
         say!("This server knows no other member, so it may have the only copy of its cluster.");
         output::confirm_change("Reset it?")?;
     }

@@ -18,6 +18,7 @@ pub fn begin(cluster: &Paths, layout: &mut Layout, is_server: bool) -> Result<No
         && member.is_server == is_server
         && !member.is_leaving
     {
+        eprintln!("skiff: finishing the addition of {id}; run the command again to add another node");
         return Ok(id);
     }
     let id = layout.add(cluster, is_server)?;

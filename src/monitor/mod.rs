@@ -416,7 +416,8 @@ pub fn log_file(paths: &Paths, role: &str) -> PathBuf {
 
 fn open_log(paths: &Paths, role: &str) -> Result<File> {
     let path = log_file(paths, role);
-    let opened = File::options().create(true).append(true).open(&path);
+    // NFS grants a shared lock only to a reader.
+    let opened = File::options().create(true).read(true).append(true).open(&path);
     opened.with_context(|| format!("open {path:?}"))
 }
 

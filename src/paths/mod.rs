@@ -7,7 +7,7 @@ mod run_dir;
 
 use std::{
     ffi::OsString,
-    os::unix::fs::{DirBuilderExt, MetadataExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -177,6 +177,14 @@ impl Paths {
                 .with_context(|| format!("create {dir:?}"))?;
             // Another user may have created the directory since the check.
             check_owner(dir)?;
+        }
+        // Whoever can read the data directory can hold the cluster's lock. Some file systems have no modes.
+        let data = self
+            .data
+            .metadata()
+            .with_context(|| format!("inspect {:?}", self.data))?;
+        if data.mode() & 0o044 != 0 {
+            let _ = std::fs::set_permissions(&self.data, PermissionsExt::from_mode(data.mode() & 0o7733));
         }
         locator().claim(self)
     }

@@ -25,13 +25,15 @@ use super::{down, exec};
 use crate::{
     args::WithArgs,
     choice::Selectors,
-    cluster_lock::{ClusterLock, Mode},
     executor,
     paths::{Paths, named},
     process,
     settings::{self, CONFIG_VARIABLE, GivenSettings, Source},
     teardown::PurgeArgs,
 };
+
+/// How long the purge waits for another command that holds the cluster's lock.
+const LOCK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// The variable that tells the processes of a cluster that `skiff with` will delete it.
 pub const TEMPORARY_VARIABLE: &str = "SKIFF_TEMPORARY";
@@ -180,7 +182,8 @@ pub fn keep(paths: &Paths, options: &[String]) -> Result<()> {
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
     }
     purge_nested(paths);
-    let _lock = ClusterLock::take(&paths.data, Mode::Exclusive)?;
+    // A command that was left behind with the cluster's lock only delays the end of a temporary cluster.
+    let _lock = File::open(&paths.data).and_then(|dir| crate::process::lock(dir, LOCK_TIMEOUT));
     down::run(
         paths,
         &PurgeArgs {
