@@ -19,8 +19,9 @@ use anyhow::{Context as _, Result};
 
 use crate::{output::printable, paths::if_present};
 
-/// How often to create a directory whose parent vanishes meanwhile, because another command removes it.
-const CREATE_ATTEMPTS: usize = 10;
+/// How often to create a directory that other commands remove meanwhile. A dangling link uses up all
+/// attempts.
+const CREATE_ATTEMPTS: usize = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
@@ -98,7 +99,11 @@ impl ClusterLock {
                 self.created = missing;
             }
             match DirBuilder::new().recursive(true).mode(0o700).create(&self.data) {
-                Err(error) if error.kind() != ErrorKind::NotFound => break,
+                // A removal of the parent gives `NotFound`. If the directory existed for mkdir(2) and is gone
+                // right afterwards, the error is `AlreadyExists`.
+                Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists) => {
+                    break;
+                }
                 _ => {}
             }
         }
