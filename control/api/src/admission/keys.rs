@@ -208,7 +208,6 @@ pub const KEYS: &[(Writer, &[&str])] = &[
             "skiff.dev/kind",
             "skiff.dev/whiteout",
             "skiff.dev/lineage",
-            "skiff.dev/place",
             "skiff.dev/unreadable",
             "skiff.dev/PortInUse",
             "skiff/oci",
