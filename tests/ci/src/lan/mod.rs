@@ -61,7 +61,9 @@ impl Lan {
     /// [`UnmetNeed`](crate::UnmetNeed) for ordinary users, and without iproute2 and util-linux.
     pub fn new() -> Result<Self> {
         let switch = Netns::create()?;
-        switch.ip("link add lan0 type bridge")?;
+        // A bridge without a MAC address of its own takes the lowest of its ports. Adding or removing a host
+        // would then leave the other hosts with a stale ARP entry for the gateway.
+        switch.ip("link add lan0 address 02:5f:c0:a8:32:01 type bridge")?;
         switch.ip(&format!("address add {}/24 dev lan0", Self::GATEWAY))?;
         switch.ip("link set lan0 up")?;
         Ok(Self {
