@@ -1,6 +1,10 @@
 //! The state that the workers and the receiver share.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use k8s_openapi::{api::core::v1::PersistentVolume, apimachinery::pkg::api::resource::Quantity};
 use kube::{Api, ResourceExt as _};
@@ -44,6 +48,8 @@ pub(crate) struct Context {
     /// Tells each volume's worker whether this node is a member. A worker removes its own entry, so two never
     /// run at once.
     pub workers: Mutex<HashMap<String, watch::Sender<bool>>>,
+    /// The volumes whose workers have found other copies than before, since the last inventory began.
+    pub rescanned: Mutex<BTreeSet<String>>,
     /// When each repository last failed to answer an inspection.
     pub silent_repositories: Mutex<HashMap<String, Instant>>,
     pub outgoing: Arc<Pacer>,
@@ -71,6 +77,7 @@ impl Context {
             store: volumes.store(),
             floor,
             workers: Mutex::default(),
+            rescanned: Mutex::default(),
             silent_repositories: Mutex::default(),
             outgoing: pacer(),
             incoming: pacer(),

@@ -6,6 +6,9 @@
 //! node takes its inventory at each start, when a restore asks for it, when it joins or leaves a volume, and
 //! when its directories change. An unchanged inventory is not written.
 //!
+//! A poll misses a directory that comes and goes between two listings. So the agent also asks for an
+//! inventory whenever it reports a new directory, and that inventory wakes the volume's worker.
+//!
 //! A node that cannot list its directories withdraws no word of its earlier inventory, and tries again. After
 //! a restore, its inventory therefore stays pending.
 
@@ -126,6 +129,7 @@ async fn publish(
     // reinstallation has removed.
     let memberships = list(context, &format!("{MEMBER_PREFIX}{node}")).await?;
     let owned = list(context, &format!("{NODE_LABEL}={node}")).await?;
+    let rescanned = std::mem::take(&mut *context.rescanned.lock());
     let store = context.store.clone();
     // A node that cannot list its directories names all its volumes, whose workers then report the error.
     let present = unblock(move || store.presence()).await.unwrap_or_else(|error| {
@@ -137,6 +141,7 @@ async fn publish(
             context.wake(name);
         }
     }
+    rescanned.iter().for_each(|name| context.wake(name));
     *seen = present;
 
     strays.retain(|name, _| !memberships.contains_key(name) && !owned.contains_key(name));

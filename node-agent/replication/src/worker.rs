@@ -66,6 +66,8 @@ struct Worker {
     wanted: Vec<(SlotKind, String)>,
     findings: Findings,
     inspector: Inspector,
+    /// The copies that the last round has found.
+    copies: Vec<Id>,
     /// Whether a change waits for pods to release the volume.
     is_blocked: bool,
     /// While the volume is disputed, its lineage if it has one.
@@ -83,6 +85,7 @@ pub(crate) async fn run(context: Arc<Context>, name: String, mut is_member: watc
         wanted: Vec::new(),
         findings: Findings::default(),
         inspector: Inspector::new(Arc::clone(&context), name.clone()),
+        copies: Vec::new(),
         is_blocked: false,
         disputed: None,
         reminders: Vec::new(),
@@ -168,6 +171,13 @@ impl Worker {
         let is_owner = status.owner == node;
         let earlier = status.reports.get(node).cloned().unwrap_or_default();
         let (disk, failure) = self.change_disk(&object, &status).await;
+        let copies = disk.iter().flat_map(|disk| &disk.copies);
+        let copies = Vec::from_iter(copies.map(|copy| copy.id));
+        if copies != self.copies {
+            self.copies = copies;
+            context.rescanned.lock().insert(self.name.clone());
+            context.volumes.inventory_wanted().notify_one();
+        }
         if !is_owner {
             self.findings = Findings::default();
         }

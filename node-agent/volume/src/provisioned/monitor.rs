@@ -68,6 +68,10 @@ pub(crate) async fn run(context: Arc<Context>) {
                     context.has_placement.cancel();
                 }
                 if let Some(task) = tasks.get(&volume.uid()) {
+                    let is_created = |volume: &PersistentVolume| volume.annotations().contains_key(CREATED);
+                    if is_created(&volume) && !is_created(&task.borrow()) {
+                        context.inventory_wanted.notify_one();
+                    }
                     // Reports change every second during a copy, and must not cause a measurement each.
                     task.send_if_modified(|known| differs(&std::mem::replace(known, volume), known));
                 } else {
