@@ -140,7 +140,7 @@ fn run(invocation: &Invocation) -> Result<i32> {
         Command::PodRange(action) => commands::pod_range::run(paths, action),
         Command::Backup(args) => commands::backup::save(paths, args),
         Command::Restore(args) => commands::restore::run(paths, args),
-        Command::BackupStep(step) => commands::backup_volumes::run_step(paths, step),
+        Command::BackupStep(step) => return commands::backup_volumes::run_step(paths, step),
         Command::StopPods => {
             agent::stop_pods(paths);
             Ok(())

@@ -60,7 +60,7 @@ pub fn save(paths: &Paths, args: &BackupArgs) -> Result<()> {
     if !is_encrypted {
         say!("It is not encrypted and contains the cluster's keys and Secrets: keep it private.");
     }
-    sources.check_consistent()
+    sources.check_exact()
 }
 
 pub(super) fn scratch(paths: &Paths) -> Result<Temporary> {

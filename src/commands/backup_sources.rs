@@ -17,7 +17,7 @@ use skiff_node_agent::volumes::{END_MARKER, Info, StoreError};
 use skiff_support::remedy;
 
 use super::{
-    backup_volumes::{label, locate, step},
+    backup_volumes::{INCOMPLETE_EXPORT, label, locate, step},
     volume::download::{LocalAgent, Outcome, RemoteAgents},
 };
 use crate::{
@@ -38,8 +38,8 @@ const SLOW_FAILURE: Duration = Duration::from_secs(5);
 pub struct Sources<'a> {
     cluster: &'a Paths,
     remote: OnceCell<RemoteAgents>,
-    /// The claims whose pods may have written while their files were read, each with the reason.
-    inconsistent: RefCell<Vec<String>>,
+    /// A line for each claim whose files are inconsistent or incomplete.
+    defects: RefCell<Vec<String>>,
 }
 
 impl<'a> Sources<'a> {
@@ -47,7 +47,7 @@ impl<'a> Sources<'a> {
         Self {
             cluster,
             remote: OnceCell::new(),
-            inconsistent: RefCell::default(),
+            defects: RefCell::default(),
         }
     }
 
@@ -189,10 +189,14 @@ impl<'a> Sources<'a> {
             match self.download(node, volume, &mut out)? {
                 Outcome::Missing => return Ok(None),
                 Outcome::Complete => {}
-                // The volume's tenant can cause this, and must not keep the others from their backup.
+                // The volume's tenant can cause both defects, and must not keep the others from their backup.
+                Outcome::Incomplete => {
+                    let line = format!("\n  {claim} lacks the data that the warnings name");
+                    self.defects.borrow_mut().push(line);
+                }
                 Outcome::Inconsistent(reason) => {
                     let line = format!("\n  {claim} may be inconsistent: {reason}");
-                    self.inconsistent.borrow_mut().push(line);
+                    self.defects.borrow_mut().push(line);
                     out.write_all(&END_MARKER)?;
                 }
             }
@@ -203,12 +207,12 @@ impl<'a> Sources<'a> {
         Ok(found.is_some())
     }
 
-    /// Fails, naming the claims, unless all appended files are those of one instant.
-    pub fn check_consistent(&self) -> Result<()> {
-        let claims = self.inconsistent.borrow().concat();
+    /// Fails, naming the claims, unless each appended volume is complete and of one instant.
+    pub fn check_exact(&self) -> Result<()> {
+        let claims = self.defects.borrow().concat();
         ensure!(
             claims.is_empty(),
-            "the backup has everything, but the files of these claims were read while their pods ran:{claims}"
+            "the backup was saved, but it has no exact copy of these claims:{claims}"
         );
         Ok(())
     }
@@ -228,7 +232,10 @@ impl<'a> Sources<'a> {
         drop(export);
         let status = child.wait().context("wait for the export")?;
         copied?;
-        ensure!(status.success(), "the export failed ({status})");
-        Ok(Outcome::Complete)
+        match status.code() {
+            Some(0) => Ok(Outcome::Complete),
+            Some(INCOMPLETE_EXPORT) => Ok(Outcome::Incomplete),
+            _ => bail!("the export failed ({status})"),
+        }
     }
 }

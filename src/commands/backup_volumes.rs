@@ -145,8 +145,12 @@ fn report_moved(cluster: &Paths, volumes: &[SavedVolume]) -> Result<()> {
     Ok(())
 }
 
-/// Runs a step in the child process. `node` has the directories of the volume's node.
-pub fn run_step(node: &Paths, step: &BackupStep) -> Result<()> {
+/// The exit code of an export that has written an archive without some of the volume's data.
+pub const INCOMPLETE_EXPORT: i32 = 3;
+
+/// Runs a step in the child process, and returns its exit code. `node` has the directories of the volume's
+/// node.
+pub fn run_step(node: &Paths, step: &BackupStep) -> Result<i32> {
     let (BackupStep::Export { volume } | BackupStep::Import { volume, .. }) = step;
     let volume: SavedVolume = serde_json::from_str(volume).context("parse the volume's description")?;
     let claim = label(&volume);
@@ -155,7 +159,8 @@ pub fn run_step(node: &Paths, step: &BackupStep) -> Result<()> {
     let BackupStep::Import { time, .. } = step else {
         let found = store.find(&volume.name)?;
         let found = found.ok_or_else(|| StoreError::Missing(volume.name.clone()))?;
-        return super::volume::export_to(&store, &found, io::stdout().lock());
+        let is_complete = super::volume::export_to(&store, &found, io::stdout().lock())?;
+        return Ok(if is_complete { 0 } else { INCOMPLETE_EXPORT });
     };
     let warn = |loss: String| eprintln!("skiff: warning: in {claim}, {}", printable(&loss));
     match store.restore(&volume.name, &volume.info, *time, io::stdin().lock(), warn)? {
@@ -166,5 +171,6 @@ pub fn run_step(node: &Paths, step: &BackupStep) -> Result<()> {
             copy.name
         ),
     }
-    Ok(())
+    crate::output::finish()?;
+    Ok(0)
 }

@@ -33,6 +33,8 @@ const SILENCE_LIMIT: Duration = Duration::from_secs(60);
 pub enum Outcome {
     /// The archive has the files of one instant.
     Complete,
+    /// The archive has its end marker, but lacks the data that the warnings have named.
+    Incomplete,
     /// Pods may have written while the files were read, for this reason. The archive still lacks its
     /// [`END_MARKER`].
     Inconsistent(String),
@@ -46,16 +48,18 @@ fn receive(mut stream: impl Read, out: &mut impl Write) -> Result<Outcome> {
         match Frame::read(&mut stream).context("the node's agent has stopped sending the files")? {
             Frame::Data(data) => out.write_all(&data)?,
             Frame::Warning(text) => eprintln!("skiff: warning: {}", printable(&text)),
-            Frame::Complete => {
-                out.write_all(&END_MARKER)?;
-                out.flush()?;
-                return Ok(Outcome::Complete);
-            }
+            Frame::Complete => return end(out).map(|()| Outcome::Complete),
+            Frame::Incomplete => return end(out).map(|()| Outcome::Incomplete),
             Frame::Inconsistent(reason) => return Ok(Outcome::Inconsistent(printable(&reason))),
             Frame::Missing => return Ok(Outcome::Missing),
             Frame::Failed(reason) => bail!("{}", printable(&reason)),
         }
     }
+}
+
+fn end(out: &mut impl Write) -> Result<()> {
+    out.write_all(&END_MARKER)?;
+    Ok(out.flush()?)
 }
 
 /// A connection to an agent on this machine.
@@ -186,6 +190,7 @@ mod tests {
         let data = Frame::Data(vec![1; 512]).encode();
         for (last, length, is_ok) in [
             (Frame::Complete.encode(), 512 + END_MARKER.len(), true),
+            (Frame::Incomplete.encode(), 512 + END_MARKER.len(), true),
             (Frame::Inconsistent("busy".into()).encode(), 512, true),
             (Frame::Failed("broken".into()).encode(), 512, false),
             (Vec::new(), 512, false),

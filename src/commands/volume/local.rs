@@ -196,6 +196,11 @@ fn adopt(store: &Store, dir: &Path, yes: bool) -> Result<()> {
     Ok(())
 }
 
+/// Returns the seal of a copy, which only a complete one has.
+fn seal_of(replica: &Replica) -> Option<Seal> {
+    serde_json::from_str(replica.label()?).ok()
+}
+
 /// Opens a copy, which keeps the agent from updating it, and prints whether it is complete.
 fn open_copy(copy: &Volume) -> Result<Replica> {
     let name = &copy.name;
@@ -208,32 +213,31 @@ fn open_copy(copy: &Volume) -> Result<Replica> {
         opened = Replica::open(copy.dir());
     }
     let replica = opened.with_context(|| format!("open the copy {name}"))?;
-    match replica
-        .label()
-        .and_then(|label| serde_json::from_str::<Seal>(label).ok())
-    {
+    match seal_of(&replica) {
         Some(seal) => eprintln!(
             "skiff: {name} has the data of {:.0}; updates and a failover wait for this export",
             seal.time
         ),
-        None => eprintln!("skiff: warning: the copy {name} is incomplete, and so is the archive"),
+        None => eprintln!("skiff: warning: the copy {name} is incomplete"),
     }
     Ok(replica)
 }
 
-/// Writes the archive of a volume or copy that no pod uses from the disk, and prints the warnings.
-pub fn export_to(store: &Store, volume: &Volume, out: impl Write) -> Result<()> {
+/// Writes the archive of a volume or copy that no pod uses from the disk, and prints the warnings. Returns
+/// whether the archive has all the data.
+pub fn export_to(store: &Store, volume: &Volume, out: impl Write) -> Result<bool> {
     // Without the pin, a move that ended meanwhile would delete the files, and the archive would silently
     // lack them. A volume that cannot be pinned, as on a filesystem without locks, must still be exported.
     let _pinned = or_warn(volume.pin());
-    let _replica = match volume.copy_of() {
+    let replica = match volume.copy_of() {
         Some((_, CopyKind::Incoming | CopyKind::Standby, _)) => Some(open_copy(volume)?),
         _ => None,
     };
-    for warning in store.export(volume, BufWriter::with_capacity(BUFFER, out))? {
+    let written = store.export(volume, BufWriter::with_capacity(BUFFER, out))?;
+    for warning in written.warnings {
         eprintln!("skiff: warning: {warning}");
     }
-    Ok(())
+    Ok(written.is_complete && replica.is_none_or(|replica| seal_of(&replica).is_some()))
 }
 
 fn export(paths: &Paths, store: &Store, given: &str, file: &Path) -> Result<()> {
@@ -249,19 +253,27 @@ fn export(paths: &Paths, store: &Store, given: &str, file: &Path) -> Result<()> 
             return export_to(store, &volume, out);
         };
         match agent.download(name, &mut out)? {
-            Outcome::Complete => Ok(()),
+            Outcome::Complete => Ok(true),
+            Outcome::Incomplete => Ok(false),
             Outcome::Missing => Err(StoreError::Missing(name.clone()).into()),
             Outcome::Inconsistent(reason) => {
                 bail!("cannot export {name} as it is at one instant: {reason}. Stop its pods, and try again")
             }
         }
     };
+    let check = |is_complete: bool| {
+        ensure!(
+            is_complete,
+            "the archive of {name} lacks the data that the warnings name"
+        );
+        Ok(())
+    };
     if file == "-" {
         ensure!(
             !io::stdout().is_terminal(),
             "refusing to write an archive to a terminal; give a file or redirect the output"
         );
-        return write(&mut io::stdout().lock());
+        return check(write(&mut io::stdout().lock())?);
     }
     let target = output::regular_file(file, "use - to write to standard output")?;
     // A directory that cannot be resolved fails the creation of the file.
@@ -270,9 +282,13 @@ fn export(paths: &Paths, store: &Store, given: &str, file: &Path) -> Result<()> 
         let root = root.canonicalize().with_context(|| format!("resolve {root:?}"))?;
         ensure!(!dir.starts_with(root), "{file:?} is inside the volume");
     }
-    output::save(&target, |unfinished| write(unfinished))?;
+    let mut is_complete = false;
+    output::save(&target, |unfinished| {
+        is_complete = write(unfinished)?;
+        Ok(())
+    })?;
     say!("exported {name} to {}", file.display());
-    Ok(())
+    check(is_complete)
 }
 
 fn import(store: &Store, given: &str, file: &Path, replace: bool, no_xattrs: bool) -> Result<()> {

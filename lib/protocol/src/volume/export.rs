@@ -27,7 +27,7 @@ pub fn archive_path(node: &str, volume: &str) -> String {
     format!("{}/{ARCHIVE}", description_path(node, volume))
 }
 
-/// A piece of the stream. One that ends without one of the last four frames is broken.
+/// A piece of the stream. One that ends without one of the last five frames is broken.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame {
     /// The next bytes of the archive, which lacks its end marker. An empty frame shows that the agent lives.
@@ -36,11 +36,13 @@ pub enum Frame {
     Warning(String),
     /// The archive has the files as they were at one instant.
     Complete,
-    /// The archive is whole, but pods may have written while it was read, for this reason.
+    /// The archive has the files of one instant, but lacks the data that the warnings have named.
+    Incomplete,
+    /// The archive has ended, but pods may have written while it was read, for this reason.
     Inconsistent(String),
     /// The node lacks the volume's files. No data precedes this frame.
     Missing,
-    /// The archive is incomplete, for this reason.
+    /// The archive is cut short, for this reason.
     Failed(String),
 }
 
@@ -51,6 +53,7 @@ impl Frame {
             Self::Data(data) => (b'd', &data[..]),
             Self::Warning(text) => (b'w', text.as_bytes()),
             Self::Complete => (b'c', &[][..]),
+            Self::Incomplete => (b'p', &[][..]),
             Self::Inconsistent(text) => (b'i', text.as_bytes()),
             Self::Missing => (b'm', &[][..]),
             Self::Failed(text) => (b'f', text.as_bytes()),
@@ -77,6 +80,7 @@ impl Frame {
             b'd' => Self::Data(payload),
             b'w' => Self::Warning(text()),
             b'c' => Self::Complete,
+            b'p' => Self::Incomplete,
             b'i' => Self::Inconsistent(text()),
             b'm' => Self::Missing,
             b'f' => Self::Failed(text()),
@@ -96,6 +100,7 @@ mod tests {
             Frame::Data(Vec::new()),
             Frame::Warning("a".into()),
             Frame::Complete,
+            Frame::Incomplete,
             Frame::Inconsistent("b".into()),
             Frame::Missing,
             Frame::Failed("c".into()),

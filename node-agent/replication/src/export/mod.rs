@@ -100,7 +100,7 @@ impl Exporter {
         let placement = match self.placement().await {
             Ok(placement) if !placement.is_snapshot => placement,
             // Pods cannot write to a snapshot.
-            Ok(_) => return self.send(self.in_place().await).await.map(|()| Frame::Complete),
+            Ok(_) => return self.send(self.in_place().await).await,
             Err(cause) => return self.send_in_place(None, cause).await,
         };
         let dir = self
@@ -119,7 +119,7 @@ impl Exporter {
         await_release(&dir).await;
         log_failed_removal(unblock(move || tree::remove(dir)).await);
         match sent {
-            Ok(sent) => sent.map(|()| Frame::Complete),
+            Ok(sent) => sent,
             Err(Error::Abandoned) => Err(Error::Abandoned),
             // Another pause would fail in the same way.
             Err(cause @ (Error::Quiesce(_) | Error::PauseExceeded(_))) => {
@@ -215,24 +215,30 @@ impl Exporter {
             was_paused = paused.resume().await.is_ok() && sent.is_some();
         }
         drop(holds);
-        match sent {
+        let last = match sent {
             Some(sent) => sent?,
             None => sending.await?,
-        }
+        };
         let store = store.clone();
         let was_used = move || store.was_used_since(&volume, &export);
         if was_paused || (writers.is_empty() && !unblock(was_used).await) {
-            return Ok(Frame::Complete);
+            return Ok(last);
         }
         Ok(Frame::Inconsistent(shortened(&cause)))
     }
 
-    async fn send(&self, export: Export) -> Result<(), Error> {
+    /// Sends an archive, and returns its last frame if no pod has written meanwhile.
+    async fn send(&self, export: Export) -> Result<Frame, Error> {
         let out = BufWriter::with_capacity(MAX_PAYLOAD_BYTES, self.out.clone());
-        for warning in unblock(move || export.write_entries(out)).await? {
+        let written = unblock(move || export.write_entries(out)).await?;
+        for warning in written.warnings {
             self.warn(warning).await?;
         }
-        Ok(())
+        Ok(if written.is_complete {
+            Frame::Complete
+        } else {
+            Frame::Incomplete
+        })
     }
 
     async fn warn(&self, text: String) -> Result<(), Error> {

@@ -6,7 +6,7 @@ use skiff_protocol::volume::Lineage;
 
 use super::{
     Info, Role, Store, StoreError, Volume,
-    archive::{BLOCK, pax, writer},
+    archive::{BLOCK, Written, pax, writer},
 };
 
 /// The last bytes of an archive. An import refuses one that lacks them.
@@ -24,12 +24,11 @@ pub struct Export {
 }
 
 impl Export {
-    /// Writes the archive without its [`END_MARKER`]. Returns warnings about the files that were left out, or
-    /// have lost their owner or attributes.
+    /// Writes the archive without its [`END_MARKER`].
     ///
     /// # Errors
     /// Fails if a file cannot be read, or if `out` fails.
-    pub fn write_entries(&self, out: impl Write) -> Result<Vec<String>, StoreError> {
+    pub fn write_entries(&self, out: impl Write) -> Result<Written, StoreError> {
         let lineage = self.lineage.as_ref();
         let comment = lineage.map(|lineage| format!("{} {} {lineage}", pax::LINEAGE, self.name));
         writer::write(&self.dir, comment.as_ref().map(String::as_bytes), out)
@@ -50,24 +49,23 @@ impl Store {
         }
     }
 
-    /// Writes the whole archive of a volume that no pod uses, and returns the warnings of
-    /// [`Export::write_entries`]. Only the agent can pause pods.
+    /// Writes the whole archive of a volume that no pod uses. Only the agent can pause pods.
     ///
     /// # Errors
     /// Also fails if a pod uses the volume at any time meanwhile. The archive then lacks its end marker.
-    pub fn export(&self, volume: &Volume, mut out: impl Write) -> Result<Vec<String>, StoreError> {
+    pub fn export(&self, volume: &Volume, mut out: impl Write) -> Result<Written, StoreError> {
         let unpaused = || StoreError::Unpaused(volume.name.clone());
         if self.is_in_use(&volume.name) {
             return Err(unpaused());
         }
         let export = self.export_in_place(volume);
-        let warnings = export.write_entries(&mut out)?;
+        let written = export.write_entries(&mut out)?;
         if self.was_used_since(volume, &export) {
             return Err(unpaused());
         }
         let ended = out.write_all(&END_MARKER).and_then(|()| out.flush());
         ended.map_err(StoreError::io("export", &export.dir))?;
-        Ok(warnings)
+        Ok(written)
     }
 
     /// Prepares the export of a volume from the directory that its pods use.

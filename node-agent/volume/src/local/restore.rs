@@ -43,8 +43,8 @@ impl Store {
         warn: impl FnMut(String),
     ) -> Result<Restored, StoreError> {
         let mut archive = Reader::new(archive);
-        let mut first = archive.next().map_err(StoreError::Archive)?;
-        let origin = first.as_mut().and_then(|member| member.origin.take());
+        let first = archive.next().map_err(StoreError::Archive)?;
+        let origin = first.as_ref().and_then(|member| member.origin.clone());
         let exported = origin.filter(|(of, _)| of == name).map(|(_, lineage)| lineage);
         fs::create_dir_all(&self.data_dir).map_err(StoreError::io("create", &self.data_dir))?;
         let staging = match self.find(name)? {
@@ -68,11 +68,14 @@ impl Store {
         let data = staging.data();
         let mut losses = Warnings::default();
         let result = unpack(first, archive, &data, Some(&mut losses))
-            .and_then(|_| Ok(rustix::fs::syncfs(&staging.lock)?))
+            .and_then(|origin| {
+                rustix::fs::syncfs(&staging.lock)?;
+                Ok(origin)
+            })
             .map_err(StoreError::Archive)
-            .and_then(|()| {
+            .and_then(|origin| {
                 // Incomplete files continue no other copy.
-                let lineage = if losses.is_empty() {
+                let lineage = if origin.is_some() && losses.is_empty() {
                     lineage
                 } else {
                     Lineage::new(id)

@@ -387,8 +387,12 @@ fn an_export_is_imported_with_its_modes_times_and_links() {
     symlink(&long, path("long".as_ref())).unwrap();
     let _socket = std::os::unix::net::UnixListener::bind(path("socket".as_ref())).unwrap();
     let mut bytes = Vec::new();
-    let warnings = store.export(&volume, &mut bytes).unwrap();
-    assert_eq!(warnings, ["\"./socket\" is a socket or device and was left out"]);
+    let written = store.export(&volume, &mut bytes).unwrap();
+    assert!(written.is_complete);
+    assert_eq!(
+        written.warnings,
+        ["\"./socket\" is a socket or device and was left out"]
+    );
     assert!(matches!(
         store.import(NAME, &bytes[..], false),
         Err(StoreError::NotEmpty(_))

@@ -56,6 +56,15 @@ impl Warnings {
     }
 }
 
+/// The result of writing an archive.
+#[derive(Debug)]
+pub struct Written {
+    /// The warnings about files, those about lost data first.
+    pub warnings: Vec<String>,
+    /// Whether the archive has the content and the extended attributes of every file.
+    pub is_complete: bool,
+}
+
 /// An entry, with its extension headers applied.
 pub struct Member {
     pub kind: EntryType,
@@ -71,6 +80,8 @@ pub struct Member {
     pub xattrs: Xattrs,
     /// The volume that an export was made of, and its lineage.
     pub origin: Option<(String, Lineage)>,
+    /// Whether the entry says that its export lacks data. See [`pax::INCOMPLETE`].
+    pub marks_incomplete: bool,
 }
 
 pub struct Reader<R> {
@@ -116,6 +127,7 @@ impl<R: Read> Reader<R> {
             mtime: entry.mtime,
             xattrs,
             origin: pax::origin(&entry.records),
+            marks_incomplete: entry.records.get("comment") == Some(pax::INCOMPLETE),
         }))
     }
 

@@ -21,6 +21,8 @@ pub const LINEAGE: &str = "skiff.dev/lineage";
 /// Starts the `comment` on a directory that is stored at the top of an export, because its path is too long.
 /// Its path in the archive follows, which may lead through an earlier such directory.
 pub const PLACE: &[u8] = b"skiff.dev/place ";
+/// The `comment` on the last entry of an export that lacks data of its volume. That entry repeats the root.
+pub const INCOMPLETE: &[u8] = b"skiff.dev/incomplete";
 const NANOS: i128 = 1_000_000_000;
 
 /// Returns the pax records for the metadata that a plain header cannot hold.

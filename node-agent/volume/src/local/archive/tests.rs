@@ -80,7 +80,7 @@ fn has_holes(dir: &Path) -> bool {
 fn skiff_and_gnu_tar_restore_everything_from_an_export() {
     let (dir, store, volume) = fixture();
     let mut bytes = Vec::new();
-    assert!(store.export(&volume, &mut bytes).unwrap().is_empty());
+    assert!(store.export(&volume, &mut bytes).unwrap().warnings.is_empty());
     fs::write(dir.path().join("a.tar"), &bytes).unwrap();
     shell(
         dir.path(),
@@ -218,7 +218,7 @@ fn trees_of_any_depth_and_names_come_back_exactly_from_an_archive_of_linear_size
             &mut StdRng::seed_from_u64(seed),
         );
         let mut bytes = Vec::new();
-        assert!(store.export(&volume, &mut bytes).unwrap().is_empty());
+        assert!(store.export(&volume, &mut bytes).unwrap().warnings.is_empty());
         let copy = store.import("pvc-2", &bytes[..], true).unwrap();
         let expected = describe(&volume.path());
         assert_eq!(expected.len(), 4 * depth + 5);
@@ -300,5 +300,28 @@ fn records_that_cannot_be_honoured_are_refused() {
             store.import_without_xattrs("pvc-2", &bytes[..], true).is_ok(),
             error.contains("--no-xattrs")
         );
+    }
+}
+
+#[test]
+fn an_incomplete_export_names_no_origin() {
+    let (dir, store, volume) = filled();
+    let mut bytes = Vec::new();
+    store.export_in_place(&volume).write_entries(&mut bytes).unwrap();
+    for is_complete in [true, false] {
+        let mut builder = Builder::new(bytes.clone());
+        if !is_complete {
+            let mut header = Header::new_gnu();
+            header.set_metadata(&volume.path().metadata().unwrap());
+            header.set_size(0);
+            let comment = [("comment", super::pax::INCOMPLETE)];
+            builder.append_pax_extensions(comment).unwrap();
+            builder.append_data(&mut header, ".", &b""[..]).unwrap();
+        }
+        let bytes = builder.into_inner().unwrap();
+        let mut archive = super::Reader::new(&bytes[..]);
+        let root = dir.path().join(is_complete.to_string());
+        let origin = super::unpack::unpack(archive.next().unwrap(), archive, &root, None);
+        assert_eq!(origin.unwrap().is_some(), is_complete);
     }
 }

@@ -14,7 +14,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{AtFlags, CWD, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Timestamps, mknodat, openat2},
+    fs::{AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, Timestamps, mknodat, openat2},
     io::Errno,
 };
 use skiff_mirror::xattr;
@@ -27,8 +27,8 @@ use crate::{local::files::make_dir, walk::at};
 /// The set-user-ID and set-group-ID bits.
 const SET_IDS: u32 = 0o6000;
 
-/// Creates `root` with the archive's files, and returns the origin that an export has named. `first` is the
-/// member that the caller has read.
+/// Creates `root` with the archive's files, and returns the origin that a complete export has named. `first`
+/// is the member that the caller has read.
 ///
 /// An owner, attribute or size that this node cannot store is an error, unless there is a list of `losses`.
 pub fn unpack(
@@ -47,6 +47,9 @@ pub fn unpack(
     let mut next = first;
     while let Some(mut member) = next {
         origin = origin.or(member.origin.take());
+        if member.marks_incomplete {
+            origin = None;
+        }
         let created = tree.create(&member, &mut archive);
         created.map_err(|error| at(&member.path, &error))?;
         if member.kind == EntryType::Directory {
@@ -186,7 +189,9 @@ impl Tree<'_> {
         if let Some(place) = &member.place {
             let from = self.resolve(&member.path)?;
             let to = self.resolve(place)?;
-            rustix::fs::renameat_with(CWD, &from.path, CWD, &to.path, RenameFlags::NOREPLACE)?;
+            // The rename replaces only this new directory. NFS has no `RENAME_NOREPLACE`.
+            fs::create_dir(&to.path)?;
+            fs::rename(&from.path, &to.path)?;
         }
         self.set_attributes(&dir.path, member)
     }

@@ -28,7 +28,7 @@ use skiff_mirror::{
 use skiff_protocol::volume::Id;
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
-use super::{BLOCK, MAX_EXTENTS, Warnings, pax};
+use super::{BLOCK, MAX_EXTENTS, Warnings, Written, pax};
 use crate::walk::{Entry, at, walk};
 
 /// The longest path of a directory in an archive, which leaves room for a slash and any name.
@@ -69,19 +69,22 @@ struct Writer<W> {
     linked: HashMap<(u64, u64), Rc<Name>>,
     lease_polls: u32,
     warnings: Warnings,
+    /// The warnings about data that the archive lacks.
+    losses: Warnings,
 }
 
-/// Writes the entries of `dir` without the end marker, and returns the warnings. The first entry gets
-/// `comment`.
-pub fn write(dir: &Path, comment: Option<&[u8]>, out: impl Write) -> io::Result<Vec<String>> {
+/// Writes the entries of `dir` without the end marker. The first entry gets `comment`.
+pub fn write(dir: &Path, comment: Option<&[u8]>, out: impl Write) -> io::Result<Written> {
     let root = Entry::root(dir)?;
     let mut writer = Writer {
         out,
         linked: HashMap::new(),
         lease_polls: 0,
         warnings: Warnings::default(),
+        losses: Warnings::default(),
     };
-    writer.append(&root, &Name::new(None, b".".into()), comment)?;
+    let root_name = Name::new(None, b".".into());
+    writer.append(&root, &root_name, comment)?;
     // The directories above the current entry, without the root.
     let mut parents = Vec::new();
     for entry in walk(&root)? {
@@ -99,13 +102,24 @@ pub fn write(dir: &Path, comment: Option<&[u8]>, out: impl Write) -> io::Result<
         let appended = writer.append(&entry, &name, place.as_deref());
         appended.map_err(|error| at(&entry.path, &error))?;
     }
+    let is_complete = writer.losses.is_empty();
+    if !is_complete {
+        writer.append(&root, &root_name, Some(pax::INCOMPLETE))?;
+    }
     writer.out.flush()?;
-    Ok(writer.warnings.into_lines())
+    Ok(Written {
+        warnings: [writer.losses.into_lines(), writer.warnings.into_lines()].concat(),
+        is_complete,
+    })
 }
 
 impl<W: Write> Writer<W> {
     fn warn(&mut self, entry: &Entry, text: &str) {
         self.warnings.add(format!("{:?} {text}", entry.path));
+    }
+
+    fn lose(&mut self, entry: &Entry, text: &str) {
+        self.losses.add(format!("{:?} {text}", entry.path));
     }
 
     fn append(&mut self, entry: &Entry, name: &Rc<Name>, comment: Option<&[u8]>) -> io::Result<()> {
@@ -157,8 +171,8 @@ impl<W: Write> Writer<W> {
         }
     }
 
-    /// Opens a regular file and finds its extents. Returns `None` after a warning, if a pod has made the file
-    /// unreadable or too costly.
+    /// Opens a regular file and finds its extents. Records a loss and returns `None` if a pod has made the
+    /// file unreadable or too costly.
     fn open(&mut self, entry: &Entry) -> io::Result<Option<(File, Vec<Range<u64>>)>> {
         let reason = loop {
             // Without `NONBLOCK`, each lease of a pod would block the thread.
@@ -179,7 +193,7 @@ impl<W: Write> Writer<W> {
                 Err(errno) => return Err(errno.into()),
             }
         };
-        self.warn(entry, &format!("{reason} and was left out"));
+        self.lose(entry, &format!("{reason} and was left out"));
         Ok(None)
     }
 
@@ -199,7 +213,7 @@ impl<W: Write> Writer<W> {
         // Following the link in /proc ends at the inode, also if that is a symlink.
         let xattrs = match xattr::read(&entry.pinned(), xattr::Symlink::Target) {
             Err(error) if is_too_large(&error) => {
-                self.warn(entry, "has too many extended attributes, which were left out");
+                self.lose(entry, "has too many extended attributes, which were left out");
                 Xattrs::new()
             }
             read => read?,
