@@ -14,7 +14,7 @@ use skiff_support::Backoff;
 use skiff_tasks::offload::on_path;
 use tracing::warn;
 
-use crate::{context::Context, model::View, offline, plan, saved::SavedPod, supervisors};
+use crate::{context::Context, model::View, offline, saved::SavedPod, supervisors};
 
 const REASON: &str = "HostNetworkLimited";
 
@@ -22,7 +22,7 @@ const REASON: &str = "HostNetworkLimited";
 const GRACE_LIMIT: Duration = Duration::from_secs(90);
 
 /// Confines a `hostNetwork` pod if the cluster is closed. A pod that has a worker, whose copy is `known`,
-/// stays in the network that it is in. So does one with a sandbox, unless [`leave_host`] can restart it.
+/// stays in the network that it is in, and so does a confined sandbox.
 pub(crate) fn apply(context: &Context, pod: &mut Pod, known: Option<&Pod>) {
     if !pod::host_network(pod) {
         return;
@@ -30,13 +30,11 @@ pub(crate) fn apply(context: &Context, pod: &mut Pod, known: Option<&Pod>) {
     let is_confined = match known {
         Some(known) => !pod::host_network(known),
         None => match has_own_network(context, pod) {
-            Ok(Some(true)) => true,
-            Ok(Some(false)) => context.config.is_closed && plan::survives_restart(pod),
-            Ok(None) => context.config.is_closed,
-            // A sandbox may be on the host, and attaching it would change the machine's own network.
+            Ok(found) => found == Some(true) || context.config.is_closed,
+            // In a closed cluster, `leave_host` looks again until it knows.
             Err(error) => {
                 warn!(%error, "failed to find the network of a sandbox");
-                false
+                context.config.is_closed
             }
         },
     };
@@ -45,8 +43,8 @@ pub(crate) fn apply(context: &Context, pod: &mut Pod, known: Option<&Pod>) {
     }
 }
 
-/// Stops the sandbox of a confined pod if it is still in the machine's network. The worker then creates
-/// another, as the kubelet does for a sandbox in the wrong network.
+/// Stops the sandbox of a confined pod if it is still in the machine's network. As with the kubelet, the
+/// worker then creates another, or fails the pod if its `restartPolicy` is `Never`.
 pub(crate) async fn leave_host(context: &Context, pod: &Pod, view: &View) {
     if !is_confined(pod, &context.node.name) {
         return;
@@ -118,18 +116,13 @@ pub(crate) fn is_confined(pod: &Pod, node_name: &str) -> bool {
     })
 }
 
-/// Tells a confined pod how it differs, and warns of one that has run since before the cluster was closed.
+/// Tells a confined pod how it differs.
 pub(crate) fn report(context: &Context, pod: &Pod) {
-    let text = if is_confined(pod, &context.node.name) {
-        "The cluster is closed to the network, so this hostNetwork pod has a network namespace of its own, and only its \
-         declared ports answer on the machine's loopback. A cluster that is started with --lan gives it the machine's network."
-    } else if context.config.is_closed && pod::host_network(pod) {
-        "This hostNetwork pod started before the cluster was closed to the network, and a restart would fail it. Other \
-         machines can still reach it until it ends or is deleted."
-    } else {
-        return;
-    };
-    context.node.events.warn_pod(pod, REASON, text.into());
+    if is_confined(pod, &context.node.name) {
+        let text = "The cluster is closed to the network, so this hostNetwork pod has a network namespace of its own, and only its \
+                    declared ports answer on the machine's loopback. A cluster that is started with --lan gives it the machine's network.";
+        context.node.events.warn_pod(pod, REASON, text.into());
+    }
 }
 
 #[cfg(test)]

@@ -432,11 +432,6 @@ fn restart_policy<'a>(pod: &'a Pod, container: &'a Container) -> &'a str {
         .unwrap_or("Always")
 }
 
-/// Returns whether all containers of a pod run again after the loss of its sandbox.
-pub(crate) fn survives_restart(pod: &Pod) -> bool {
-    pod::init_and_main(pod).all(|container| restart_policy(pod, container) != "Never")
-}
-
 /// Returns whether a container restarts after this exit.
 pub(crate) fn restarts(pod: &Pod, container: &Container, ended: &Ended) -> bool {
     let Some(spec) = &pod.spec else { return false };

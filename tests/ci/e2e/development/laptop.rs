@@ -204,7 +204,8 @@ fn a_host_network_pod_is_reached_from_outside_only_with_lan(user: User) -> Resul
     })?;
     is_served_locally()?;
     listens_only_on_loopback(&host, "")?;
-    ns.kubectl("exec once -- true").succeeds()?;
+    ns.kubectl("wait --for jsonpath={.status.phase}=Failed pod/once")
+        .succeeds()?;
     Ok(())
 }
 
