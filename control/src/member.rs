@@ -79,8 +79,8 @@ pub struct Config {
     pub identity: Identity,
     /// Whether the store was restored or copied, so that the cluster that it came from may still be in use.
     pub is_copy: bool,
-    /// If a command has just restored the store, the directory that has the states of earlier resets.
-    pub replaced_states: Option<PathBuf>,
+    /// The directory that has the states of earlier resets.
+    pub replaced_states: PathBuf,
     /// The member's host name.
     pub host: String,
     /// Finds the node on this machine, which gets the control-plane role.
@@ -218,11 +218,9 @@ async fn finish_recovery(store: &Store, config: &mut Config) -> Result<()> {
             .await
             .context("delete the records of members dropped by recovery")?;
         record::note_restore(store).await.context("record the restore")?;
-        let later = match config.replaced_states.clone() {
-            Some(dir) => Some(tokio::task::spawn_blocking(move || LaterPolicies::read(&dir)).await?),
-            None => None,
-        };
-        crate::restored::retain_volumes(store, config.is_copy, later.as_ref())
+        let dir = config.replaced_states.clone();
+        let later = tokio::task::spawn_blocking(move || LaterPolicies::read(&dir)).await?;
+        crate::restored::retain_volumes(store, config.is_copy, &later)
             .await
             .context("retain the volumes whose deletion was pending in the restored state")?;
     }
@@ -546,7 +544,7 @@ mod tests {
             exposes_registry: false,
             identity: Identity::load(data)?.unwrap_or_else(Identity::first),
             is_copy: false,
-            replaced_states: None,
+            replaced_states: data.join("server.old"),
             host: "here".into(),
             local_node: Box::new(|| None),
             pki: Arc::new(Pki::open(&data.join("pki"))?),

@@ -21,13 +21,9 @@ use crate::later_policies::LaterPolicies;
 /// Retains every volume that the state in `store` is about to delete, and withdraws pending moves and
 /// requests. No pod mounts a volume until the nodes have said which copies they have now. Safe to repeat.
 ///
-/// A copy, whose original may still be in use, then awaits its [`skiff_api::confirmation`]. With `later`,
+/// A copy, whose original may still be in use, then awaits its [`skiff_api::confirmation`]. The
 /// volumes that a user may have retained since that state are retained too.
-pub(crate) async fn retain_volumes(
-    store: &Store,
-    is_copy: bool,
-    later: Option<&LaterPolicies>,
-) -> Result<(), Error> {
+pub(crate) async fn retain_volumes(store: &Store, is_copy: bool, later: &LaterPolicies) -> Result<(), Error> {
     let all = Range {
         prefix: "/registry/".into(),
         ..Range::default()
@@ -61,9 +57,7 @@ pub(crate) async fn retain_volumes(
                 "a deletion was pending in the restored state; the volume's reclaim policy is now Retain"
             );
             retain(&mut volume);
-        } else if let Some(later) = later
-            && later.may_retain(&volume, entry.mod_revision, revision, is_one_machine)
-        {
+        } else if later.may_retain(&volume, entry.mod_revision, revision, is_one_machine) {
             tracing::warn!(
                 volume = text(&volume["metadata"]["name"]),
                 "the volume may have been retained since the restored state; its reclaim policy is now Retain"

@@ -114,8 +114,7 @@ fn serve(
         _ if crate::paths::exists(&paths.data.join("store"))? => Identity::first().alone(),
         _ => Identity::first(),
     };
-    let is_restored = identity.recovered;
-    let mut is_copy = is_restored;
+    let mut is_copy = identity.recovered;
     // Only a sole member counts as restored. A member of a larger cluster catches up with the others instead.
     if store_origin::has_changed(paths) && identity.members.iter().all(|member| member.id == identity.id) {
         tracing::warn!("the store was copied or replaced since the last start; treating it as restored");
@@ -173,7 +172,7 @@ fn serve(
         exposes_registry: args.expose_registry,
         identity,
         is_copy,
-        replaced_states: is_restored.then(|| paths.data.join(RESET)),
+        replaced_states: paths.data.join(RESET),
         host: host::host_name()?,
         local_node: Box::new(local_node),
         pki: pki.clone(),
