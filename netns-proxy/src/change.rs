@@ -1,14 +1,17 @@
 //! Adds, replaces and removes services. A change is applied in slices of a bounded size, with which
 //! namespaces take turns, so a service with thousands of ports delays no other namespace's change.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    net::{IpAddr, SocketAddr},
+};
 
 use skiff_tasks::shares::Permit;
 use tokio::sync::MutexGuard;
 
 use crate::{
     Port, PortError, PortKey, Proxy, Service, WeightedGroup,
-    port::{ExternalAddresses, RunningPort, fronts},
+    port::{ExternalAddresses, ListenerScope, RunningPort, fronts},
 };
 
 /// The number of ports and backends at which a slice ends.
@@ -34,12 +37,18 @@ fn slices(ports: &[Port]) -> Vec<&[Port]> {
     ports.split_inclusive(ends_slice).collect()
 }
 
-/// Returns the namespace in the name of a service.
-pub(crate) fn namespace_of(service: &str) -> &str {
+/// Returns the namespace in `namespace/name`.
+pub fn namespace_of(service: &str) -> &str {
     service.split_once('/').map_or("", |(namespace, _)| namespace)
 }
 
 impl Proxy {
+    /// Records the cluster addresses that belong to `owner` from now on. Only the services named `OWNER` or
+    /// `OWNER:PART` can then open a port there, and they displace any other service that still has it.
+    pub fn assign_addresses(&self, owner: &str, addresses: Vec<IpAddr>) {
+        self.owners.lock().assign(owner, addresses);
+    }
+
     /// Adds or replaces a service. When this returns, the service's listeners are open (or gone, for ports
     /// without ready backends that [hold](crate::hold) no clients). Established connections stay unless their
     /// backend is gone from the list and the protocol is UDP.
@@ -55,17 +64,23 @@ impl Proxy {
     ///
     /// # Errors
     /// As [`Self::set`].
-    pub async fn set_weighted(&self, service: Service, groups: &[WeightedGroup]) -> Result<(), PortError> {
-        let name = &service.name;
+    pub async fn set_weighted(
+        &self,
+        mut service: Service,
+        groups: &[WeightedGroup],
+    ) -> Result<(), PortError> {
+        let name = &service.name.clone();
+        let all_ports = std::mem::take(&mut service.ports);
         let _changing = self.changing.lock(name.clone()).await;
-        self.close_ports_except(name, &service.ports.iter().map(key).collect())
+        self.close_ports_except(name, &all_ports.iter().map(key).collect())
             .await;
         let external = ExternalAddresses::of(&self.environment, &service);
         // Obsolete listeners are closed before any is opened: a port may move from one name or address to
         // another.
         let mut shared = Vec::new();
-        for ports in slices(&service.ports) {
+        for ports in slices(&all_ports) {
             let (_turn, mut services) = self.take_turn(name).await;
+            self.enforce_ownership(&mut services, &mut service, ports).await;
             let running = services.entry(name.clone()).or_default();
             let mut carried = Vec::new();
             for port in ports {
@@ -89,8 +104,9 @@ impl Proxy {
         }
         self.ports.write().insert(name.clone(), shared);
         let mut outcome = Ok(());
-        for ports in slices(&service.ports) {
+        for ports in slices(&all_ports) {
             let (_turn, mut services) = self.take_turn(name).await;
+            self.enforce_ownership(&mut services, &mut service, ports).await;
             let running = services.entry(name.clone()).or_default();
             for port in ports {
                 if let Some(entry) = running.get_mut(&key(port)) {
@@ -125,12 +141,55 @@ impl Proxy {
             let (_turn, mut services) = self.take_turn(name).await;
             let running = services.entry(name.to_owned()).or_default();
             let ports = Vec::from_iter(keys.iter().filter_map(|key| running.remove(key)));
-            if let Some(carrier) = &self.environment.carrier {
-                let without_fronts = ports.iter().map(|port| (port.shared(), Vec::new()));
-                carrier.carry(&Vec::from_iter(without_fronts)).await;
+            self.close(ports).await;
+        }
+    }
+
+    /// Closes ports of one service.
+    async fn close(&self, ports: Vec<RunningPort>) {
+        if let Some(carrier) = &self.environment.carrier {
+            let without_fronts = ports.iter().map(|port| (port.shared(), Vec::new()));
+            carrier.carry(&Vec::from_iter(without_fronts)).await;
+        }
+        for mut port in ports {
+            port.close_listeners(&self.environment).await;
+        }
+    }
+
+    /// Takes from `service` the cluster addresses that another owner has got. At its own addresses, closes
+    /// these ports of earlier owners.
+    async fn enforce_ownership(&self, services: &mut Services, service: &mut Service, ports: &[Port]) {
+        let mut own = Vec::new();
+        service.addresses.retain(|address| {
+            let is_own = self.owners.lock().is_of(*address, &service.name);
+            if is_own == Some(true) {
+                own.push(*address);
             }
-            for mut port in ports {
-                port.close_listeners(&self.environment).await;
+            is_own != Some(false)
+        });
+        let mut displaced: HashMap<String, HashSet<_>> = HashMap::new();
+        for port in ports {
+            let listened = &self.environment.listened;
+            let sockets = own.iter().map(|address| SocketAddr::new(*address, port.port));
+            let mut holders = Vec::from_iter(
+                sockets.filter_map(|to| listened.port_at(port.protocol, to, ListenerScope::Node)),
+            );
+            if let Some(carrier) = &self.environment.carrier {
+                let mut fronts = fronts(service, port);
+                fronts.retain(|front| own.contains(&(*front.address.ip()).into()));
+                holders.extend(carrier.ports_at(&fronts).await);
+            }
+            for holder in holders.iter().filter(|holder| holder.service != service.name) {
+                let numbers = displaced.entry(holder.service.clone()).or_default();
+                numbers.insert((port.protocol, port.port));
+            }
+        }
+        for (name, numbers) in displaced {
+            if let Some(running) = services.get_mut(&name) {
+                let taken =
+                    running.extract_if(|(protocol, port, _), _| numbers.contains(&(*protocol, *port)));
+                let taken = Vec::from_iter(taken.map(|(_, port)| port));
+                self.close(taken).await;
             }
         }
     }
@@ -145,13 +204,7 @@ impl Proxy {
 
 #[cfg(test)]
 mod tests {
-    use std::{
-        future::pending,
-        io,
-        net::{IpAddr, SocketAddr},
-        sync::Arc,
-        time::Duration,
-    };
+    use std::{future::pending, io, sync::Arc, time::Duration};
 
     use ipnet::IpNet;
     use parking_lot::Mutex;
@@ -250,6 +303,34 @@ mod tests {
         let sizes = Vec::from_iter(kernel.0.lock().iter().map(Vec::len));
         // Blue waits for one slice to read its old ports, and for another to get its turn.
         assert_eq!(sizes, [16, 16, 1, 16, 16, 16, 16, 16, 16]);
+    }
+
+    #[tokio::test]
+    async fn the_next_owner_of_an_address_displaces_a_service_whose_changes_lag() {
+        let kernel = Arc::default();
+        let proxy = start(&kernel);
+        let red = service("red/web", 6, 2, 1);
+        let blue = service("blue/web", 6, 1, 2);
+        let at = SocketAddr::new(blue.addresses[0], blue.ports[0].port);
+        proxy.assign_addresses("red/web", red.addresses.clone());
+        proxy.set(red.clone()).await.unwrap();
+        proxy.assign_addresses("blue/web", blue.addresses.clone());
+        proxy.set(blue).await.unwrap();
+        let check = |step: &str| {
+            let listened = &proxy.environment.listened;
+            let holder = listened.port_at(Protocol::Udp, at, ListenerScope::Node);
+            assert_eq!(holder.unwrap().service, "blue/web", "{step}");
+            let changes = kernel.0.lock().concat();
+            let last = changes
+                .iter()
+                .rfind(|(front, _)| front.address.port() == at.port());
+            assert_eq!(last.unwrap().1.backends.len(), 2, "{step}");
+        };
+        check("the takeover");
+        proxy.set(red).await.unwrap();
+        check("an outdated change");
+        proxy.remove("red/web").await;
+        check("the removal");
     }
 
     #[tokio::test]

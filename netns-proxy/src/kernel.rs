@@ -266,6 +266,13 @@ impl Carrier {
         self.renew(&mut fronts, ports).await;
     }
 
+    /// Returns the ports that have these fronts.
+    pub async fn ports_at(&self, wanted: &[Front]) -> Vec<Arc<Shared>> {
+        let fronts = self.fronts.lock().await;
+        let found = wanted.iter().filter_map(|front| fronts.get(front));
+        found.map(|carried| Arc::clone(&carried.port)).collect()
+    }
+
     async fn watch(&self, fronts: &[Front], excluded: Option<Vec<IpNet>>) {
         let Some(first) = fronts.first() else { return };
         if let Err(error) = self.translator.watch(fronts, excluded).await {

@@ -35,6 +35,7 @@ mod kernel;
 mod lease;
 mod metrics;
 pub mod netns;
+mod owners;
 pub mod parking;
 mod port;
 mod predial;
@@ -58,6 +59,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use change::namespace_of;
 use exposition::Exposition;
 pub use fetch::Fetch;
 pub use guard::{ClosedListeners, PortGuard, Reserved, Ruling};
@@ -196,6 +198,7 @@ pub struct Proxy {
     environment: Arc<Environment>,
     /// Held for a whole change of the service with that name, so that its changes never mix.
     changing: Locks<String>,
+    owners: parking_lot::Mutex<owners::AddressOwners>,
     /// Lets namespaces take turns with the slices of their changes.
     slices: Limiter,
     /// Held while listeners change.
@@ -229,6 +232,7 @@ impl Proxy {
         let proxy = Self {
             environment: Arc::new(environment),
             changing: Locks::new(),
+            owners: parking_lot::Mutex::default(),
             slices: Limiter::new(Limits::new(1)),
             services: tokio::sync::Mutex::default(),
             ports: RwLock::default(),

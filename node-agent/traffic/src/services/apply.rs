@@ -12,7 +12,7 @@ use std::{
 
 use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
-use skiff_netns_proxy::{PortGuard as _, Protocol, Proxy, Ruling};
+use skiff_netns_proxy::{PortGuard as _, Protocol, Proxy, Ruling, namespace_of};
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -25,7 +25,6 @@ use super::{
     convert::{self, NodeLocation},
     failures::{self, ListenFailure},
     health::{self, HealthPorts},
-    queue::namespace_of,
 };
 use crate::{
     annotation,

@@ -38,6 +38,7 @@ use serde_json::json;
 use skiff_netns_proxy::{
     Fetch, PortReport, Proxy,
     dns::Dns,
+    namespace_of,
     succession::{self, Loading},
 };
 use skiff_node_client::readiness::Obstacle;
@@ -60,7 +61,7 @@ use self::{
     cache::ServiceCache,
     convert::NodeLocation,
     machine::Machine,
-    queue::{ClusterIps, Queue, namespace_of},
+    queue::Queue,
     retry::Retries,
     selection::Selection,
 };
@@ -200,7 +201,6 @@ struct ServiceLoop {
     /// The Services that have changed since the last pass.
     dirty: BTreeSet<String>,
     queue: Queue,
-    cluster_ips: ClusterIps,
     /// The tasks that give batches to the proxy. Each returns its namespace and its batch.
     listening: JoinSet<(String, Batch)>,
     /// The namespaces whose first batches are under way; `None` before the first pass.
@@ -252,7 +252,6 @@ async fn run(
         listing: BTreeMap::new(),
         dirty: BTreeSet::new(),
         queue: Queue::default(),
-        cluster_ips: ClusterIps::default(),
         listening: JoinSet::new(),
         starting: None,
         loading: Some(loading),
@@ -414,10 +413,8 @@ impl ServiceLoop {
         for name in &dirty {
             self.queue.push(name);
             let service = self.cache.services.get(name);
-            self.cluster_ips.note(
-                name,
-                service.map_or(Vec::new(), |service| convert::cluster_ips(service)),
-            );
+            let addresses = service.map_or(Vec::new(), |service| convert::cluster_ips(service));
+            outputs.proxy.assign_addresses(name, addresses);
         }
         if !is_first && !dirty.is_empty() {
             for name in &dirty {
@@ -475,11 +472,7 @@ impl ServiceLoop {
             let ports = Arc::clone(&context.ports);
             let proxy = Arc::clone(&outputs.proxy);
             let location = self.cache.location.clone();
-            let stale = self.cluster_ips.take_stale(&namespace);
             self.listening.spawn(async move {
-                for part in stale.iter().flat_map(|name| convert::names(name)) {
-                    proxy.remove(&part).await;
-                }
                 for change in &mut batch.changes {
                     change.listen(&ports, &proxy, &location).await;
                 }

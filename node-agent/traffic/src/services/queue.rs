@@ -1,18 +1,12 @@
 //! The Services that wait to be applied. Each namespace has at most one batch under way, and waits for no
 //! other namespace's. No I/O.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque},
-    net::IpAddr,
-};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+
+use skiff_netns_proxy::namespace_of;
 
 /// The number of Services, ports and endpoints at which a batch takes no further Service.
 const BATCH_SIZE: usize = 1024;
-
-/// Returns the namespace in `namespace/name`.
-pub(super) fn namespace_of(service: &str) -> &str {
-    service.split_once('/').map_or("", |(namespace, _)| namespace)
-}
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -69,55 +63,9 @@ impl Queue {
     }
 }
 
-/// Finds the Services that have returned a cluster IP. Another namespace may get that address, so their
-/// listeners close at the start of their namespace's next batch, however long its queue is.
-#[derive(Default)]
-pub(super) struct ClusterIps {
-    latest: HashMap<String, Vec<IpAddr>>,
-    /// The Services that the proxy may still have at a returned address, by namespace.
-    stale: HashMap<String, BTreeSet<String>>,
-}
-
-impl ClusterIps {
-    /// Records the addresses that a Service has now.
-    pub fn note(&mut self, name: &str, addresses: Vec<IpAddr>) {
-        let before = self.latest.remove(name).unwrap_or_default();
-        if before.iter().any(|address| !addresses.contains(address)) {
-            let stale = self.stale.entry(namespace_of(name).to_owned());
-            stale.or_default().insert(name.to_owned());
-        }
-        if !addresses.is_empty() {
-            self.latest.insert(name.to_owned(), addresses);
-        }
-    }
-
-    /// Returns the Services of a namespace that have returned an address since the last call.
-    pub fn take_stale(&mut self, namespace: &str) -> BTreeSet<String> {
-        self.stale.remove(namespace).unwrap_or_default()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_service_is_stale_once_after_it_has_returned_an_address() {
-        let ips = |lasts: &[u8]| Vec::from_iter(lasts.iter().map(|last| IpAddr::from([10, 96, 0, *last])));
-        let mut known = ClusterIps::default();
-        for (addresses, is_stale) in [
-            (&[1][..], false),
-            (&[1, 2], false),
-            (&[3], true),
-            (&[3], false),
-            (&[], true),
-        ] {
-            known.note("red/web", ips(addresses));
-            assert!(known.take_stale("blue").is_empty());
-            assert_eq!(known.take_stale("red").contains("red/web"), is_stale);
-        }
-        assert!(known.latest.is_empty());
-    }
 
     #[test]
     fn a_namespace_waits_only_for_its_own_batch_and_its_services_take_turns() {

@@ -13,6 +13,7 @@ use futures::{
 use k8s_openapi::api::core::v1::Secret;
 use kube::{Api, Client, api::ListParams};
 use skiff_ingress::Certificate;
+use skiff_netns_proxy::namespace_of;
 use skiff_protocol::ingress::secret_changes::bucket;
 use skiff_support::backoff::jittered;
 use skiff_support::chain;
@@ -24,7 +25,7 @@ use tracing::debug;
 
 use super::{
     CREDENTIALS, Credentials, SecretState,
-    queue::{Queue, namespace_of},
+    queue::Queue,
     signal::{self, Signal},
 };
 

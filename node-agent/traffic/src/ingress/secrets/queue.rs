@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 
+use skiff_netns_proxy::namespace_of;
 use skiff_tasks::shares::{Limits, Turns};
 
 /// A queue that holds each `namespace/name` at most once.
@@ -39,8 +40,4 @@ impl Queue {
         self.queued.retain(|key| keep(key));
         self.turns.retain(|key| keep(key));
     }
-}
-
-pub(super) fn namespace_of(key: &str) -> &str {
-    key.split_once('/').unwrap_or_default().0
 }
