@@ -114,6 +114,7 @@ pub(crate) const TABLE: &[(&str, WarningLifetime, &str)] = &[
     ("WrongProtocol", Restated, "Set the protocol of the Service's port to TCP."),
     ("FailedToListen", Followed(Bad), "Choose a port from 1024 that is free, or do what the message says."),
     ("UnsupportedProtocol", Followed(Warn), "Use TCP or UDP."),
+    ("EndpointsLeftOut", Unchanged, "Split the Service into several with fewer ports."),
     ("TooManyEndpoints", Followed(Warn), "Split the Service into several with fewer ports."),
     ("AddressNotAllocated NoAddress", Unhealthy, "Use ports that a ready node can open. A Service may also get an address of --load-balancer-pool, and must have no loadBalancerClass."),
     ("ExternalIPUnreachable", Restated, "Add the address to a node's machine and route it there, or list an address that a node has."),

@@ -70,16 +70,23 @@ pub struct Port {
     pub app_protocol: Option<String>,
 }
 
-/// Returns the backends of `service` in a stable order. `zone` returns the zone of a node. Pods
-/// whose slices would exceed [`MAX_LISTED_PORTS`] are left out.
-pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<String>) -> Vec<Backend> {
+/// The backends of a Service.
+pub struct Backends {
+    /// The backends, in a stable order.
+    pub listed: Vec<Backend>,
+    /// Whether no pod was left out because its slice would exceed [`MAX_LISTED_PORTS`].
+    pub is_complete: bool,
+}
+
+/// Returns the backends of `service`. `zone` returns the zone of a node.
+pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<String>) -> Backends {
     let spec = service.spec.clone().unwrap_or_default();
     let publish_all = spec.publish_not_ready_addresses == Some(true);
     let service_ports = spec.ports.as_deref().unwrap_or_default();
     let names: HashSet<_> = service_ports.iter().filter_map(target_name).collect();
     let mut backends = Vec::new();
     let mut listed_ports = 0;
-    let mut left_out = 0;
+    let mut is_complete = true;
     for family in families(service) {
         // Each list of ports, and the number of its backends.
         let mut lists: HashMap<Numbers<'_>, (Arc<[Port]>, usize)> = HashMap::new();
@@ -93,7 +100,7 @@ pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<St
                 .is_none_or(|(_, count)| count % MAX_ENDPOINTS == 0)
             {
                 if listed_ports + service_ports.len() > MAX_LISTED_PORTS.max(service_ports.len()) {
-                    left_out += 1;
+                    is_complete = false;
                     continue;
                 }
                 listed_ports += service_ports.len();
@@ -120,15 +127,10 @@ pub fn of(service: &Service, pods: &[Arc<Pod>], zone: &dyn Fn(&str) -> Option<St
             });
         }
     }
-    if left_out > 0 {
-        tracing::warn!(
-            namespace = service.namespace(),
-            service = service.name(),
-            left_out,
-            "a Service has too many ports for all of its pods to be endpoints"
-        );
+    Backends {
+        listed: backends,
+        is_complete,
     }
-    backends
 }
 
 /// Groups backends by their family and ports, and keeps their order. A shared list is compared only once.
@@ -250,10 +252,18 @@ mod tests {
             };
             of(&service, &Vec::from_iter((1..=60).map(pod)), &|_| None)
         };
-        let alike = backends(|_| 80);
+        let Backends {
+            listed: alike,
+            is_complete,
+        } = backends(|_| 80);
+        assert!(is_complete);
         assert!(alike.iter().all(|one| Arc::ptr_eq(&one.ports, &alike[0].ports)));
         assert_eq!((alike.len(), by_ports(&alike).len()), (60, 1));
         let distinct = backends(|index| index);
-        assert_eq!((distinct.len(), by_ports(&distinct).len()), (50, 50));
+        assert!(!distinct.is_complete);
+        assert_eq!(
+            (distinct.listed.len(), by_ports(&distinct.listed).len()),
+            (50, 50)
+        );
     }
 }

@@ -80,7 +80,8 @@ impl Controller {
         };
         let pods = pods_of(caches, &service);
         self.queue.pace(&key, pods.len());
-        let mut plan = withdrawal::plan(caches, &service, backends::of(&service, &pods, &zone), ours);
+        let backends = backends::of(&service, &pods, &zone);
+        let mut plan = withdrawal::plan(caches, &service, backends.listed, ours);
         if service.is_terminating() {
             // The garbage collector may be deleting the Service's slices.
             plan.create.clear();
@@ -93,11 +94,15 @@ impl Controller {
             annotate(&mut slice.metadata, trigger);
         }
         let applied = apply_plan(&self.client, &plan).await;
-        let wait = Wait::of_failure(
+        let mut wait = Wait::of_failure(
             "FailedToUpdateEndpointSlices",
             "write the EndpointSlices",
             &applied,
         );
+        if wait.is_none() && !backends.is_complete {
+            let message = "The Service has too many ports to list all of its pods as endpoints, so some get no traffic.";
+            wait = Some(Wait::new("EndpointsLeftOut", message.into()).urgent());
+        }
         self.client.note_wait(&self.queue, &key, &*service, wait);
         applied.map(|()| None)
     }
