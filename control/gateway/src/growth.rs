@@ -1,100 +1,25 @@
-//! The cost of a resolution, as the lists of a Gateway, its routes and their backends grow. The limits are
-//! those of the Gateway API's CRDs, which an administrator installs.
+//! The cost of a resolution, as the lists of a Gateway, its routes and their backends grow.
 
-use serde_json::{Value, json};
-use skiff_growth::{Scenario, name, sample};
-
-use crate::{GROUP, Kind, Resolver};
+use crate::{Kind, Resolver};
 
 const NOW: &str = "2026-01-01T00:00:00Z";
 
-fn object(kind: &str, spec: Value) -> Value {
-    let metadata = json!({"namespace": "tenant", "name": "shared", "uid": kind, "generation": 1});
-    json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": metadata, "spec": spec})
-}
-
 #[test]
 fn a_resolution_costs_what_its_objects_suggest() {
-    let selector = json!({"namespaces": {"from": "Selector", "selector": {}}});
-    let listener = json!({"name": "$name", "port": 80, "protocol": "HTTP", "hostname": "$name.test"});
-    let open = json!({"name": "shared", "port": 80, "protocol": "HTTP", "allowedRoutes": selector});
-    let backend = json!({"name": "shared", "port": 80});
-    let rule = json!({"matches": [{"path": {"value": "/$name"}}], "backendRefs": [backend]});
-    let route = json!({"parentRefs": [{"name": "shared"}], "rules": [{"backendRefs": [backend]}]});
-    let header = json!({"name": "$name", "value": "v"});
-    let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [header]}});
-    let policy =
-        json!({"targetRefs": [{"name": "shared"}], "validation": {"wellKnownCACertificates": "System"}});
-    let mut namespace = object("Namespace", json!({}));
-    namespace["metadata"] = json!({"name": "tenant", "uid": "tenant"});
-    let expression = json!({"key": "$name", "operator": "DoesNotExist"});
-    let expressions = "spec.listeners[].allowedRoutes.namespaces.selector.matchExpressions[]";
-    let source = json!({"group": GROUP, "kind": "HTTPRoute", "namespace": "$name"});
-    Scenario::new(40)
-        .with(namespace)
-        .grow(object(
-            "Gateway",
-            json!({"gatewayClassName": "skiff", "listeners": [open]}),
-        ))
-        .custom_list("Gateway", "spec.listeners[]", Some(64), listener)
-        .custom_list("Gateway", expressions, None, expression)
-        .custom_list("Gateway", "spec.addresses[]", Some(16), json!({"value": "$ip"}))
-        .grow(object("HTTPRoute", route))
-        .custom_list("HTTPRoute", "spec.hostnames[]", Some(16), json!("$name.test"))
-        .custom_list(
-            "HTTPRoute",
-            "spec.parentRefs[]",
-            Some(32),
-            json!({"name": "shared", "sectionName": "$name"}),
-        )
-        .custom_list("HTTPRoute", "spec.rules[]", Some(16), rule)
-        .custom_list(
-            "HTTPRoute",
-            "spec.rules[].matches[]",
-            Some(64),
-            json!({"path": {"value": "/$name"}}),
-        )
-        .custom_list("HTTPRoute", "spec.rules[].matches[].headers[]", Some(16), header)
-        .custom_list("HTTPRoute", "spec.rules[].filters[]", Some(16), filter)
-        .custom_list(
-            "HTTPRoute",
-            "spec.rules[].backendRefs[]",
-            Some(16),
-            json!({"name": "shared", "port": "$number"}),
-        )
-        .copies("HTTPRoute", |index, route| {
-            route["spec"]["hostnames"] = json!([name(index) + ".test"])
-        })
-        .grow(object("ReferenceGrant", json!({})))
-        .custom_list("ReferenceGrant", "spec.from[]", Some(16), source)
-        .custom_list(
-            "ReferenceGrant",
-            "spec.to[]",
-            Some(16),
-            json!({"group": "", "kind": "Service", "name": "$name"}),
-        )
-        .grow(object("BackendTLSPolicy", policy))
-        .custom_list(
-            "BackendTLSPolicy",
-            "spec.targetRefs[]",
-            Some(16),
-            json!({"name": "shared", "sectionName": "$name"}),
-        )
-        .grow_only(sample("Service"), &["spec.ports"])
-        .check(|objects, meter| {
-            let mut resolver = Resolver::new(false, None);
-            for object in objects.stored() {
-                let kind = Kind::ALL
-                    .into_iter()
-                    .find(|kind| object["kind"] == kind.name())
-                    .unwrap();
-                let json = object.to_string().into();
-                meter.measure("parse", || resolver.set(kind, json, true)).unwrap();
-            }
-            let resolution = meter.measure("resolve", || resolver.resolve(NOW));
-            assert_eq!(resolution.gateways.len(), 1);
-            meter.measure("status", || {
-                resolution.gateway_updates(&resolution.gateways[0], &[], None, NOW)
-            });
+    skiff_growth::gateway::scenario(40).check(|objects, meter| {
+        let mut resolver = Resolver::new(false, None);
+        for object in objects.stored() {
+            let kind = Kind::ALL
+                .into_iter()
+                .find(|kind| object["kind"] == kind.name())
+                .unwrap();
+            let json = object.to_string().into();
+            meter.measure("parse", || resolver.set(kind, json, true)).unwrap();
+        }
+        let resolution = meter.measure("resolve", || resolver.resolve(NOW));
+        assert_eq!(resolution.gateways.len(), 1);
+        meter.measure("status", || {
+            resolution.gateway_updates(&resolution.gateways[0], &[], None, NOW)
         });
+    });
 }

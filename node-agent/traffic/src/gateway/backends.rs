@@ -6,7 +6,7 @@ use std::{
 };
 
 use skiff_ingress::Proxy;
-use skiff_netns_proxy::Protocol;
+use skiff_netns_proxy::{Backend, Protocol};
 use skiff_protocol::gateway::{Route, Rule};
 use tokio::sync::watch;
 
@@ -52,8 +52,9 @@ pub(super) struct Backends {
     table: Arc<Table>,
     services: watch::Receiver<Services>,
     proxy: Proxy,
-    /// The state of the Service that each group was made from.
-    applied: HashMap<ServicePort, Arc<ResolvedService>>,
+    /// The state of the Service that each group was made from, and the endpoints of its UDP port of that
+    /// number.
+    applied: HashMap<ServicePort, (Arc<ResolvedService>, Vec<Backend>)>,
 }
 
 impl Backends {
@@ -106,13 +107,15 @@ impl Backends {
                 && self
                     .applied
                     .get(key)
-                    .is_none_or(|known| !Arc::ptr_eq(known, service))
+                    .is_none_or(|(known, _)| !Arc::ptr_eq(known, service))
             {
                 let groups = groups.entry(name).or_insert_with(|| service.groups());
                 let group = groups.get(&((*port).into(), Protocol::Tcp)).copied().cloned();
                 self.proxy
                     .set_backends(&group_name(name, *port), group.unwrap_or_default());
-                self.applied.insert(key.clone(), Arc::clone(service));
+                let udp = groups.get(&((*port).into(), Protocol::Udp));
+                let udp = udp.map(|group| group.backends.clone()).unwrap_or_default();
+                self.applied.insert(key.clone(), (Arc::clone(service), udp));
             }
         }
         let subscription = &self.table.gateway_subscription;
@@ -120,15 +123,8 @@ impl Backends {
     }
 
     /// Returns the endpoints of a UDP port.
-    pub fn udp(&self, service: &str, port: u16) -> Vec<skiff_netns_proxy::Backend> {
+    pub fn udp(&self, service: &str, port: u16) -> &[Backend] {
         let known = self.applied.get(&(service.to_owned(), port));
-        let Some(ResolvedService::Ports(ports)) = known.map(Arc::as_ref) else {
-            return Vec::new();
-        };
-        let mut datagram_ports = ports
-            .iter()
-            .filter(|(known, _)| known.protocol.as_deref() == Some("UDP"));
-        let found = datagram_ports.find(|(known, _)| known.port == i32::from(port));
-        found.map(|(_, group)| group.backends.clone()).unwrap_or_default()
+        known.map_or(&[], |(_, endpoints)| endpoints)
     }
 }

@@ -7,11 +7,14 @@
 
 mod backends;
 mod compiler;
+#[cfg(test)]
+mod growth;
 mod sockets;
 mod stream;
 mod tables;
 mod tls;
 mod translate;
+mod udp;
 
 use std::{sync::Arc, time::Duration};
 

@@ -14,7 +14,7 @@ use skiff_socket::budget::{DESCRIPTORS, Holder, Permit, Pool};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::{backends::Backends, tables::Tables};
+use super::{backends::Backends, tables::Tables, udp};
 use crate::{
     context::Context,
     http_ports::{Place, Port},
@@ -49,8 +49,7 @@ fn claim(context: &Context, listener: &Listener) -> Claim {
 #[derive(PartialEq)]
 enum Demand {
     Tcp,
-    /// The weight and the endpoints of each backend.
-    Udp(Vec<(u32, Vec<Backend>)>),
+    Udp(udp::Groups),
     /// The table of ports has refused the socket.
     Refused(Reserved),
 }
@@ -59,7 +58,8 @@ enum Demand {
 type Demands<'a> = BTreeMap<Socket, (&'a str, Demand)>;
 
 fn wanted<'a>(context: &Context, tables: &'a Tables, backends: &Backends) -> Demands<'a> {
-    let demands = tables.listeners().map(|(listener, route)| {
+    let mut groups = udp::groups(tables, |service, port| backends.udp(service, port));
+    let demands = tables.listeners().map(|(listener, _)| {
         let verdict = context.ports.ask(
             &owner(&listener.gateway, &listener.socket),
             claim(context, listener),
@@ -67,18 +67,7 @@ fn wanted<'a>(context: &Context, tables: &'a Tables, backends: &Backends) -> Dem
         let demand = if let Err(reserved) = verdict {
             Demand::Refused(reserved)
         } else if listener.socket.udp {
-            let shares = route
-                .iter()
-                .flat_map(|route| route.rules.first())
-                .flat_map(|rule| &rule.backends);
-            let shares = shares.filter(|share| share.weight > 0).map(|share| {
-                let endpoints = share
-                    .target
-                    .as_ref()
-                    .map(|target| backends.udp(&target.service, target.port));
-                (share.weight, endpoints.unwrap_or_default())
-            });
-            Demand::Udp(shares.collect())
+            Demand::Udp(groups.remove(&listener.socket).unwrap_or_default())
         } else {
             Demand::Tcp
         };

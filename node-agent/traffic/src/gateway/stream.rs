@@ -28,6 +28,18 @@ pub(super) struct Batch {
     pub is_complete: bool,
 }
 
+impl Batch {
+    /// Adds a line of the stream, and returns whether it ends the batch.
+    pub fn add(&mut self, line: &str) -> serde_json::Result<bool> {
+        match serde_json::from_str(line)? {
+            Message::Set(key, item) => self.items.insert(key, Some(item)),
+            Message::Remove(key) => self.items.insert(key, None),
+            Message::Commit => return Ok(true),
+        };
+        Ok(false)
+    }
+}
+
 /// Yields batches forever. A batch that was cut short is dropped, and the next connection starts with a
 /// complete one.
 pub(super) fn follow(client: Client) -> BoxStream<'static, Batch> {
@@ -61,11 +73,9 @@ async fn read(client: &Client, lines: Option<Lines>) -> io::Result<Option<(Batch
         }
     };
     while let Some(line) = timeout(READ_TIMEOUT, lines.next()).await? {
-        match serde_json::from_str(&line?)? {
-            Message::Set(key, item) => batch.items.insert(key, Some(item)),
-            Message::Remove(key) => batch.items.insert(key, None),
-            Message::Commit => return Ok(Some((batch, lines))),
-        };
+        if batch.add(&line?)? {
+            return Ok(Some((batch, lines)));
+        }
     }
     Ok(None)
 }

@@ -9,6 +9,7 @@
 //!
 //! `docs/internals/growth.md` describes how to write a driver.
 
+pub mod gateway;
 mod grow;
 mod lists;
 mod meter;
